@@ -151,7 +151,7 @@ async def test_results_are_kept_for_their_true_time(team, story):
 
 @simulated
 async def test_mail_outlasts_a_run_with_a_clock_that_was_ahead(team):
-    route._PASSING_TTL_S = KEEP
+    route._EPHEMERAL_TTL_S = KEEP
     ann = await team.start("ann", create=True)
     guest = await team.join(ann, "guest", folder=None)
     await ann.send("guest", "unhandled")
@@ -164,7 +164,7 @@ async def test_mail_outlasts_a_run_with_a_clock_that_was_ahead(team):
 @pytest.mark.parametrize("story", STORIES)
 @simulated
 async def test_mail_for_a_member_without_a_folder_waits_for_its_true_time(team, story):
-    route._PASSING_TTL_S = KEEP
+    route._EPHEMERAL_TTL_S = KEEP
     ann = await team.start("ann", create=True)
     guest = await team.join(ann, "guest", folder=None)
     await ann.send("guest", "unhandled")

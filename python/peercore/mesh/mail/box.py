@@ -1,4 +1,9 @@
-"""The letters that a member holds for one receiver: their rows in the store, and the backlog that mirrors those."""
+"""The stored letters for one receiver, with their quota and expiry.
+
+Choosing the next letter must not cost a database query, and the envelopes may not fit into memory. A `Box` therefore
+keeps each letter's metadata (`Held`) in an in-memory `Backlog` and its envelope in the `Store`, and keeps the two
+consistent. Each `Route` has one box.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +26,7 @@ from peercore.mesh.mail.store import Store, is_full
 
 logger = get_logger("peercore.mesh")
 
+# Why a letter leaves the box. Each value is also a counter's name. "dead" is a damaged row, not a `DeadLetter`.
 End = Literal["delivered", "dropped", "expired", "dead", "purged"]
 _CAUSES = {
     "expired": "mail for a member without a folder expires after an hour",
@@ -30,43 +36,54 @@ _CAUSES = {
 
 
 class Box:
-    """`counts` is added to: each letter once as `stored` or `found`, and once under its end.
+    """One receiver's stored letters, oldest first.
 
-    `lane_of` returns the backlog's lane for a sender. `name` is the receiver's last known name, or else its peer id.
+    `name` is for log messages: the receiver's last known name, or else its peer id.
+
+    Parameters
+    ----------
+    counts
+        The member's counters. Each letter is counted once as ``stored`` or ``found``, and once under its `End`.
+    lane_of
+        Returns the backlog's lane for a sender's peer id.
     """
 
     def __init__(self, store: Store, receiver: str, counts: Counter[str], lane_of: Callable[[str], str] = str) -> None:
         self.backlog = Backlog()
         self.name = receiver
         self._lane_of = lane_of
-        self._losses, self._throttle = Counter[str](), LogThrottle(3, 60.0)  # by cause, until they are logged
+        self._losses = Counter[str]()  # dropped letters that are not logged yet, by cause
+        self._throttle = LogThrottle(3, 60.0)
         self._store = store
         self._receiver = receiver
         self._counts = counts
-        self._rows: dict[str, int] = {}  # by the letter's id
+        self._rows: dict[str, int] = {}  # row numbers in the store, by letter id
         self._lock = asyncio.Lock()  # held from the check of the quota until the letter counts towards it
 
     def adopt(self, entry: Stored, ttl: float) -> None:
-        """Take over a letter that an earlier run has left. A wrong clock delays its end to at most `ttl` from now."""
+        """Add a letter that an earlier run has stored. A wrong clock delays its expiry to at most `ttl` from now."""
         if entry.id in self._rows:  # a commit seemed to fail, and the letter was stored again
             self._store.end(entry.number)
             return
-        left = math.inf if entry.expires is None else self._store.clock.left(entry.expires, ttl)
-        self._hold(Held(entry.id, entry.sender, entry.size, clock.uptime() + left), entry.number)
+        time_left = math.inf if entry.expires is None else self._store.clock.left(entry.expires, ttl)
+        self._add_to_backlog(Held(entry.id, entry.sender, entry.size, clock.uptime() + time_left), entry.number)
         self._counts["found"] += 1
 
     async def put(
         self, sender: str, letters: Sequence[tuple[str, bytes]], ttl: float, quota: tuple[int, int]
     ) -> list[Held]:
-        """Store the first letters, as many as there is room for, and return them. One may wait already.
+        """Store as many of the first letters as fit, and return them. The caller calls again for the rest.
 
-        Each letter is its id and its envelope. quota: in letters and bytes. Raises MailboxFull and OSError.
+        Each letter is a pair of its id and its envelope. If the first ones are stored already, only those are returned.
+        `quota` is the maximum number of letters and of bytes. Raises MailboxFull if none fits, and OSError.
         """
         async with self._lock:
             self.expire()
-            if held := [self.backlog.mails[key] for key, _ in takewhile(lambda each: each[0] in self._rows, letters)]:
+            duplicates = takewhile(lambda letter: letter[0] in self._rows, letters)
+            if held := [self.backlog.mails[letter_id] for letter_id, _ in duplicates]:
                 return held
-            new = self._fitting(sender, letters, ttl, quota)
+
+            new = self._within_quota(sender, letters, ttl, quota)
             if len(new) > 1:
                 with suppress(OSError):  # there may be room for fewer
                     return await self._add(new, letters, ttl)
@@ -78,7 +95,7 @@ class Box:
                 raise
 
     async def read(self, letters: Sequence[Held]) -> list[tuple[Held, bytes]]:
-        """Return letters with their envelopes, without those that have ended instead. Raises OSError."""
+        """Return letters with their envelopes, omitting those that are gone, expired or damaged. Raises OSError."""
         self.expire()
         rows = {held: self._rows[held.id] for held in letters if self.backlog.mails.get(held.id) is held}
         envelopes = await self._store.read(list(rows.values()))
@@ -91,62 +108,69 @@ class Box:
         return found
 
     def end(self, held: Held, end: End, cause: str = "") -> None:
-        """Take a letter out of the backlog, if it is there. Its row follows with the store's next `flush`."""
+        """Remove a letter from the backlog, if it is there. The store's next `flush` updates its row."""
         if self.backlog.mails.get(held.id) is not held:
             return
         self.backlog.remove(held)
         self._store.end(self._rows.pop(held.id), "its row holds no envelope" if end == "dead" else None)
         self._counts[end] += 1
         if cause := cause or _CAUSES.get(end, ""):
+            # Logging is deferred, so that letters that are dropped together share one line.
             if not self._losses and self._throttle.admit() is not None:
                 asyncio.get_running_loop().call_soon(self.log_losses)
             self._losses[cause] += 1
 
     def log_losses(self) -> None:
-        """Log the letters that were given up since the last call. A steady loss waits for its owner to call this."""
+        """Log the letters dropped since the last call. `Mail` calls this periodically, to cover throttled losses."""
         for cause, count in self._losses.items():
             logger.warning("Dropped %d of the messages for %s: %s", count, self.name, cause)
         self._losses.clear()
 
     def expire(self) -> None:
-        """End the letters whose time is over."""
+        """Remove the expired letters."""
         for held in self.backlog.expired(clock.uptime()):
             self.end(held, "expired")
 
-    def _hold(self, held: Held, number: int) -> None:
+    def _add_to_backlog(self, held: Held, number: int) -> None:
+        """Add a letter to the backlog, given the number of its row."""
         assert number > next(reversed(self._rows.values()), 0), "a restart must find the letters in the same order"
-        self._rows[held.id], held.lane = number, self._lane_of(held.sender)
+        held.lane = self._lane_of(held.sender)
+        self._rows[held.id] = number
         self.backlog.add(held)
         assert len(self._rows) == len(self.backlog.mails)
 
     async def _add(self, new: list[Held], letters: Sequence[tuple[str, bytes]], ttl: float) -> list[Held]:
+        """Write `new`, which describes the first of `letters`, in one transaction, and then add it to the backlog."""
         expires = self._store.clock.now() + ttl
         numbers = await self._store.add(self._receiver, new[0].sender, expires, letters[: len(new)])
         for held, number in zip(new, numbers, strict=True):
-            self._hold(held, number)
+            self._add_to_backlog(held, number)
         self._counts["stored"] += len(new)
         return new
 
-    def _fitting(
+    def _within_quota(
         self, sender: str, letters: Sequence[tuple[str, bytes]], ttl: float, quota: tuple[int, int]
     ) -> list[Held]:
         """Return the first letters that are new and within the quota. Raises MailboxFull if there is none."""
-        (count, size), mails = quota, self.backlog.mails
-        count = count - len(mails)
-        size = size - self.backlog.bytes
-        if count < len(letters) or size < sum(len(sealed) for _, sealed in letters):
+        max_count, max_bytes = quota
+        mails = self.backlog.mails
+        free_count = max_count - len(mails)
+        free_bytes = max_bytes - self.backlog.bytes
+        if free_count < len(letters) or free_bytes < sum(len(sealed) for _, sealed in letters):
             # Another sender's letters that have no handler may wait for ever, so they must not lock this sender out.
-            stuck = [held.size for held in mails.values() if held.is_stuck and held.sender != sender]
-            count = count + len(stuck)
-            size = size + sum(stuck)
+            skipped_sizes = [held.size for held in mails.values() if held.is_stuck and held.sender != sender]
+            free_count += len(skipped_sizes)
+            free_bytes += sum(skipped_sizes)
+
         new: dict[str, Held] = {}
-        for key, sealed in letters[: max(count, 0)]:
-            if (size := size - len(sealed)) < 0 or key in self._rows or key in new:
+        for letter_id, sealed in letters[: max(free_count, 0)]:
+            free_bytes -= len(sealed)
+            if free_bytes < 0 or letter_id in self._rows or letter_id in new:
                 break
-            new[key] = Held(key, sender, len(sealed), clock.uptime() + ttl)
+            new[letter_id] = Held(letter_id, sender, len(sealed), clock.uptime() + ttl)
         if not new:
             raise MailboxFull(
                 f"{len(mails)} messages of {self.backlog.bytes} bytes wait for {self._receiver}, "
-                f"and its quota is {quota[0]} of {quota[1]}: send again when it has collected some"
+                f"and its quota is {max_count} of {max_bytes}: send again when it has collected some"
             )
         return list(new.values())

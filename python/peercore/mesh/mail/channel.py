@@ -1,4 +1,11 @@
-"""How a holder's letters travel: in batches, and singly to 0.7.0 (docs/internals/formats/mesh_mail.md)."""
+"""The client side of the mail protocol (docs/internals/formats/mesh_mail.md).
+
+`Route` and `Outgoing` should not need to know what kind of peer they talk to. `Channel` sends batches to current
+members, sends single letters to release 0.7.0, and calls the local `Inbox` for letters to this member itself.
+
+It also adapts the batch size to the link. No verdict comes before a whole batch has arrived, so a large batch on a slow
+link would look like an unresponsive receiver. Batches start small, and double only while verdicts come quickly.
+"""
 
 from __future__ import annotations
 
@@ -23,35 +30,39 @@ if TYPE_CHECKING:
 _Item = TypeVar("_Item")
 
 _FIRST_BATCH_BYTES = 16 << 10
-_ITEM_BYTES = 32
-_QUICK_S = 0.5
-"""No verdict comes before a whole batch has arrived. So batches grow only while verdicts come within this time."""
-_SMALL_BYTES = 4096  # a larger batch yields to other small messages
-FAILURES = (NodeError, OSError, asyncio.TimeoutError)
+_ITEM_OVERHEAD_BYTES = 32  # the estimated size of a letter's serial and framing
+_FAST_RESPONSE_S = 0.5  # batches grow only while the first verdict comes within this time
+_SMALL_BYTES = 4096  # a larger batch is sent with low priority, so that it does not delay small messages
+FAILURES = (NodeError, OSError, asyncio.TimeoutError)  # the errors after which a request is worth retrying
 
 OnVerdicts = Callable[[int, list[Any]], object]
-"""Gets the place of a letter in its batch, and the verdicts on it and on the following ones. Each comes once."""
+"""Receives an index into the batch, and the verdicts from that index on. Each verdict is reported once."""
 
 
 class Channel:
-    """Requests have no timeout, which no large letter or slow handler would fit. A route ends a futile wait."""
+    """Sends a member's mail requests.
+
+    Requests have no timeout, since none would suit both large letters and slow handlers. The route cancels them
+    instead.
+    """
 
     def __init__(self, protocol: Protocol, members: MemberList, inbox: Inbox) -> None:
         self._node = protocol.node
         self._members = members
         self._inbox = inbox
         self._numbers = itertools.count()
-        self._offers: dict[tuple[str, int], OnVerdicts] = {}  # under way, by receiver and number
-        self._grown: dict[str, tuple[int, float]] = {}  # by peer: the bytes of its batches, and until when
+        self._offers: dict[tuple[str, int], OnVerdicts] = {}  # the offers in progress, by receiver and offer number
+        # By peer: its raised batch size in bytes, and when that expires.
+        self._batch_limits: dict[str, tuple[int, float]] = {}
         protocol.claim(PROGRESS_TYPE, self._on_progress)
 
     def takes_batches(self, peer_id: str) -> bool:
-        """Return whether a peer takes more than one letter at a time, and letters without a seal."""
+        """Return whether a peer accepts batches and unsealed letters. Release 0.7.0 accepts neither."""
         return peer_id == self._node.peer_id or self._members.understands(peer_id, BATCHES)
 
     def batch_for(self, peer_id: str, letters: Iterable[_Item]) -> list[_Item]:
-        """Return as many of the first letters as travel to a peer together."""
-        return first_of(letters, MAX_BATCH if self.takes_batches(peer_id) else 1, self._batch_bytes(peer_id))
+        """Return as many of the first letters as fit into one request to a peer."""
+        return first_batch(letters, MAX_BATCH if self.takes_batches(peer_id) else 1, self._batch_bytes(peer_id))
 
     async def offer(
         self, receiver: str, skipped_in: bytes | None, sender: str, items: list[list[Any]], on_verdicts: OnVerdicts
@@ -61,39 +72,43 @@ class Channel:
         An item is ``[serial, envelope]`` or ``[serial, type, payload]``. A verdict is True for a handled letter, or
         else ``["skip", epoch]`` or ``["refused", text]``.
         """
-        taken, size, begun = 0, _size_of(items), clock.monotonic()
+        reported = 0
+        size = _size_of(items)
+        sent_at = clock.monotonic()
 
-        def take(start: int, verdicts: list[Any]) -> None:
-            nonlocal taken
-            if not taken:
-                self._on_first_verdict(receiver, size, begun)
-            new = verdicts[taken - start : len(items) - start] if 0 <= start <= taken else []
+        def report(start: int, verdicts: list[Any]) -> None:
+            """Pass on the verdicts that are new. The final response repeats those of the progress messages."""
+            nonlocal reported
+            if not reported:
+                self._adapt_batch_size(receiver, size, sent_at)
+            new = verdicts[reported - start : len(items) - start] if 0 <= start <= reported else []
             if new := list(itertools.takewhile(_is_verdict, new)):
-                taken += len(new)
-                on_verdicts(taken - len(new), new)
+                reported += len(new)
+                on_verdicts(reported - len(new), new)
 
         if receiver == self._node.peer_id:
-            response = await self._inbox.receive(receiver, skipped_in, sender, items, take)
-        elif len(items) == 1 and len(items[0]) == 2 and not self.takes_batches(receiver):
+            response = await self._inbox.receive(receiver, skipped_in, sender, items, report)
+        elif len(items) == 1 and len(items[0]) == 2 and not self.takes_batches(receiver):  # one sealed letter for 0.7.0
             single = await self.request(receiver, "offer", skipped_in, items[0][1])
-            verdict = True if word_of(single) == "handled" else single
+            verdict = True if status_of(single) == "handled" else single
             response = ["taken", [verdict], None] if _is_verdict(verdict) else single
         else:
             key = receiver, next(self._numbers)
-            self._offers[key] = take
+            self._offers[key] = report
             try:
                 response = await self._request_batch(receiver, size, "offer", key[1], skipped_in, sender, items)
             finally:
                 del self._offers[key]
+
         match response:
             case ["taken", list(verdicts), ending, *_]:
-                take(0, verdicts)
-                if taken or ending is not None:
+                report(0, verdicts)
+                if reported or ending is not None:
                     return ending
         return response or ["invalid", "the response is empty"]
 
     async def ask_for_handlers(self, receiver: str, skipped_in: bytes | None) -> Any:
-        """Return a receiver's response to an offer without a letter."""
+        """Make an empty offer. The response is "rewind" if the receiver's epoch has changed, and "skip" if not."""
         if receiver == self._node.peer_id:
             return await self._inbox.receive_one(receiver, skipped_in, None)
         return await self.request(receiver, "offer", skipped_in, None)
@@ -103,10 +118,10 @@ class Channel:
         if not self.takes_batches(hub):
             return [await self.request(hub, "put", receiver, *items[0])]
         size = _size_of(items)
-        begun = clock.monotonic()
+        sent_at = clock.monotonic()
         match response := await self._request_batch(hub, size, "put", receiver, items):
             case ["taken", [_, *_] as states, *_]:
-                self._on_first_verdict(hub, size, begun)
+                self._adapt_batch_size(hub, size, sent_at)
                 return list(states[: len(items)])
         return [response]
 
@@ -120,44 +135,50 @@ class Channel:
         return self._node.request(peer_id, BATCH_TYPE, request, timeout=None)
 
     def _batch_bytes(self, peer_id: str) -> int:
-        size, until = self._grown.get(peer_id, (0, 0.0))
+        size, until = self._batch_limits.get(peer_id, (0, 0.0))
         return size if clock.monotonic() < until else _FIRST_BATCH_BYTES
 
-    def _on_first_verdict(self, peer_id: str, size: int, begun: float) -> None:
-        if 2 * size > _FIRST_BATCH_BYTES:
+    def _adapt_batch_size(self, peer_id: str, size: int, sent_at: float) -> None:
+        """Double a peer's batch size after a quick response, and reset it after a slow one."""
+        if 2 * size > _FIRST_BATCH_BYTES:  # a small batch says nothing about the bandwidth
             now = clock.monotonic()
-            self._grown = {key: each for key, each in self._grown.items() if each[1] > now and key != peer_id}
-            if now < begun + _QUICK_S:
-                self._grown[peer_id] = min(2 * size, MAX_BATCH_BYTES), now + 2 * _QUICK_S
+            self._batch_limits = {
+                other_id: (limit, expires_at)
+                for other_id, (limit, expires_at) in self._batch_limits.items()
+                if expires_at > now and other_id != peer_id
+            }
+            if now < sent_at + _FAST_RESPONSE_S:
+                self._batch_limits[peer_id] = min(2 * size, MAX_BATCH_BYTES), now + 2 * _FAST_RESPONSE_S
 
     def _on_progress(self, message: Message) -> None:
+        """Receive verdicts that the receiver sends ahead of its response, for example before a slow handler."""
         match message.payload:
-            case [int(number), int(start), list(verdicts), *_] if take := self._offers.get((message.sender, number)):
-                take(start, verdicts)
+            case [int(number), int(start), list(verdicts), *_] if report := self._offers.get((message.sender, number)):
+                report(start, verdicts)
 
 
-def first_of(letters: Iterable[_Item], count: int, size: int) -> list[_Item]:
+def first_batch(letters: Iterable[_Item], count: int, size: int) -> list[_Item]:
     """Return up to `count` of the first letters, of `size` bytes in all, and at least one if there is any."""
     batch: list[Any] = []
     for letter in itertools.islice(letters, count):
         batch.append(letter)
-        size -= batch[-1].size + _ITEM_BYTES
+        size -= batch[-1].size + _ITEM_OVERHEAD_BYTES
         if size < 0:
             return batch[:-1] or batch
     return batch
 
 
 def _size_of(items: list[list[Any]]) -> int:
-    return sum(len(item[-1]) + _ITEM_BYTES for item in items)
+    return sum(len(item[-1]) + _ITEM_OVERHEAD_BYTES for item in items)
 
 
-def word_of(response: Any) -> Any:
-    """Return the first field of a response."""
+def status_of(response: Any) -> Any:
+    """Return a response's status, such as "stored" or "skip", or None if the response is malformed."""
     return response[0] if type(response) is list and response else None
 
 
-def refusal_in(response: Any) -> NodeError:
-    """Return the error that a response stands for."""
+def error_from(response: Any) -> NodeError:
+    """Return the exception to raise for an error response, or for a malformed one."""
     match response:
         case [str(reason), str(text), *_] if reason in REFUSALS:
             return REFUSALS[reason](text[:1000])

@@ -1,8 +1,12 @@
-"""Finds the letter whose handler keeps ending the process (docs/internals/formats/mesh_mail.md).
+"""Detects poison messages, whose handlers crash the process (docs/internals/formats/mesh_mail.md).
 
-A dying process writes nothing, so a crash is counted before the handler runs, and taken back if it does not come. That
-costs a synced write. So it is done only after a run that has crashed, and only for each sender's first letter, which is
-the one that the crash can have cut short. A new handler begins a new epoch, in which another letter may be the first.
+Such a message is never acknowledged, so it would be redelivered after every restart. The `Dispatcher` reports each
+handler's start and end here, and uses the crash counts to isolate a suspect and finally to make it a dead letter.
+
+A dying process writes nothing, so a crash is counted before the handler runs, and the count is undone if the process
+survives. That costs a synced write. It is therefore done only after a run that has crashed, and only for each sender's
+first letter, which is the one that the crash can have interrupted. A new handler begins a new epoch, in which another
+letter may be the first.
 """
 
 from __future__ import annotations
@@ -20,36 +24,50 @@ from peercore.base.atomic_file import atomic_write
 from peercore.base.owners import hand_over
 from peercore.mesh.member_list import logger
 
-MAX_CRASHES = 5
-ALONE_AFTER = 2
+MAX_CRASHES = 5  # after this many, a message becomes a dead letter
+ALONE_AFTER = 2  # after this many crashes, a message's handler runs with no other handler beside it
 _FILE = "crashes.cbor"
 _VERSION = 1
-_MAX_SENDERS = 1000  # whose first letters one run counts
+_MAX_SENDERS = 1000  # limits the first letters that one run counts, since each costs a synced write
 
 
-def _exit_of_a_task() -> SystemExit | None:
-    """Return the exit after which `asyncio.run` is cancelling all tasks. One from a signal handler is a stop instead.
+def _exit_raised_by_task() -> SystemExit | None:
+    """Return the `SystemExit` that a task has raised, if that is why `asyncio.run` is cancelling all tasks.
 
-    Only a callback of the loop sees it, since a cancelled task is handling an exception of its own.
+    An exit from a signal handler is a requested shutdown, and does not count. This must run in a callback of the loop,
+    because inside a cancelled task `sys.exc_info` shows the cancellation instead.
     """
     _, error, trace = sys.exc_info()
-    is_of_task = any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame, _ in traceback.walk_tb(trace))
-    return error if isinstance(error, SystemExit) and is_of_task else None
+    is_from_task = any(frame.f_code.co_flags & inspect.CO_COROUTINE for frame, _ in traceback.walk_tb(trace))
+    return error if isinstance(error, SystemExit) and is_from_task else None
 
 
 class Crashes:
-    """`counts` has the crashes by the id of a letter, including one in advance for those that are `running`."""
+    """The crash counts of one member, which are kept in ``crashes.cbor`` if it has a state directory.
+
+    Attributes
+    ----------
+    counts
+        The number of crashes by message id, including the one that is counted in advance.
+    running
+        The ids of the messages whose count currently includes such a crash in advance.
+    """
 
     def __init__(self, folder: Path | None) -> None:
         self.counts: dict[str, int] = {}
         self.running: set[str] = set()
         self._path = folder and folder / _FILE
-        self._senders: set[tuple[str, bytes]] = set()  # each with the epoch of its counted letter
-        self._follows_crash = self._is_in_use = False
+        # The pairs of sender and epoch whose first letter was counted.
+        self._counted_senders: set[tuple[str, bytes]] = set()
+        self._follows_crash = False  # whether the previous run has crashed
+        # This is saved as true from the first handler until `close`, so finding it true in the file reveals a crash.
+        self._is_in_use = False
 
     def open(self, is_handled: Callable[[str], bool]) -> None:
-        """Read what the last run has left. Counting begins anew if that cannot be read."""
-        self.counts, self.running, self._senders = {}, set(), set()
+        """Load the previous run's counts, except those of handled messages. An unreadable file counts as empty."""
+        self.counts = {}
+        self.running = set()
+        self._counted_senders = set()
         self._follows_crash = self._is_in_use = False
         with suppress(OSError, ValueError, TypeError):
             match self._path and cbor.decode(self._path.read_bytes()):
@@ -58,16 +76,20 @@ class Crashes:
                     self.counts = {key: int(count) for key, count in counts.items() if not is_handled(str(key))}
 
     def close(self) -> None:
-        """Note that this run has ended in good order."""
+        """Record that this run has shut down gracefully."""
         if self._is_in_use:
             self._is_in_use = False
             self._save()
 
     def before_handler(self, sender: str, epoch: bytes, message_id: str) -> None:
-        """Leave what the next run needs if this handler ends the process."""
-        is_first = self._follows_crash and (sender, epoch) not in self._senders and len(self._senders) < _MAX_SENDERS
+        """Save what the next run needs to know if this handler crashes the process."""
+        is_first = (
+            self._follows_crash
+            and (sender, epoch) not in self._counted_senders
+            and len(self._counted_senders) < _MAX_SENDERS
+        )
         if is_first or message_id in self.counts:
-            self._senders.add((sender, epoch))
+            self._counted_senders.add((sender, epoch))
             self.running.add(message_id)
             self.counts[message_id] = self.counts.get(message_id, 0) + 1
         elif self._is_in_use:
@@ -76,9 +98,9 @@ class Crashes:
         self._save()
 
     def after_handler(self, message_id: str, error: BaseException | None) -> None:
-        """Settle a letter's count. After a `SystemExit` the member may still stop in good order, but it is a crash."""
+        """Update a letter's count. A handler's `SystemExit` counts as a crash, even if the shutdown is graceful."""
         if error is None:
-            self.counts.pop(message_id, None)  # its mark makes the entry in the file void
+            self.counts.pop(message_id, None)  # no write is needed, since `open` ignores handled messages
         elif isinstance(error, SystemExit | KeyboardInterrupt):
             self.counts.setdefault(message_id, 1)
             self._save()
@@ -89,11 +111,12 @@ class Crashes:
     def after_cancellation(self, message_id: str) -> None:
         """Settle the count of a cancelled handler, which may have called `sys.exit` in a task of its own."""
         asyncio.get_running_loop().call_soon(
-            lambda: self.after_handler(message_id, _exit_of_a_task() or asyncio.CancelledError())
+            lambda: self.after_handler(message_id, _exit_raised_by_task() or asyncio.CancelledError())
         )
 
     def after_failure_at_stop(self, message_id: str) -> None:
-        """Count a letter that comes again. Its handler may have caused the stop, and would do so at every start."""
+        """Count a failure during shutdown as a crash. The handler may have caused the shutdown, and would again."""
+        # A message in `running` has been counted in advance already.
         self.counts[message_id] = self.counts.get(message_id, 0) + (message_id not in self.running)
         self.running.discard(message_id)
         self._save()
@@ -112,6 +135,7 @@ class Crashes:
             self._save()
 
     def _save(self) -> None:
+        """Write the file, or delete it if there is nothing to record."""
         try:
             if self._path and (self._is_in_use or self.counts):
                 with atomic_write(self._path, mode=0o600) as file:

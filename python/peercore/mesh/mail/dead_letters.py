@@ -23,7 +23,7 @@ _Result = TypeVar("_Result")
 COUNT_SECTION = "dead letters"  # in the membership record, for the dashboards of other members
 MAX_COUNT = 10_000
 MAX_BYTES = 64 << 20
-_SPARE_BYTES = 1 << 20  # of the disk, for the member's other files
+_SPARE_BYTES = 1 << 20  # disk space that is left free for the member's other files
 _FILE = "dead_letters.db"
 _VERSION = 1
 _SCHEMA = (
@@ -64,7 +64,7 @@ class Summary(NamedTuple):
 
 
 class DeadLetterStore:
-    """The file is created for the first dead letter. With the folder None, the store is in memory.
+    """A member's dead letters. The file is created for the first one. If `folder` is None, they are kept in memory.
 
     The coroutines raise OSError, and return when their changes are on disk.
 
@@ -176,6 +176,7 @@ class DeadLetterStore:
         await self._save_results()
 
     async def _save_results(self) -> None:
+        """Write the results that `finish_replay` has collected. After a failure they remain for the next call."""
         results = dict(self._unsaved_results)
 
         def write(db: sqlite3.Connection) -> int:
@@ -192,6 +193,7 @@ class DeadLetterStore:
                 self._unsaved_results.pop(message_id, None)
 
     async def _change(self, statement: str, rows: list[tuple[str, ...]]) -> int:
+        """Run a statement once for each row of parameters, and return the number of changed rows."""
         if not self._exists():
             return 0
         return await self._transact(lambda db: db.executemany(statement, rows).rowcount)
@@ -211,12 +213,14 @@ class DeadLetterStore:
         return path.stat().st_ino if path is not None and path.exists() else None
 
     def _exists(self) -> bool:
+        """Return whether there is a database to read. Readers check this first, since connecting would create one."""
         if self._is_connected or self._lock.locked():
             return True
         path = self._database.path
         return path is not None and path.exists() and path.stat().st_size > 0  # a full disk leaves an empty file
 
     async def _transact(self, work: Callable[[sqlite3.Connection], _Result]) -> _Result:
+        """Run `work` in a transaction, connecting first if necessary."""
         async with self._lock:
             if self._database.path is None and not self._is_open:
                 raise self._database.unusable("the member has stopped")

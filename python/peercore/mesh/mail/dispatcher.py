@@ -1,5 +1,8 @@
 """Runs the handler of a message until it succeeds or the message becomes a dead letter.
 
+Handlers can fail, hang, crash the process or stop the mesh, and none of that may lose or reorder messages. `Inbox`
+passes new messages to the `Dispatcher`, and `Replayer` passes dead letters.
+
 A message is retried in place. It keeps its sender's turn and stays unacknowledged, so that to its sender and to hubs
 the retries look like one slow handler. Each attempt has a task of its own, and only those tasks count as running
 handlers. The wait between two attempts therefore neither delays a shutdown nor counts towards the message's crashes.
@@ -42,9 +45,9 @@ if TYPE_CHECKING:
     from peercore.node.protocol import Protocol
 
 _MISSING_HANDLER_S = 5.0  # the delay of the warning, since many programs set their handlers just after the start
-_SLOW_HANDLER_S = 60.0
+_SLOW_HANDLER_S = 60.0  # the delay before a slow handler is logged, and the limit of the waits for isolation
 _CHECK_INTERVAL_S = 0.5  # how soon a message that waits for a retry notices a removal or a discard
-_STORE_AGAIN_S = 60.0
+_STORE_AGAIN_S = 60.0  # the delay before a dead letter that could not be stored is tried again
 _MAX_UNSTORED = 20_000
 _MAX_ERROR_LENGTH = 1000
 _REPLAY_EPOCH = b"replay"  # after a crash, a sender's first replay is a suspect as well as its first new message
@@ -64,6 +67,8 @@ class Unfinished(Enum):
 
 
 class _Retry(NamedTuple):
+    """The result of a failed attempt that is to be repeated after `delay` seconds."""
+
     delay: float
     error: str
 
@@ -90,7 +95,7 @@ class Delivery:
 
 
 class Dispatcher:
-    """Callers hold the sender's `turn` during `start` and `finish`.
+    """Holds a member's handlers and runs them. Callers hold the sender's `turn` lock during `start` and `finish`.
 
     Attributes
     ----------
@@ -125,8 +130,8 @@ class Dispatcher:
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._is_open = False
         self._closed = asyncio.Event()
-        self._alone: Delivery | None = None  # see `_wait_for_isolation`
-        self._alone_until = 0.0
+        self._isolated: Delivery | None = None  # the suspected poison message that runs alone
+        self._isolated_until = 0.0
         # The errors of skipped messages, by id. Each holder offers its copy, which must not run the handler again.
         self._unstored: dict[str, str] = {}
         self._store_again_at = math.inf
@@ -183,7 +188,7 @@ class Dispatcher:
         """Return whether a handler may start for a message of this sender."""
         if not self._is_open or self._members.own.is_removed:
             return False
-        return self._gate.takes_more or (self._cannot_wait(sender_id) and not self._gate.is_closed)
+        return self._gate.takes_more or (self._is_lost_at_stop(sender_id) and not self._gate.is_closed)
 
     def turn(self, sender_id: str) -> asyncio.Lock:
         """Return the lock that lets a sender's messages run one at a time. Await `until_ready` after acquiring it."""
@@ -215,7 +220,7 @@ class Dispatcher:
             result = await self._result_of(delivery, delivery.attempt)
         while isinstance(result, _Retry):
             await self._wait_for_retry(delivery, result.delay)
-            if self._cannot_wait(delivery.sender_id) and not self._gate.takes_more:
+            if self._is_lost_at_stop(delivery.sender_id) and not self._gate.takes_more:
                 return await self._give_up(delivery, result.error)
             # The handler may have modified the payload.
             delivery.message = replace(delivery.message, payload=cbor.decode(delivery.letter.payload))
@@ -225,11 +230,12 @@ class Dispatcher:
     def _renew_epoch(self) -> None:
         self.epoch = randomness.token(EPOCH_BYTES)
 
-    def _cannot_wait(self, sender_id: str) -> bool:
-        """What an ephemeral member sends to itself cannot wait for the next start."""
+    def _is_lost_at_stop(self, sender_id: str) -> bool:
+        """Return whether the sender is this member and is ephemeral, so that nobody could redeliver after a restart."""
         return sender_id == self._members.own.peer_id and not self._store.has_folder
 
     def _is_wanted(self, delivery: Delivery) -> bool:
+        """Return whether a delivery should go on. A shutdown, a removal or a discard cancels it."""
         if not self.accepts_from(delivery.sender_id):
             return False
         if delivery.is_replay:
@@ -239,10 +245,12 @@ class Dispatcher:
     # -- before an attempt
 
     def _needs_checks(self, message_id: str) -> bool:
+        """Return whether a message must go through `_checked_attempt` instead of the fast path in `start`."""
         is_suspect = self._crashes.counts.get(message_id, 0) >= ALONE_AFTER
-        return is_suspect or self._alone is not None or message_id in self._unstored
+        return is_suspect or self._isolated is not None or message_id in self._unstored
 
     async def _checked_attempt(self, delivery: Delivery, may_begin: Callable[[], bool]) -> Unfinished | _Retry | None:
+        """Make one attempt, unless the message has finally failed before, is a poison message, or is cancelled."""
         message = delivery.message
         if message.id in self._unstored and not delivery.is_replay:
             return await self._give_up(delivery, self._unstored[message.id])
@@ -258,22 +266,23 @@ class Dispatcher:
             delivery.attempt = start_eagerly(self._attempt(delivery))
             return await self._result_of(delivery, delivery.attempt)
         finally:
-            if self._alone is delivery:
-                self._alone = None
+            if self._isolated is delivery:
+                self._isolated = None
 
     async def _wait_for_isolation(self, delivery: Delivery) -> None:
         """Let a message that has met several crashes run alone, so that the next one is blamed on no other message."""
 
-        def is_other_alone() -> bool:
-            return self._alone is not None and clock.monotonic() < self._alone_until
+        def is_other_isolated() -> bool:
+            return self._isolated is not None and clock.monotonic() < self._isolated_until
 
-        await poll_until(lambda: not (is_other_alone() and self._is_open))
+        await poll_until(lambda: not (is_other_isolated() and self._is_open))
         if self._crashes.counts.get(delivery.message.id, 0) >= ALONE_AFTER:
-            self._alone = delivery
-            self._alone_until = math.inf
+            self._isolated = delivery
+            self._isolated_until = math.inf
             await poll_until(lambda: not (self.running and self._is_open), _SLOW_HANDLER_S)
+            # Handlers that are still running must not be blamed if the suspect crashes the process.
             self._crashes.take_back(self._crashes.running)
-            self._alone_until = clock.monotonic() + _SLOW_HANDLER_S
+            self._isolated_until = clock.monotonic() + _SLOW_HANDLER_S
 
     async def _wait_for_retry(self, delivery: Delivery, delay: float) -> None:
         retry_at = clock.monotonic() + delay
@@ -323,6 +332,7 @@ class Dispatcher:
         return None
 
     async def _with_warning(self, handling: Any, message: MailMessage) -> None:
+        """Await an async handler, and log a warning if it is slow."""
         text = "The handler of %.300r has not returned for %g s, and later mail waits for it"
         loop = self._protocol.node._runtime.loop or asyncio.get_running_loop()
         warning = loop.call_later(_SLOW_HANDLER_S, self._warn, text, message, _SLOW_HANDLER_S)
@@ -334,6 +344,7 @@ class Dispatcher:
     async def _result_of(
         self, delivery: Delivery, attempt: asyncio.Task[Unfinished | _Retry | None]
     ) -> Unfinished | _Retry | None:
+        """Wait for an attempt. Cancelling this call cancels it too, unless its handler is stopping the mesh."""
         if not attempt.done():
             # Awaiting the task itself would not tell a leaked `CancelledError` from a cancellation of this task.
             ended = attempt.get_loop().create_future()
@@ -355,7 +366,7 @@ class Dispatcher:
             return await self._after_abort(delivery, error)
 
     def _mark_handled(self, delivery: Delivery) -> bool:
-        """Return False if the store must be flushed before the message is acknowledged."""
+        """Record a message as handled. Return False if the store must be flushed before it is acknowledged."""
         self._counts["received"] += 1
         self.on_success(delivery.sender_id)
         return self._store.note_received(delivery.sender_id, delivery.letter.serial)
@@ -363,13 +374,14 @@ class Dispatcher:
     # -- after a failure
 
     async def _after_exception(self, delivery: Delivery, error: BaseException) -> Unfinished | _Retry | None:
+        """Decide between a retry, a redelivery after the next start, and a dead letter."""
         message = delivery.message
         policy = delivery.registration.policy
         delivery.retry_state = delivery.retry_state or RetryState()
         delay = delivery.retry_state.after_exception(error, policy)
         self._log_failure(message, error, delay)
         is_ordinary = not isinstance(error, RetryLater | DoNotRetry)
-        if is_ordinary and not self._cannot_wait(delivery.sender_id):
+        if is_ordinary and not self._is_lost_at_stop(delivery.sender_id):
             # Retries restart with the member, so a handler that always stops it would never use them up.
             is_retried_after_restart = delay is not None and self._gate.is_closed
             if is_retried_after_restart or await self._gate.postpones():
@@ -413,6 +425,7 @@ class Dispatcher:
         return None
 
     def _note_unstored(self, message: MailMessage, error: str, cause: OSError) -> None:
+        """Remember a failed message that could not be stored, and when `recall_unstored` should try again."""
         if message.id not in self._unstored:
             logger.error(
                 "%.300r stays with its sender, because it cannot be stored as a dead letter: %s", message, cause

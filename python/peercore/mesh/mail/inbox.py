@@ -1,15 +1,19 @@
 """The receiving side: opens the offered letters, and passes each to the `Dispatcher` once.
 
+The sender and several hubs may offer the same letter, even at the same time. The inbox therefore processes one sender's
+batches one after another, and checks each letter against the store's marks. `Mail` calls it for offers from the
+network, and `Channel` for a member's letters to itself.
+
 ======== ============================================== ==========================================================
 State    The offered letter                             Next
 ======== ============================================== ==========================================================
-queued   waits for the earlier ones from its sender     opened; or left out, if its batch is given up or ends early
-opened   has a known sender, type and payload           running; or it is a repeat, or skipped, or refused
-running  is with its handler, or waits for a retry      noted, if handled or a dead letter; else skipped or gone
-noted    has a mark that outlives this process          confirmed, before the batch waits or after `_SLICE_S`
+queued   waits for the earlier ones from its sender     opened; or left out, if its batch is abandoned or ends
+opened   has a known sender, type and payload           running; or it is a duplicate, or skipped, or refused
+running  is with its handler, or waits for a retry      marked (handled or a dead letter), skipped, or left out
+marked   has a mark that survives this process          acknowledged, before the batch waits or yields to the loop
 ======== ============================================== ==========================================================
 
-A sender's next letter stays queued until this one is noted. So a crash repeats at most one letter of each sender.
+A sender's next letter stays queued until this one is marked, so a crash redelivers at most one letter of each sender.
 """
 
 from __future__ import annotations
@@ -35,30 +39,32 @@ if TYPE_CHECKING:
 
 logger = get_logger("peercore.mesh")
 
-_SLICE_S = 0.005  # a batch keeps the loop for so long at a time
+_TIME_SLICE_S = 0.005  # a batch yields to the event loop after this time
 
 
 @dataclass(eq=False)
 class _Batch:
-    """One offer. `report` gets the place of the first verdict that it has not had yet, and the verdicts from there."""
+    """One offer in progress. `report` sends verdicts ahead of the response, along with the index of the first."""
 
     holder: str
     sender: str
     skipped_in: bytes | None
     report: Callable[[int, list[Any]], object]
     verdicts: list[Any] = field(default_factory=list)
-    reported: int = 0
-    is_given_up: bool = False  # by its holder
-    has_turn: bool = False
+    reported: int = 0  # how many of the verdicts have been sent ahead
+    is_abandoned: bool = False  # the holder no longer waits for the response, or has made a newer offer
+    has_turn: bool = False  # the batch has acquired its sender's lock, so a handler may be running
 
-    def confirm(self) -> None:
-        if self.reported < len(self.verdicts) and not self.is_given_up:
-            start, self.reported = self.reported, len(self.verdicts)
+    def report_progress(self) -> None:
+        """Send the verdicts that the holder has not received yet."""
+        if self.reported < len(self.verdicts) and not self.is_abandoned:
+            start = self.reported
+            self.reported = len(self.verdicts)
             self.report(start, self.verdicts[start:])
 
 
 class Inbox:
-    """Handles each sender's letters one at a time. The store notes which were handled."""
+    """Processes the offers that a member receives, one letter of each sender at a time."""
 
     def __init__(
         self, protocol: Protocol, members: MemberList, store: Store, dispatcher: Dispatcher, counts: Counter[str]
@@ -68,7 +74,8 @@ class Inbox:
         self._store = store
         self._dispatcher = dispatcher
         self._counts = counts
-        self._batches: dict[_Batch, tuple[asyncio.Task[Any], asyncio.Future[Any]]] = {}  # with task and response
+        # Each offer in progress, with the task that processes it and the future that its response waits for.
+        self._batches: dict[_Batch, tuple[asyncio.Task[Any], asyncio.Future[Any]]] = {}
         self._throttle = LogThrottle(10, 60.0)
 
     @property
@@ -89,7 +96,7 @@ class Inbox:
         for batch, (task, response) in list(self._batches.items()):
             if batch.sender in self._dispatcher.running:
                 # The handler may be stopping the mesh, whose node would wait for this response.
-                batch.confirm()
+                batch.report_progress()
                 response.cancel()
             else:
                 finishing.append(task)
@@ -100,23 +107,27 @@ class Inbox:
     async def receive(
         self, holder: str, skipped_in: bytes | None, sender: str, items: list[Any], report: Callable[..., object]
     ) -> list[Any]:
-        """Return the response to an offer of one sender's letters."""
+        """Process an offer of one sender's letters, and return ``["taken", verdicts, ending]``.
+
+        The verdicts cover the first letters. `ending` is None, or the response that says why the rest was left out.
+        """
         for earlier in self._batches:  # a holder makes one offer at a time for each sender
-            earlier.is_given_up |= (earlier.holder, earlier.sender) == (holder, sender)
+            earlier.is_abandoned |= (earlier.holder, earlier.sender) == (holder, sender)
         batch = _Batch(holder, sender, skipped_in, report)
         # A handler outlives a request that is given up, so that a lost link does not make it run twice.
-        work = self._protocol.spawn(self._take_all(batch, items))
-        self._batches[batch] = work, (response := asyncio.shield(work))
+        work = self._protocol.spawn(self._process_batch(batch, items))
+        response = asyncio.shield(work)
+        self._batches[batch] = work, response
         work.add_done_callback(lambda _: self._batches.pop(batch))
         try:
             return ["taken", batch.verdicts, await response]
         finally:
-            batch.is_given_up = True
+            batch.is_abandoned = True
             if not (batch.has_turn or self._protocol.has_outlived_its_loop):
                 work.cancel()  # or abandoned offers would pile up behind a message that is retried for hours
 
     async def receive_one(self, holder: str, skipped_in: bytes | None, sealed: bytes | None) -> Any:
-        """Return the response to an offer as 0.7.0 makes it. One without a letter asks for a change of handlers."""
+        """Respond to an offer of a single letter, as 0.7.0 makes it. An empty offer asks if the epoch has changed."""
         if sealed is None:
             return ["skip" if skipped_in in (None, self.epoch) else "rewind", self.epoch]
         try:
@@ -124,43 +135,48 @@ class Inbox:
         except ValueError as error:
             return self._refuse(holder, error)
         _, verdicts, ending = await self.receive(holder, skipped_in, sender, [letter], lambda *_: None)
-        return ending if not verdicts else ["handled", self.epoch] if verdicts[0] is True else verdicts[0]
+        if not verdicts:
+            return ending
+        if verdicts[0] is True:
+            return ["handled", self.epoch]
+        return verdicts[0]
 
-    async def _take_all(self, batch: _Batch, items: list[Any]) -> list[Any] | None:
-        """Return the response that ends the batch early, if any."""
+    async def _process_batch(self, batch: _Batch, items: list[Any]) -> list[Any] | None:
+        """Add a verdict on each letter to the batch. Return the response that ends the batch early, if any."""
         async with self._dispatcher.turn(batch.sender):
             batch.has_turn = True
             await self._dispatcher.until_ready(batch.sender)
-            pause_at = clock.monotonic() + _SLICE_S
+            pause_at = clock.monotonic() + _TIME_SLICE_S
             for item in items:
-                if ending := self._ending_of(batch):
+                if ending := self._reason_to_stop(batch):
                     return ending
-                verdict = self._take(batch, item)
+                verdict = self._process_letter(batch, item)
                 if type(verdict) is Delivery:
-                    batch.confirm()
-                    unfinished = await self._dispatcher.finish(verdict, lambda: not self._ending_of(batch))
+                    batch.report_progress()
+                    unfinished = await self._dispatcher.finish(verdict, lambda: not self._reason_to_stop(batch))
                     if unfinished is None:
                         verdict = True
                     elif unfinished is Unfinished.SKIPPED:
                         verdict = self._skip(batch)
                     else:
-                        return self._ending_of(batch) or ["invalid", "the delivery was interrupted"]
+                        return self._reason_to_stop(batch) or ["invalid", "the delivery was interrupted"]
                 batch.verdicts.append(verdict)
+
                 if clock.monotonic() > pause_at and item is not items[-1]:
-                    batch.confirm()
+                    batch.report_progress()
                     await asyncio.sleep(0)
-                    pause_at = clock.monotonic() + _SLICE_S
+                    pause_at = clock.monotonic() + _TIME_SLICE_S
         return None
 
-    def _ending_of(self, batch: _Batch) -> list[Any] | None:
+    def _reason_to_stop(self, batch: _Batch) -> list[Any] | None:
         """Return the response that ends a batch, if its next letter must not be handled."""
-        if batch.is_given_up or not self._dispatcher.accepts_from(batch.sender):
+        if batch.is_abandoned or not self._dispatcher.accepts_from(batch.sender):
             return ["invalid", "the receiver is stopping, or has a newer offer"]
         if batch.skipped_in is not None and batch.skipped_in != self.epoch:
             return ["rewind", self.epoch]
         return None
 
-    def _take(self, batch: _Batch, item: Any) -> Any:
+    def _process_letter(self, batch: _Batch, item: Any) -> Any:
         """Return the verdict on a letter, or a `Delivery` that has yet to finish."""
         sender = batch.sender
         try:
@@ -171,7 +187,9 @@ class Inbox:
         if letter is None:
             self._counts["repeats"] += 1
             return True
+
         member = self._members.acting(sender)
+        # A sender that the member list lacks may have left long ago, so its letter carries a proof of its name.
         name = member.name if member and member.peer_id == sender else self._members.name_in(sender, letter.proof)
         if name is None:
             self._counts["dropped"] += 1
@@ -180,6 +198,7 @@ class Inbox:
             self._counts["unhandled"] += 1
             self._dispatcher.report_missing_handler(letter.type)
             return self._skip(batch)
+
         message = MailMessage(name, letter.type, payload, letter.serial.message_id(sender))
         delivery = Delivery(sender, letter, message, registration)
         return True if self._dispatcher.start(delivery) else delivery
@@ -190,10 +209,11 @@ class Inbox:
         return ["skip", batch.skipped_in]
 
     def _open(self, batch: _Batch, item: Any) -> Letter | None:
-        """Return a letter, or None for a repeat. Raises ValueError."""
+        """Return the letter in an item of an offer, or None for a duplicate. Raises ValueError."""
         match item:
             case _ if type(item) is Letter:  # class patterns are slow, and every letter passes here
                 letter = item
+            # An unsealed letter is accepted only from its sender, whom the link has authenticated.
             case [serial, message_type, payload, *_] if (
                 type(message_type) is str and type(payload) is bytes and batch.holder == batch.sender
             ):
@@ -209,6 +229,7 @@ class Inbox:
         return None if self._store.is_handled(batch.sender, letter.serial) else letter
 
     def _refuse(self, holder: str, error: ValueError) -> list[str]:
+        """Count and log an invalid letter, and return the verdict that makes its holder drop it."""
         self._counts["invalid"] += 1
         if self._throttle.admit() is not None:
             logger.warning("A message that %s has delivered is refused: %s", holder, error)

@@ -1,4 +1,9 @@
-"""A message as it is stored and sent: signed, then sealed for its receiver (docs/internals/formats/mesh_mail.md)."""
+"""The format of a letter, and the constants of the mail protocol (docs/internals/formats/mesh_mail.md).
+
+Hubs store letters, but must not be able to read or forge them. The sender therefore signs a letter and then encrypts it
+for the receiver. The signature covers the receiver's id, so that the receiver cannot pass the letter on to another
+member as the sender's. `Outgoing` seals letters, and `Inbox` opens them.
+"""
 
 from __future__ import annotations
 
@@ -10,16 +15,20 @@ from peercore.node.errors import MessageTooLarge
 from peercore.sealing import seal, unseal
 from peercore.signed import Format
 
-REQUEST_TYPE = "peercore.mesh.mail.1"
+REQUEST_TYPE = "peercore.mesh.mail.1"  # the requests that all releases understand
 BATCH_TYPE = "peercore.mesh.mail.2"
-PROGRESS_TYPE = "peercore.mesh.mail.2.progress"
-MAX_BATCH, MAX_BATCH_BYTES = 500, 256 << 10  # a larger letter travels alone
+PROGRESS_TYPE = "peercore.mesh.mail.2.progress"  # verdicts that are sent ahead of a batch's response
+MAX_BATCH = 500  # letters
+MAX_BATCH_BYTES = 256 << 10  # a larger letter is sent alone
 SESSION_BYTES = 8
-_FORMAT = Format("mesh letter", 1, (str, bytes, str, bytes, [bytes]))
+_FORMAT = Format("mesh letter", 1, (str, bytes, str, bytes, [bytes]))  # the receiver's id, then the `Letter`
 
 
 class Serial(NamedTuple):
-    """A letter's number. Each start has a new session, so a folder from a backup repeats no serial."""
+    """Identifies a letter among those of its sender.
+
+    The session is random, and new for each receiver and start, so a member restored from a backup reuses no serial.
+    """
 
     session: bytes
     number: int
@@ -29,7 +38,7 @@ class Serial(NamedTuple):
 
     @classmethod
     def read(cls, data: object) -> Serial:
-        """Undo `bytes`. Raises ValueError."""
+        """Parse the result of ``bytes(serial)``, which may be untrusted. Raises ValueError."""
         if type(data) is not bytes or len(data) != SESSION_BYTES + 8:
             raise ValueError(f"a serial is {SESSION_BYTES + 8} bytes")
         return cls(data[:SESSION_BYTES], int.from_bytes(data[SESSION_BYTES:], "big"))
@@ -40,7 +49,7 @@ class Serial(NamedTuple):
 
     @classmethod
     def of(cls, message_id: str) -> Serial:
-        """Undo `message_id`. Raises ValueError."""
+        """Return the serial in a result of `message_id`. Raises ValueError."""
         return cls.read(bytes.fromhex(message_id.rpartition(".")[2]))
 
 
@@ -50,16 +59,16 @@ def sender_of(message_id: str) -> str:
 
 
 class Letter(NamedTuple):
-    """What a sender signs, beside the receiver's id."""
+    """The content of an envelope."""
 
     serial: Serial
     type: str
-    payload: bytes  # encoded
-    proof: list[bytes]  # of the sender's name, for a receiver that does not list it
+    payload: bytes  # CBOR
+    proof: list[bytes]  # the sender's proof of membership, which gives its name to a receiver that does not list it
 
 
 def seal_letter(sender: Identity, receiver_key: bytes, letter: Letter) -> bytes:
-    """Return the envelope. Raises MessageTooLarge."""
+    """Sign and encrypt a letter, and return the envelope. Raises MessageTooLarge."""
     sealed = seal(receiver_key, _FORMAT.sign(sender, peer_id_of(receiver_key), bytes(letter.serial), *letter[1:]))
     check_size(sealed)
     return sealed

@@ -1,4 +1,9 @@
-"""Mail: the protocol behind `Mesh.send` and `Mesh.on`."""
+"""The entry point of the package, to which `Mesh` delegates `send`, `on` and the methods for dead letters.
+
+A member can be a sender, a receiver and a hub at once, and the three roles share one store. `Mail` creates, starts and
+stops their components. It resolves names to members, keeps one `Route` for each receiver, tells the routes of
+membership changes, and serves the requests of other members.
+"""
 
 from __future__ import annotations
 
@@ -51,16 +56,26 @@ _Self = TypeVar("_Self", bound="Mail")
 _Result = TypeVar("_Result")
 _Handler = TypeVar("_Handler", bound="Handler")
 
-_NEWS_TIMEOUT_S = 2.0  # for a name that is not listed yet
-_STOP_TIMEOUT_S = 5.0
-_MAINTAIN_S = 5.0
+_NEWS_TIMEOUT_S = 2.0  # how long `send` waits for gossip about a name that is not listed yet
+_STOP_TIMEOUT_S = 5.0  # the default grace period for running handlers
+_MAINTAIN_S = 5.0  # the interval of expiry, flushing, and polling for replays
 _BETWEEN_RUNS = "{} has left and has no folder, so its next run could not read the message: send again when it runs"
 _NOT_RUNNING = "the mesh is not running: use `async with Mesh(…)`"
 _COUNTERS = "sent received repeats unhandled handlers_failed invalid stored found delivered dropped expired dead purged"
 
 
 class Mail(Protocol):
-    """Sends and receives a member's messages, and on a hub keeps those of others. `folder=None` writes no file."""
+    """Sends and receives a member's messages, and on a hub stores those of others.
+
+    Parameters
+    ----------
+    folder
+        The directory for mail. With None, everything stays in memory.
+    visitors
+        Keeps the names and admissions of ephemeral members on disk, for as long as mail from or to them is stored.
+    max_backlog
+        The maximum number of stored letters for one receiver.
+    """
 
     def __init__(
         self,
@@ -85,8 +100,10 @@ class Mail(Protocol):
         self.dispatcher = Dispatcher(self, member_list, self._store, self._dead_letters, Crashes(folder), self._counts)
         self._replayer = Replayer(self, self._store, self._dead_letters, self.dispatcher)
         self.inbox = Inbox(self, member_list, self._store, self.dispatcher, self._counts)
+        # a hook that is called after letters are stored
         self.on_stored: Callable[[str], object] = lambda receiver: None
-        self._writes, channel = TaskGroup(), Channel(self, member_list, self.inbox)
+        self._writes = TaskGroup()
+        channel = Channel(self, member_list, self.inbox)
         self._holder = Holder(
             protocol=self,
             members=member_list,
@@ -98,9 +115,9 @@ class Mail(Protocol):
             on_stored=lambda to: self.on_stored(to),
             max_backlog=max_backlog,
         )
-        self._routes: dict[str, Route] = {}
-        self._lookups: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._searches = 0  # calls of `find` that are under way
+        self._routes: dict[str, Route] = {}  # by the receiver's peer id
+        self._lookup_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # by name
+        self._active_lookups = 0  # calls of `find` that are under way
         self.claim(REQUEST_TYPE, partial(self._on_request, self._respond))
         self.claim(BATCH_TYPE, partial(self._on_request, self._respond_to_batch))
 
@@ -110,11 +127,13 @@ class Mail(Protocol):
         if not type(name) is type(message_type) is str:
             check_text(name=name, message_type=message_type)
         encoded = cbor.encode(payload)
-        is_plain = self.running and not self._searches and not self.members.own.is_removed
-        if not (is_plain and (member := self.members.get(name)) and member.status != "left"):
+        # While any lookup is waiting, this call goes through `find` too, so that it cannot overtake an earlier send.
+        can_skip_lookup = self.running and not self._active_lookups and not self.members.own.is_removed
+        if not (can_skip_lookup and (member := self.members.get(name)) and member.status != "left"):
             member = await self.find(name, awaits_run=True)
-        waits = await self._route(member.peer_id).send(member.public_key, message_type, encoded)
-        if waits and self._is_between_runs(name, member):
+
+        is_undelivered = await self._route(member.peer_id).send(member.public_key, message_type, encoded)
+        if is_undelivered and self._is_between_runs(name, member):
             raise ConnectionError(_BETWEEN_RUNS.format(name))
         self._counts["sent"] += 1
         self.dispatcher.on_success(member.peer_id)
@@ -188,11 +207,11 @@ class Mail(Protocol):
         return {**self._counts, "waiting": waiting, "dead_letters": self._dead_letters.count}
 
     def newest_due(self, receiver: str) -> str | None:
-        """Return the id of the newest letter for a receiver, but for those that it has had no handler for."""
+        """Return the id of the newest letter for a receiver, ignoring those that it has skipped."""
         return held.id if (route := self._routes.get(receiver)) and (held := route.last_due()) else None
 
     def last_due(self, receiver: str, epoch: bytes, through: int | None) -> int | None:
-        """Return the number of `Order.last_due`, for a receiver that waits for its mail."""
+        """Return the backlog number of `Order.last_due`, and prompt its delivery to a receiver that is catching up."""
         if (route := self._routes.get(receiver)) is None or (held := route.last_due(epoch, through)) is None:
             return None
         route.refresh()
@@ -207,6 +226,7 @@ class Mail(Protocol):
         await self.inbox.close(0.0 if self.node._gate.is_closed else _STOP_TIMEOUT_S)
 
     def _handlers(self) -> HandlerKind:
+        """Describe the running handlers, for which a graceful shutdown waits."""
         return HandlerKind("handlers of messages", _STOP_TIMEOUT_S, self.inbox.running)
 
     async def __aenter__(self: _Self) -> _Self:
@@ -239,99 +259,110 @@ class Mail(Protocol):
 
     def on_start(self) -> None:
         """Follow the member list, and send what an earlier run has left."""
-        self._news = asyncio.Event()
+        self._members_changed = asyncio.Event()
         self._unwatch = self.members.watch(self._on_member)
         self.every(_MAINTAIN_S, self._maintain)
         self.every(_MAINTAIN_S, self._maintain_dead_letters)
-        self._refresh()
+        self._refresh_routes()
         self._replayer.start_replays()
 
     def on_stop(self) -> None:
         """Stop following the member list, and end the waits for a name."""
         self._unwatch()
-        self._wake_searches()
+        self._wake_lookups()
 
     def on_link(self, peer_id: str, up: bool) -> None:
         """As `Protocol.on_link`."""
-        for route in () if up else self._routes.values():
-            route.on_link_lost(peer_id)
+        if not up:
+            for route in self._routes.values():
+                route.on_link_lost(peer_id)
 
     async def finish(self, write: Coroutine[Any, Any, _Result]) -> _Result:
         """Complete a write even if the caller is cancelled. A row that no backlog knows would arrive out of order."""
         return await asyncio.shield(self._writes.spawn(write))
 
     async def find(self, name: str, *, awaits_run: bool = False) -> Member:
-        """Return a member, after a short wait if it may only just have joined. Raises as `send` does."""
-        self._searches += 1
+        """Return a member, after a short wait if it may only just have joined. Raises as `send` does.
+
+        With `awaits_run`, an ephemeral member that has left does not count, and the call waits for its next run.
+        """
+        self._active_lookups += 1
         try:
             return await self._find(name, awaits_run)
         finally:
-            self._searches -= 1
+            self._active_lookups -= 1
 
     async def _find(self, name: str, awaits_run: bool) -> Member:
-        end = clock.monotonic() + _NEWS_TIMEOUT_S
-        async with self._lookups.setdefault(name, asyncio.Lock()):  # no later send overtakes one that waits here
+        deadline = clock.monotonic() + _NEWS_TIMEOUT_S
+        async with self._lookup_locks.setdefault(name, asyncio.Lock()):  # no later send overtakes one that waits here
             while self.running:
                 if self.members.is_removed(self.node.peer_id):
                     raise NotAllowed(REMOVED)
                 if (member := self.members.get(name)) and not (awaits_run and self._is_between_runs(name, member)):
                     return member
-                if not await is_set_within(self._news, end - clock.monotonic()):
+                if not await is_set_within(self._members_changed, deadline - clock.monotonic()):
                     if member:
                         raise ConnectionError(_BETWEEN_RUNS.format(name))
                     raise UnknownPeer(f"the mesh has no member {name!r}: mesh.members lists the names")
         raise NodeClosed(_NOT_RUNNING)
 
     def _is_between_runs(self, name: str, member: Member) -> bool:
-        """A peer id means one key, which comes back if the same `Mesh` starts again."""
+        """Return whether a name refers to an ephemeral member that has left, and whose next run may have a new key.
+
+        This does not apply to a peer id. That addresses one key, which comes back if the same `Mesh` starts again.
+        """
         return name != member.peer_id and self.members.is_past_run(member)
 
-    def _wake_searches(self) -> None:
+    def _wake_lookups(self) -> None:
         if not self.has_outlived_its_loop:
-            self._news.set()
-        self._news = asyncio.Event()
+            self._members_changed.set()
+        self._members_changed = asyncio.Event()
 
     def _on_member(self, member: Member) -> None:
-        self._wake_searches()
+        """Update the lookups and routes after a member's entry has changed."""
+        self._wake_lookups()
         if self.members.is_removed(member.peer_id):
             for route in self._routes.values():
                 route.drop_removed()
                 route.refresh()
-        if member is self.members.own and member.is_removed and (held := self._held()):
+        if member is self.members.own and member.is_removed and (held := self._count_by_receiver()):
             logger.warning("This member was removed, and cannot deliver the mail that it holds, by receiver: %s", held)
         if member.is_hub:
-            self.call_later(0, self._refresh)  # after `hubs` has seen the change
+            self.call_later(0, self._refresh_routes)  # after `hubs` has seen the change
         if member.peer_id in self._routes:
             self._routes[member.peer_id].box.name = member.name
             self._routes[member.peer_id].refresh()
-        for route in () if member.is_lasting else self._routes.values():
-            route.warn_of_heir()
+        if not member.is_lasting:
+            for route in self._routes.values():
+                route.warn_if_name_reused()
 
-    def _refresh(self) -> None:
+    def _refresh_routes(self) -> None:
         for route in self._routes.values():
             route.refresh()
 
     async def _maintain(self) -> None:
+        """Drop undeliverable letters and unused routes, and save what is only in memory."""
         for receiver, route in list(self._routes.items()):
             if route.box.backlog.mails:
                 route.drop_removed()
                 route.refresh()
             route.box.expire()
             route.box.log_losses()
-            route.warn_of_heir()
+            route.warn_if_name_reused()
             # A write that is under way may be about to add a letter to this route.
             if not (route.box.backlog.mails or self._writes or receiver in self.members):
                 del self._routes[receiver]
         await self._store.maintain()
-        await self._keep_receivers()
+        await self._save_receiver_names()
 
     async def _maintain_dead_letters(self) -> None:
+        """Pick up the command line's changes, and publish the number of dead letters to the other members."""
         await self._replayer.refresh()
         membership = Members.of(self.node)
         if membership.own.sections.get(COUNT_SECTION, 0) != self._dead_letters.count:
             membership.set_section(COUNT_SECTION, self._dead_letters.count)
 
-    async def _keep_receivers(self) -> None:
+    async def _save_receiver_names(self) -> None:
         """Let the next run know the names of receivers that the mesh forgets."""
         with suppress(OSError):
             if self._visitors and self.has_disk:
@@ -341,23 +372,28 @@ class Mail(Protocol):
         return {receiver for receiver, route in self._routes.items() if route.box.backlog.mails}
 
     def _correspondents(self) -> set[str] | None:
+        """Return the peer ids of all senders and receivers of stored letters, or None if the set may be incomplete."""
         senders = (held.sender for _, held in self._letters())
         return self._receivers().union(senders) if self.running and not self._writes else None
 
     def _letters(self) -> Iterator[tuple[str, Held]]:
+        """Return all stored letters, each with its receiver's name."""
         return ((route.box.name, held) for route in self._routes.values() for held in route.box.backlog.mails.values())
 
-    def _held(self) -> dict[str, int]:
+    def _count_by_receiver(self) -> dict[str, int]:
+        """Return the number of stored letters by the receiver's name."""
         return dict(Counter(name for name, _ in self._letters()))
 
     def _lane_of(self, sender: str) -> str:
-        """The runs of one name share a lane, which keeps their letters in order."""
+        """Return a sender's lane. Ephemeral runs with the same name share one, which keeps their letters in order."""
         return sender if sender == self.node.peer_id else self._name_of_run(sender)
 
     def _name_of_run(self, peer_id: str) -> str:
+        """Return the name under which an ephemeral member has joined, or else the peer id."""
         return (self._visitors and self._visitors.name_of(peer_id)) or peer_id
 
     def _route(self, receiver: str) -> Route:
+        """Return the route to a peer id, creating it if necessary."""
         if receiver not in self._routes:
             box = Box(self._store, receiver, self._counts, self._lane_of)
             member = self.members.get(receiver)
@@ -366,11 +402,11 @@ class Mail(Protocol):
         return self._routes[receiver]
 
     async def _close_store(self) -> None:
-        self._refresh()  # ends the waits of `send`
+        self._refresh_routes()  # ends the waits of `send`
         try:
             if writes := self._writes.others():
                 await asyncio.wait(writes)
-            await self._keep_receivers()
+            await self._save_receiver_names()
         finally:
             for route in self._routes.values():
                 route.box.log_losses()
@@ -383,6 +419,7 @@ class Mail(Protocol):
     # -- requests
 
     async def _on_request(self, respond: Callable[[str, Any], Awaitable[Any]], request: Message) -> Any:
+        """Call `respond`, and turn errors into responses. A malformed request lowers its sender's reputation score."""
         if not self.running:
             return ["invalid", "the member is starting or stopping"]
         try:
@@ -395,16 +432,17 @@ class Mail(Protocol):
             return ["invalid", str(error)]
 
     async def _respond(self, peer_id: str, request: Any) -> Any:
+        """Serve a request of the type `REQUEST_TYPE`. Extra fields are ignored, since later releases may add some."""
         match request:
             case ["offer", bytes() | None as skipped_in, bytes() | None as sealed, *_]:
                 return await self.inbox.receive_one(peer_id, skipped_in, sealed)
             case ["check", str(receiver), list(serials), *_] if len(serials) <= MAX_CHECKED:
-                return [[self._state(peer_id, receiver, Serial.read(each))] for each in serials]
+                return [[self._letter_status(peer_id, receiver, Serial.read(each))] for each in serials]
             case ["put", str(receiver), serial, bytes(sealed), *_]:
                 return (await self._put(peer_id, receiver, [[serial, sealed]]))[0]
             case ["held", *_] if (member := self.members.acting(peer_id)) and member.is_admin:
-                return ["held", self._held()]
-        return _unknown(request, "offer", "check", "put")
+                return ["held", self._count_by_receiver()]
+        return _reject_unknown(request, "offer", "check", "put")
 
     async def _respond_to_batch(self, peer_id: str, request: Any) -> Any:
         def report(start: int, verdicts: list[Any]) -> None:
@@ -416,16 +454,17 @@ class Mail(Protocol):
                 return await self.inbox.receive(peer_id, skipped_in, sender, items[:MAX_BATCH], report)
             case ["put", str(receiver), [_, *_] as items, *_]:
                 return ["taken", await self._put(peer_id, receiver, list(items[:MAX_BATCH]))]
-        return _unknown(request, "offer", "put")
+        return _reject_unknown(request, "offer", "put")
 
-    def _state(self, sender: str, receiver: str, serial: Serial) -> str:
+    def _letter_status(self, sender: str, receiver: str, serial: Serial) -> str:
+        """Return what this hub knows of a letter, as the response to "check"."""
         if self._store.is_handled(sender, serial):
             return "handled"
         route = self._routes.get(receiver)
         return "stored" if route is not None and serial.message_id(sender) in route.box.backlog.mails else "missing"
 
     async def _put(self, sender: str, receiver: str, items: list[Any]) -> list[list[str]]:
-        """Return the responses to the first letters, and at least to one."""
+        """Store letters as a hub. Return a response for one or more of the first ones. The sender resends the rest."""
         letters = [(Serial.read(serial), sealed) for serial, sealed in (fields(each, bytes, bytes) for each in items)]
         for _, sealed in letters:
             check_size(sealed)
@@ -435,9 +474,11 @@ class Mail(Protocol):
             return [["unknown_recipient", "the hub does not list the receiver"]]
         if handled := list(takewhile(lambda each: self._store.is_handled(sender, each[0]), letters)):
             return [["handled"]] * len(handled)
-        return [["stored"]] * len(await self.finish(self._hold(sender, receiver, letters)))
+        stored = await self.finish(self._store_as_hub(sender, receiver, letters))
+        return [["stored"]] * len(stored)
 
-    async def _hold(self, sender: str, receiver: str, letters: list[tuple[Serial, bytes]]) -> list[Held]:
+    async def _store_as_hub(self, sender: str, receiver: str, letters: list[tuple[Serial, bytes]]) -> list[Held]:
+        """Store another member's letters. An ephemeral sender's admission is saved first, to survive a restart too."""
         try:
             if self._visitors is not None:
                 await self._visitors.keep([sender])
@@ -447,7 +488,7 @@ class Mail(Protocol):
         return await self._route(receiver).store(sender, letters)
 
 
-def _unknown(request: Any, *kinds: str) -> list[str]:
+def _reject_unknown(request: Any, *kinds: str) -> list[str]:
     """Return the response to a later release's request. Raises ValueError for a malformed one."""
     match request:
         case [str(kind), *_] if kind not in kinds:

@@ -1,4 +1,11 @@
-"""The two files in which release 0.7.0 keeps mail (docs/internals/formats/mesh_mail.md). Every function here blocks."""
+"""Reads the mail files of release 0.7.0, so that an upgrade loses nothing (docs/internals/formats/mesh_mail.md).
+
+That release keeps letters in ``letters.db`` and marks in ``handled.cbor``. The `Store` copies both into ``mail.db``
+with the functions here, all of which block.
+
+After a downgrade, 0.7.0 would silently run without the contents of ``mail.db``. The *barrier* prevents that: it is a
+``handled.cbor`` with a version number at which 0.7.0 refuses to start.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +29,8 @@ logger = get_logger("peercore.mesh")
 
 QUEUE = "letters.db"
 MARKS = "handled.cbor"
-_BARRIER = cbor.encode([3])  # a version of the marks that 0.7.0 refuses, and that this release has no use for
+_BARRIER = cbor.encode([3])  # 0.7.0 reads the versions 1 and 2
+# The old payload is JSON around a base64 string, so three quarters of its length approximate the envelope's size.
 _LIST = """
     SELECT id, CAST(recipient_id AS TEXT), CAST(sender_id AS TEXT), CAST(message_id AS TEXT), length(payload) * 3 / 4,
         expires_at, status, CAST(error_message AS TEXT)
@@ -31,15 +39,15 @@ _LIST = """
 
 
 class Stored(NamedTuple):
-    """What is known of a stored letter without reading its envelope."""
+    """A stored letter's metadata, from either the old database or the current one."""
 
-    number: int  # of its row
+    number: int  # the row's primary key
     receiver: str
     sender: str
     id: str
     size: int
     expires: float | None  # on the store's clock
-    dead: str | None  # why it will never be offered
+    dead: str | None  # why the row is unusable, or None for a letter that awaits delivery
 
 
 def has_barrier(folder: Path) -> bool:
@@ -63,7 +71,7 @@ def read_marks(folder: Path) -> ReplayGuard:
 
 def list_letters(folder: Path) -> list[Stored]:
     """Return the old letters in their order. Raises OSError."""
-    with _queue(folder) as db:
+    with _open_old_queue(folder) as db:
         if db.execute("PRAGMA user_version").fetchone() != (0,):
             raise sqlite3.DatabaseError("it is not a queue of release 0.7.0")
         if not db.execute("SELECT 1 FROM sqlite_master").fetchone():  # a full disk has cut its creation short
@@ -77,9 +85,9 @@ def list_letters(folder: Path) -> list[Stored]:
 
 def read_envelopes(folder: Path, numbers: Sequence[int]) -> list[bytes | str]:
     """Return the envelope in each old row, or the row's text if it holds none. Raises OSError."""
-    with _queue(folder) as db:
+    with _open_old_queue(folder) as db:
         query = "SELECT coalesce((SELECT CAST(payload AS TEXT) FROM messages WHERE id = ?), '')"
-        return [_envelope(db.execute(query, (number,)).fetchone()[0]) for number in numbers]
+        return [_decode_envelope(db.execute(query, (number,)).fetchone()[0]) for number in numbers]
 
 
 def remove_queue(folder: Path) -> None:
@@ -89,7 +97,8 @@ def remove_queue(folder: Path) -> None:
 
 
 @contextmanager
-def _queue(folder: Path) -> Iterator[sqlite3.Connection]:
+def _open_old_queue(folder: Path) -> Iterator[sqlite3.Connection]:
+    """Open the old database without creating it, and turn SQLite's errors into OSError."""
     try:
         # Only a connection that may write rolls back the commit in which 0.7.0 was killed.
         with closing(sqlite3.connect(f"{(folder / QUEUE).absolute().as_uri()}?mode=rw", uri=True)) as db:
@@ -100,6 +109,7 @@ def _queue(folder: Path) -> Iterator[sqlite3.Connection]:
 
 
 def _why_dead(message_id: str, status: object, error: str | None) -> str | None:
+    """Return why an old row cannot be delivered, or None if it can."""
     if status != "pending":
         return error or f"its status was {status!r}"
     try:
@@ -109,7 +119,8 @@ def _why_dead(message_id: str, status: object, error: str | None) -> str | None:
     return None
 
 
-def _envelope(payload: str) -> bytes | str:
+def _decode_envelope(payload: str) -> bytes | str:
+    """Decode an old payload. A damaged one is returned unchanged, so that the migration preserves it."""
     try:
         return base64.b64decode(json.loads(payload)["sealed"])
     except (KeyError, TypeError, ValueError, RecursionError):

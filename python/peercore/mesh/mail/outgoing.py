@@ -1,7 +1,8 @@
-"""A member's own letters for one receiver, from the call of `send` until they are handled or stored.
+"""The fast path of `send`: an in-memory queue of a member's own letters for one receiver.
 
-Most never touch a disk or get a seal: while no stored letter is ahead, they are offered as they are. The others are
-stored in batches, and their `Route` takes them from there.
+Sealing and storing a letter costs far more than sending it. While the receiver is reachable and no stored letter is
+ahead, letters are therefore offered unsealed over the encrypted link, and most never touch a disk. Those that are not
+handled in time are sealed and stored in batches. The `Route` that owns this queue delivers them from there.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from peercore.base import clock, randomness
 from peercore.mailbox.errors import MailboxError
-from peercore.mesh.mail.channel import FAILURES, Channel, first_of, word_of
+from peercore.mesh.mail.channel import FAILURES, Channel, first_batch, status_of
 from peercore.mesh.mail.letter import (
     MAX_BATCH_BYTES,
     SESSION_BYTES,
@@ -30,19 +31,22 @@ if TYPE_CHECKING:
 
 _Stored = TypeVar("_Stored")
 
-_MAX_SEALED = 100  # letters that are sealed without a pause, which takes about 20 ms
+_MAX_SEALED_AT_ONCE = 100  # letters that are sealed without yielding to the event loop, which takes about 20 ms
 
 
 @dataclass(slots=True)
 class _Queued:
+    """A letter in the queue. Its `send` call awaits `outcome`."""
+
     letter: Letter
     size: int
-    key: bytes  # of its receiver
+    key: bytes  # the receiver's public key
     outcome: asyncio.Future[Any]
-    sealed: bytes = b""
+    sealed: bytes = b""  # the envelope, once it has been needed
     is_skipped: bool = False
 
-    def end(self, outcome: object) -> None:
+    def resolve(self, outcome: object) -> None:
+        """Complete the `send` call with a result or an exception."""
         if self.outcome.done():  # its caller was cancelled
             return
         if isinstance(outcome, Exception):
@@ -52,7 +56,9 @@ class _Queued:
 
 
 class Outgoing(Generic[_Stored]):
-    """One task in `writes` empties the queue, so letters keep their order, and go on if their caller is cancelled.
+    """Queues letters until they are handled or stored. It is truthy while it has any.
+
+    One task in `writes` empties the queue, so letters keep their order, and are sent even if their caller is cancelled.
 
     Parameters
     ----------
@@ -85,28 +91,35 @@ class Outgoing(Generic[_Stored]):
         self._store = store
         self._session = randomness.token(SESSION_BYTES)
         self._numbers = itertools.count()
-        self._queue: dict[int, _Queued] = {}  # by number
+        self._queue: dict[int, _Queued] = {}  # by serial number, oldest first
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
-        self._hurried_through = -1  # up to this number, letters are stored without waiting for a first offer
-        self._heard_at: float | None = None  # from the receiver, if the first letter of the queue has been offered
+        self._store_through = -1  # up to this number, letters are stored without waiting for a first offer
+        # The start of the timeout: the time of the offer or of its latest verdict. None if no queued letter was
+        # offered.
+        self._waiting_since: float | None = None
 
     def __bool__(self) -> bool:
         return bool(self._queue)
 
     def add(
-        self, key: bytes, message_type: str, payload: bytes, proof: list[bytes], *, hurries: bool
+        self, key: bytes, message_type: str, payload: bytes, proof: list[bytes], *, store_at_once: bool
     ) -> asyncio.Future[_Stored | None]:
-        """Queue a letter. The result is None if it is handled without being stored. Raises ValueError."""
-        letter = Letter(Serial(self._session, number := next(self._numbers)), message_type, payload, proof)
-        queued = _Queued(
-            letter, len(message_type.encode()) + len(payload), key, asyncio.get_running_loop().create_future()
-        )
+        """Queue a letter, and return a future of what `store` returns for it, or of None if it is handled directly.
+
+        `key` is the receiver's public key. With `store_at_once`, this letter and all before it are stored without
+        waiting for the receiver. Raises ValueError, for example if the letter is too large.
+        """
+        number = next(self._numbers)
+        letter = Letter(Serial(self._session, number), message_type, payload, proof)
+        size = len(message_type.encode()) + len(payload)
+        queued = _Queued(letter, size, key, asyncio.get_running_loop().create_future())
         if queued.size > MAX_BATCH_BYTES:
-            self._seal(queued)
+            self._seal(queued)  # now, so that the caller gets the error if it is too large
+
         self._queue[number] = queued
-        if hurries:
-            self._hurry(number)
+        if store_at_once:
+            self._stop_waiting(number)
         if self._task is None or self._task.done():
             self._task = self._writes.spawn(self._run())
             self._task.add_done_callback(self._on_done)
@@ -116,8 +129,9 @@ class Outgoing(Generic[_Stored]):
         """Check `may_offer` again."""
         self._changed.set()
 
-    def _hurry(self, number: int) -> None:
-        self._hurried_through = max(self._hurried_through, number)
+    def _stop_waiting(self, number: int) -> None:
+        """Stop waiting for verdicts on the letters up to this number, so that they are stored at once."""
+        self._store_through = max(self._store_through, number)
         self._changed.set()
 
     def _seal(self, queued: _Queued) -> bytes:
@@ -126,29 +140,30 @@ class Outgoing(Generic[_Stored]):
 
     async def _run(self) -> None:
         while self._queue:
-            if not await self._offer_some():
-                await self._store_some()
+            if not await self._offer_batch():
+                await self._store_batch()
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
+        """Fail the remaining calls if the task has ended before the queue was empty."""
         while task is self._task and self._queue:  # it was cancelled, as when the loop ends
-            self._queue.popitem()[1].end(MailboxError("the message was not sent, because its task was ended"))
+            self._queue.popitem()[1].resolve(MailboxError("the message was not sent, because its task was ended"))
 
-    async def _offer_some(self) -> bool:
-        """Offer the first letters if they may be, and return whether all were handled."""
+    async def _offer_batch(self) -> bool:
+        """Offer the next batch directly, if that is allowed. Return whether all its letters were handled."""
         number, first = next(iter(self._queue.items()))
 
         def may_wait() -> bool:
-            return number > self._hurried_through and self._may_offer()
+            return number > self._store_through and self._may_offer()
 
         def on_verdicts(start: int, verdicts: list[Any]) -> None:
             if batch:
-                self._heard_at = clock.monotonic()
+                self._waiting_since = clock.monotonic()
             for queued, verdict in zip(batch[start:], verdicts, strict=False):
                 if verdict is True:
-                    self._queue.pop(queued.letter.serial.number).end(None)
+                    self._queue.pop(queued.letter.serial.number).resolve(None)
                 else:  # its call must not wait for the handlers of later letters
-                    queued.is_skipped = word_of(verdict) == "skip"
-                    self._hurry(queued.letter.serial.number)
+                    queued.is_skipped = status_of(verdict) == "skip"
+                    self._stop_waiting(queued.letter.serial.number)
 
         async def offer(items: list[list[Any]]) -> None:
             with suppress(*FAILURES):
@@ -161,32 +176,38 @@ class Outgoing(Generic[_Stored]):
             batch = self._channel.batch_for(self._receiver, self._queue.values())
             items = [[bytes(each.letter.serial), each.letter.type, each.letter.payload] for each in batch]
         else:
-            batch, items = [first], [[bytes(first.letter.serial), self._seal(first)]]
+            batch = [first]
+            items = [[bytes(first.letter.serial), self._seal(first)]]
+
         task = self._protocol.spawn(offer(items))
         last = batch[-1].letter.serial.number
-        self._heard_at = clock.monotonic()
-        while not task.done() and may_wait() and (left := self._heard_at + self._timeout - clock.monotonic()) > 0:
+        self._waiting_since = clock.monotonic()
+        while not task.done() and may_wait() and (left := self._waiting_since + self._timeout - clock.monotonic()) > 0:
             self._changed.clear()
             timer = asyncio.get_running_loop().call_later(left, self._changed.set)
             await self._changed.wait()
             timer.cancel()
+
         batch = []  # a verdict that is still to come must leave the queue alone
-        task.cancel()  # a running handler goes on, and the receiver will know the stored copy as a repeat
-        if next(iter(self._queue), last + 1) <= last:
+        task.cancel()  # a running handler goes on, and the receiver will recognize the stored copy as a duplicate
+        has_unhandled = next(iter(self._queue), last + 1) <= last
+        if has_unhandled:
             return False
-        self._heard_at = None
+        self._waiting_since = None
         return True
 
-    async def _store_some(self) -> None:
-        """Store the first letters, or end the first one's call with the cause."""
-        batch = first_of(self._queue.values(), _MAX_SEALED, MAX_BATCH_BYTES)
-        since = self._heard_at or clock.monotonic()
-        self._heard_at = None
+    async def _store_batch(self) -> None:
+        """Seal and store the next batch. If nothing can be stored, only the first letter's call fails."""
+        batch = first_batch(self._queue.values(), _MAX_SEALED_AT_ONCE, MAX_BATCH_BYTES)
+        # The time spent on the direct offer counts towards the timeout. Waiting for a skipped letter is pointless.
+        since = self._waiting_since or clock.monotonic()
+        self._waiting_since = None
         overdue_at = [since if each.is_skipped else since + self._timeout for each in batch]
         try:
-            outcomes: Sequence[Any] = await self._store([(q.letter.serial, self._seal(q)) for q in batch], overdue_at)
+            envelopes = [(queued.letter.serial, self._seal(queued)) for queued in batch]
+            outcomes: Sequence[Any] = await self._store(envelopes, overdue_at)
         except MailboxError as error:
             outcomes = [error]
         assert outcomes, "or the queue would never move"
         for queued, outcome in zip(batch, outcomes, strict=False):
-            self._queue.pop(queued.letter.serial.number).end(outcome)
+            self._queue.pop(queued.letter.serial.number).resolve(outcome)

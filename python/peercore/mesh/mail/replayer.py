@@ -1,4 +1,9 @@
-"""The dead letters of a running member: loads them, follows changes to their store, and runs the requested replays."""
+"""Runs dead letters through their handlers again, on request.
+
+A replay may be requested by another process, or while the member is stopped, so the request is only a flag in the
+`DeadLetterStore`. `Mail` calls `Replayer.refresh` periodically and after its own changes. The flagged messages go to
+the `Dispatcher` under the same lock as their sender's new messages, so the two never run concurrently.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,10 @@ if TYPE_CHECKING:
 
 
 class Replayer:
-    """One task for each sender's name replays that sender's dead letters, oldest first."""
+    """Opens, polls and closes a member's dead letters.
+
+    One task for each sender's name replays that sender's dead letters, oldest first.
+    """
 
     def __init__(self, protocol: Protocol, store: Store, dead_letters: DeadLetterStore, dispatcher: Dispatcher) -> None:
         self._protocol = protocol
@@ -29,7 +37,7 @@ class Replayer:
         self._dead_letters = dead_letters
         self._dispatcher = dispatcher
         self._tasks: dict[str, asyncio.Task[None]] = {}  # by the sender's name
-        self._reported_types: set[str] = set()  # those that had no handler
+        self._reported_types: set[str] = set()  # the message types whose missing handler has been reported
         self._throttle = LogThrottle(1, 600.0)
 
     async def open(self) -> None:
@@ -80,6 +88,7 @@ class Replayer:
                 self._tasks[letter.sender] = self._protocol.spawn(self._replay_all(letter.sender))
 
     def _due_from(self, sender: str) -> list[tuple[Summary, Registration]]:
+        """Return the requested replays for a sender's name that have a handler, each with that handler."""
         return [
             (letter, registration)
             for letter in self._dead_letters.requested.values()
@@ -87,6 +96,7 @@ class Replayer:
         ]
 
     async def _replay_all(self, sender: str) -> None:
+        """Replay a sender's flagged messages, including those flagged meanwhile. Each replay clears its own flag."""
         try:
             while due := self._due_from(sender):
                 for letter, registration in due:
@@ -101,7 +111,7 @@ class Replayer:
 
     async def _replay(self, dead: Summary, registration: Registration) -> None:
         payload = await self._dead_letters.payload_to_replay(dead.id)
-        if payload is None:
+        if payload is None:  # it has been discarded since the last refresh
             self._dead_letters.requested.pop(dead.id, None)
             return
         try:

@@ -1,4 +1,8 @@
-"""What an admin is told about the mail at a hub that it removes."""
+"""Warns an admin that removing a hub may lose mail.
+
+A removed hub can no longer deliver the letters that it stores, and it may have the only copies. Before a removal, the
+admin's member therefore asks the hub what it holds. The result is only a warning, and never blocks the removal.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +21,15 @@ _CONSEQUENCE = "Such mail is lost, unless its sender or another hub has a copy"
 
 
 async def warning_about_mail_at(node: Node, member: Member | None) -> str | None:
-    """Return what to log after a member's removal. It has to be asked before, while it still has links."""
+    """Return the warning to log after a member's removal, or None if it stores no mail for others.
+
+    Call this before the removal, which closes the member's links.
+    """
     if member is None or not (member.is_hub and member.is_lasting):
         return None
-    can_be_asked = member.is_living and member.version is not None  # 0.7.0 would lower the score of whoever asks
+    # Release 0.7.0 announces no version. It would treat the request as malformed, and lower the asker's reputation
+    # score.
+    can_be_asked = member.is_living and member.version is not None
     with suppress(*FAILURES):
         match can_be_asked and await node.request(member.peer_id, REQUEST_TYPE, ["held"], timeout=_TIMEOUT_S):
             case ["held", dict(counts), *_]:

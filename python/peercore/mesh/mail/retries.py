@@ -1,4 +1,9 @@
-"""Decides whether and when a message is retried after its handler has failed."""
+"""Decides whether and when a message is retried after its handler has failed.
+
+A message that is being retried blocks its sender's later messages, so each kind of failure has a limit. Ordinary
+exceptions use up `retries` with exponential backoff, `RetryLater` works for a day, and `DoNotRetry` is final. The
+`Dispatcher` does the waiting, and stores a dead letter after a final failure.
+"""
 
 from __future__ import annotations
 
@@ -57,6 +62,7 @@ class RetryState:
         return backoff_delay(self._aborts - 1, _MIN_DELAY_S, _MAX_BACKOFF_S)
 
     def _postpone(self, seconds: float) -> float | None:
+        """Return the delay for a `RetryLater`, or None once the message has been postponed for too long."""
         now = clock.monotonic()
         if self.postponed_at is None:
             self.postponed_at = now

@@ -1,4 +1,14 @@
-"""All that mail keeps, in one database: the letters that wait, and marks for those that were handled."""
+"""The database of waiting letters, and of the marks of handled ones (docs/internals/formats/mesh_mail.md).
+
+A member with a full disk must still deliver and receive, since delivering is what frees space. Only `Store.add`
+therefore needs a write to succeed. Marks and deletions take effect in memory at once, and reach the file with the next
+successful `flush`. Until then the `Journal` protects the marks of received letters against a crash.
+
+The store also migrates the files of release 0.7.0, and reads the letters that it could not copy yet from the old file.
+Before it stores any letter it writes the *barrier*, a file that keeps 0.7.0 from starting (see migration.py).
+
+`Box` uses the letters. `Inbox`, `Dispatcher` and a hub's routes use the marks, which are grouped in bitmaps (*blocks*).
+"""
 
 from __future__ import annotations
 
@@ -36,9 +46,9 @@ _TABLES = (
 )
 _LIST = "SELECT number, receiver, sender, id, length(sealed), expires, dead FROM letters ORDER BY number"
 _PAGE_BYTES = 4096
-_SPARE_BYTES = 256 << 10  # for the log of the marks and deletions that follow the last letter that fits
-_COPIED_BYTES = 1 << 20  # of old letters in one commit
-_MAX_DOUBTFUL = 10_000
+_SPARE_BYTES = 256 << 10  # disk space kept free, so that marks and deletions still fit into the write-ahead log
+_COPIED_BYTES = 1 << 20  # the migration copies about this much in one commit
+_MAX_UNCERTAIN_ROWS = 10_000  # failed inserts are queued for deletion only while fewer deletions than this are pending
 
 
 def is_full(error: OSError) -> bool:
@@ -47,36 +57,38 @@ def is_full(error: OSError) -> bool:
 
 
 class Store:
-    """The file ``mail.db`` in a folder, which is made at first use. With the folder None all is in memory.
-
-    Only `add` needs a write to succeed. Other changes count at once, and reach the file with the next `flush` that
-    works, so a member with a full disk still delivers and receives. That holds for the migration too: the letters that
-    could not be copied yet are read from the old file.
-    """
+    """The file ``mail.db``, which is created at first use. If `folder` is None, everything is kept in memory."""
 
     def __init__(self, folder: Path | None) -> None:
         self._folder = folder
         self.has_folder = folder is not None
         self._database = Database(folder and folder / _FILE, _VERSION, _TABLES)
         self.clock = AgeClock(self._database.transact, "mail")  # on which letters expire
-        self._is_open = self._is_connected = self._is_migrated = self._has_barrier = self._is_failing = False
+        self._is_open = False
+        self._is_connected = False
+        self._is_migrated = False
+        self._has_barrier = False
+        self._is_failing = False  # a flush has failed, so the next one proceeds in small commits
         self._lock = asyncio.Lock()  # held to connect, to migrate and to flush
-        self._guard = ReplayGuard(None)
+        self._guard = ReplayGuard(None)  # all marks, in memory
         self._journal = None if folder is None else Journal(folder)
-        self._journalled = 0  # marks that only the journal has
-        self._unsaved: dict[bytes, int] = {}  # the blocks of marks that have changed, each with its latest use
-        self._ended: dict[int, str | None] = {}  # the rows to delete, or to keep as dead for this reason
-        self._old: dict[int, Stored] = {}  # the rows of the old file that are still to be copied, by their new number
+        self._journalled = 0  # the number of marks that are in the journal, but not yet in the database
+        self._unsaved: dict[bytes, int] = {}  # the keys of changed blocks, each with its latest value of `_use_counter`
+        self._removals: dict[int, str | None] = {}  # by row number: None to delete it, or the reason to flag it as dead
+        # The rows of the old file that are still to be copied, by their new number.
+        self._unmigrated: dict[int, Stored] = {}
         self._numbers = itertools.count(1)
-        self._uses = itertools.count(1)
-        self._largest = 0  # the size of the largest letter since the start
+        # Orders the changes to blocks, so that the least recently used is evicted.
+        self._use_counter = itertools.count(1)
+        self._largest_size = 0  # the size of the largest letter since the start
         self._throttle = LogThrottle(3, 60.0)
 
     async def open(self) -> list[Stored]:
         """Return the letters that wait, in order. Raises OSError and ValueError if a file cannot be read."""
-        self._ended = {}
+        self._removals = {}
         await self.flush()  # the mark of a handler that has stopped the mesh may still be on its way
-        self._lock, self._is_open = asyncio.Lock(), True  # the event loop may be another one
+        self._lock = asyncio.Lock()  # the event loop may have changed
+        self._is_open = True
         self._is_migrated = self._has_barrier = self._folder is None
         self.clock = AgeClock(self._database.transact, "mail")
         if self._folder is None:
@@ -97,25 +109,26 @@ class Store:
         try:
             await self.flush()
         finally:
-            self._ended = {}  # the next start finds these letters again, and their receivers know them as repeats
+            self._removals = {}  # the next run offers these letters again, and their receivers ignore the duplicates
 
     # -- marks
 
     def is_handled(self, sender: str, serial: Serial) -> bool:
-        """Return whether a letter is known to have been handled, here or behind this hub."""
+        """Return whether this member has handled a letter, or has delivered it as a hub."""
         return self._guard.has_seen(sender, serial)
 
     def note_handled(self, sender: str, serial: Serial) -> None:
-        """Remember a letter, until `flush` only in memory."""
+        """Mark a letter as handled. The mark is only in memory until the next `flush`."""
         self._note_changed(self._guard.add(sender, serial))
 
     def note_received(self, sender: str, serial: Serial) -> bool:
-        """Remember a letter beyond a crash. Return False if that takes a `flush`."""
+        """Mark a letter as handled so that the mark survives a crash. Return False if that still needs a `flush`."""
         key, bit = place_of(sender, serial)
         self._note_changed(self._guard.merge(key, 1 << bit))
         if self._journal is None:
             return True
         self._journalled += 1
+        # A flush is demanded at half of the ring's capacity, well before unsaved marks would be overwritten.
         return self._journal.write(key, bit) and self._journalled < SLOTS // 2
 
     # -- letters
@@ -132,7 +145,7 @@ class Store:
         if not (self._is_connected and self._is_migrated):
             async with self._lock:
                 await self._migrate()
-        assert not self._old, "after a restart, this letter would overtake the old ones"
+        assert not self._unmigrated, "after a restart, this letter would overtake the old ones"
         self.clock.save(MAX_LAG_S)
         entries = [
             Stored(next(self._numbers), receiver, sender, key, len(data), expires, None) for key, data in letters
@@ -140,17 +153,19 @@ class Store:
         try:
             await self._database.transact(partial(self._insert, entries, [data for _, data in letters]))
         except OSError as error:
-            if not is_full(error) and len(self._ended) < _MAX_DOUBTFUL:  # a commit that has failed may have happened
-                self._ended.update(dict.fromkeys(entry.number for entry in entries))
+            # A commit that reports a failure may still have happened, so its rows must be deleted.
+            if not is_full(error) and len(self._removals) < _MAX_UNCERTAIN_ROWS:
+                self._removals.update(dict.fromkeys(entry.number for entry in entries))
             raise
         return [entry.number for entry in entries]
 
     async def read(self, numbers: Sequence[int]) -> dict[int, object]:
-        """Return what rows hold as their envelopes, by number. A missing row is left out. Raises OSError."""
+        """Return envelopes by row number. A damaged one is not bytes, and a missing one is omitted. Raises OSError."""
         found: dict[int, object] = {}
-        if self._old:
-            async with self._lock:  # or the old file could go meanwhile
-                if self._folder is not None and (old := {n: self._old[n].number for n in numbers if n in self._old}):
+        if self._unmigrated:
+            async with self._lock:  # keeps the migration from deleting the old file meanwhile
+                old = {number: self._unmigrated[number].number for number in numbers if number in self._unmigrated}
+                if self._folder is not None and old:
                     envelopes = await asyncio.to_thread(migration.read_envelopes, self._folder, list(old.values()))
                     found = dict(zip(old, envelopes, strict=True))
         if others := [number for number in numbers if number not in found]:
@@ -159,25 +174,25 @@ class Store:
         return found
 
     def end(self, number: int, dead: str | None = None) -> None:
-        """Have `flush` delete a row, or keep it as a dead letter with this reason."""
-        assert number not in self._ended, "a letter ends once"
-        self._ended[number] = dead
+        """Have `flush` delete a row. With a reason in `dead`, the row is kept instead, but never offered again."""
+        assert number not in self._removals, "a letter ends once"
+        self._removals[number] = dead
         if dead is None:
-            self._old.pop(number, None)
-        elif number in self._old:
-            self._old[number] = self._old[number]._replace(dead=dead)
+            self._unmigrated.pop(number, None)
+        elif number in self._unmigrated:
+            self._unmigrated[number] = self._unmigrated[number]._replace(dead=dead)
 
     # -- writing
 
     async def flush(self) -> None:
-        """Write the marks and the ends so far. If that fails, the next call tries again."""
+        """Write the pending marks and deletions. A failure is logged, and the next call tries again."""
         async with self._lock:
             try:
-                if self._unsaved or self._ended:
+                if self._unsaved or self._removals:
                     journalled = self._journalled
                     await self._write_changes()
                     if self._is_open:
-                        await self._bar()
+                        await self._write_barrier()
                         self._open_journal()
                     self._journalled -= journalled
             except OSError as error:
@@ -202,7 +217,7 @@ class Store:
             self._is_connected = True
 
     def _open_journal(self) -> None:
-        """This follows the barrier, since 0.7.0 would not see the marks there."""
+        """Open the journal once it is needed. The barrier must exist first, since 0.7.0 would miss these marks."""
         if self._journal is not None and self._journalled and self._is_open:
             self._journal.open()
 
@@ -213,22 +228,23 @@ class Store:
         self._is_connected = False
 
     async def _write_changes(self) -> None:
+        """Write all pending changes in one commit, or in several small ones if that fails."""
         await self._connect()
         if not self._is_failing:
             with suppress(OSError):
-                return await self._commit(len(self._ended))
+                return await self._commit(len(self._removals))
         # With little room, the marks go first. The deletions begin with a single one, which makes room for more.
         self._is_failing = True
         count = 1
         await self._commit(0)
-        while self._ended:
+        while self._removals:
             await self._commit(count)
             count *= 2
         self._is_failing = False
 
     async def _commit(self, count: int) -> None:
-        """Write all marks and the `count` oldest ends. They stay due if this fails or is cancelled."""
-        ends = list(itertools.islice(self._ended.items(), count))
+        """Write all marks and the `count` oldest deletions. They stay pending if this fails or is cancelled."""
+        removals = list(itertools.islice(self._removals.items(), count))
         blocks = [(key, self._guard.blocks.get(key), used) for key, used in self._unsaved.items()]
 
         def write(db: sqlite3.Connection) -> None:
@@ -237,36 +253,40 @@ class Store:
                     db.execute("DELETE FROM handled WHERE key = ?", (key,))
                 else:
                     db.execute("INSERT OR REPLACE INTO handled VALUES (?, ?, ?)", (key, bits, used))
-            db.executemany("DELETE FROM letters WHERE number = ?", [(n,) for n, dead in ends if dead is None])
-            db.executemany("UPDATE letters SET dead = ?2 WHERE number = ?1", [each for each in ends if each[1]])
+            db.executemany("DELETE FROM letters WHERE number = ?", [(n,) for n, dead in removals if dead is None])
+            db.executemany("UPDATE letters SET dead = ?2 WHERE number = ?1", [each for each in removals if each[1]])
 
         await self._database.transact(write)
         for key, _, used in blocks:
             if self._unsaved[key] == used:  # or the block has changed again meanwhile
                 del self._unsaved[key]
-        for number, _ in ends:
-            del self._ended[number]
+        for number, _ in removals:
+            del self._removals[number]
 
     def _insert(self, entries: Sequence[Stored], envelopes: Sequence[bytes | str], db: sqlite3.Connection) -> None:
-        largest = max(self._largest, *map(len, envelopes))
+        """Insert rows, on the database's thread. Raises OSError if too little space would be left to delete them."""
+        largest = max(self._largest_size, *map(len, envelopes))
         if (path := self._database.path) is not None:
             # A commit that fits only into the log would leave it full for good, and no letter could be deleted again.
             # So new pages need room in the log and in the file. A deletion moves as many pages as its letter has.
             (pages,) = db.execute("PRAGMA page_count").fetchone()
             growth = max(pages * _PAGE_BYTES - path.stat().st_size, 0) + sum(map(len, envelopes))
             disk = shutil.disk_usage(path)
-            if disk.total and disk.free < 2 * growth + self._largest + _SPARE_BYTES:  # some file systems tell no sizes
+            needed = 2 * growth + self._largest_size + _SPARE_BYTES
+            if disk.total and disk.free < needed:  # some file systems report no sizes
                 raise OSError(errno.ENOSPC, f"the disk has only {disk.free} bytes free", str(path))
+
         pairs = zip(entries, envelopes, strict=True)
         rows = [
             (each.number, each.receiver, each.sender, each.id, each.expires, each.dead, data) for each, data in pairs
         ]
         db.executemany("INSERT OR REPLACE INTO letters VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
-        self._largest = largest
+        self._largest_size = largest
 
     def _note_changed(self, keys: Sequence[bytes]) -> None:
+        """Queue these blocks of marks for the next `flush`."""
         if self._folder is not None:
-            self._unsaved.update(zip(keys, self._uses, strict=False))
+            self._unsaved.update(zip(keys, self._use_counter, strict=False))
 
     def _warn(self, text: str, error: OSError) -> None:
         if self._throttle.admit() is not None:
@@ -275,7 +295,9 @@ class Store:
     # -- the start
 
     async def _load(self, folder: Path) -> list[Stored]:
+        """Merge the database, the journal and any files of 0.7.0, and return all letters in order."""
         self._has_barrier = migration.has_barrier(folder)
+        # If this object has run before, it may still have marks that it could not write.
         unsaved = {key: bits for key in self._unsaved if (bits := self._guard.blocks.get(key))}
         guard = ReplayGuard(None)
         entries = list[Stored]()
@@ -288,28 +310,36 @@ class Store:
             ranges = await self._database.read("SELECT key, number FROM handled_ranges")
             guard.marks = {key: (number, 0.0) for key, number in ranges}
             entries = [Stored(*row) for row in await self._database.read(_LIST)]
-        self._guard, self._unsaved, self._old, self._uses = guard, {}, {}, itertools.count(last_use + 1)
-        self._merge(unsaved)
+
+        self._guard = guard
+        self._unsaved = {}
+        self._unmigrated = {}
+        self._use_counter = itertools.count(last_use + 1)
+        self._merge_marks(unsaved)
         for key, bit in Journal(folder).read():
-            if not int.from_bytes(guard.blocks.get(key, b""), "little") >> bit & 1:
+            is_marked = int.from_bytes(guard.blocks.get(key, b""), "little") >> bit & 1
+            if not is_marked:
                 self._note_changed(guard.merge(key, 1 << bit))
         self._numbers = itertools.count(entries[-1].number + 1 if entries else 1)
-        self._largest = max((entry.size for entry in entries), default=0)
+        self._largest_size = max((entry.size for entry in entries), default=0)
+
         if not self._has_barrier and (folder / migration.MARKS).exists():
             old = await asyncio.to_thread(migration.read_marks, folder)
             guard.marks |= old.marks
-            self._merge(old.blocks)
+            self._merge_marks(old.blocks)
         if (folder / migration.QUEUE).exists():
             # An earlier migration may have been cut short, and 0.7.0 may have run since. Its letters are the newer.
             copied = {(entry.receiver, entry.id) for entry in entries}
             for entry in await asyncio.to_thread(migration.list_letters, folder):
                 if (entry.receiver, entry.id) not in copied:
-                    self._old[number := next(self._numbers)] = entry
+                    number = next(self._numbers)
+                    self._unmigrated[number] = entry
                     entries.append(entry._replace(number=number))
         await self._try_to_migrate()
         return entries
 
     async def _connect_if_used(self, folder: Path) -> bool:
+        """Connect if the database exists already, and return whether it is connected."""
         path = folder / _FILE
         size = path.stat().st_size if path.exists() else 0
         if size == 0 and self._has_barrier:
@@ -323,13 +353,14 @@ class Store:
                 raise
         return self._is_connected
 
-    def _merge(self, blocks: dict[bytes, bytes]) -> None:
+    def _merge_marks(self, blocks: dict[bytes, bytes]) -> None:
         for key, bits in blocks.items():
             self._note_changed(self._guard.merge(key, int.from_bytes(bits, "little")))
 
     # -- the migration, each step of which can be repeated
 
     async def _try_to_migrate(self) -> None:
+        """Migrate, and only log a failure. A member that has never used mail creates no files."""
         if self._is_migrated or (folder := self._folder) is None:
             return
         if self._is_connected or (folder / migration.QUEUE).exists() or self._unsaved or self._guard.marks:
@@ -339,23 +370,25 @@ class Store:
                 self._warn("No new mail is stored until the folder can be written; trying on: %s", error)
 
     async def _migrate(self) -> None:
+        """Make the database ready for new letters: create it, write the barrier, and copy any old letters."""
         await self._remove_old_queue()  # if it has filled the disk, this is the only way to get room
         await self._connect()
-        await self._bar()
-        while self._old and self._folder is not None:
-            await self._copy_some(self._folder)
+        await self._write_barrier()
+        while self._unmigrated and self._folder is not None:
+            await self._copy_batch(self._folder)
         await self._remove_old_queue()
         self._is_migrated = True
 
     async def _remove_old_queue(self) -> None:
         """Delete the old file, once each of its letters is copied or has ended."""
-        if not self._old and self._folder is not None and (self._folder / migration.QUEUE).exists():
+        if not self._unmigrated and self._folder is not None and (self._folder / migration.QUEUE).exists():
             await asyncio.to_thread(migration.remove_queue, self._folder)
 
-    async def _bar(self) -> None:
-        """Keep 0.7.0 from starting, once the database has all marks of the file that the barrier replaces."""
+    async def _write_barrier(self) -> None:
+        """Write the barrier. It replaces the old file of marks, so those are committed to the database first."""
         if self._has_barrier or (folder := self._folder) is None:
             return
+        # The oldest format has ranges of serial numbers instead of bitmaps. They are clamped to SQLite's integers.
         ranges = [(key, max(-1, min(number, 2**63 - 1))) for key, (number, _) in self._guard.marks.items()]
         query = "INSERT OR REPLACE INTO handled_ranges VALUES (?, ?)"
         await self._database.transact(lambda db: db.executemany(query, ranges).close())
@@ -363,16 +396,18 @@ class Store:
         await self._database.transact(lambda _: migration.put_barrier(folder))
         self._has_barrier = True
 
-    async def _copy_some(self, folder: Path) -> None:
+    async def _copy_batch(self, folder: Path) -> None:
+        """Copy the next letters from the old file, in one commit."""
         assert self._has_barrier, "0.7.0 would not see these letters"
         batch = dict[int, Stored]()
         size = 0
-        for number, old in self._old.items():
-            batch[number], size = old, size + old.size
+        for number, old in self._unmigrated.items():
+            batch[number] = old
+            size += old.size
             if size >= _COPIED_BYTES:
                 break
         envelopes = await asyncio.to_thread(migration.read_envelopes, folder, [old.number for old in batch.values()])
         entries = [old._replace(number=number) for number, old in batch.items()]
         await self._database.transact(partial(self._insert, entries, envelopes))
         for number in batch:
-            self._old.pop(number, None)  # the row of one that has ended meanwhile goes with the next `flush`
+            self._unmigrated.pop(number, None)  # the row of one that has ended meanwhile goes with the next `flush`

@@ -48,7 +48,7 @@ class Mail(Subject):
         elif self.dice.random() < 0.4:
             post.max_bytes = route.DEFAULT_MAX_BYTES = 500_000
         if self.dice.random() < 0.5:
-            post.expiry_s = route._PASSING_TTL_S = 30.0
+            post.expiry_s = route._EPHEMERAL_TTL_S = 30.0
 
     def options(self, app: App) -> dict[str, Any]:
         return {"max_backlog": self._post.max_messages}
