@@ -37,7 +37,7 @@ class Frame:
 
         return self.database.transact(run)
 
-    def lent_room(self):
+    def use_reserve(self):
         return contextlib.nullcontext()
 
     def check_loop(self):

@@ -80,7 +80,7 @@ class Copy:
         other = self.network.copies[peer_id].exchange
         self.call_later(0, lambda: self.id in other.partners and other.on_notice(self.id, list(notice)))
 
-    async def request(self, peer_id, tag, *request, may_last=False):
+    async def request(self, peer_id, tag, *request, no_timeout=False):
         await self.network.pause()
         if peer_id not in self.exchange.partners:
             raise Gone

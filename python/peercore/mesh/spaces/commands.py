@@ -1,4 +1,9 @@
-"""How a command acts on a folder's spaces: through the running member, or else on the folder itself."""
+"""Lets the command line use a member's spaces, whether or not that member is running.
+
+Only the process with the `FolderLock` may open the spaces. A command's `CommandClient` first tries to take the lock,
+and then runs its operations locally. If the member has the lock, the client sends them to the member's `CommandServer`
+instead. The command has a node of its own for that, with a delegated key by which it *acts for* the member.
+"""
 
 from __future__ import annotations
 
@@ -19,38 +24,42 @@ from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 
 _REQUEST_TYPE = "peercore.spaces.command.1"
-_POLL_S = 0.25
-_TIMEOUT_S = 60.0
+_POLL_S = 0.25  # the interval of retries and lock checks, and the longest wait of one "watch" request
+_TIMEOUT_S = 60.0  # limits an operation, and how long a watch is kept without being polled
 
 
 class _Watch:
-    """The keys that one command has yet to hear of. At first these are all."""
+    """The changed keys that a watching command has not fetched yet. At first, all keys count as changed."""
 
     def __init__(self, space: Space) -> None:
         self.space = space
-        self.asked_at = clock.monotonic()
-        self._has_news = asyncio.Event()
+        self.polled_at = clock.monotonic()
+        self._changed = asyncio.Event()
         keys = ((name, key) for name in space.names() for key in keys_of(space, name))
-        self._authors: dict[tuple[str, str], str | None] = dict.fromkeys(keys)
+        # the last author, by collection name and key
+        self._pending: dict[tuple[str, str], str | None] = dict.fromkeys(keys)
         space.on_change(self.on_change)
 
     def on_change(self, change: Change) -> None:
-        self._authors[change.name, change.key or ""] = change.author
-        self._has_news.set()
+        self._pending[change.name, change.key or ""] = change.author
+        self._changed.set()
 
     async def take(self) -> Json:
-        self.asked_at = clock.monotonic()
-        if not self._authors:
-            self._has_news.clear()
-            await is_set_within(self._has_news, _POLL_S)
+        """Return the next page of changes, after a short wait if there are none."""
+        self.polled_at = clock.monotonic()
+        if not self._pending:
+            self._changed.clear()
+            await is_set_within(self._changed, _POLL_S)
         kinds = self.space.names()
-        changes = first_page(self._pop(kinds.get(name), name, key) for name, key in list(self._authors))
-        return {"changes": changes, "has_more": bool(self._authors)}
+        # The generator is lazy, so only the keys that fit into the page are removed.
+        changes = first_page(self._pop(kinds.get(name), name, key) for name, key in list(self._pending))
+        return {"changes": changes, "has_more": bool(self._pending)}
 
     def _pop(self, kind: str | None, name: str, key: str) -> Json:
-        now = look_up(self.space, kind, name, key)
-        author = self._authors.pop((name, key))
-        return {"name": name, "key": key, "value": now["value"], "deleted": not now["found"], "author": author}
+        """Remove a key from the pending ones, and describe its current value."""
+        current = look_up(self.space, kind, name, key)
+        author = self._pending.pop((name, key))
+        return {"name": name, "key": key, "value": current["value"], "deleted": not current["found"], "author": author}
 
 
 class CommandServer(Protocol):
@@ -60,7 +69,7 @@ class CommandServer(Protocol):
         super().__init__(node)
         self._members = members
         self._spaces = spaces
-        self._watches: dict[str, _Watch] = {}
+        self._watches: dict[str, _Watch] = {}  # by the command's peer id
         self.claim(_REQUEST_TYPE, self._on_request)
 
     def on_stop(self) -> None:
@@ -78,8 +87,10 @@ class CommandServer(Protocol):
             return await self._sync(space, arguments.get("has_written", False))
         if operation != "watch":
             raise ValueError(f"the running member does not know the operation {operation!r:.50}")
+
         # A command that has lost a response asks for everything again.
-        if is_new := peer_id not in self._watches or arguments["again"]:
+        is_new = peer_id not in self._watches or arguments["again"]
+        if is_new:
             self._end_watch(peer_id)
             self._watches[peer_id] = _Watch(space)
             self.spawn(self._expire(peer_id, self._watches[peer_id]))
@@ -87,7 +98,7 @@ class CommandServer(Protocol):
         return {**await self._watches[peer_id].take(), "is_new": is_new}
 
     async def _sync(self, space: Space, has_written: bool) -> str | None:
-        """Return what the command should warn of, if anything."""
+        """Sync a space, and return a warning for the command to print, if any."""
         try:
             reached = await space.sync()
         except NotPermitted:
@@ -113,8 +124,9 @@ class CommandServer(Protocol):
             return ["refused", str(error)]
 
     async def _expire(self, peer_id: str, watch: _Watch) -> None:
+        """End a watch once its command has stopped polling."""
         while self._watches.get(peer_id) is watch:
-            if clock.monotonic() > watch.asked_at + _TIMEOUT_S:
+            if clock.monotonic() > watch.polled_at + _TIMEOUT_S:
                 self._end_watch(peer_id)
             await asyncio.sleep(_TIMEOUT_S)
 
@@ -124,14 +136,14 @@ class CommandServer(Protocol):
 
 
 class CommandClient(Protocol):
-    """A command's side. While it keeps the folder's spaces itself, it hands them to any process that waits."""
+    """Runs a command's operations. If it has taken the lock, it releases it as soon as another process waits."""
 
     def __init__(self, node: Node, members: MemberList, spaces: Spaces) -> None:
         super().__init__(node)
         self._members = members
         self._spaces = spaces
         self._server = CommandServer(node, members, spaces)
-        self._using = asyncio.Lock()
+        self._in_use = asyncio.Lock()  # keeps the spaces from being closed during an operation
 
     async def stop(self) -> None:
         """Release the folder."""
@@ -140,11 +152,12 @@ class CommandClient(Protocol):
 
     async def ask(self, name: str, members: list[str] | None, operation: str, /, **arguments: Any) -> Any:
         """Return the result of an operation on a space. Raises OSError, ValueError or NotPermitted."""
-        end = clock.monotonic() + _TIMEOUT_S
-        arguments |= {"again": False} if operation == "watch" else {}
+        deadline = clock.monotonic() + _TIMEOUT_S
+        if operation == "watch":
+            arguments["again"] = False
         request = name, members, operation, arguments
-        async with self._using:
-            while clock.monotonic() < end:
+        async with self._in_use:
+            while clock.monotonic() < deadline:
                 if self._members.own.is_removed:
                     raise NotPermitted("this member was removed from the mesh")
                 if await self._acquire():
@@ -155,33 +168,38 @@ class CommandClient(Protocol):
                         return value
                     if outcome == "refused":
                         raise OSError(value)
-                    arguments |= {"again": True} if operation == "watch" else {}
+                    if operation == "watch":
+                        arguments["again"] = True  # `request` has the same dict
                     await asyncio.sleep(_POLL_S)
         raise ConnectionError(f"another process keeps the spaces in {self._spaces.lock.folder}, and cannot be reached")
 
     async def _ask_member(self, request: tuple[Any, ...]) -> Any:
-        timeout = None if request[2] == "sync" else _TIMEOUT_S
+        """Return the running member's response, or the outcome "lost" if the request should be retried."""
+        operation = request[2]
+        timeout = None if operation == "sync" else _TIMEOUT_S
         try:
             return await self.node.request(self._members.own.peer_id, _REQUEST_TYPE, request, timeout=timeout)
         except (NodeError, asyncio.TimeoutError) as error:
-            if request[2] == "append":  # all else is safe to repeat
+            if operation == "append":  # the other operations are idempotent
                 raise ConnectionError(f"the running member may or may not have stored the event: {error}") from None
             return "lost", None
 
     async def _acquire(self) -> bool:
+        """Try to take the lock and open the spaces in this process. Return whether they are open."""
         if not self._spaces.running:
             with suppress(BlockingIOError):
                 await self._spaces.lock.acquire(0 if self._members.own.is_living else _POLL_S)
                 await self._spaces.start()
                 await self._server.start()
-                self.spawn(self._hand_over())
+                self.spawn(self._release_when_wanted())
         return self._spaces.running
 
-    async def _hand_over(self) -> None:
+    async def _release_when_wanted(self) -> None:
+        """Close the spaces when another process, such as the starting member, waits for the lock."""
         await asyncio.sleep(2 * _POLL_S)  # most commands are done by then
         while not self._spaces.lock.has_waiters():  # noqa: ASYNC110  # a file lock has no event
             await asyncio.sleep(_POLL_S)
-        async with self._using:
+        async with self._in_use:
             await self._release()
             await asyncio.sleep(_POLL_S)  # so that the waiter gets the lock
 

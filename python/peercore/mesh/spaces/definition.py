@@ -1,4 +1,8 @@
-"""What tells one space from another: its name, and the members of a private one."""
+"""The identity of a space: its name, and the member list of a private one.
+
+Members open spaces independently, with nobody to assign ids or to keep access lists. A space's id is therefore a hash
+of its mesh, name and member list. Replicas cannot disagree about who has access: another list is another space.
+"""
 
 from __future__ import annotations
 
@@ -10,21 +14,20 @@ from peercore import cbor
 from peercore.base.options import check_text
 from peercore.mesh.names import check_name
 
-TAG_BYTES = 16
-"""So much of its id stands for a space in records and messages."""
+TAG_BYTES = 16  # the length of the id's prefix that stands for a space in membership records and messages
 _MAX_NAME_LENGTH = 255
 _MAX_MEMBERS = 1024
 
 
 class Definition(NamedTuple):
-    """`members` is sorted, or None for a space that is open to all."""
+    """A space's name and members. `members` is sorted, or None for a space that is open to all."""
 
     name: str
     members: tuple[str, ...] | None
 
     @classmethod
     def checked(cls, name: str, members: Iterable[str] | None, *also: str) -> Definition:
-        """Return one for untrusted arguments, with `also` among any members. Raises TypeError or ValueError."""
+        """Validate untrusted arguments, and add `also` to a private space's members. Raises TypeError or ValueError."""
         check_text(name=name)
         if not 0 < len(name) <= _MAX_NAME_LENGTH or not name.isprintable():
             raise ValueError(f"a space's name has 1 to {_MAX_NAME_LENGTH} printable characters, not {name!r:.100}")
@@ -32,7 +35,8 @@ class Definition(NamedTuple):
             return cls(name, None)
         if isinstance(members, str) or not isinstance(members, Iterable):
             raise TypeError(f"members must be a list of names, not a {type(members).__name__}")
-        if len(names := {*map(check_name, members), *also}) > _MAX_MEMBERS:
+        names = {*map(check_name, members), *also}
+        if len(names) > _MAX_MEMBERS:
             raise ValueError(f"a private space has at most {_MAX_MEMBERS} members, not {len(names)}")
         return cls(name, tuple(sorted(names)))
 

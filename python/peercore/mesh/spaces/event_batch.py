@@ -1,7 +1,13 @@
-"""Events as they are signed, stored and sent (docs/internals/formats/space_events.md). Bad input is a ValueError.
+"""The format in which events are signed, stored and sent (docs/internals/formats/space_events.md).
 
-A *batch* is some consecutive events of one author under one signature. A *chain* is the batches that an author writes
-without a restart. A restored folder begins a new chain, so a chain and a number say what a copy has even after a fork.
+Events are relayed by other members, so they need their author's signature. To share its cost, consecutive events of one
+author form a *batch*. Its header names the batches that the author had seen, which gives events a causal order.
+
+A *chain* is the batches that an author writes without a restart. A member that is restored from a backup may reuse
+event numbers, but it does so in a new chain. A chain and a number therefore always say what a replica has. A chain's id
+is 16 bytes of the hash of the author's key, 8 bytes for its first event's number, and 8 random bytes.
+
+`Writer.sign` creates batches, and `Batch.open` verifies those from the network. Bad input raises ValueError.
 """
 
 from __future__ import annotations
@@ -16,20 +22,20 @@ from peercore.mesh.names import check_name
 from peercore.mesh.spaces.part import MAX_ITEM_BYTES
 from peercore.signed import Format, fields, id_of
 
-MAX_EVENTS = 1024
-"""Of a batch."""
+MAX_EVENTS_PER_BATCH = 1024
 MAX_PARENTS = 256
-PIECE_BYTES = 256 << 10
-"""A batch or a response ends with the item that passes this size."""
+PIECE_BYTES = 256 << 10  # a batch or a response ends with the item that reaches this size
 
 _MAX_BODY_BYTES = 2 << 20
 _MAX_HEADER_BYTES = 32 << 10
-_MAX_NUMBER = 1 << 62  # of a seq or a depth, so that sums fit SQLite's integers
+_MAX_NUMBER = 1 << 62  # limits event numbers and depths, so that their sums fit into SQLite's integers
+_SIGNATURE_BYTES = 64
+# The fields are: space id, chain, last event's number, depth, previous batch, parents, hash of the body.
 _HEADER = Format("space events", 1, (bytes, bytes, int, int, (list, type(None)), [list], bytes))
 
 
 class Ref(NamedTuple):
-    """Names a batch, and the last event in it."""
+    """A reference to a batch: its chain, the number of its last event, and the hash of its header."""
 
     chain: bytes
     seq: int
@@ -45,24 +51,25 @@ class Ref(NamedTuple):
 
 
 class Header(NamedTuple):
-    """The signed part of a batch. `previous` is the author's batch before it, which need not be among `parents`."""
+    """The signed part of a batch."""
 
-    record: bytes
-    key: bytes
+    record: bytes  # the encoded header with its signature
+    key: bytes  # the author's public key
     ref: Ref
-    first: int
-    depth: int
-    previous: Ref | None
-    parents: list[Ref]
+    first: int  # the number of the first event
+    depth: int  # one more than the greatest depth of a parent
+    previous: Ref | None  # the author's batch before this one, which need not be among `parents`
+    parents: list[Ref]  # the latest batches that the author had seen
     body_hash: bytes
 
     @classmethod
     def open(cls, space_id: bytes, record: bytes) -> Header:
-        """Check an untrusted record."""
+        """Verify an untrusted record's signature and consistency, and parse it. The caller checks the author."""
         if len(record) > _MAX_HEADER_BYTES:
             raise ValueError(f"a header has {len(record)} bytes, and the limit is {_MAX_HEADER_BYTES}")
         if _HEADER.open(record).content[0] != space_id:
             raise ValueError("the events belong to another space")
+
         header = cls.read(record)
         chain = header.ref.chain
         previous = header.previous
@@ -70,14 +77,16 @@ class Header(NamedTuple):
             raise ValueError("the events continue another author's chain")
         if header.first != start_of(chain) and (previous is None or previous.chain != chain):
             raise ValueError("the events neither begin nor continue their chain")
-        if not 0 <= header.ref.seq - header.first < MAX_EVENTS or len(header.parents) > MAX_PARENTS or not header.depth:
+        has_valid_count = 0 <= header.ref.seq - header.first < MAX_EVENTS_PER_BATCH
+        if not has_valid_count or len(header.parents) > MAX_PARENTS or not header.depth:
             raise ValueError("the depth, or the number of events or parents, is out of range")
         return header
 
     @classmethod
     def read(cls, record: bytes) -> Header:
         """Parse a record that has been checked."""
-        _, key, (_, chain, last, depth, before, parents, body_hash, *_), *_ = cbor.decode(record[:-64])
+        _, key, content, *_ = cbor.decode(record[:-_SIGNATURE_BYTES])
+        _, chain, last, depth, before, parents, body_hash, *_ = content
         previous = None if before is None else Ref.parse(before)
         ref = Ref.parse([chain, last, id_of(record)])
         first = previous.seq + 1 if previous else 1
@@ -85,7 +94,7 @@ class Header(NamedTuple):
 
     @property
     def needs(self) -> set[Ref]:
-        """The batches that come before this one."""
+        """The batches that a replica must know before it stores this one."""
         return {self.previous, *self.parents} if self.previous else set(self.parents)
 
 
@@ -123,15 +132,18 @@ class Writer(NamedTuple):
     nonce: bytes
 
     def sign(self, items: list[bytes], previous: Ref | None, parents: list[Ref], depth: int) -> Batch:
-        """Return the batch that follows `previous`."""
+        """Sign encoded events as the batch after `previous`. A new chain begins unless that is from this run."""
         first = previous.seq + 1 if previous else 1
         start = start_of(previous.chain) if previous and previous.chain.endswith(self.nonce) else first
         chain = prefix_of(self.identity.public_key) + start.to_bytes(8, "big") + self.nonce
         last = first + len(items) - 1
         depth = min(depth, _MAX_NUMBER)
         body = cbor.encode(items)
-        links = list(previous) if previous else None, [list(each) for each in parents]
-        record = _HEADER.sign(self.identity, self.space_id, chain, last, depth, *links, _core.sha256(body))
+        previous_field = list(previous) if previous else None
+        parents_field = [list(parent) for parent in parents]
+        record = _HEADER.sign(
+            self.identity, self.space_id, chain, last, depth, previous_field, parents_field, _core.sha256(body)
+        )
         return Batch(Header.read(record), body)
 
 
@@ -165,6 +177,10 @@ def _check_item(item: bytes) -> None:
     if len(item) > MAX_ITEM_BYTES:
         raise ValueError(f"the event has {len(item):,} bytes, and the limit is {MAX_ITEM_BYTES:,} (1 MiB)")
     value = cbor.decode(item)  # `fields` or a match statement would take several times as long as this does
-    kind, names = (value[0], value[1]) if type(value) is list and len(value) >= 3 else (None, None)
-    if type(kind) is not str or type(names) is not list or (names and any(type(name) is not str for name in names)):
+    kind = names = None
+    if type(value) is list and len(value) >= 3:
+        kind = value[0]
+        names = value[1]
+    has_bad_names = type(names) is not list or (names and any(type(name) is not str for name in names))
+    if type(kind) is not str or has_bad_names:
         raise ValueError("expected an event's kind, addressees and payload")

@@ -1,4 +1,9 @@
-"""A member's copy of the events of a space, as the event loop sees it."""
+"""Connects the event loop to the events in SQLite, and caches what replication needs without waiting.
+
+`EventStore` runs on the database's thread, but comparing digests and accepting news must be synchronous. `EventLog`
+therefore keeps the tips of all chains in memory, and updates them after each commit. Appends, pulls, readers and
+pruning all reach the store through it.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +19,14 @@ from peercore.mesh.spaces.part import Frame
 
 _Result = TypeVar("_Result")
 
-BUCKETS = 32
+BUCKETS = 32  # part of the wire format; a chain's last byte, which is random, selects its bucket
 
 
 class Tips:
     """The tips of all chains, with a digest for each bucket of chains, so that two copies compare them cheaply."""
 
     def __init__(self) -> None:
-        self._by_chain: dict[bytes, set[Ref]] = {}
+        self._by_chain: dict[bytes, set[Ref]] = {}  # a chain has several tips only if a running process was cloned
         self.digests = [0] * BUCKETS
 
     def __bool__(self) -> bool:
@@ -32,22 +37,23 @@ class Tips:
 
     def mark(self, ref: Ref, is_tip: bool) -> None:
         """Add or remove a tip."""
+        # Both updates are toggles, so the same code adds and removes.
         if is_tip != (ref in self):
             self._by_chain.setdefault(ref.chain, set()).symmetric_difference_update([ref])
             self.digests[ref.chain[-1] % BUCKETS] ^= int.from_bytes(ref.id[:8], "big")
 
-    def reach(self, chain: bytes) -> int:
+    def last_seq(self, chain: bytes) -> int:
         """Return the highest number that this copy knows of a chain, or the one before its start."""
         return max((ref.seq for ref in self._by_chain.get(chain, ())), default=start_of(chain) - 1)
 
-    def unlike(self, digests: list[int]) -> list[Ref]:
+    def differing_from(self, digests: list[int]) -> list[Ref]:
         """Return the tips in the buckets that differ from another copy's."""
         differs = [ours != theirs for ours, theirs in zip(self.digests, digests, strict=True)]
         return [ref for chain, refs in self._by_chain.items() if differs[chain[-1] % BUCKETS] for ref in refs]
 
 
 class EventLog:
-    """Runs work on the store. Its attributes follow each commit, so a failed one leaves nothing to undo.
+    """Runs transactions on one space's events. Its attributes change only after a commit, so failures need no undo.
 
     Attributes
     ----------
@@ -59,7 +65,8 @@ class EventLog:
 
     def __init__(self, frame: Frame) -> None:
         self.frame = frame
-        # Each space has its own, since 0.7.0 may have left one of them with times from a wrong clock.
+        # The clock measures the age of events, for pruning. Each space has its own, since 0.7.0 may have left one of
+        # them with times from a wrong clock.
         self.clock = AgeClock(frame.transact, frame.number)
         self.tips = Tips()
         self.missing = 0
@@ -72,8 +79,9 @@ class EventLog:
             self.tips.mark(ref, True)
         self.missing = sum(last - first + 1 for _, first, last in gaps)
         self.frame.set_size(totals.size)
-        move = f"UPDATE event_batches SET {moved('stored_at')} WHERE space = {self.frame.number}"
-        await self.clock.load(lambda db: EventStore(db, self.frame.number).last_stored_at(), move)
+        # The clock runs this statement if it has to correct the stored arrival times.
+        correct_times = f"UPDATE event_batches SET {moved('stored_at')} WHERE space = {self.frame.number}"
+        await self.clock.load(lambda db: EventStore(db, self.frame.number).last_stored_at(), correct_times)
 
     def query(self, work: Callable[[EventStore], _Result]) -> asyncio.Future[_Result]:
         """Run work that changes no batch, tip or hole."""
@@ -90,15 +98,17 @@ class EventLog:
 
         self.clock.save(MAX_LAG_S)
         commit = self.frame.transact(run)
-        commit.add_done_callback(self._follow)
-        return (await asyncio.shield(commit))[1]
+        commit.add_done_callback(self._on_commit)
+        _, result = await asyncio.shield(commit)
+        return result
 
     def wake_readers(self) -> None:
-        """Set `changed`."""
+        """Wake everything that waits for `changed`, and replace it with a new event for the next wait."""
         self.changed.set()
         self.changed = asyncio.Event()
 
-    def _follow(self, commit: asyncio.Future[tuple[Update, _Result]]) -> None:
+    def _on_commit(self, commit: asyncio.Future[tuple[Update, _Result]]) -> None:
+        """Apply a successful update to the cached state. As a callback, this runs even if `update` was cancelled."""
         if commit.cancelled() or commit.exception():
             return
         update, _ = commit.result()

@@ -1,4 +1,7 @@
-"""How a member fetches the events that it lacks, and how another responds (docs/internals/formats/space_events.md).
+"""Fetches the events that a replica lacks from another, the *source* (docs/internals/formats/space_events.md).
+
+A batch can be stored only after its parents, but the source may have pruned those, and its responses are untrusted.
+`Events` runs a `Pull` on the fetching side, and calls `respond` on the source's side.
 
 A `Pull` goes through these steps. The source keeps nothing between requests, so a pull can end anywhere.
 
@@ -24,27 +27,27 @@ from peercore.mesh.spaces.event_store import MAX_BATCHES, PLACE, EventStore, Ran
 from peercore.mesh.spaces.part import Source
 from peercore.signed import FromLaterRelease, fields
 
-_MAX_TIPS = 4096  # of a response
-_MAX_RANGES = 100  # of a request, so that the largest proofs fit into its response
-_MAX_CHAINS = 1 << 20  # of a pull
+_MAX_TIPS = 4096  # in one response
+_MAX_RANGES = 100  # in one request, so that the largest proofs fit into its response
+_MAX_CHAINS = 1 << 20  # in one pull, so that a source cannot send tips for ever
 
 
 async def respond(log: EventLog, request: Any) -> Any:
     """Return the response to a request of a `Pull`."""
     match request:
         case ["tips", list(digests), bytes(after), *_]:
-            tips = [ref for ref in log.tips.unlike(digests) if _order_of(ref) > after]
-            return sorted(tips, key=_order_of)[:_MAX_TIPS]
+            tips = [ref for ref in log.tips.differing_from(digests) if _sort_key(ref) > after]
+            return sorted(tips, key=_sort_key)[:_MAX_TIPS]
         case ["locate", value, *_]:
-            ranges = _ranges(value)
+            ranges = _checked_ranges(value)
             return await log.query(lambda store: store.locate(ranges))
         case ["holes", value, bytes(blocked), *_]:
-            ranges = _ranges(value)
+            ranges = _checked_ranges(value)
             return await log.query(lambda store: store.holes(ranges, blocked))
         case ["list", bytes(first), bytes(last), *_]:
             return await log.query(lambda store: store.between(first, last))
         case ["get", value, *_]:
-            places = _array(value, bytes, MAX_BATCHES)
+            places = _checked_array(value, bytes, MAX_BATCHES)
             return await log.query(lambda store: store.at(places))
         case [str(kind), *_] if kind not in ("tips", "locate", "holes", "list", "get"):
             raise FromLaterRelease("this release does not know the request for events")
@@ -57,16 +60,17 @@ class Pull:
     def __init__(self, log: EventLog, source: Source) -> None:
         self._log = log
         self._source = source
-        self._tips: list[Ref] = []  # the source's, where they differ
-        self._skipped: FromLaterRelease | None = None
+        self._source_tips: list[Ref] = []  # the source's tips that are not tips here
+        # is raised at the end, so that the readable batches are stored first
+        self._version_error: FromLaterRelease | None = None
 
     async def run(self) -> None:
-        """Raises ValueError for bad responses, and what the source and the disk raise."""
+        """Run all steps. Raises ValueError for a bad response, and OSError if the source or the disk fails."""
         await self._compare_tips()
         await self._fetch_lacking()
         if holes := await self._holes():
-            # After a skip, readers go on without those events. So it is the last resort.
-            missing = sum(end.seq - self._log.tips.reach(end.chain) for end, _ in holes)
+            # Skipping is the last resort, because readers never go back for skipped events.
+            missing = sum(end.seq - self._log.tips.last_seq(end.chain) for end, _ in holes)
             await self._source.let_others_go_first(missing)
             await self._fetch_lacking()
             while holes := await self._holes():
@@ -74,35 +78,36 @@ class Pull:
                 await self._log.update(partial(Update.skip, holes=holes))
                 await self._fetch_lacking()
         await self._fetch_branches()
-        if self._skipped is not None:
-            raise self._skipped
+        if self._version_error is not None:
+            raise self._version_error
 
     async def _compare_tips(self) -> None:
+        """Collect the source's tips in the buckets whose digests differ, page by page."""
         digests = list(self._log.tips.digests)
         after = b""
         for _ in range(_MAX_CHAINS // _MAX_TIPS):
             page = [Ref.parse(each) for each in await self._ask(["tips", digests, after], list, _MAX_TIPS)]
-            self._tips += [ref for ref in page if ref not in self._log.tips]
+            self._source_tips += [ref for ref in page if ref not in self._log.tips]
             if len(page) < _MAX_TIPS:
                 return
-            after = _order_of(page[-1])
+            after = _sort_key(page[-1])
 
-    def _unknown(self) -> list[Range]:
-        """Return the ends of chains that the source knows, and this member still does not."""
-        reach = self._log.tips.reach
-        return [(chain, reach(chain) + 1, seq) for chain, seq, _ in self._tips if seq > reach(chain)]
+    def _missing_tails(self) -> list[Range]:
+        """Return the ranges by which the source's chains are still longer than this replica's."""
+        last_seq = self._log.tips.last_seq
+        return [(chain, last_seq(chain) + 1, seq) for chain, seq, _ in self._source_tips if seq > last_seq(chain)]
 
     async def _fetch_lacking(self) -> None:
         gaps = await self._log.query(EventStore.gaps) if self._log.missing else []
-        await self._fetch(gaps + self._unknown())
+        await self._fetch(gaps + self._missing_tails())
 
     async def _fetch_branches(self) -> None:
-        """Go through the whole chains whose tips are still unknown: a cloned process signs two batches for one number.
+        """Fetch the whole chains whose tips are still unknown. They have forked, as when a process is cloned.
 
-        A parent that does not come this way either is one that the source could not check, since it had pruned there.
-        Refusing its children would split the copies.
+        Parents are checked only by number here. One that this fetch does not bring either is one that the source could
+        not check, because it had pruned that range. Rejecting its children would make the replicas diverge.
         """
-        if tips := [ref for ref in self._tips if ref not in self._log.tips]:
+        if tips := [ref for ref in self._source_tips if ref not in self._log.tips]:
             unknown = await self._log.query(lambda store: [ref for ref in tips if not store.knows(ref)])
             await self._fetch([(ref.chain, 0, ref.seq) for ref in unknown], by_number=True)
 
@@ -120,37 +125,53 @@ class Pull:
             while places and (piece := await self._ask(["get", places], list, len(places))):
                 if not await self._store(piece, by_number):
                     return
-                places = [place for place in places[1:] if place > _place(piece[-1][0])]
-            first = rows[-1][0] + b"\0"
+                # A response may be partial. Always dropping the first place guarantees progress.
+                places = [place for place in places[1:] if place > _checked_place(piece[-1][0])]
+            first = rows[-1][0] + b"\0"  # the smallest key after this page
 
     async def _locate(self, ranges: list[Range]) -> list[bytes]:
-        return [_place(end) for some in _split(ranges) for end in await self._ask(["locate", some], bytes, 2)]
+        """Return the source's first and last place for each chunk of these ranges."""
+        return [
+            _checked_place(end) for chunk in _chunks(ranges) for end in await self._ask(["locate", chunk], bytes, 2)
+        ]
 
     async def _wanted(self, rows: list[Any]) -> list[bytes]:
-        listed = [(_place(place), Ref.parse(ref)) for place, ref in (fields(row, bytes, list) for row in rows)]
+        """Return the places of the listed batches that this replica has never had."""
+        listed = []
+        for row in rows:
+            place, ref = fields(row, bytes, list)
+            listed.append((_checked_place(place), Ref.parse(ref)))
         return await self._log.query(lambda store: [place for place, ref in listed if store.wants(ref)])
 
     async def _store(self, piece: list[Any], by_number: bool) -> bool:
+        """Verify and store a response to "get". Return False if a batch lacks a parent."""
         batches = []
         for row in piece:
             try:
                 batches.append(Batch.open(self._log.frame.space_id, row[1:]))
             except FromLaterRelease as error:
-                self._skipped = error
+                self._version_error = error
         # A signature proves only a key. Nothing is stored until that key is known to have the right to write.
         await self._check_authors(batch.header for batch in batches)
         return await self._log.update(lambda store: all(store.add(each, by_number=by_number) for each in batches))
 
     async def _holes(self) -> list[tuple[Ref, Header]]:
-        """Return the end and the proof of the source's holes that come before its first batch that is lacking here."""
+        """Return the last batch and the proof of each hole that precedes the source's first batch that is lacking here.
+
+        A proof is the signed header of that last batch, or of the next. It keeps a source from making this replica skip
+        events that have not been written yet.
+        """
         holes = []
-        blocked = min(await self._locate(self._unknown()), default=b"\xff")
-        for some in _split(self._unknown()):
-            for row in await self._ask(["holes", some, blocked], list, len(some)):
+        blocked = min(await self._locate(self._missing_tails()), default=b"\xff")  # the default sorts after all places
+        for chunk in _chunks(self._missing_tails()):
+            for row in await self._ask(["holes", chunk, blocked], list, len(chunk)):
                 last, record = fields(row, int, bytes)
                 proof = Header.open(self._log.frame.space_id, record)
                 end = proof.ref if last == proof.ref.seq else proof.previous
-                if end is None or end.seq != last or not any(end.chain == chain and last >= n for chain, n, _ in some):
+                was_requested = end is not None and any(
+                    end.chain == chain and last >= first for chain, first, _ in chunk
+                )
+                if end is None or end.seq != last or not was_requested:
                     raise ValueError("the proof is not one for the pruned events")
                 holes.append((end, proof))
         return holes
@@ -162,28 +183,29 @@ class Pull:
             raise ValueError("the author of some events may not write to this space")
 
     async def _ask(self, request: list[Any], kind: type, limit: int) -> list[Any]:
-        return _array(await self._source.request(request), kind, limit)
+        """Make a request whose response must be an array of at most `limit` items of the type `kind`."""
+        return _checked_array(await self._source.request(request), kind, limit)
 
 
-def _array(value: Any, kind: type, limit: int) -> list[Any]:
+def _checked_array(value: Any, kind: type, limit: int) -> list[Any]:
     if type(value) is not list or len(value) > limit or any(type(each) is not kind for each in value):
         raise ValueError(f"expected an array of at most {limit} items of the type {kind.__name__}")
     return value
 
 
-def _ranges(value: Any) -> list[Range]:
-    return [tuple(fields(each, bytes, int, int)) for each in _array(value, list, _MAX_RANGES)]
+def _checked_ranges(value: Any) -> list[Range]:
+    return [tuple(fields(each, bytes, int, int)) for each in _checked_array(value, list, _MAX_RANGES)]
 
 
-def _place(value: Any) -> bytes:
+def _checked_place(value: Any) -> bytes:
     if type(value) is not bytes or len(value) != PLACE.size:
         raise ValueError(f"expected a place of {PLACE.size} bytes")
     return value
 
 
-def _order_of(ref: Ref) -> bytes:
+def _sort_key(ref: Ref) -> bytes:
     return ref.chain + ref.id
 
 
-def _split(ranges: list[Range]) -> list[list[Range]]:
+def _chunks(ranges: list[Range]) -> list[list[Range]]:
     return [ranges[start : start + _MAX_RANGES] for start in range(0, len(ranges), _MAX_RANGES)]

@@ -1,4 +1,14 @@
-"""Events as the application gets them: readers, their filters, and the places of consumers."""
+"""The application's view of the log: `Event`, and the `EventReader` that iterates over events.
+
+A log can be larger than memory, and may be pruned while it is read. A reader therefore loads one piece at a time, and
+remembers only its place. A *consumer* is a named reader whose place is stored, and which is told once if it has lost
+events. Its row in ``event_consumers`` has these columns:
+
+- ``filter`` is its latest `Filter`, so that pruning knows which events it wanted.
+- ``acked`` is the place of the last acknowledged event. An empty place sorts before all events.
+- ``missed`` is the place of the last wanted event that was pruned unacknowledged. Reporting the loss clears it.
+- ``gap`` is the serial number of the last gap that it knows of.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +27,7 @@ from peercore.mesh.spaces.part import Frame
 
 TABLES = ("event_consumers (space, name, filter, acked, missed, gap, PRIMARY KEY (space, name)) WITHOUT ROWID",)
 
+# `EventStore.run` supplies the space as the first parameter.
 _CONSUMER = "WHERE space = ?1 AND name = ?2"
 _LAST_GAP = "(SELECT ifnull(max(gap), 0) FROM event_holes WHERE space = ?1)"
 
@@ -79,7 +90,7 @@ class Event:
 
 
 def place_of(event: Event) -> bytes:
-    """Return where an event that was read stands in this member's order."""
+    """Return the place of an event that was read from the log. A batch's own place is that of its last event."""
     anchor, depth, position = PLACE.unpack(event._batch_place)
     return PLACE.pack(anchor, depth, position - event._header.ref.seq + event.seq)
 
@@ -92,12 +103,15 @@ def events_of(frame: Frame, header: Header, body: bytes, place: bytes = b"") -> 
 
 def events_after(frame: Frame, piece: list[Stored], after: bytes) -> list[Event]:
     """Return the events of a piece that follow a place, which may lie within its first batch."""
-    events = [each for place, record, body in piece for each in events_of(frame, Header.read(record), body, place)]
-    return events[next((n for n, each in enumerate(events) if place_of(each) > after), len(events)) :]
+    events: list[Event] = []
+    for place, record, body in piece:
+        events += events_of(frame, Header.read(record), body, place)
+    start = next((index for index, each in enumerate(events) if place_of(each) > after), len(events))
+    return events[start:]
 
 
 class Filter(NamedTuple):
-    """What a reader asks for. None lets all pass."""
+    """Selects a reader's events. A field that is None matches every event."""
 
     kind: str | None = None
     author: str | None = None
@@ -127,11 +141,12 @@ class EventReader:
         self._log = log
         self._consumer = consumer
         self._filter = wanted
-        self._place = b"" if consumer is None else None
+        self._place = b"" if consumer is None else None  # how far it has loaded; None until the consumer is registered
         self._ready: deque[Event] = deque()
         self._refilling = asyncio.Lock()
         self._is_closed = False
-        self._reported: tuple[bytes, int] | None = None  # the last loss, since a full disk cannot note it
+        # The last loss that was reported. On a full disk the row cannot be updated, and would report it for ever.
+        self._reported_loss: tuple[bytes, int] | None = None
 
     def __aiter__(self) -> EventReader:
         return self
@@ -156,16 +171,17 @@ class EventReader:
         self._log.wake_readers()
 
     async def _refill(self) -> None:
+        """Take one step towards more events: register, load a piece, or wait for a change. Raises EventsPruned."""
         self._log.frame.check_open()
         if self._place is None:
             self._place = await self._log.query(self._register)
             return
         after = self._place
-        changed = self._log.changed
-        loss, piece = await self._log.query(lambda store: (self._loss(store, after), store.after(after)))
-        if loss and loss[0] != self._reported:
-            self._reported = loss[0]
-            raise self._report(*loss[0])
+        changed = self._log.changed  # read before the query, so that a change during the query is not missed
+        loss, piece = await self._log.query(lambda store: (self._find_loss(store, after), store.after(after)))
+        if loss and loss[0] != self._reported_loss:
+            self._reported_loss = loss[0]
+            raise self._report_loss(*loss[0])
         if piece:
             self._ready.extend(self._filter.apply(events_after(self._log.frame, piece, after)))
             self._place = piece[-1].place
@@ -174,21 +190,23 @@ class EventReader:
             await changed.wait()
 
     def _register(self, store: EventStore) -> bytes:
-        """Return the consumer's place. A new one has missed nothing."""
+        """Create or update the consumer's row, and return its place. Earlier gaps are no loss to a new consumer."""
         values = self._consumer, cbor.encode(self._filter)
         store.run(f"INSERT OR IGNORE INTO event_consumers VALUES (?, ?, ?, x'', x'', {_LAST_GAP})", *values)
         store.run(f"UPDATE event_consumers SET filter = ?3 {_CONSUMER} AND filter != ?3", *values)
         return bytes(store.run(f"SELECT acked FROM event_consumers {_CONSUMER}", self._consumer)[0][0])
 
-    def _loss(self, store: EventStore, after: bytes) -> list[tuple[bytes, int]]:
+    def _find_loss(self, store: EventStore, after: bytes) -> list[tuple[bytes, int]]:
+        """Return one row with the missed place and the latest gap if the consumer has lost events, and else none."""
         query = f"SELECT missed, {_LAST_GAP} FROM event_consumers {_CONSUMER} AND (missed > ?3 OR {_LAST_GAP} > gap)"
         return [] if self._consumer is None else store.run(query, self._consumer, after)
 
-    def _report(self, missed: bytes, gap: int) -> EventsPruned:
+    def _report_loss(self, missed: bytes, gap: int) -> EventsPruned:
+        """Record a loss as reported, and return the error to raise. A newer value of ``missed`` is kept."""
         # The write is not awaited, since a cancellation would swallow the error. If it fails, later readers raise it.
         query = f"UPDATE event_consumers SET missed = ifnull(nullif(missed, ?3), x''), gap = max(gap, ?4) {_CONSUMER}"
         noted = self._log.query(lambda store: store.run(query, self._consumer, missed, gap))
-        noted.add_done_callback(lambda _: noted.cancelled() or noted.exception())
+        noted.add_done_callback(lambda _: noted.cancelled() or noted.exception())  # or asyncio would log the failure
         return EventsPruned(f"the consumer {self._consumer!r} has missed pruned events: read on to get what is left")
 
     async def _ack(self, place: bytes) -> None:
@@ -199,7 +217,7 @@ class EventReader:
 
 
 def note_missed(store: EventStore, pruned: list[Event]) -> None:
-    """Give each consumer the place of the last event that it wanted, and that is pruned."""
+    """Record for each consumer the last of these pruned events that it wanted and has not acknowledged."""
     for name, wanted in store.run("SELECT name, filter FROM event_consumers WHERE space = ?"):
         if events := Filter(*cbor.decode(wanted)).apply(pruned):
             query = f"UPDATE event_consumers SET missed = ?3 {_CONSUMER} AND max(acked, missed) < ?3"

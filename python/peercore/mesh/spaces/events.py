@@ -1,4 +1,9 @@
-"""The signed event log of a space (docs/mesh/spaces.md)."""
+"""The signed event log of a space (docs/mesh/spaces.md).
+
+The log has two users: `Space` appends and reads for the application, and `Exchange` replicates through the `Part`
+interface. `Events` serves both by delegating to the event_*.py modules. It also implements the queries over the whole
+log, and the background task that prunes old events.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +35,8 @@ COUNTERS = ("events_appended", "events_stored", "events_pruned", "prune_errors")
 
 _MIN_PRUNE_INTERVAL_S = 0.1
 _MAX_PRUNE_INTERVAL_S = 20.0
+# Selects the batches whose event numbers overlap with another batch of the same author. The first 16 bytes of a chain
+# identify its author.
 _OVERLAPPING = """
 SELECT header, body FROM event_batches WHERE rowid IN (
     SELECT number FROM (
@@ -47,7 +54,8 @@ class Events:
     def __init__(self, frame: Frame) -> None:
         self._frame = frame
         self._log = EventLog(frame)
-        self._appender, self._receiver = Appender(self._log), Receiver(self._log)
+        self._appender = Appender(self._log)
+        self._receiver = Receiver(self._log)
         self._pruning: asyncio.Task[None] | None = None
 
     async def append(self, kind: str, payload: Any = None, *, to: str | Iterable[str] | None = None) -> Event:
@@ -67,8 +75,9 @@ class Events:
         return EventReader(self._log, consumer, Filter(kind, self._own_name()))
 
     def history(self) -> list[Event]:
-        """As `Space.history`."""
-        batches = {each[0].ref: each for each in self._read("SELECT header, body FROM event_batches WHERE space = ?")}
+        """Return all events, parents first. Ties are sorted by reference, so all replicas get the same order."""
+        stored = self._read("SELECT header, body FROM event_batches WHERE space = ?")
+        batches = {header.ref: (header, events) for header, events in stored}
         graph = TopologicalSorter({ref: batches.keys() & header.needs for ref, (header, _) in batches.items()})
         graph.prepare()
         history: list[Event] = []
@@ -78,7 +87,7 @@ class Events:
         return history
 
     def forks(self) -> list[list[Event]]:
-        """As `Space.forks`."""
+        """Return the groups of different events that have the same author and number."""
         by_number: dict[tuple[bytes, int], list[Event]] = {}
         for header, events in self._read(_OVERLAPPING):
             for event in events:
@@ -88,7 +97,10 @@ class Events:
     async def page(
         self, after: int, limit: int, kind: str | None = None, author: str | None = None
     ) -> tuple[list[Event], int]:
-        """Return up to `limit` events, none only at the end, and the next `after`. The first is 0."""
+        """Return up to `limit` events, and the cursor to pass as `after` for more. Only the last page is empty.
+
+        A cursor is a position in this replica's log, which is the third field of a place. The first cursor is 0.
+        """
         self._frame.check_open()
         place = await self._log.query(lambda store: store.place_of(min(max(after, 0), 1 << 62)))
         while piece := await self._log.query(partial(EventStore.after, place=place)):
@@ -98,18 +110,18 @@ class Events:
         return [], PLACE.unpack(place)[2]
 
     def set_keep(self, keep: float | None) -> None:
-        """Prune the events that have been here for so many seconds; none for None."""
+        """Prune events from now on once they have been stored here for `keep` seconds. None turns pruning off."""
         if self._pruning is not None:
             self._pruning.cancel()
         self._pruning = None if keep is None else self._frame.spawn(self._keep_pruning(keep))
 
     @property
     def sought(self) -> int:
-        """The number of events in gaps, unless this copy prunes and so is not meant to be whole."""
+        """The number of skipped events to look for at other holders. It is 0 if this replica prunes events itself."""
         return 0 if self._pruning else self._log.missing
 
     def save_clock(self, *, is_last: bool = False) -> None:
-        """Store a step of the wall clock. At the end of a run, also store how old the events have become."""
+        """Save the clock that ages events if the wall clock has jumped. With `is_last`, also save the elapsed time."""
         if self._log.tips:
             self._log.clock.save(MAX_LAG_S if is_last else math.inf)
 
@@ -126,7 +138,7 @@ class Events:
         return [_core.sha256(cbor.encode(self._log.tips.digests))[:16], self._log.missing % (1 << 63)]
 
     def lacks(self, summary: Any) -> bool:
-        """As `Part.lacks`."""
+        """Return whether the tips differ, or this replica has gaps that the other one might fill."""
         digest, _ = fields(summary, bytes, int)
         return bool(self._log.missing or digest != self.summary()[0])
 
@@ -149,18 +161,20 @@ class Events:
         self._log.wake_readers()
 
     def wake_readers(self) -> None:
-        """Let those that wait check whether they still may."""
+        """Wake the waiting readers, so that they notice if this member has lost access."""
         self._log.wake_readers()
 
     def _own_name(self) -> str:
         return self._frame.name_of(self._frame.identity.public_key) or ""
 
     def _read(self, query: str) -> list[tuple[Header, list[Event]]]:
+        """Return the header and events of each batch that a query selects. This blocks the event loop."""
         self._frame.check_open()
         rows = [(Header.read(record), body) for record, body in self._frame.read_now(query, self._frame.number)]
         return [(header, events_of(self._frame, header, body)) for header, body in rows]
 
     async def _keep_pruning(self, keep: float) -> None:
+        """Prune periodically. Only the first of consecutive failures is logged."""
         has_failed = False
         while True:
             try:
@@ -174,6 +188,7 @@ class Events:
             await asyncio.sleep(min(max(keep / 4, _MIN_PRUNE_INTERVAL_S), _MAX_PRUNE_INTERVAL_S))
 
     async def _prune_piece(self, keep: float) -> bool:
+        """Delete the oldest piece of expired batches, and return whether there was any."""
         piece = await self._log.query(lambda store: store.expired(self._log.clock.cutoff(keep)))
         events = events_after(self._frame, piece, b"")
 
@@ -186,7 +201,8 @@ class Events:
             try:
                 await self._log.update(prune)
             except OSError:
-                async with self._frame.lent_room():
+                # The disk may be full, and even a deletion needs space in the write-ahead log.
+                async with self._frame.use_reserve():
                     await self._log.update(prune)
             self._frame.count("events_pruned", len(events))
         return bool(piece)

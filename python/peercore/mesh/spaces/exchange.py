@@ -1,18 +1,24 @@
-"""How one copy of a space keeps up with its partners' copies: news, digests, pulls and `sync`. It knows no socket.
+"""The replication protocol of one space: pushes, digest comparisons, pulls and `sync`.
 
-News is only a shortcut. The copies agree because digests are compared when a partner comes, when news is withheld, and
-a while after any news or a partner's leaving. A part whose digest differs is pulled. The `Overlay` says which partners
-get news and digests.
+Pushed news is fast, but can be lost. Replicas converge because they also compare digests (anti-entropy), and pull each
+part whose digest differs. They compare when a partner appears, when news is withheld from a slow partner, and in an
+*audit* shortly after any news or the loss of a partner. The `Overlay` says which partners get news and digests.
 
-Peer and part  In `_followed`  It leaves when
--------------  --------------  --------------
-idle           absent          the digests differ, or news cannot be taken
+A `sync` spreads as a *wave*, which has a random id. Each receiver pulls from the sender, passes the wave on, and
+responds. The sender then pulls from it. News and waves carry `told`, the abbreviated ids of the peers that need not get
+them again. It is empty only at their origin.
+
+Each `Replica` has one `Exchange`, and `Replicas` passes it the incoming messages. Background pulls have these states:
+
+Peer and part  In `_pull_due`  The state ends when
+-------------  --------------  -------------------
+idle           absent          the digests differ, or news cannot be applied
 due            True            the pull begins
-pulling        False           it ends: idle, or due if a new cause has come meanwhile
-backing off    either          the pause after a failure is over: due, or idle if the partner has gone
+pulling        False           the pull ends: idle, or due if another was requested meanwhile
+backing off    either          the delay after a failure is over: due, or idle if the partner has gone
 
-A pull first asks for the summary, and then waits for the part's turn. It gives the turn up early if a request takes
-`_STALLED_S`, or to let others go first. So two pulls of one part may run at once.
+A pull first asks for the summary, and then takes the part's lock. It releases the lock early if a request takes
+`_STALLED_S`, or in order to pull from others first. Two pulls of one part may therefore run at once.
 """
 
 from __future__ import annotations
@@ -38,12 +44,12 @@ from peercore.signed import FromLaterRelease, fields
 _MAX_FORWARDED_BYTES = 16 << 10
 """Outside a tree, several members may forward the same news. Larger news is left to a pull, which fetches it once."""
 _NEWS_OVERHEAD_BYTES = 100
-_DIGEST_DELAY_S = 0.05
+_DIGEST_DELAY_S = 0.05  # comparisons that are requested within this time are combined
 _AUDIT_DELAY_S = 1.0
 _STALLED_S = 2.0
-_MAX_PROOFS = 32
-_MAX_REACHED = 16_384
-_DIGITS = 12  # of a peer id, in the lists of those who need not be told
+_MAX_PROOFS = 32  # in one "authors" request
+_MAX_REACHED = 16_384  # peer ids in the response to a sync
+_ID_PREFIX_LENGTH = 12  # the length of an abbreviated peer id in `told`
 _HANDOVER = "handover"
 _STOPPING = "stopping"
 
@@ -51,7 +57,7 @@ _IfPruned = Literal["ask others", "give up", "skip"]
 """What a pull does when its source has pruned events that this replica lacks."""
 
 
-class Copy(Protocol):
+class ReplicaView(Protocol):
     """What an exchange uses of its `Replica`."""
 
     tag: bytes
@@ -89,7 +95,7 @@ class Exchange:
         Whether some of those writes are not known to have reached any member with a state directory.
     """
 
-    def __init__(self, replica: Copy, own_id: str) -> None:
+    def __init__(self, replica: ReplicaView, own_id: str) -> None:
         self.overlay = Overlay(own_id)
         self.partners = self.overlay.partners
         self.has_writes = False
@@ -101,12 +107,12 @@ class Exchange:
         self._channel = replica.channel
         self._own_id = own_id
         self._is_ephemeral = not replica.is_persistent(own_id)
-        self._turns = [asyncio.Lock() for _ in self._parts]
-        self._followed: dict[tuple[str, int], bool] = {}  # by peer and part: whether another pull is due
+        self._pull_locks = [asyncio.Lock() for _ in self._parts]  # one for each part
+        self._pull_due: dict[tuple[str, int], bool] = {}  # by peer and part: whether another pull is due
         self._to_compare: set[str] = set()
-        self._news_count = 0
+        self._news_count = 0  # shows whether any news has passed between two moments
         self._is_audit_due = False
-        self._waves: deque[bytes] = deque(maxlen=1024)
+        self._seen_waves: deque[bytes] = deque(maxlen=1024)  # the ids of the latest syncs that were passed on
 
     def set_partner(self, peer_id: str, is_partner: bool) -> None:
         """Note that a peer has come or gone."""
@@ -120,18 +126,19 @@ class Exchange:
             self.overlay.their_wishes.pop(peer_id, None)
 
     def arrange(self, compared: Set[str]) -> None:
-        """As `Overlay.arrange`. The digests that tell a new wish also bring what was missed before it."""
+        """Call `Overlay.arrange`, and send digests where a wish has changed. They carry it, and reveal missed news."""
         self.compare_soon(self.overlay.arrange(self._replica.holders, compared))
 
     def publish(self, part: int, news: bytes, told: Iterable[str] = ()) -> None:
         """Send news to its receivers that were not `told`. Those that lag behind get a digest, and pull later."""
         self._news_count += 1
+        # Forwarded news always lists its sender, so this is a local write.
         if not told:
             self._note_write(is_volatile=True)
         peer_ids = self.overlay.receivers(NEWS)
         are_branches = self.overlay.are_branches(peer_ids)
-        receivers, now_told = self._remaining(peer_ids, told, are_branches)
-        size = len(news) + _NEWS_OVERHEAD_BYTES + _DIGITS * len(now_told)
+        receivers, now_told = self._not_yet_told(peer_ids, told, are_branches)
+        size = len(news) + _NEWS_OVERHEAD_BYTES + _ID_PREFIX_LENGTH * len(now_told)
         is_pushed = are_branches or not told or len(news) <= _MAX_FORWARDED_BYTES
         for peer_id in receivers:
             if is_pushed and self._channel.reserve(peer_id, self._tag, size):
@@ -141,21 +148,21 @@ class Exchange:
         self._audit_soon()
 
     async def sync(self) -> set[str]:
-        """Exchange all changes with the partners, and through them with theirs. Return whom. Raises OSError."""
+        """Exchange all changes with all reachable holders, and return their peer ids. Raises OSError."""
         holders = set(self._replica.holders)
         along_tree = self.overlay.is_tree
         confirmed_by = self.confirmed_by
         reached = await self._pass_wave(randomness.token(8), [], along_tree)
         if along_tree and (holders & self._replica.holders) - reached:  # the tree is broken, so try every link
             reached |= await self._pass_wave(randomness.token(8), [], False)
-        if confirmed_by is self.confirmed_by:
+        if confirmed_by is self.confirmed_by:  # nothing was written during the sync; see `_note_write`
             self._note_confirmed(reached)
         return reached
 
     async def hand_over(self, peer_id: str) -> bool:
         """Have one holder pull from this replica. Return False if it is shutting down too. Raises ConnectionError."""
         # Older releases take this for an ordinary sync. Listing all holders keeps them from passing it on.
-        told = [each[:_DIGITS] for each in (self._own_id, *self._replica.holders)]
+        told = [each[:_ID_PREFIX_LENGTH] for each in (self._own_id, *self._replica.holders)]
         request: list[object] = ["sync", randomness.token(8), told]
         if self._replica.knows_trees(peer_id):
             request += [False, _HANDOVER, self.has_volatile_writes]
@@ -163,7 +170,7 @@ class Exchange:
         return response != _STOPPING
 
     def on_notice(self, peer_id: str, notice: list[Any]) -> None:
-        """Take news or digests. The kinds, parts and fields of later releases are skipped."""
+        """Handle news or digests. Kinds, parts and fields from later releases are ignored."""
         match notice:
             case ["news", int(part), bytes(news), told, *_] if 0 <= part < len(self._parts):
                 fields([told], [str])
@@ -183,8 +190,8 @@ class Exchange:
                     self._note_confirmed({peer_id})
                 # A digest does not say who is ahead, so both sides pull.
                 if (ours != theirs or lacks_wish) and not is_reply:
-                    self._tell_digests(peer_id, ours, is_reply=True)
-            case _ if not self._is_later(notice, ("news",), ("digests",)):
+                    self._send_digests(peer_id, ours, is_reply=True)
+            case _ if not self._is_from_later_release(notice, ("news",), ("digests",)):
                 raise ValueError("expected news or digests")
 
     async def respond(self, peer_id: str, request: list[Any]) -> Any:
@@ -199,17 +206,22 @@ class Exchange:
                 return [await self._replica.authors.proof_of(key, self._replica.definition) for key in keys]
             case ["sync", bytes(wave), told, *further] if len(wave) == 8:
                 fields([told], [str])
+                # The optional fields are: along_tree, "handover", is_volatile.
                 if further[1:2] == [_HANDOVER]:
                     return await self._accept_handover(peer_id, is_volatile=further[2:3] == [True])
                 await self._pull_all(peer_id)
-                if wave in self._waves:  # or a sync would go round each circle of partners for ever
+                if wave in self._seen_waves:  # or a sync would go round each circle of partners for ever
                     return []
-                return sorted(await self._pass_wave(wave, told, further[:1] == [True]))[:_MAX_REACHED]
-        if self._is_later(request, ("summary", "pull"), ("authors", "sync")):
+                along_tree = further[:1] == [True]
+                reached = await self._pass_wave(wave, told, along_tree)
+                return sorted(reached)[:_MAX_REACHED]
+        if self._is_from_later_release(request, ("summary", "pull"), ("authors", "sync")):
             raise FromLaterRelease("this release does not know the request, or the part that it names")
         raise ValueError("expected a request for a summary, a pull, authors or a sync")
 
-    def _is_later(self, message: list[Any], kinds_with_part: tuple[str, ...], other_kinds: tuple[str, ...]) -> bool:
+    def _is_from_later_release(
+        self, message: list[Any], kinds_with_part: tuple[str, ...], other_kinds: tuple[str, ...]
+    ) -> bool:
         """Return whether a message has a kind or a part that only a later release knows."""
         match message:
             case [str(kind), int(part), *_] if kind in kinds_with_part:
@@ -218,11 +230,14 @@ class Exchange:
                 return kind not in (*kinds_with_part, *other_kinds)
         return False
 
-    def _remaining(self, peer_ids: set[str], told: Iterable[str], are_branches: bool) -> tuple[list[str], list[str]]:
-        """Return the peers that were not told, and the list for them to go by. Branches need only know the sender."""
-        known = {*told, own := self._own_id[:_DIGITS]}
-        remaining = [peer_id for peer_id in peer_ids if peer_id[:_DIGITS] not in known]
-        return remaining, [own] if are_branches else [*known, *(peer_id[:_DIGITS] for peer_id in remaining)]
+    def _not_yet_told(self, peer_ids: set[str], told: Iterable[str], are_branches: bool) -> tuple[list[str], list[str]]:
+        """Return the peers that are not in `told`, and the new `told` to send them."""
+        own = self._own_id[:_ID_PREFIX_LENGTH]
+        known = {*told, own}
+        remaining = [peer_id for peer_id in peer_ids if peer_id[:_ID_PREFIX_LENGTH] not in known]
+        if are_branches:
+            return remaining, [own]  # a tree has no cycles, so it is enough to exclude the sender
+        return remaining, [*known, *(peer_id[:_ID_PREFIX_LENGTH] for peer_id in remaining)]
 
     # -- handovers
 
@@ -237,6 +252,7 @@ class Exchange:
             self.has_volatile_writes = False
 
     async def _accept_handover(self, peer_id: str, *, is_volatile: bool) -> str | None:
+        """Pull and store a stopping peer's writes, and take responsibility for them unless this member stops too."""
         if not self._replica.is_stopping:
             await self._pull_all(peer_id)
             await self._replica.flush()
@@ -249,13 +265,14 @@ class Exchange:
     # -- syncs
 
     async def _pass_wave(self, wave: bytes, told: list[str], along_tree: bool) -> set[str]:
-        self._waves.append(wave)
+        """Sync with all partners that are not in `told`, concurrently. Return the peers that were reached."""
+        self._seen_waves.append(wave)
         with suppress(OSError):  # what is not on disk can still be sent
             await self._replica.flush()
         if not told:  # only now, since a link may have broken during the flush
             await self._replica.connect()
         peer_ids = self.overlay.receivers(NEWS) if along_tree else self.partners
-        receivers, told = self._remaining(peer_ids, told, along_tree and self.overlay.are_branches(peer_ids))
+        receivers, told = self._not_yet_told(peer_ids, told, along_tree and self.overlay.are_branches(peer_ids))
         syncs = [self._sync_with(peer_id, wave, told, along_tree) for peer_id in receivers]
         reached: set[str] = set()
         for outcome in await asyncio.gather(*syncs, return_exceptions=True):
@@ -265,10 +282,13 @@ class Exchange:
         return reached
 
     async def _sync_with(self, peer_id: str, wave: bytes, told: list[str], along_tree: bool) -> list[str]:
-        request = ["sync", wave, told, *([along_tree] if self._replica.knows_trees(peer_id) else [])]
-        for _ in range(2):  # word of a peer's restart also fails the first requests to its new run
+        """Have a partner pull and pass the wave on, and then pull from it. Return the peers reached through it."""
+        request: list[object] = ["sync", wave, told]
+        if self._replica.knows_trees(peer_id):
+            request.append(along_tree)
+        for _ in range(2):  # learning of a peer's restart also fails the first requests to its new run
             try:
-                further = await self._channel.request(peer_id, self._tag, *request, may_last=True)
+                further = await self._channel.request(peer_id, self._tag, *request, no_timeout=True)
                 await self._pull_all(peer_id)
                 further = further[:_MAX_REACHED] if type(further) is list else []  # 0.7.0 names nobody
                 return [peer_id, *(each for each in further if type(each) is str)]
@@ -292,11 +312,13 @@ class Exchange:
             self._replica.call_later(_DIGEST_DELAY_S, self._compare)
 
     def _compare(self) -> None:
-        peer_ids, self._to_compare, digests = self._to_compare & self.partners, set(), self._digests()
+        peer_ids = self._to_compare & self.partners
+        self._to_compare = set()
+        digests = self._digests()
         for peer_id in peer_ids:
-            self._tell_digests(peer_id, digests, is_reply=False)
+            self._send_digests(peer_id, digests, is_reply=False)
 
-    def _tell_digests(self, peer_id: str, digests: list[bytes], is_reply: bool) -> None:
+    def _send_digests(self, peer_id: str, digests: list[bytes], is_reply: bool) -> None:
         wishes = self.overlay.wishes_to_tell(peer_id) if self._replica.knows_trees(peer_id) else ()
         self._channel.tell(peer_id, self._tag, "digests", digests, is_reply, *wishes)
 
@@ -307,7 +329,10 @@ class Exchange:
             self._replica.call_later(_AUDIT_DELAY_S, partial(self._audit, self._news_count))
 
     def _audit(self, news_count: int) -> None:
-        """While news flows, digests always differ, and each comparison costs two pulls. So most wait for a pause."""
+        """Compare digests with the partners, or with just one at random if news is still flowing.
+
+        While news flows, digests always differ, and each comparison costs two pulls. The full audit waits for a pause.
+        """
         self._is_audit_due = False
         peer_ids = sorted(self.overlay.receivers(DIGESTS))
         if self._news_count != news_count:
@@ -315,8 +340,8 @@ class Exchange:
             self._audit_soon()
         self.compare_soon(peer_ids)
 
-    def _pass_on(self, source: str, news_count: int) -> None:
-        """Tell the others that a part has changed during a pull. If news came meanwhile, that may be all it was."""
+    def _announce_pulled(self, source: str, news_count: int) -> None:
+        """Send digests after a part has changed during a pull. If news may explain the change, an audit is enough."""
         if self._news_count == news_count:
             self.compare_soon(self.overlay.receivers(DIGESTS) - {source})
         else:
@@ -326,25 +351,25 @@ class Exchange:
 
     def pull_soon(self, peer_id: str, part: int) -> None:
         """Pull in the background, and again after a failure."""
-        if (peer_id, part) not in self._followed:
-            self._replica.spawn(self._follow(peer_id, part))
-        self._followed[peer_id, part] = True
+        if (peer_id, part) not in self._pull_due:
+            self._replica.spawn(self._keep_pulling(peer_id, part))
+        self._pull_due[peer_id, part] = True
 
-    async def _follow(self, peer_id: str, part: int) -> None:
+    async def _keep_pulling(self, peer_id: str, part: int) -> None:
         """Pull until no more is due, or the partner has gone."""
         key = (peer_id, part)
         attempts = Attempts(0.2, 10.0)
         try:
-            while self._followed[key]:
-                self._followed[key] = False
+            while self._pull_due[key]:
+                self._pull_due[key] = False
                 try:
                     await self.pull(peer_id, part)
                 except OSError:
                     self._replica.count("pulls_failed")
                     await asyncio.sleep(attempts.next_delay())
-                    self._followed[key] = peer_id in self.partners
+                    self._pull_due[key] = peer_id in self.partners
         finally:
-            del self._followed[key]
+            del self._pull_due[key]
 
     async def _pull_all(self, peer_id: str) -> None:
         for part in range(len(self._parts)):
@@ -353,18 +378,21 @@ class Exchange:
     async def pull(
         self, peer_id: str, part: int, *, if_pruned: _IfPruned = "ask others", is_for_sync: bool = False
     ) -> None:
-        """Fetch what a peer has more. Pulls take turns, or a newcomer would fetch everything from everybody."""
+        """Fetch what a peer has and this replica lacks. Raises OSError. Bad responses go to `Channel.on_invalid`.
+
+        Pulls of one part run one at a time, or a new replica would fetch everything from every partner.
+        """
         summary = await self._channel.request(peer_id, self._tag, "summary", part)
-        with ExitStack() as turn:
-            await self._turns[part].acquire()
-            turn.callback(self._turns[part].release)
+        with ExitStack() as held_lock:  # `_Source` may close this to release the lock early
+            await self._pull_locks[part].acquire()
+            held_lock.callback(self._pull_locks[part].release)
             before = self._parts[part].summary()
             news_count = self._news_count
             try:
-                # This is asked only with the turn, since the pull before may have brought everything.
+                # This is checked under the lock, since the previous pull may have brought everything.
                 if self._parts[part].lacks(summary):
                     self._replica.count("pulls")
-                    source = _Source(self, self._replica, peer_id, part, turn, if_pruned)
+                    source = _Source(self, self._replica, peer_id, part, held_lock, if_pruned)
                     source.is_for_sync = is_for_sync
                     await self._parts[part].pull(source)
             except ValueError as error:
@@ -372,11 +400,11 @@ class Exchange:
             finally:
                 # What is pulled is not forwarded as news, and a pull that failed may have brought some of it.
                 if self._replica.is_open and self._parts[part].summary() != before:
-                    self._pass_on(peer_id, news_count)
+                    self._announce_pulled(peer_id, news_count)
 
 
 class _HasPrunedToo(Exception):
-    """Ends a pull that another has let go first. `missing` is how many events it would have to skip."""
+    """Ends a pull with ``if_pruned="give up"``. `missing` is the number of events that it would have to skip."""
 
     def __init__(self, missing: int) -> None:
         super().__init__(missing)
@@ -384,18 +412,24 @@ class _HasPrunedToo(Exception):
 
 
 class _Source:
-    """The `Source` of one pull. It gives up its turn when the peer is slow to respond."""
+    """Implements `Source` for one pull."""
 
     is_for_sync = False
 
     def __init__(
-        self, exchange: Exchange, replica: Copy, peer_id: str, part: int, turn: ExitStack, if_pruned: _IfPruned
+        self,
+        exchange: Exchange,
+        replica: ReplicaView,
+        peer_id: str,
+        part: int,
+        held_lock: ExitStack,
+        if_pruned: _IfPruned,
     ):
         self._exchange = exchange
         self._replica = replica
         self._peer_id = peer_id
         self._part = part
-        self._turn = turn
+        self._held_lock = held_lock
         self._if_pruned = if_pruned
 
     async def request(self, request: Any) -> Any:
@@ -416,7 +450,7 @@ class _Source:
             raise _HasPrunedToo(missing)
         if self._if_pruned == "skip":
             return
-        self._turn.close()
+        self._held_lock.close()
         await self._replica.connect(with_hubs=True)
         missing_at = {self._peer_id: missing}
         for peer_id in self._exchange.partners - {self._peer_id}:
@@ -432,7 +466,8 @@ class _Source:
                 await self._exchange.pull(most_complete, self._part, if_pruned="skip")
 
     async def _ask(self, *request: object) -> Any:
-        stalled = asyncio.get_running_loop().call_later(_STALLED_S, self._turn.close)
+        """Make a request. If it stalls, release the part's lock, so that one slow peer does not block other pulls."""
+        stalled = asyncio.get_running_loop().call_later(_STALLED_S, self._held_lock.close)
         try:
             return await self._replica.channel.request(self._peer_id, self._replica.tag, *request)
         finally:

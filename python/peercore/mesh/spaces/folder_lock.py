@@ -1,4 +1,9 @@
-"""The lock by which one process at a time keeps a folder's spaces. Two would fork the member's events."""
+"""The file lock that lets only one process at a time open a state directory's spaces.
+
+A member and its commands write with the same key, so two of them at once would fork the member's events. The owner has
+an exclusive ``flock`` on the file ``lock``. Waiting processes have a shared one on ``waiters``, which lets a long
+command notice that the member is starting, and release the lock (see commands.py).
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ class FolderLock:
 
     def __init__(self, folder: Path | None) -> None:
         self.folder = folder
-        self._files: list[int] = []  # the lock itself, and one that the waiters share
+        self._files: list[int] = []  # the descriptors of "lock" and "waiters"
         reset_after_fork(self, FolderLock.release)  # or a child that outlives this process would keep it
 
     @property
@@ -29,17 +34,17 @@ class FolderLock:
         return self.folder is None or bool(self._files)
 
     async def acquire(self, timeout: float) -> None:
-        """Take it, unless it is held here. Raises BlockingIOError after `timeout` seconds, or another OSError."""
+        """Take the lock, unless this object has it. Raises BlockingIOError at the timeout, or another OSError."""
         if self.folder is None or self._files:
             return
-        end = clock.monotonic() + timeout
+        deadline = clock.monotonic() + timeout
         try:
             make_folder(self.folder, 0o700)
             for name in ("lock", "waiters"):
                 self._files.append(open_for_owner(self.folder / name))
             lock, waiters = self._files
             while not _try_lock(lock, fcntl.LOCK_EX):
-                if clock.monotonic() >= end:
+                if clock.monotonic() >= deadline:
                     raise BlockingIOError(errno.EBUSY, f"another process is using {self.folder}")
                 _try_lock(waiters, fcntl.LOCK_SH)
                 await asyncio.sleep(_POLL_S)
@@ -56,7 +61,7 @@ class FolderLock:
         return not is_alone
 
     def release(self) -> None:
-        """Give it up, if it is held."""
+        """Release the lock, if it is held, by closing its files."""
         while self._files:
             os.close(self._files.pop())
 

@@ -27,12 +27,12 @@ _ANNOUNCEMENT_S = 0.2  # the time to hear from members that have got the same si
 
 
 class Handover:
-    """The handover of one space."""
+    """The handover of one space. `Replicas.stop` runs it if it `is_needed`, and then logs any remaining risk."""
 
     def __init__(self, replica: Replica, partners: Partners) -> None:
         self.replica = replica
         self._partners = partners
-        self._stopping_peers: set[str] = set()
+        self._stopping_peers: set[str] = set()  # they have declined, because they are shutting down too
         self._gone_peers: set[str] = set()  # still listed, because the news that they have left can come late
         self._is_accepted = False
 
@@ -65,6 +65,7 @@ class Handover:
             await wait_for(self._ask_candidates(), _TIMEOUT_S)
 
     def _candidates(self) -> list[str]:
+        """Return the peers to ask, the most durable first."""
         peer_ids = [each for each in self._partners.by_durability(self.replica) if each not in self._stopping_peers]
         if self.replica.exchange.has_volatile_writes:
             return peer_ids  # one that is still in its grace period may yet reach a hub
@@ -110,6 +111,7 @@ async def wait_for_handovers(replicas: Iterable[Replica], partners: Partners) ->
 
 
 async def _until_closed(holders: dict[str, Replica], partners: Partners) -> None:
+    """Wait for each holder that announces its shutdown, including those that do so during the wait."""
     await asyncio.sleep(_ANNOUNCEMENT_S)
     while stopping := [each for each in holders if partners.is_shutting_down(each)]:
         await asyncio.gather(*(partners.until_closed(each, holders.pop(each)) for each in stopping))

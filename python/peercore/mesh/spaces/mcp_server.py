@@ -1,4 +1,8 @@
-"""A space as an MCP server."""
+"""Exposes a space to language models as a Model Context Protocol (MCP) server.
+
+The operations are in tools.py. This module registers them with the optional MCP SDK, and works around three of its
+habits: it configures global logging, hides error messages, and parses string arguments as JSON.
+"""
 
 from __future__ import annotations
 
@@ -21,24 +25,29 @@ with needs_extra("mcp", "A space as an MCP server (Python 3.11 or later)"):
 
 _JSON_TYPES = ("string", "number", "boolean", "object", "array", "null")
 _Verbatim = Annotated[str, SkipValidation, WithJsonSchema({"anyOf": [{"type": each} for each in _JSON_TYPES]})]
-"""Any JSON value. Unless it is declared as a text, the SDK turns texts such as "null" into other values."""
+"""Any JSON value. It is declared as `str`, because the SDK would otherwise parse strings such as "null"."""
 
 
 def server_of(space: Space) -> MCPServer[Any]:
     """Return a server with the `Tools` of a space."""
     # The SDK sets up the whole program's logging, unless the root logger has a handler.
-    logging.root.addHandler(placeholder := logging.NullHandler())
+    placeholder = logging.NullHandler()
+    logging.root.addHandler(placeholder)
     server: MCPServer[Any] = MCPServer(space.name, instructions="A memory and an event log that a team shares.")
     logging.root.removeHandler(placeholder)
+
     for name in Tools.NAMES:
         tool = getattr(Tools(space), name)
         hints = ToolAnnotations(read_only_hint=name in ("get", "list", "read"))
-        server.add_tool(_explaining(tool), description=inspect.getdoc(tool), annotations=hints)
+        server.add_tool(_adapt_to_sdk(tool), description=inspect.getdoc(tool), annotations=hints)
     return server
 
 
-def _explaining(tool: Callable[..., Awaitable[Json]]) -> Callable[..., Awaitable[Json]]:
-    """The SDK hides the text of all errors but its own, and a model needs it to correct its call."""
+def _adapt_to_sdk(tool: Callable[..., Awaitable[Json]]) -> Callable[..., Awaitable[Json]]:
+    """Wrap a tool so that its errors reach the model, and its `Any` arguments arrive unchanged.
+
+    The SDK hides the message of every error except `ToolError`, but a model needs it to correct its call.
+    """
 
     @wraps(tool)
     async def call(**arguments: Any) -> Json:
@@ -48,6 +57,9 @@ def _explaining(tool: Callable[..., Awaitable[Json]]) -> Callable[..., Awaitable
             raise ToolError(str(error)) from error
 
     signature = inspect.signature(tool, eval_str=True)
-    parameters = [p.replace(annotation=_Verbatim) if p.annotation is Any else p for p in signature.parameters.values()]
+    parameters = [
+        parameter.replace(annotation=_Verbatim) if parameter.annotation is Any else parameter
+        for parameter in signature.parameters.values()
+    ]
     vars(call)["__signature__"] = signature.replace(parameters=parameters)
     return call

@@ -1,21 +1,24 @@
-"""Which links between the holders of a space carry news, which carry only digests, and which are left alone.
+"""The topology of a space: which links carry news, which carry only digests, and which are unused.
 
-A few holders all send news to each other. Many form one tree for all authors, so that an event does not overtake its
-parents. Each holder finds its place from the peer ids alone, and one that comes or goes moves only those next to it.
-Digests also go round the ring of ids, and so repair what a broken tree has lost.
+A few holders all send news to each other, but that does not scale. Many holders form a tree instead. It is the same
+tree for all authors, so that an event does not overtake its parents. Each holder computes its position from the peer
+ids alone, and one that joins or leaves affects only those next to it. Digests also go round the ring of sorted ids, and
+so repair what a broken tree has lost.
 
-Each end tells the other its *wish* for their link, and the greater wish counts.
+Each end of a link tells the other its *wish*: the level of traffic that it wants. The higher wish applies in both
+directions, so a child only has to ask its parent for news. `Partners` dials the holders that `choose` returns, and
+`Exchange` sends to the `receivers`. This module does no I/O.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Set
 
-NOTHING, DIGESTS, NEWS = range(3)
-FEW = 7
-_SUCCESSORS = 2
-_MAX_TRIED = 16
-_FAN_OUT = 4
+NOTHING, DIGESTS, NEWS = range(3)  # the wishes, as sent on the wire; each level includes the lower ones
+FEW = 7  # with more other holders than this, they form a tree
+_SUCCESSORS = 2  # how many of the next reachable holders in the ring are dialled
+_MAX_TRIED = 16  # limits the unreachable holders before them that are dialled again
+_FAN_OUT = 4  # a parent's id is near its child's id divided by this, which gives it about this many children
 
 
 class Overlay:
@@ -40,13 +43,14 @@ class Overlay:
         """Return the holders to dial: all while they are few, else a parent and the next ones in the ring."""
         if len(holders) <= FEW:
             return set(holders)
-        ring = sorted(holders, key=lambda each: (each < self._own_id, each))
+        ring = sorted(holders, key=lambda each: (each < self._own_id, each))  # starts just after this holder
         successors = [each for each in ring if each not in unreachable][:_SUCCESSORS]
         # Those that are passed over are tried again, since they may be the only way to the other side of a partition.
         end = ring.index(successors[-1]) if len(successors) == _SUCCESSORS else len(ring)
+
         parents = self._parents_among(holders)
-        substitutes = [each for each in parents if each not in unreachable]
-        return {*ring[: min(end, _MAX_TRIED)], *successors, *parents[:1], *substitutes[:1]}
+        reachable_parents = [each for each in parents if each not in unreachable]
+        return {*ring[: min(end, _MAX_TRIED)], *successors, *parents[:1], *reachable_parents[:1]}
 
     def arrange(self, holders: Collection[str], compared: Set[str]) -> list[str]:
         """Wish for news from a parent and for digests from `compared`. Return the partners whose wish has changed."""
@@ -66,7 +70,7 @@ class Overlay:
         return self._wish_for(peer_id), self.their_wishes.get(peer_id)
 
     def take_wishes(self, peer_id: str, told: list[object]) -> bool:
-        """Take a peer's `wishes_to_tell`, and return whether it has to be told this holder's wish again."""
+        """Store a peer's `wishes_to_tell`, and return whether its idea of this holder's wish is out of date."""
         match told:
             case [int(wish), known, *_] if NOTHING <= wish <= NEWS:
                 self.their_wishes[peer_id] = wish
@@ -75,9 +79,9 @@ class Overlay:
 
     def carries(self, peer_id: str, traffic: int) -> bool:
         """Return whether a peer is a partner whose link carries `DIGESTS` or `NEWS`."""
-        return (
-            peer_id in self.partners and max(self.their_wishes.get(peer_id, NEWS), self._wish_for(peer_id)) >= traffic
-        )
+        if peer_id not in self.partners:
+            return False
+        return max(self.their_wishes.get(peer_id, NEWS), self._wish_for(peer_id)) >= traffic
 
     def receivers(self, traffic: int) -> set[str]:
         """Return the partners that get `DIGESTS` or `NEWS`."""
@@ -89,5 +93,6 @@ class Overlay:
 
     def _parents_among(self, peer_ids: Collection[str]) -> list[str]:
         """Return the possible parents, the best first. As in a heap, they have lower ids, so no circle can form."""
-        place = int(self._own_id, 16) // _FAN_OUT
-        return sorted((each for each in peer_ids if each < self._own_id), key=lambda each: abs(int(each, 16) - place))
+        ideal_id = int(self._own_id, 16) // _FAN_OUT
+        lower_ids = (peer_id for peer_id in peer_ids if peer_id < self._own_id)
+        return sorted(lower_ids, key=lambda peer_id: abs(int(peer_id, 16) - ideal_id))

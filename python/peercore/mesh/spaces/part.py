@@ -1,6 +1,10 @@
-"""The interface between a space and its two parts, the state and the events.
+"""The interfaces between a replica and its two parts, the state and the events.
 
-Changes travel in two ways. *News* is pushed at once, and may be lost, repeated or overtaken. A *pull* is a series of
+The parts have different data models, but share one replication protocol and one database. Each implements `Part`, which
+`Exchange` calls. It gets storage and other services from a `Frame` (implemented in replica.py), and talks to another
+replica through a `Source` (implemented in exchange.py).
+
+Changes spread in two ways. *News* is pushed at once, and may be lost, duplicated or reordered. A *pull* is a series of
 requests by the member that lacks something, and repairs all that. Neither needs a session.
 """
 
@@ -18,10 +22,8 @@ from peercore.node.gate import Gate
 
 _Result = TypeVar("_Result")
 
-MAX_ITEM_BYTES = 1 << 20
-"""Of a value or an event."""
-MAX_MESSAGE_BYTES = 4 << 20
-"""Of news, a summary, a request or a response."""
+MAX_ITEM_BYTES = 1 << 20  # the limit of one encoded value or event
+MAX_MESSAGE_BYTES = 4 << 20  # the limit of one piece of news, summary, request or response
 
 
 class Source(Protocol):
@@ -31,7 +33,7 @@ class Source(Protocol):
     """Whether some member's `sync` waits for this pull."""
 
     async def request(self, request: Any) -> Any:
-        """Return what its `Part.respond` returns, which is untrusted."""
+        """Send a request to the source's `Part.respond`, and return the untrusted response."""
 
     async def learn_authors(self, keys: Iterable[bytes]) -> None:
         """Fetch the proofs that `Frame.name_of` lacks for these public keys. Raises ValueError if one does not hold."""
@@ -62,9 +64,9 @@ class Frame(Protocol):
     handler_tasks: TaskGroup
 
     def name_of(self, key: bytes) -> str | None:
-        """Return the name of the author with this public key; None if it is unproven, or may not write here.
+        """Return the name of the author with this public key, or None if it is unproven or may not write here.
 
-        Ask before taking anything of an author's. A key that has had a name keeps one, also after a restart.
+        Call this before accepting an author's data. A key that has had a name keeps one, even after a restart.
         """
 
     def check_open(self) -> None:
@@ -89,16 +91,16 @@ class Frame(Protocol):
         """Pull from all partners, because news that was taken could not be stored."""
 
     def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
-        """As `Database.transact`. The proofs of the authors that have been named are stored with it."""
+        """Run `work` in a transaction on the database's thread. If it writes, new authors' proofs are stored too."""
 
-    def lent_room(self) -> AbstractAsyncContextManager[None]:
-        """Lend the room that is set aside on the disk to a transaction that deletes. Raises OSError."""
+    def use_reserve(self) -> AbstractAsyncContextManager[None]:
+        """Free the reserved disk space within the context, so that deleting works on a full disk. Raises OSError."""
 
     async def read(self, query: str, *values: object) -> list[Any]:
-        """As `Database.read`."""
+        """Return the rows of a query, without blocking the event loop."""
 
     def read_now(self, query: str, *values: object) -> list[Any]:
-        """As `Database.read_now`."""
+        """Return the rows of a query, and block until they are read."""
 
     def spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
         """Run a task, which is cancelled after `Part.close`. Its exception is logged."""
@@ -108,7 +110,10 @@ class Frame(Protocol):
 
 
 class Behind(Exception):
-    """News cannot be taken now, as after a gap, from an unproven author, or while the disk lags. A pull follows."""
+    """News cannot be applied yet, so a pull must follow.
+
+    For example, earlier changes are missing, the author is unproven, or the disk is lagging.
+    """
 
 
 class Part(Protocol):
@@ -118,7 +123,7 @@ class Part(Protocol):
         """Read what the database has. It is the first call."""
 
     def take(self, news: bytes) -> bool:
-        """Take what a member has published, and return whether it is to be forwarded. Raises Behind.
+        """Apply news from another member, and return whether to forward it. Raises Behind.
 
         News is forwarded once, even if a pull has overtaken it, since the holders further on still wait for it.
         """
@@ -130,9 +135,10 @@ class Part(Protocol):
         """Return whether a pull from a member with this summary may bring anything."""
 
     async def pull(self, source: Source) -> None:
-        """Fetch all that the source had when this began. After an OSError it is tried again.
+        """Fetch everything that the source had when the call began. It is retried after an OSError.
 
-        News arrives meanwhile, and it may be cancelled. Pulls take turns, but one that stalls is overtaken.
+        News can arrive during the call, and the call can be cancelled. Pulls normally run one at a time, but another
+        may start while this one is stalled.
         """
 
     async def respond(self, request: Any) -> Any:

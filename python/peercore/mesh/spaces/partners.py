@@ -1,17 +1,21 @@
-"""Who holds which space, and to which of them a member keeps a link.
+"""Finds the other holders of each space, and keeps links to those that the `Overlay` chooses.
 
-Peer         It is in                 It leaves when
------------  -----------------------  --------------
-unknown      nothing                  it lives and its record has the section, or it greets
+There is no directory of replicas. Each member lists its spaces in a section of its gossiped membership record: a random
+run id, followed by the tags. Gossip takes time, so members also greet each other directly. `Replicas` owns one
+`Partners`, which turns records, greetings and link events into each replica's `holders` and `partners`.
+
+Peer         It is in                 The state ends when
+-----------  -----------------------  -------------------
+unknown      nothing                  it is live and its record has the section, or it greets
 running      `_runs`                  its record lists the space, or a greeting succeeds in either direction
 holder       `holders`                it is linked, which makes it a partner, or the overlay chooses it
 missing      `_missing`, `_dialling`  it becomes a partner, or is no longer wanted
-unreachable  `_unreachable` as well   a link opens; meanwhile the next best holder stands in for it
+unreachable  `_unreachable` as well   a link opens; meanwhile the next best holder replaces it
 partner      `holders`, `partners`    the link closes, or is released because no space uses it
 
-A hub is missing even before it is a holder, because the greeting makes it take a copy. A peer is unknown again when it
-dies, stops its spaces or begins a new run. It is no holder of a space that is not open to its present name.
-While this member is removed, all peers are unknown. A space that is no longer open to this member has no holders.
+A hub counts as missing even before it is a holder, because the greeting makes it create a replica. A peer is unknown
+again when it dies, stops its spaces or begins a new run. It is not a holder of a space that is closed to its current
+name. While this member is removed, all peers are unknown. A space that is closed to this member has no holders.
 """
 
 from __future__ import annotations
@@ -33,21 +37,24 @@ from peercore.node.protocol import Protocol
 
 SECTION = "spaces"
 _STOPPING_SECTION = "spaces.stopping"
-_RUN_BYTES = 8
-_REVIEW_DELAY_S = 0.05
-_RELEASE_DELAY_S = 10.0
-_MANY_SPACES = 32
+_RUN_ID_BYTES = 8
+_REVIEW_DELAY_S = 0.05  # changes within this time share one `_review`
+_RELEASE_DELAY_S = 10.0  # the interval at which unused links are closed
+_MANY_SPACES = 32  # from this many on, updates of the record are delayed and combined
 _RECORD_DELAY_S = 0.25
-_GREETING_S = 0.5
-_DIAL_S = 5.0
-_ASKED_AT_ONCE = 4
+_GREETING_TIMEOUT_S = 0.5  # the wait for greetings when a space is opened, or when the peers were unreachable before
+_DIAL_TIMEOUT_S = 5.0  # the wait for greetings in `connect` otherwise
+_ASKED_AT_ONCE = 4  # the number of holders that one `seek_events` greets
 _POLL_S = 0.05
-_PROBE_S = 1.0
+_PROBE_TIMEOUT_S = 1.0  # the wait for a link to a peer that is shutting down
 
 
 def count_held(entry: Entry) -> int:
     """Return how many spaces a peer's record lists."""
-    return len(section[_RUN_BYTES:]) // TAG_BYTES if type(section := entry.sections.get(SECTION)) is bytes else 0
+    section = entry.sections.get(SECTION)
+    if type(section) is not bytes:
+        return 0
+    return len(section[_RUN_ID_BYTES:]) // TAG_BYTES
 
 
 class Partners(Protocol):
@@ -59,8 +66,8 @@ class Partners(Protocol):
         self._members = members
         self._channel = channel
         self._replicas = replicas
-        self._run = randomness.token(_RUN_BYTES)  # a command's spaces stop and start while its node runs on
-        self._runs: dict[str, bytes] = {}  # of the living peers that know spaces
+        self._run = randomness.token(_RUN_ID_BYTES)  # a command's spaces stop and start while its node runs on
+        self._runs: dict[str, bytes] = {}  # the run id of each live peer whose record has the section
         self._hubs: set[str] = set()
         self._linked: set[str] = set()
         self._opened: set[str] = set()  # the links that a greeting has opened; the others belong to somebody else
@@ -74,18 +81,18 @@ class Partners(Protocol):
         self._watches = [self._membership.watch(lambda it: self._refresh(it.peer_id))]
         self._watches.append(self._members.watch(self._on_member))
         self._watches.append(self._membership.watch_neighbours(lambda *_: self._review_soon()))
-        self._own_name, self._channel.is_suspended = self._standing()
+        self._own_name, self._channel.is_suspended = self._own_status()
         self.announce([])
 
     def on_stop(self) -> None:
-        """Tell the others, because a command's node runs on."""
+        """Withdraw the spaces from the record, since a command's node keeps running without them."""
         for stop_watching in self._watches:
             stop_watching()
         self._membership.remove_section(_STOPPING_SECTION)
         self._membership.remove_section(SECTION)
 
     def on_link(self, peer_id: str, up: bool) -> None:
-        """A link makes or ends a partner."""
+        """Update a peer's state when its link opens or closes."""
         if up:
             self._linked.add(peer_id)
             self._unreachable.discard(peer_id)
@@ -119,7 +126,7 @@ class Partners(Protocol):
         while self.is_shutting_down(peer_id):
             # The news that it has left is lost if its neighbours leave too, so only a link shows that it still runs.
             if peer_id not in self._linked:
-                await self._greet_all({peer_id}, replica, _PROBE_S)
+                await self._greet_all({peer_id}, replica, _PROBE_TIMEOUT_S)
             if peer_id not in self._linked:
                 return
             await asyncio.sleep(_POLL_S)
@@ -147,7 +154,7 @@ class Partners(Protocol):
         return any(type(each) is bytes and tag in each for each in sections)
 
     def add_holder(self, peer_id: str, replica: Replica) -> None:
-        """Take a peer's own word that it holds a space, which may be ahead of its record."""
+        """Record that a peer holds a space, if it may. A greeting can report that before the peer's record does."""
         if self.running and self.may_hold(peer_id, replica):
             replica.holders.add(peer_id)
             replica.exchange.set_partner(peer_id, peer_id in self._linked)
@@ -158,7 +165,7 @@ class Partners(Protocol):
         nearby = {each for each in self._runs if self.may_hold(each, replica)}
         if len(nearby) > overlay.FEW:
             nearby = (nearby & self._linked) | self._wanted(replica)
-        await self._greet_all(nearby - self._unreachable, replica, _GREETING_S)
+        await self._greet_all(nearby - self._unreachable, replica, _GREETING_TIMEOUT_S)
 
     async def connect(self, replica: Replica, with_hubs: bool) -> None:
         """Try now to reach those that ought to be partners, and optionally all hubs."""
@@ -166,7 +173,9 @@ class Partners(Protocol):
         if with_hubs:
             wanted |= self.hubs_of(replica)
         missing = wanted - replica.exchange.partners
-        await self._greet_all(missing, replica, _GREETING_S if missing <= self._unreachable else _DIAL_S)
+        await self._greet_all(
+            missing, replica, _GREETING_TIMEOUT_S if missing <= self._unreachable else _DIAL_TIMEOUT_S
+        )
 
     def seek_events(self, replica: Replica) -> None:
         """Greet a few more holders, which may have kept what all partners have pruned. Their digests start a pull."""
@@ -183,23 +192,25 @@ class Partners(Protocol):
         self._is_record_due = False
         self._membership.set_section(SECTION, self._run + b"".join(self._replicas))
 
-    def _standing(self) -> tuple[str, bool]:
+    def _own_status(self) -> tuple[str, bool]:
         """Return this member's name, and whether it is removed."""
         own = self._members.own
         return own.name, self._members.is_removed(own.peer_id)
 
     def _on_member(self, member: Member) -> None:
+        """Update a member that has changed. If this member was renamed, removed or readmitted, update all peers."""
         self._refresh(member.peer_id)
-        if member is self._members.own and self._standing() != (self._own_name, self._channel.is_suspended):
-            self._own_name, self._channel.is_suspended = self._standing()
+        if member is self._members.own and self._own_status() != (self._own_name, self._channel.is_suspended):
+            self._own_name, self._channel.is_suspended = self._own_status()
             for replica in self._replicas.values():
-                replica.review()
+                replica.update_access()
             if self._channel.is_suspended:
                 self._channel.close()
             for peer_id in sorted({*self._runs, *self._linked, *(each.peer_id for each in self._membership.all())}):
                 self._refresh(peer_id)
 
     def _refresh(self, peer_id: str, replicas: list[Replica] | None = None) -> None:
+        """Update a peer's state from its record, for the given replicas or else for all."""
         if self._channel.is_suspended:
             self._forget(peer_id)
             return
@@ -209,22 +220,25 @@ class Partners(Protocol):
             if peer_id in self._runs or peer_id not in self._linked:
                 self._forget(peer_id)
             return
-        run = section[:_RUN_BYTES]
+
+        run = section[:_RUN_ID_BYTES]
         # The new run will not respond to the requests that the old one has taken.
         if self._runs.get(peer_id, run) != run:
             self._forget(peer_id)
         self._runs[peer_id] = run
         if (member := self._members.acting(peer_id)) and member.is_hub and member.peer_id == peer_id:
             self._hubs.add(peer_id)
-        tags = section if replicas and len(replicas) == 1 else _tags_in(section)  # one search needs no index
+        # For a single replica, searching the bytes is cheaper than building a set.
+        tags = section if replicas and len(replicas) == 1 else _tags_in(section)
         for replica in self._replicas.values() if replicas is None else replicas:
             if not _is_shared(replica, member):
-                _drop(peer_id, replica)
+                _remove_holder(peer_id, replica)
             elif replica.tag in tags or peer_id in replica.holders:
                 self.add_holder(peer_id, replica)
         self._review_soon()
 
     def _forget(self, peer_id: str) -> None:
+        """Make a peer unknown again, and fail the requests to it."""
         self._runs.pop(peer_id, None)
         self._hubs.discard(peer_id)
         self._opened.discard(peer_id)
@@ -233,7 +247,7 @@ class Partners(Protocol):
         if dialling := self._dialling.pop(peer_id, None):
             dialling.cancel()
         for replica in self._replicas.values():
-            _drop(peer_id, replica)
+            _remove_holder(peer_id, replica)
         self._review_soon()
 
     def _wanted(self, replica: Replica) -> set[str]:
@@ -247,6 +261,7 @@ class Partners(Protocol):
             self.call_later(_REVIEW_DELAY_S, self._review)
 
     def _review(self) -> None:
+        """Recompute each space's topology, and start or cancel the tasks that dial missing partners."""
         self._is_review_due = False
         self._missing = {}
         for replica in self._replicas.values():
@@ -255,11 +270,12 @@ class Partners(Protocol):
             assert partners <= replica.holders, "only those who may hold a space get its news"
             for peer_id in wanted - partners:
                 self._missing.setdefault(peer_id, []).append(replica)
-            # Where not all can dial each other, the only way to some may be a link of the membership, or any other.
-            has_gap = not wanted.isdisjoint(self._unreachable)
-            replica.exchange.arrange(partners if has_gap else wanted.union(self._membership.neighbours))
+            # If a wanted peer is unreachable, any existing link may be the only path to it, so all carry digests.
+            has_unreachable = not wanted.isdisjoint(self._unreachable)
+            replica.exchange.arrange(partners if has_unreachable else wanted.union(self._membership.neighbours))
             if replica.exchange.overlay.is_tree:
                 self._release_soon()
+
         for peer_id in self._dialling.keys() - self._missing:
             self._dialling.pop(peer_id).cancel()
         for peer_id in self._missing.keys() - self._dialling:
@@ -268,19 +284,20 @@ class Partners(Protocol):
     def _release_soon(self) -> None:
         if self._opened and not self._is_release_due:
             self._is_release_due = True
-            self.call_later(_RELEASE_DELAY_S, self._release)
+            self.call_later(_RELEASE_DELAY_S, self._close_unused_links)
 
-    def _release(self) -> None:
+    def _close_unused_links(self) -> None:
         """Close the links that were opened for a space, and that neither end wishes to use any more."""
         self._is_release_due = False
-        for peer_id in (self._opened & self._linked).difference(
-            self._membership.neighbours, self._hubs, self.added_peers()
-        ):
+        own_links = self._opened & self._linked
+        closable = own_links.difference(self._membership.neighbours, self._hubs, self.added_peers())
+        for peer_id in closable:
             if not any(each.exchange.overlay.carries(peer_id, overlay.DIGESTS) for each in self._replicas.values()):
                 self.release_link(peer_id)
         self._release_soon()
 
     async def _keep_greeting(self, peer_id: str) -> None:
+        """Greet a missing partner with exponential backoff, until `_review` or `_forget` cancels this task."""
         async for _ in Attempts(0.5, 120.0):
             for replica in self._missing[peer_id]:
                 await self.greet(peer_id, replica)
@@ -288,6 +305,7 @@ class Partners(Protocol):
                     break
 
     async def _greet_all(self, peer_ids: set[str], replica: Replica, timeout: float) -> None:
+        """Greet peers concurrently. Greetings that exceed the timeout continue in the background."""
         if peer_ids:
             await asyncio.wait([self.spawn(self.greet(each, replica)) for each in peer_ids], timeout=timeout)
 
@@ -306,14 +324,15 @@ class Partners(Protocol):
 
 
 def _is_shared(replica: Replica, member: Member | None) -> bool:
-    return member is not None and not replica.refusal and replica.definition.is_open_to(member.name)
+    """Return whether both this member and the given one have access to a space."""
+    return member is not None and not replica.read_only_reason and replica.definition.is_open_to(member.name)
 
 
 def _tags_in(section: bytes) -> set[bytes]:
-    return {section[start : start + TAG_BYTES] for start in range(_RUN_BYTES, len(section), TAG_BYTES)}
+    return {section[start : start + TAG_BYTES] for start in range(_RUN_ID_BYTES, len(section), TAG_BYTES)}
 
 
-def _drop(peer_id: str, replica: Replica) -> None:
+def _remove_holder(peer_id: str, replica: Replica) -> None:
     replica.holders.discard(peer_id)
     replica.asked_for.pop(peer_id, None)
     replica.exchange.confirmed_by.discard(peer_id)

@@ -1,4 +1,9 @@
-"""One member's copy of one space, and the `Frame` of each of its parts."""
+"""One member's replica of one space.
+
+The state, the events and the replication protocol should not depend on the rest of the mesh. `Replica` creates the
+three and connects them. It gives each part a `Frame`, through which the part reaches the database and the network, and
+which enforces access and the quota. `Replicas` creates replicas, and `Space` is the application's handle to one.
+"""
 
 from __future__ import annotations
 
@@ -41,12 +46,13 @@ class Shared:
     store: Store
     authors: Authors
     channel: Channel
-    connect: Callable[[Replica, bool], Awaitable[None]]
-    quota: int
+    connect: Callable[[Replica, bool], Awaitable[None]]  # `Partners.connect`
+    quota: int  # the limit of `size` in bytes, which applies only to this member's own writes
     size: int = 0
-    sizes: dict[int, list[int]] = field(default_factory=dict)  # of each space's parts; `size` is their sum
+    # the bytes of each part, by space number; `size` is the sum
+    sizes: dict[int, list[int]] = field(default_factory=dict)
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
-    unheard: Budget = field(default_factory=Budget)
+    unheard: Budget = field(default_factory=Budget)  # memory for the changes that precede `on_change`
     handler_tasks: TaskGroup = field(default_factory=TaskGroup)
     is_stopping: bool = False
 
@@ -56,9 +62,16 @@ class Shared:
 
 
 class Replica:
-    """`holders` are the living peers that are known to have a copy too, and may have one.
+    """The two parts of a space, and the `Exchange` that replicates them.
 
-    `refusal` says why this member may only read its copy for now, and is usually empty.
+    Attributes
+    ----------
+    number
+        Identifies the space in this member's database.
+    holders
+        The live peers that are known to have a replica too, and are allowed to. `Partners` maintains the set.
+    read_only_reason
+        Why this member may currently only read its replica. It is normally empty.
     """
 
     def __init__(self, shared: Shared, number: int, definition: Definition) -> None:
@@ -78,13 +91,16 @@ class Replica:
         self._shared = shared
         self.holders: set[str] = set()
         self.asked_for: dict[str, int] = {}  # by holder, `Events.sought` when it was last greeted for those events
-        self.is_open, self.refusal = True, self._find_refusal()
+        self.is_open = True
+        self.read_only_reason = self._find_read_only_reason()
         self._thread = threading.get_ident()
         self.check_loop = shared.protocol.node._runtime.check_loop
+
         self.state = state.State(_Frame(shared, self, 0), shared.unheard)
         self.events = events.Events(_Frame(shared, self, 1))
-        self.parts: list[Part] = [self.state, self.events]
+        self.parts: list[Part] = [self.state, self.events]  # a part's index identifies it on the wire
         self.exchange = Exchange(self, shared.protocol.node.peer_id)
+        # No thread has the id 0, so `check_open` fails in a forked child.
         reset_after_fork(self, lambda replica: setattr(replica, "_thread", 0))
 
     @property
@@ -110,19 +126,20 @@ class Replica:
         self.check_member()
         try:
             reached = await self.exchange.sync()
-        except ConnectionError:
+        except ConnectionError:  # if a shutdown or a removal is the cause, report that instead
             self.check_member()
             raise
         self.check_member()
         return reached
 
-    def review(self) -> None:
-        """Follow a change of this member's name or membership."""
-        if (refusal := self._find_refusal()) != self.refusal:
-            self.refusal = refusal
+    def update_access(self) -> None:
+        """Recompute `read_only_reason` after this member was renamed, removed or readmitted."""
+        reason = self._find_read_only_reason()
+        if reason != self.read_only_reason:
+            self.read_only_reason = reason
             self.events.wake_readers()
 
-    def _find_refusal(self) -> str:
+    def _find_read_only_reason(self) -> str:
         if (name := self._roster.names.get(self._own_id)) is None:
             return f"{REMOVED}, and may only read its spaces"
         if not self.definition.is_open_to(name):
@@ -131,11 +148,12 @@ class Replica:
 
     async def flush(self) -> None:
         """Flush each part, also if another fails. Raises OSError."""
-        for failure in filter(None, await asyncio.gather(*(p.flush() for p in self.parts), return_exceptions=True)):
+        outcomes = await asyncio.gather(*(part.flush() for part in self.parts), return_exceptions=True)
+        for failure in filter(None, outcomes):
             raise failure
 
     def close(self) -> None:
-        """End all use."""
+        """Close both parts. Any further use raises NodeClosed."""
         self.is_open = False
         for part in self.parts:
             part.close()
@@ -166,11 +184,13 @@ class Replica:
     def check_member(self) -> None:
         """As `Frame.check_member`."""
         self.check_open()
-        if self.refusal:
-            raise NotPermitted(self.refusal)
+        if self.read_only_reason:
+            raise NotPermitted(self.read_only_reason)
 
 
 class _Frame:
+    """Implements `Frame`, which documents the methods, for the part with the index `part`."""
+
     def __init__(self, shared: Shared, replica: Replica, part: int) -> None:
         self.space_id = replica.id
         self.number = replica.number
@@ -181,7 +201,7 @@ class _Frame:
         self.transact = shared.store.transact
         self.spawn = shared.protocol.spawn
         self.count = shared.count
-        self.lent_room = shared.store.lent_room
+        self.use_reserve = shared.store.use_reserve
         self.check_loop = replica.check_loop
         self.gate = shared.protocol.node._gate
         self.handler_tasks = shared.handler_tasks
@@ -195,8 +215,8 @@ class _Frame:
         shared = self._shared
         if shared.is_stopping:
             raise NodeClosed("this space takes no more changes, because its mesh is stopping")
-        if self._replica.refusal:
-            raise NotPermitted(self._replica.refusal)
+        if self._replica.read_only_reason:
+            raise NotPermitted(self._replica.read_only_reason)
         if growth > 0 and shared.size + growth > shared.quota:
             raise ValueError(
                 f"this member's spaces hold {shared.size} bytes, and {growth} more would pass its space_quota of "
@@ -212,8 +232,9 @@ class _Frame:
             self._replica.exchange.publish(self._part, news)
 
     def fall_behind(self) -> None:
-        for peer_id in self._replica.exchange.partners if self._replica.is_open else ():
-            self._replica.exchange.pull_soon(peer_id, self._part)
+        if self._replica.is_open:
+            for peer_id in self._replica.exchange.partners:
+                self._replica.exchange.pull_soon(peer_id, self._part)
 
     def read_now(self, query: str, *values: object) -> list[Any]:
         return self._shared.store.database.read_now(query, *values)

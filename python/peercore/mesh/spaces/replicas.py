@@ -1,4 +1,9 @@
-"""All the spaces that a member keeps and serves, from one start to the next stop."""
+"""All the replicas of a member, from one start to the next stop.
+
+A member replicates every space in its state directory, whether or not the application has opened it. `Replicas` loads
+them at the start, and owns what they share: the database, the channel and the search for partners. It routes incoming
+messages by tag and checks the sender's access. At a shutdown it stores the last writes and hands them over.
+"""
 
 from __future__ import annotations
 
@@ -32,11 +37,11 @@ from peercore.signed import FromLaterRelease, fields
 
 MAX_SPACES = 4096
 _LOCK_TIMEOUT_S = 10.0
-_GRACE_S = 5.0  # at a stop, for the handlers of changes
+_GRACE_S = 5.0  # the default time that `on_change` handlers get at a shutdown
 
 
 class Replicas(Protocol):
-    """Hands each message to its replica, if the space is open to the sender. It runs once."""
+    """Loads, serves and closes a member's replicas. It cannot be restarted, so `Spaces` creates one for each run."""
 
     def __init__(self, node: Node, members: MemberList, roster: Roster, folder: Folder, lock: FolderLock, quota: int):
         super().__init__(node)
@@ -45,7 +50,7 @@ class Replicas(Protocol):
         self._members = members
         self._lock = lock
         self._by_tag: dict[bytes, Replica] = {}
-        self._changing = asyncio.Lock()
+        self._replicas_lock = asyncio.Lock()  # held while replicas are loaded, added, or flushed for the shutdown
         self._is_loaded = False
         self._warnings = LogThrottle(3, 60.0)
         self.store = Store(lock.folder, TABLES)
@@ -53,7 +58,15 @@ class Replicas(Protocol):
         self.channel = Channel(self, self._on_notice, self._on_request, self._on_invalid)
         self.partners = Partners(node, members, self.channel, self._by_tag)
         self._shared = Shared(
-            self, members, roster, self.identity, self.store, self.authors, self.channel, self.partners.connect, quota
+            protocol=self,
+            members=members,
+            roster=roster,
+            identity=self.identity,
+            store=self.store,
+            authors=self.authors,
+            channel=self.channel,
+            connect=self.partners.connect,
+            quota=quota,
         )
 
     @property
@@ -74,10 +87,10 @@ class Replicas(Protocol):
         self.attach()
         self.partners.attach()
         try:
-            await self._resume()
+            await self._load_existing()
         except OSError as error:
             logger.error("This member's spaces are not available, and are tried again: %s", error)
-            self.spawn(self._keep_resuming())
+            self.spawn(self._retry_loading())
         except BaseException:
             await self.stop()
             raise
@@ -86,12 +99,16 @@ class Replicas(Protocol):
         """Write and send the last changes, and release the folder."""
         self._shared.is_stopping = True
         with ExitStack() as stack:
-            for end in (self._lock.release, self.store.database.close, self.detach, self.channel.close):
-                stack.callback(end)
+            # These run in reverse order, even after a cancellation, so the lock is released last.
+            stack.callback(self._lock.release)
+            stack.callback(self.store.database.close)
+            stack.callback(self.detach)
+            stack.callback(self.channel.close)
             stack.callback(self.partners.detach)
             for replica in self._by_tag.values():
                 stack.callback(replica.close)
                 stack.callback(_warn_of_unhandled, replica)
+
             failure = await self._flush_all()
             handovers = [Handover(each, self.partners) for each in self._by_tag.values()]
             if self._can_dial() and (needed := [each for each in handovers if each.is_needed]):
@@ -106,17 +123,18 @@ class Replicas(Protocol):
 
     async def _flush_all(self) -> BaseException | None:
         """Publish and store all pending changes, and return the first failure."""
-        async with self._changing:
+        async with self._replicas_lock:
             for replica in self._by_tag.values():
                 replica.events.save_clock(is_last=True)
             flushes = [self.store.save(), *(each.flush() for each in self._by_tag.values())]
             return next(filter(None, await asyncio.gather(*flushes, return_exceptions=True)), None)
 
     def _can_dial(self) -> bool:
-        """A process that stands by would take links from a newer process with the same key."""
+        """Return whether links may be opened. A process on standby would take them from a newer one with its key."""
         return self.running and not self.has_outlived_its_loop and not Members.of(self.node).is_standing_by
 
     def _log_lost(self, spaces: list[Definition]) -> None:
+        """Log the spaces whose last writes may be on no disk."""
         if not spaces:
             return
         # Nobody expects a space to outlive its members if all of them are ephemeral.
@@ -153,8 +171,8 @@ class Replicas(Protocol):
         )
 
     async def hold(self, definition: Definition) -> Replica:
-        """Return the copy of a space, which may be new. Raises OSError, or ValueError if there are too many."""
-        async with self._changing:
+        """Return a space's replica, creating it if necessary. Raises OSError, or ValueError if there are too many."""
+        async with self._replicas_lock:
             self._check_running()
             await self._load()
             if replica := self._find(definition):
@@ -164,12 +182,12 @@ class Replicas(Protocol):
             replica = Replica(self._shared, len(self._by_tag) + 1, definition)
             await replica.load()
             self._serve([replica])
-            await self.set_keep(replica, None)
+            await self.set_keep(replica, None)  # this also stores the space's row
             return replica
 
     async def knows(self, definition: Definition) -> bool:
         """Return whether this member or another is known to hold a space. Raises OSError."""
-        async with self._changing:
+        async with self._replicas_lock:
             self._check_running()
             await self._load()
         tag = definition.id_in(self.roster.mesh_id)[:TAG_BYTES]
@@ -188,7 +206,8 @@ class Replicas(Protocol):
             with suppress(NotPermitted):  # a space that has closed to this member must not fail the others
                 await replica.sync()
 
-        for failure in filter(None, await asyncio.gather(*map(sync, self._by_tag.values()), return_exceptions=True)):
+        outcomes = await asyncio.gather(*map(sync, self._by_tag.values()), return_exceptions=True)
+        for failure in filter(None, outcomes):
             raise failure
         if self._members.is_removed(self.identity.peer_id):
             raise NotPermitted(REMOVED)
@@ -199,7 +218,7 @@ class Replicas(Protocol):
         return {**shared.counters, "held": len(self._by_tag), "bytes": shared.size, "quota": shared.quota}
 
     def overview(self, peer_id: str) -> list[list[Any]]:
-        """Return the spaces that are open to a peer: name, whether private, living copies, and each part's bytes."""
+        """List the spaces open to a peer, as ``[name, is_private, live replicas, state bytes, event bytes]``."""
         sizes = self._shared.sizes
         return [
             [each.definition.name, each.definition.members is not None, len(each.holders) + 1, *sizes[each.number]]
@@ -221,18 +240,20 @@ class Replicas(Protocol):
         if self.authors.follow_name(member.public_key):
             self.spawn(self._save())
 
-    async def _resume(self) -> None:
-        async with self._changing:
+    async def _load_existing(self) -> None:
+        """Take the lock, and load the stored spaces. A member that has never had a space creates no database."""
+        async with self._replicas_lock:
             await self._lock.acquire(_LOCK_TIMEOUT_S)
             if self.store.exists():
                 await self._load()
 
-    async def _keep_resuming(self) -> None:
+    async def _retry_loading(self) -> None:
         async for _ in Attempts(1.0, 60.0):
             with suppress(OSError, NodeClosed):
-                return await self._resume()
+                return await self._load_existing()
 
     async def _load(self) -> None:
+        """Open the database and serve all its spaces, once. A failure closes everything, so the call can be retried."""
         if self._is_loaded:
             return
         await self._lock.acquire(_LOCK_TIMEOUT_S)
@@ -246,7 +267,8 @@ class Replicas(Protocol):
                 await self.authors.load()
                 self.authors.learn(self.identity.public_key, cbor.encode(self._members.proof))
                 for number, definition, keep in await database.read("SELECT * FROM spaces ORDER BY number"):
-                    replicas.append(replica := Replica(self._shared, number, _read_definition(cbor.decode(definition))))
+                    replica = Replica(self._shared, number, _read_definition(cbor.decode(definition)))
+                    replicas.append(replica)
                     await replica.load()
                     undo.callback(replica.close)
                     replica.events.set_keep(keep)
@@ -258,10 +280,11 @@ class Replicas(Protocol):
         self.every(age_clock.CHECK_S, self._maintain)
 
     def _serve(self, replicas: list[Replica]) -> None:
+        """Start routing messages to loaded replicas, and announce them to the other members."""
         self._check_running()
         assert self._lock.is_taken, "one process at a time serves a folder's spaces"
         for replica in replicas:
-            replica.review()  # this member may have been removed or renamed while they were loaded
+            replica.update_access()  # this member may have been removed or renamed while they were loaded
         self._by_tag.update({each.tag: each for each in replicas})
         self.partners.announce(replicas)
 
@@ -273,7 +296,7 @@ class Replicas(Protocol):
         return self._by_tag.get(definition.id_in(self.roster.mesh_id)[:TAG_BYTES])
 
     def _replica_for(self, peer_id: str, message: Any) -> Replica | None:
-        """Return the replica that a message is for. An outsider gets the same as if there were none."""
+        """Return the replica that a message is for. To a peer without access, a private space appears not to exist."""
         match message:
             case [bytes(tag), *_]:
                 replica = self._by_tag.get(tag)
@@ -294,6 +317,7 @@ class Replicas(Protocol):
         return await replica.exchange.respond(peer_id, request[1:])
 
     async def _on_hello(self, peer_id: str, definition: Definition) -> None:
+        """Accept a greeting, or raise Gone if the space is not shared with its sender. A hub creates a replica."""
         own = self._members.own
         sender = self._members.acting(peer_id)
         replica = self._find(definition)
@@ -304,11 +328,12 @@ class Replicas(Protocol):
                 replica = await self.hold(definition)
             except (OSError, ValueError) as error:
                 self._warn("This hub cannot keep a copy of a new space: %s", error)
-        if replica is None or replica.refusal:
+        if replica is None or replica.read_only_reason:
             raise Gone
         self.partners.add_holder(peer_id, replica)
 
     def _on_invalid(self, peer_id: str, error: ValueError) -> None:
+        """Log unusable data, and lower its sender's reputation score unless it merely runs a later release."""
         if isinstance(error, FromLaterRelease):
             self._warn("The peer %s has sent data for a space that only a later release reads: %s", peer_id, error)
             return

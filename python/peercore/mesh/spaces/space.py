@@ -1,4 +1,8 @@
-"""`Space`, and the part of a mesh that opens spaces."""
+"""The public `Space`, and `Spaces`, to which `Mesh.space` delegates.
+
+A replica exists whether or not the application uses it, and only for one run of the mesh. `Space` is the application's
+thin handle to it. `Spaces` lives as long as the `Mesh`, and returns the same handle for a space throughout a run.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +75,7 @@ class Space:
     def on_change(self, handler: _Handler) -> _Handler:
         """Add a handler that receives each later `Change`, whether this member or another made it.
 
-        The handler may be plain or async. This method also works as a decorator.
+        The handler may be synchronous or async. This method also works as a decorator.
 
         Add it straight after the first `Mesh.space` of a run, before you await again. It then also gets the latest
         change of each key that has changed since the mesh started.
@@ -175,7 +179,7 @@ class Space:
 
 
 class Spaces:
-    """Reads the folder anew at each start, because commands may have changed it."""
+    """Opens a member's spaces. Each start loads new `Replicas`, since commands may have changed the stored data."""
 
     def __init__(self, node: Node, members: MemberList, roster: Roster, folder: Folder, quota: int = DEFAULT_QUOTA):
         self.lock = FolderLock(folder.path and folder.path / "spaces")
@@ -222,14 +226,15 @@ class Spaces:
         return sorted({each.name for each in members if each is not None and each is not self._members.own})
 
     async def open(self, name: str, *, members: Iterable[str] | None = None, keep: float | None = None) -> Space:
-        """As `Mesh.space`."""
+        """Open a space for the application. Handlers that it adds at once also get the changes since the start."""
         with self._offers.opening():
             space = await self.open_for_command(name, members, keep)
             self._offers.add(space._state.unheard)
         return space
 
     async def open_for_command(self, name: str, members: Iterable[str] | None, keep: float | None = None) -> Space:
-        """As `open`, but the changes since the start stay for the program's handlers."""
+        """Open a space, but keep the changes since the start for the handlers that the application may add later."""
+        # A restart during the awaits below replaces both attributes, and this call must not mix two runs.
         run = self._run
         opened = self._opened
         definition = self._define(name, members)
@@ -249,6 +254,7 @@ class Spaces:
         return await self._run.knows(self._define(name, members))
 
     def _define(self, name: str, members: Iterable[str] | None) -> Definition:
+        """Validate the arguments of `open`. A private space always includes this member."""
         if not self.running:
             raise NodeClosed("the mesh is not running: use `async with Mesh(…)`, or await mesh.start()")
         return Definition.checked(name, members, self._members.own.name)

@@ -1,4 +1,8 @@
-"""What language models and commands do with a space. The methods' docstrings are the descriptions of the MCP tools."""
+"""The operations on a space that the command line (commands.py) and language models (mcp_server.py) share.
+
+Both need JSON results of limited size, while a space holds any amount of arbitrary CBOR. The operations therefore
+paginate, and convert values. The docstrings of the `Tools` methods are sent to models as the tools' descriptions.
+"""
 
 from __future__ import annotations
 
@@ -15,26 +19,31 @@ from peercore.mesh.spaces.space import Space
 DEFAULT_MAP = "memory"
 MAX_PAGE_ITEMS = 10_000
 _PAGE_BYTES = 1 << 20
-_MAX_DEPTH, _MAX_INTEGER_BITS = 64, 8192  # parsers of JSON refuse not much more
+# Common JSON parsers reject values that go much beyond these limits.
+_MAX_DEPTH = 64
+_MAX_INTEGER_BITS = 8192
 
 Json = dict[str, Any]
 
 
 def keys_of(space: Space, name: str) -> Iterable[str]:
-    """Return the keys of a map or the elements of a set. A counter has one key, the empty text."""
-    if (kind := space.names().get(name)) in ("map", "set"):
-        return space.map(name) if kind == "map" else space.set(name)
+    """Return the keys of a map or the elements of a set. A counter has one key, the empty string."""
+    kind = space.names().get(name)
+    if kind == "map":
+        return space.map(name)
+    if kind == "set":
+        return space.set(name)
     return [""] if kind else []
 
 
 def look_up(space: Space, kind: str | None, name: str, key: str) -> Json:
-    """Return what is under one of those keys, given the name's type."""
+    """Return ``found`` and ``value`` for a key. `kind` is the collection's type, as `Space.names` gives it."""
     if kind == "map" and key in space.map(name):
-        return {"found": True, "value": _shown(space.map(name)[key])}
+        return {"found": True, "value": _to_json(space.map(name)[key])}
     if kind == "set" and key in space.set(name):
         return {"found": True, "value": True}
     if kind == "counter":
-        return {"found": True, "value": _shown(space.counter(name).value)}
+        return {"found": True, "value": _to_json(space.counter(name).value)}
     return {"found": False, "value": None}
 
 
@@ -44,13 +53,14 @@ def first_page(items: Iterable[Any]) -> list[Any]:
     size = 0
     for item in items:
         page.append(item)
-        if (size := size + len(cbor.encode(item))) >= _PAGE_BYTES or len(page) == MAX_PAGE_ITEMS:
+        size += len(cbor.encode(item))
+        if size >= _PAGE_BYTES or len(page) == MAX_PAGE_ITEMS:
             break
     return page
 
 
 class Tools:
-    """Opens its space for each call, and so outlasts a restart of the mesh. Writes return when they are on disk."""
+    """The operations. Each call reopens the space, to survive a restart of the mesh. Writes return once on disk."""
 
     NAMES = ("get", "set", "delete", "list", "append", "read")
 
@@ -72,10 +82,10 @@ class Tools:
     async def delete(self, key: str, map: str = DEFAULT_MAP) -> Json:
         """Delete a key from a shared map. `deleted` is false if it was not there."""
         space = await self._open()
-        if is_there := map in space.names() and key in space.map(map):
+        if exists := map in space.names() and key in space.map(map):
             del space.map(map)[key]
             await space.flush()
-        return {"deleted": is_there}
+        return {"deleted": exists}
 
     async def list(self, map: str = DEFAULT_MAP, prefix: str = "", after: str | None = None, limit: int = 100) -> Json:
         """List the entries of a shared map by key, and the `names` of all maps, sets and counters.
@@ -85,35 +95,39 @@ class Tools:
         space = await self._open()
         limit = min(check_int("limit", limit), MAX_PAGE_ITEMS)
         matching = (key for key in keys_of(space, map) if key.startswith(prefix) and (after is None or key > after))
-        keys = heapq.nsmallest(limit + 1, matching)
+        keys = heapq.nsmallest(limit + 1, matching)  # the extra key shows whether there is another page
         names = space.names()
         page = first_page((key, look_up(space, names[map], map, key)["value"]) for key in keys[:limit])
         return {"entries": dict(page), "next": page[-1][0] if len(page) < len(keys) else None, "names": names}
 
     async def append(self, kind: str, payload: Any = None, to: Sequence[str] = ()) -> Json:
         """Add an event, such as a decision or a result, to the shared log. `to` names members, but all can read it."""
-        return _describe(await (await self._open()).append(kind, payload, to=to))
+        space = await self._open()
+        return _describe(await space.append(kind, payload, to=to))
 
     async def read(self, after: int = 0, limit: int = 100, kind: str | None = None, author: str | None = None) -> Json:
         """Read events of the shared log, the oldest first. Give `next` as `after` for more, until none come."""
         after = min(check_int("after", after, minimum=0), 2**62)
         limit = min(check_int("limit", limit), MAX_PAGE_ITEMS)
-        events, last = await (await self._open())._replica.events.page(after, limit, kind, author)
+        space = await self._open()
+        events, last = await space._replica.events.page(after, limit, kind, author)
         return {"events": [_describe(each) for each in events], "next": last}
 
 
 def _describe(event: Any) -> Json:
-    return {name: _shown(getattr(event, name)) for name in ("id", "author", "seq", "parents", "kind", "payload", "to")}
+    return {
+        name: _to_json(getattr(event, name)) for name in ("id", "author", "seq", "parents", "kind", "payload", "to")
+    }
 
 
-def _shown(value: Any) -> Any:
-    """Return a value as JSON that clients can parse, since one that they refuse would hide its whole page."""
+def _to_json(value: Any) -> Any:
+    """Return a value as JSON, or as hexadecimal CBOR if a client's parser might reject it, and so its whole page."""
     form = as_json(value, allow_nan=False)
-    return form if _fits(form, _MAX_DEPTH) else {"$cbor": cbor.encode(value).hex()}
+    return form if _is_within_limits(form, _MAX_DEPTH) else {"$cbor": cbor.encode(value).hex()}
 
 
-def _fits(form: Any, depth: int) -> bool:
+def _is_within_limits(form: Any, depth: int) -> bool:
     if isinstance(form, (dict, list)):
         items = form.values() if isinstance(form, dict) else form
-        return depth > 0 and all(_fits(each, depth - 1) for each in items)
+        return depth > 0 and all(_is_within_limits(each, depth - 1) for each in items)
     return not isinstance(form, int) or form.bit_length() <= _MAX_INTEGER_BITS

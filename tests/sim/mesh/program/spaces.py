@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _SMALL_LIMITS = (
     (changes, "_MAX_BACKLOG_BYTES", 20_000),
     (channel, "WINDOW_BYTES", 100_000),
-    (event_intake, "MAX_EVENTS", 8),
+    (event_intake, "MAX_EVENTS_PER_BATCH", 8),
     (event_intake, "_MAX_EARLY_BYTES", 2000),
     (event_pull, "_MAX_RANGES", 3),
     (event_pull, "_MAX_TIPS", 4),

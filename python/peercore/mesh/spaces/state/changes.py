@@ -1,4 +1,9 @@
-"""`Change`, and the queue in front of each handler."""
+"""Delivers changes to the handlers of `Space.on_change`.
+
+A slow handler must not hold up replication, starve the event loop or use unlimited memory. `State` therefore posts
+changes to one `Subscription` for each handler. It queues them, calls the handler in time slices, and keeps only each
+key's latest change when the queue grows too large.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +26,10 @@ from peercore.mesh.spaces.state.encoding import TYPE_NAMES
 logger = get_logger("peercore.mesh")
 
 EncodedChange = tuple[str, str | None, bytes | None, str | None]
-"""The collection, the key, the value and the author."""
+"""The collection, the key (None for a counter), the CBOR value (None for a delete) and the author's name."""
 
 _MAX_BACKLOG_BYTES = 16 << 20
-_OVERHEAD_BYTES = 200
+_OVERHEAD_BYTES = 200  # the estimated memory of a queued change, without its key and value
 _TIME_SLICE_S = 0.02
 
 
@@ -66,21 +71,23 @@ class Subscription:
         self._backlog: deque[EncodedChange] = deque()
         self._bytes = 0
         self._max_bytes = _MAX_BACKLOG_BYTES
-        self.is_due = self._may_be_early = self._was_cut_short = False
+        self.is_due = False  # a delivery is scheduled on the loop
+        self._may_deliver_early = False  # no time slice has been used since it was scheduled
+        self._was_interrupted = False  # a shutdown has cancelled the handler
         self._task: asyncio.Task[None] | None = None  # while the handler is awaited
-        self._log = LogThrottle(10, 60.0)
+        self._log_throttle = LogThrottle(10, 60.0)
 
     def post(self, changes: list[EncodedChange]) -> None:
-        """Have the handler called soon."""
+        """Queue changes, and schedule their delivery."""
         self._backlog.extend(changes)
         self._bytes += sum(map(size_of, changes))
         if self._bytes > self._max_bytes:
-            self._collapse()
+            self._coalesce()
         self._deliver_soon()
 
     def deliver_early(self) -> None:
-        """Call the handler now. This works once in each iteration of the loop, which a slow handler must not block."""
-        if self._may_be_early:
+        """Deliver ahead of the scheduled call, but only once per loop iteration, so as not to starve the loop."""
+        if self._may_deliver_early:
             self._deliver()
 
     def cancel(self) -> None:
@@ -88,21 +95,23 @@ class Subscription:
         self._backlog.clear()
 
     def count_unhandled(self) -> int:
-        """Return how many changes wait, with the one whose handler a stop has cancelled."""
-        return len(self._backlog) + self._was_cut_short
+        """Return the number of queued changes, plus one if a shutdown has cancelled the handler."""
+        return len(self._backlog) + self._was_interrupted
 
-    def _collapse(self) -> None:
+    def _coalesce(self) -> None:
+        """Keep only the latest change of each key, in order."""
         latest: dict[object, EncodedChange] = {}
         for change in reversed(self._backlog):
             latest.setdefault(change[:2], change)
         self._frame.count("changes_skipped", len(self._backlog) - len(latest))
         self._backlog = deque(reversed(latest.values()))
         self._bytes = sum(map(size_of, self._backlog))
+        # With many distinct keys the queue stays large. Raising the limit avoids scanning it again at every post.
         self._max_bytes = max(_MAX_BACKLOG_BYTES, 2 * self._bytes)
 
     def _deliver_soon(self) -> None:
         if self._backlog and not (self.is_due or self._task or self._frame.gate.is_closed):
-            self.is_due = self._may_be_early = True
+            self.is_due = self._may_deliver_early = True
             asyncio.get_running_loop().call_soon(self._deliver_when_due)
 
     def _deliver_when_due(self) -> None:
@@ -111,8 +120,9 @@ class Subscription:
         self._deliver_soon()
 
     def _deliver(self) -> None:
-        """Use one time slice. Only an async handler costs a task."""
-        self._may_be_early, pause_at = False, clock.monotonic() + _TIME_SLICE_S
+        """Call the handler for one time slice. A task is created only if the handler returns an awaitable."""
+        self._may_deliver_early = False
+        pause_at = clock.monotonic() + _TIME_SLICE_S
         if not self._task and (call := self._call_until(pause_at)):
             self._task = self._frame.handler_tasks.keep(self._frame.spawn(self._await_calls(call, pause_at)))
             self._task.add_done_callback(partial(self._on_awaited, call))
@@ -120,7 +130,8 @@ class Subscription:
     def _call_until(self, pause_at: float) -> Awaitable[object] | None:
         """Pass changes to the handler until a time, or until it returns something to await."""
         while self._backlog and clock.monotonic() < pause_at and not self._frame.gate.is_closed:
-            collection, key, encoded, author = queued = self._backlog.popleft()
+            queued = self._backlog.popleft()
+            collection, key, encoded, author = queued
             self._bytes -= size_of(queued)
             value = None if encoded is None else cbor.decode(encoded)
             change = Change(TYPE_NAMES[collection[0]], collection[1:], key, value, encoded is None, author)
@@ -128,7 +139,7 @@ class Subscription:
                 if (result := self.handler(change)) is not None and inspect.isawaitable(result):
                     return result
             except user_errors(asyncio.CancelledError) as error:
-                self._report(error)
+                self._log_failure(error)
         return None
 
     async def _await_calls(self, call: Awaitable[object] | None, pause_at: float) -> None:
@@ -136,22 +147,24 @@ class Subscription:
             try:
                 await call
             except user_errors() as error:
-                self._report(error)
+                self._log_failure(error)
             call = self._call_until(pause_at)
 
     def _on_awaited(self, first: Awaitable[object], task: asyncio.Task[None]) -> None:
-        """Go on also after a cancellation, which may be the handler's own."""
+        """Schedule the next time slice, even after a cancellation, which the handler itself may have raised."""
         if inspect.iscoroutine(first):
             first.close()  # the task may have been cancelled before it began
-        self._task, self._was_cut_short = None, task.cancelled() and self._frame.gate.is_closed
+        self._task = None
+        self._was_interrupted = task.cancelled() and self._frame.gate.is_closed
         self._deliver_soon()
 
-    def _report(self, error: BaseException) -> None:
+    def _log_failure(self, error: BaseException) -> None:
         self._frame.count("change_handler_errors")
-        if self._log.admit() is not None:
+        if self._log_throttle.admit() is not None:
             logger.error("A handler of on_change failed", exc_info=error)
 
 
 def size_of(change: EncodedChange) -> int:
     """Return about how much memory a change takes."""
-    return _OVERHEAD_BYTES + len(change[1] or "") + len(change[2] or b"")
+    _, key, value, _ = change
+    return _OVERHEAD_BYTES + len(key or "") + len(value or b"")

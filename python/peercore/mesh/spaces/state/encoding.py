@@ -1,4 +1,9 @@
-"""How the three types are written in the dot store (docs/internals/formats/space_state.md)."""
+"""Encodes and validates what goes into the dot store (docs/internals/formats/space_state.md).
+
+The store treats values as opaque bytes, and applies a writer's batches strictly in order. A value that other replicas
+reject would therefore block all later writes of its writer. The same limits are checked here on both sides: for local
+writes, and for batches that arrive as news or in a pull.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +19,9 @@ COUNTER = "c"
 """A collection of the store is one of these letters and then the name. Other letters are kept but not shown."""
 TYPE_NAMES = {MAP: "map", SET: "set", COUNTER: "counter"}
 
-START_BYTES = 8
+# A writer's id is a nonce that is new for each start, followed by the member's 32-byte public key.
+NONCE_BYTES = 8
 WRITER_BYTES = 40
-"""A writer's id is a random start and then its public key."""
 MAX_NAME_BYTES = 1 << 10
 MAX_KEY_BYTES = 64 << 10
 _VERSION = 1  # the first byte of a record
@@ -41,19 +46,19 @@ def encode_value(value: object) -> bytes:
     encoded = encode_cbor_in_order(value)
     if len(encoded) > MAX_ITEM_BYTES:
         raise ValueError(f"the value has {len(encoded)} bytes as CBOR, and the limit is {MAX_ITEM_BYTES} (1 MiB)")
-    cbor.decode(encoded)  # one that receivers refused would hold up all later writes
+    cbor.decode(encoded)  # raises for a value that the receivers could not decode
     return encoded
 
 
 def read_batch(writer: bytes, record: bytes) -> StateBatch:
-    """Return the batch in another's record. Raises ValueError."""
+    """Parse a batch from another replica, without verifying it. Raises ValueError."""
     if record and record[0] > _VERSION:
         raise FromLaterRelease(f"the changes have version {record[0]}, and this release reads version {_VERSION}")
     return StateBatch(writer, record)
 
 
 def check_batch(batch: StateBatch, space_id: bytes) -> int:
-    """Return the number of writes in another's batch. Raises ValueError if it is forged, or a read would fail."""
+    """Verify a batch, and return its number of writes. Raises ValueError if it is forged, or a read would fail."""
     if not batch.verify(space_id):
         raise ValueError("the signature of a batch of changes is wrong")
     writes = batch.writes()
@@ -62,6 +67,8 @@ def check_batch(batch: StateBatch, space_id: bytes) -> int:
     for collection, key, value in writes:
         if len(key.encode()) > MAX_KEY_BYTES or len(value) > MAX_ITEM_BYTES:
             raise ValueError("the key or the value of a change is too large")
-        if collection[0] in TYPE_NAMES and type(cbor.decode(value)) is not int and collection[0] == COUNTER:
-            raise ValueError("the value of a counter is not an integer")
+        if collection[0] in TYPE_NAMES:  # a later release's types need not hold CBOR
+            decoded = cbor.decode(value)  # this validates the values of maps and sets too
+            if collection[0] == COUNTER and type(decoded) is not int:
+                raise ValueError("the value of a counter is not an integer")
     return len(writes)

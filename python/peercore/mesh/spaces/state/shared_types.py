@@ -1,4 +1,9 @@
-"""The map, the set and the counter. They are views of a `State`, and hold nothing themselves."""
+"""The public map, set and counter, which make replicated data look like ordinary Python objects.
+
+All three are views of the keys and encoded values in a `State`, and hold no data themselves. A set is a map whose
+values are all True. A counter has one key for each writer, with that writer's subtotal, so that concurrent additions
+never overwrite each other.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +18,9 @@ _PRESENT = cbor.encode(True)
 
 
 class Entries(Protocol):
-    """What the views use of the `State`, which describes each member."""
+    """What the views need from `State`, which documents the methods. Writing None deletes a key."""
 
-    counter_key: str
+    counter_key: str  # the key of this writer's subtotal in every counter
 
     def read(self, collection: str, key: object) -> bytes | None: ...
     def keys(self, collection: str, limit: int = ...) -> list[str]: ...
@@ -25,6 +30,8 @@ class Entries(Protocol):
 
 
 class _View:
+    """A handle to one collection, whose id is a letter for the type followed by the name."""
+
     def __init__(self, state: Entries, collection: str) -> None:
         self._state = state
         self._collection = collection
@@ -34,6 +41,8 @@ class _View:
 
 
 class _KeyedView(_View):
+    """The methods that maps and sets share."""
+
     def __contains__(self, key: object) -> bool:
         return self._state.read(self._collection, key) is not None
 
@@ -107,12 +116,13 @@ class SharedSet(_KeyedView, MutableSet[str]):
 
     def pop(self) -> str:
         """Remove and return the first string, or raise KeyError. Another member may pop the same string too."""
-        self.discard(value := self._first())
+        value = self._first()
+        self.discard(value)
         return value
 
     @classmethod
     def _from_iterable(cls, values: Iterable[Any]) -> set[Any]:
-        return set(values)  # the result of an operator such as `|`
+        return set(values)  # operators such as `|` return an ordinary set
 
 
 class SharedCounter(_View):

@@ -1,4 +1,12 @@
-"""The part of a space that joins the dot store to its users, its disk and the other copies."""
+"""Connects the `DotStore` of a space to the application, the disk and the other replicas.
+
+Writes are synchronous and should be cheap, but each batch costs a signature. `State` therefore keeps local writes
+pending until the loop's next iteration, and reads see them there. To *commit* them means to sign them, apply them to
+the dot store and publish them. Saving to disk follows later.
+
+Pending writes are always committed before remote changes are merged, because a write must replace only the values that
+its writer had seen.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +23,7 @@ from peercore.mesh.spaces.channel import Gone
 from peercore.mesh.spaces.part import Behind, Frame, Source
 from peercore.mesh.spaces.state import encoding
 from peercore.mesh.spaces.state.changes import Change, EncodedChange, Subscription, logger
-from peercore.mesh.spaces.state.encoding import COUNTER, START_BYTES, TYPE_NAMES, WRITER_BYTES, checked_size, now_ms
+from peercore.mesh.spaces.state.encoding import COUNTER, NONCE_BYTES, TYPE_NAMES, WRITER_BYTES, checked_size, now_ms
 from peercore.mesh.spaces.state.pull import Pull
 from peercore.mesh.spaces.state.shared_types import SharedCounter, SharedMap, SharedSet
 from peercore.mesh.spaces.state.snapshots import Snapshots
@@ -26,34 +34,33 @@ _Handler = TypeVar("_Handler", bound=Callable[[Change], object])
 
 COUNTERS = ("changes_skipped", "change_handler_errors", "saves_failed")
 
-_MAX_PENDING_KEYS = 8 * 255  # of one collection; a batch holds 255
-_MAX_EARLY_BYTES = 4 << 20
+_MAX_PENDING_KEYS = 8 * 255  # a collection with this many is committed at once; a batch holds 255 writes
+_MAX_EARLY_BYTES = 4 << 20  # the limit of news that is buffered because it cannot be applied yet
 _ENTRY_BYTES = DotStore.ENTRY_OVERHEAD_BYTES
 
 
 class State:
-    """A `Part`. Own writes are pending until the loop's next iteration, so that they share a signature.
-
-    They are committed before anything is merged, because a write must replace only what its writer had seen.
-    """
+    """The `Part` that holds the maps, sets and counters. `Space`, the three views and `Exchange` call it."""
 
     def __init__(self, frame: Frame, budget: Budget | None = None) -> None:
-        start = randomness.token(START_BYTES)  # so that a restored folder uses no dot again
-        self.counter_key = start.hex()
+        nonce = randomness.token(NONCE_BYTES)  # so that a member restored from a backup reuses no dot
+        self.counter_key = nonce.hex()
         self._frame = frame
-        self._writer = start + frame.identity.public_key
+        self._writer = nonce + frame.identity.public_key
         self._store = DotStore(frame.space_id, self._writer, frame.identity.sign)
-        self._storage, self._snapshots = Storage(frame, self._store), Snapshots(self._store)
-        self._was_behind_at_stop = False
+        self._storage = Storage(frame, self._store)
+        self._snapshots = Snapshots(self._store)
+        self._was_behind_at_stop = False  # the handlers have had a backlog during the shutdown
         self._subscriptions: list[Subscription] = []
         self.unheard = Unheard(budget or Budget())
-        self._pending: dict[str, dict[str, bytes | None]] = {}
-        self._written_at = 0.0
+        self._pending: dict[str, dict[str, bytes | None]] = {}  # by collection and key; None is a delete
+        self._written_at = 0.0  # the wall time of the latest pending write
         self._is_commit_due = False
-        self._bytes = 0  # with the pending writes
-        self._early: deque[StateBatch] = deque()
+        self._bytes = 0  # the size for the quota, including the pending writes
+        self._early: deque[StateBatch] = deque()  # news to try again after the next pull
         self._early_bytes = 0
-        self._forwarded = {self._writer: sys.maxsize}  # by writer, the end of its latest news
+        # By writer, the dot up to which news has been forwarded. This writer's own news is never forwarded.
+        self._forwarded = {self._writer: sys.maxsize}
 
     # -- for users
 
@@ -82,7 +89,8 @@ class State:
         if not callable(handler):
             raise TypeError(f"a handler must be callable, not {type(handler).__name__}")
         if all(each.handler != handler for each in self._subscriptions):
-            self._subscriptions.append(subscription := Subscription(self._frame, handler))
+            subscription = Subscription(self._frame, handler)
+            self._subscriptions.append(subscription)
             if self.unheard.is_offered:
                 subscription.post(self._unheard_changes())
         return handler
@@ -102,15 +110,19 @@ class State:
         return sum(each.count_unhandled() for each in self._subscriptions)
 
     def _unheard_changes(self) -> list[EncodedChange]:
+        """Return the current value of each key that has changed before the application could add a handler."""
         if skipped := self.unheard.skipped:
             self._frame.count("changes_skipped", skipped)
             logger.warning("A handler of on_change misses %d changes from before its space was opened", skipped)
-        return [
-            (each, key, cbor.encode(self.total(each)) if key is None else self.read(each, key), author)
-            for (each, key), author in self.unheard.authors.items()
-        ]
+
+        changes: list[EncodedChange] = []
+        for (collection, key), author in self.unheard.authors.items():
+            value = cbor.encode(self.total(collection)) if key is None else self.read(collection, key)
+            changes.append((collection, key, value, author))
+        return changes
 
     def _collection(self, letter: str, name: str) -> str:
+        """Validate a name, and return the id of its collection."""
         self._frame.check_open()
         checked_size("name", name, encoding.MAX_NAME_BYTES)
         self._check_type(letter + name)
@@ -158,21 +170,27 @@ class State:
         """Write an encoded value, or delete with None. Nothing changes if it raises."""
         overhead = checked_size("key", key, encoding.MAX_KEY_BYTES) + len(collection) + _ENTRY_BYTES
         pending = self._pending.get(collection)
-        former = pending[key] if pending and key in pending else self._store.get(collection, key)
-        growth = (overhead + len(value) if value else 0) - (overhead + len(former) if former else 0)
+        old_value = pending[key] if pending and key in pending else self._store.get(collection, key)
+        new_size = overhead + len(value) if value else 0
+        old_size = overhead + len(old_value) if old_value else 0
+        growth = new_size - old_size
         self._frame.check_write(growth)
-        pending = pending or self._begin(collection)
-        pending[key], self._written_at = value, clock.wall()
+
+        pending = pending or self._begin_pending(collection)
+        self._written_at = clock.wall()
+        pending[key] = value
         self._bytes += growth
         self._frame.set_size(self._bytes)
+
         if self._subscriptions or (self.unheard.is_collecting and not self.unheard.is_offered):
-            self._report([(collection, key, value, self._writer)], is_own=True)
+            self._notify_handlers([(collection, key, value, self._writer)], is_own=True)
         if self.unheard.is_offered:  # the program knows of its own write, which replaces the merged one
             self.unheard.authors.pop((collection, key), None)
         if len(pending) == _MAX_PENDING_KEYS:
             self._commit()
 
-    def _begin(self, collection: str) -> dict[str, bytes | None]:
+    def _begin_pending(self, collection: str) -> dict[str, bytes | None]:
+        """Schedule a commit, and return the dict for a collection's pending writes."""
         self._check_type(collection)
         if not self._is_commit_due:
             asyncio.get_running_loop().call_soon(self._commit_when_due)
@@ -191,7 +209,7 @@ class State:
             self._pending.clear()
             self._on_changed(None)
 
-    # -- for the frame
+    # -- for replication
 
     async def load(self) -> None:
         """As `Part.load`."""
@@ -199,9 +217,10 @@ class State:
         self._update_size()
 
     def take(self, news: bytes) -> bool:
-        """As `Part.take`."""
+        """Verify and apply a pushed batch, and return whether to forward it. Raises Behind if a pull is needed."""
         batch = encoding.read_batch(news[:WRITER_BYTES], news[WRITER_BYTES:])
-        if batch.first < self._forwarded.get(batch.writer, 0) or self._is_too_late(False):
+        is_duplicate = batch.first < self._forwarded.get(batch.writer, 0)
+        if is_duplicate or self._must_defer_merge(is_for_sync=False):
             return False
         encoding.check_batch(batch, self._frame.space_id)
         if batch.first >= self._store.seen(batch.writer) and not self._apply(batch):
@@ -217,14 +236,14 @@ class State:
         return self._store.fingerprint()
 
     def lacks(self, summary: Any) -> bool:
-        """As `Part.lacks`."""
+        """Return whether another replica differs from this one, and is not empty. An empty one has the summary 0."""
         return summary not in (0, self.summary())
 
     async def pull(self, source: Source) -> None:
         """As `Part.pull`."""
         pull = Pull(self._frame.space_id, self._store, source)
         if deltas := await pull.fetch():
-            if self._is_too_late(source.is_for_sync):
+            if self._must_defer_merge(source.is_for_sync):
                 raise Gone("this member is stopping")
             changes = self._prepare_merge()
             self._store.merge(deltas, now_ms(), changes)
@@ -250,17 +269,25 @@ class State:
         while self._subscriptions:
             self._subscriptions.pop().cancel()
 
-    def _is_too_late(self, is_for_sync: bool) -> bool:
-        """A handler might never hear of a change that is merged now. After the next start it will."""
+    def _must_defer_merge(self, is_for_sync: bool) -> bool:
+        """Return whether to reject remote changes, because the member is stopping and its handlers might miss them.
+
+        Rejected changes are pulled after the next start, and reach the handlers then. During the grace period, merging
+        continues until the handlers first fall behind, and after that only for a `sync`.
+        """
         if (gate := self._frame.gate).takes_more or not self._subscriptions:
             return False
         self._was_behind_at_stop |= self.count_unhandled() > 0
         return gate.is_closed or (self._was_behind_at_stop and not is_for_sync)
 
     def _apply(self, batch: StateBatch) -> bool:
-        """Apply verified news, or keep it for later. Otherwise each pull under steady writes would end in a gap."""
+        """Apply verified news and return True, or buffer it if its author or its predecessors are unknown.
+
+        Without the buffer, the news that arrives during a pull would be lost, and steady writes would need pulls for
+        ever.
+        """
         changes = self._prepare_merge()
-        if self._frame.name_of(batch.writer[START_BYTES:]) and self._store.apply(batch, now_ms(), changes):
+        if self._frame.name_of(batch.writer[NONCE_BYTES:]) and self._store.apply(batch, now_ms(), changes):
             self._on_changed(changes)
             return True
         self._early.append(batch)
@@ -270,7 +297,10 @@ class State:
         return False
 
     def _apply_early(self) -> None:
-        early, self._early, self._early_bytes = self._early, deque(), 0
+        """Try the buffered news again, now that a pull may have brought its predecessors."""
+        early = self._early
+        self._early = deque()
+        self._early_bytes = 0
         for batch in early:
             if batch.first >= self._store.seen(batch.writer):
                 try:
@@ -279,14 +309,14 @@ class State:
                     self._frame.count("invalid")
 
     def _prepare_merge(self) -> list[Any] | None:
-        """Commit, and return a list for the store's changes if a handler wants them."""
+        """Commit pending writes. Return a list for the store to fill with its changes, or None if nobody needs them."""
         self._commit()
         return [] if self._subscriptions or self.unheard.is_collecting else None
 
     def _on_changed(self, changes: list[Any] | None) -> None:
         assert not self._pending, "own writes are committed before anything is merged"
         if changes:
-            self._report(changes)
+            self._notify_handlers(changes)
         self._update_size()
         self._storage.save_soon()
 
@@ -294,8 +324,14 @@ class State:
         self._bytes = self._store.used_bytes()
         self._frame.set_size(self._bytes)
 
-    def _report(self, changes: list[tuple[str, str, bytes | None, bytes]], *, is_own: bool = False) -> None:
-        authors = {writer: self._frame.name_of(writer[START_BYTES:]) for writer in {c[3] for c in changes} if writer}
+    def _notify_handlers(self, changes: list[tuple[str, str, bytes | None, bytes]], *, is_own: bool = False) -> None:
+        """Pass changes, each as collection, key, value and writer, to the handlers and to `unheard`.
+
+        A counter is reported once, with its new total instead of the writers' subtotals.
+        """
+        writers = {writer for _, _, _, writer in changes}
+        # A delete that a pull has revealed has no writer.
+        authors = {writer: self._frame.name_of(writer[NONCE_BYTES:]) for writer in writers if writer}
         reported: list[EncodedChange] = []
         counters = {}
         for collection, key, value, writer in changes:
@@ -304,6 +340,7 @@ class State:
             elif collection[0] in TYPE_NAMES:
                 reported.append((collection, key, value, authors.get(writer)))
         reported += [(each, None, cbor.encode(self.total(each)), author) for each, author in counters.items()]
+
         if self.unheard.is_collecting and not (is_own and self.unheard.is_offered):
             self.unheard.add(reported)
         for subscription in self._subscriptions:

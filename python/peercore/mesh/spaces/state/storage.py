@@ -1,4 +1,9 @@
-"""The copy on disk: one row for each batch that the dot store holds."""
+"""Persists the dot store, with one row for each batch that it holds.
+
+Writes to a map are synchronous and cannot wait for the disk. `State` therefore only calls `save_soon`, and a background
+task writes the changed rows, with retries while the disk is full. A row is rewritten when some of its batch's writes
+are replaced, and deleted when the store drops the batch.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +24,7 @@ TABLES = (
     "checksum BLOB NOT NULL, record BLOB NOT NULL, UNIQUE (space, writer, next_seq))",
 )
 
+# Changed rows, by writer and the batch's end (the number after its last dot, stored as `next_seq`). None deletes a row.
 _Rows = dict[tuple[bytes, int], StateBatch | None]
 
 _SAVE_DELAY_S = 0.1
@@ -33,7 +39,7 @@ class Storage:
         self._frame = frame
         self._store = store
         self._unsaved: _Rows = {}
-        self._saved_ends: dict[bytes, int] = {}  # of each writer's last row
+        self._saved_ends: dict[bytes, int] = {}  # by writer, the end of its last batch on disk
         self._saving = asyncio.Lock()
         self._saver: asyncio.Task[None] | None = None
         self._has_changed = False
@@ -53,10 +59,10 @@ class Storage:
                     raise OSError("spaces.db is damaged: restore it, or delete it to fetch the other members' copies")
                 self._store.restore(StateBatch(writer, record), now_ms())
                 self._saved_ends[writer] = end
-        self._store.take_rows()
+        self._store.take_rows()  # restoring has flagged the rows as changed, but they need no saving
 
     def save_soon(self) -> None:
-        """Note that the store has changed."""
+        """Schedule a save, because the store has changed."""
         self._has_changed = True
         if self._saver is None or self._saver.done():
             self._saver = self._frame.spawn(self._save_until_done())
@@ -65,7 +71,7 @@ class Storage:
         """Return when the store's present state is on disk. Raises OSError."""
         async with self._saving:
             self._has_changed = False
-            # Batches that came and went without reaching the disk would pile up while it is full.
+            # Deletions of rows that never reached the disk are dropped, or they would pile up while it is full.
             self._unsaved = {
                 (writer, end): batch
                 for (writer, end), batch in (self._unsaved | self._store.take_rows()).items()
@@ -75,13 +81,13 @@ class Storage:
                 await self._save_rows()
 
     async def _save_rows(self) -> None:
-        former_ends = self._saved_ends
-        # They move first, because the transaction goes on if this call is cancelled.
-        self._saved_ends = former_ends | {writer: self._store.seen(writer) for writer, _ in self._unsaved}
+        previous_ends = self._saved_ends
+        # The ends are updated first, because the transaction continues even if this call is cancelled.
+        self._saved_ends = previous_ends | {writer: self._store.seen(writer) for writer, _ in self._unsaved}
         try:
             await self._frame.transact(partial(_write, self._frame.number, self._unsaved))
         except OSError:
-            self._saved_ends = former_ends
+            self._saved_ends = previous_ends
             self._frame.count("saves_failed")
             raise
         self._unsaved = {}
@@ -99,17 +105,19 @@ class Storage:
 
 
 def _write(space: int, rows: _Rows, db: sqlite3.Connection) -> None:
+    """Delete all changed rows, and insert those that still have a batch. This runs on the database's thread."""
     ends: dict[bytes, list[str]] = {}
     for writer, end in rows:
         ends.setdefault(writer, []).append(str(end))
     for writer, listed in ends.items():
         condition = f"space = ? AND writer = ? AND next_seq IN ({', '.join(listed)})"
         db.execute(f"DELETE FROM state_batches WHERE {condition}", (space, writer))
+
     batches = [batch for batch in rows.values() if batch]
     for start in range(0, len(batches), _ROWS_AT_ONCE):
-        some = batches[start : start + _ROWS_AT_ONCE]
-        values = [value for batch in some for value in _row_of(space, batch)]
-        db.execute(f"INSERT INTO state_batches VALUES {', '.join(['(?, ?, ?, ?, ?)'] * len(some))}", values)
+        chunk = batches[start : start + _ROWS_AT_ONCE]
+        values = [value for batch in chunk for value in _row_of(space, batch)]
+        db.execute(f"INSERT INTO state_batches VALUES {', '.join(['(?, ?, ?, ?, ?)'] * len(chunk))}", values)
 
 
 def _row_of(space: int, batch: StateBatch) -> tuple[object, ...]:

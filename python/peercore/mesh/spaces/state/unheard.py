@@ -1,4 +1,9 @@
-"""The keys that have changed before the program could add a handler. A mesh merges from its start."""
+"""Remembers the keys that change before the application can add an `on_change` handler.
+
+Replication begins when the mesh starts, but a handler can be added only after ``await mesh.space(...)``. It would miss
+the changes in between. Each `State` therefore records the changed keys in an `Unheard`, and replays them to handlers
+that are added straight after the space is first opened. `Spaces` uses `Offers` to decide when that window closes.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +15,18 @@ from dataclasses import dataclass
 from peercore.mesh.spaces.state.changes import EncodedChange, size_of
 
 _MAX_BYTES = 16 << 20
-_HANDOVER_ITERATIONS = 8  # of the loop, in which `wait_for` and `gather` pass a task's result to its caller
+_GRACE_ITERATIONS = 8  # loop iterations allowed for `wait_for` or `gather` to pass a task's result to its caller
 
 
 @dataclass
 class Budget:
-    """The bytes that are left for all spaces of a member. A hub may never open any of them."""
+    """The memory left for all of a member's `Unheard`. It is limited because a hub may never open its spaces."""
 
     left: int = _MAX_BYTES
 
 
 class Unheard:
-    """The last author of each such key, by collection and key. The values are in the store.
+    """The changed keys of one space. `authors` maps collection and key to the last author, oldest change first.
 
     It *collects* from the start of the mesh, is *offered* to new handlers when the program first opens the space, and
     ends when the program next awaits anything else.
@@ -36,10 +41,13 @@ class Unheard:
         self._bytes = 0
 
     def add(self, changes: Iterable[EncodedChange]) -> None:
-        """Note changes, as far as there is room."""
+        """Record changes. New keys that exceed the budget are only counted."""
         for collection, key, _, author in changes:
-            if self.authors.pop((collection, key), self) is self:
-                if (size := len(collection) + size_of((collection, key, None, None))) > self._budget.left:
+            # Popping moves a known key to the end. `self` is the sentinel, because an author can be None.
+            is_new_key = self.authors.pop((collection, key), self) is self
+            if is_new_key:
+                size = len(collection) + size_of((collection, key, None, None))
+                if size > self._budget.left:
                     self.skipped += 1
                     continue
                 self._budget.left -= size
@@ -47,7 +55,7 @@ class Unheard:
             self.authors[collection, key] = author
 
     def end(self) -> None:
-        """Forget all, and collect no more."""
+        """Forget the keys, return their memory to the budget, and stop collecting."""
         self._budget.left += self._bytes
         self.authors = {}
         self._bytes = 0
@@ -55,16 +63,16 @@ class Unheard:
 
 
 class Offers:
-    """Keeps what is offered while any space is being opened, since a program may wait for several at once."""
+    """Ends the offered `Unheard` once no space is being opened, since a program may wait for several at once."""
 
     def __init__(self) -> None:
         self._offered: list[Unheard] = []
-        self._openings = 0
+        self._openings = 0  # the calls of `Mesh.space` in progress
         self._ending: asyncio.Handle | None = None
 
     @contextmanager
     def opening(self) -> Iterator[None]:
-        """Enclose the running task's wait for a space."""
+        """Wrap a call of `Mesh.space`. After the last such call, the offers end when the caller next yields."""
         loop = asyncio.get_running_loop()
         opener = asyncio.current_task()
         self._openings += 1
@@ -75,15 +83,16 @@ class Offers:
         finally:
             self._openings -= 1
             if not self._openings:
-                self._ending = loop.call_soon(self._end_after, opener, _HANDOVER_ITERATIONS)
+                self._ending = loop.call_soon(self._end_after, opener, _GRACE_ITERATIONS)
 
     def add(self, unheard: Unheard) -> None:
-        """Note that the program is getting a space. Only the first time counts."""
+        """Offer a space's changes to new handlers. This has an effect only the first time that the space is opened."""
         if unheard.is_collecting and not unheard.is_offered:
             unheard.is_offered = True
             self._offered.append(unheard)
 
     def _end_after(self, opener: asyncio.Task[object] | None, iterations: int) -> None:
+        """End all offers. If the opening task has finished, first give its result time to reach the awaiting code."""
         if iterations and opener is not None and opener.done():
             self._ending = asyncio.get_running_loop().call_soon(self._end_after, opener, iterations - 1)
         else:
