@@ -1,4 +1,4 @@
-"""``udp://`` addresses: reading, resolving and binding them."""
+"""Parses, resolves and binds ``udp://`` addresses for `Dht`, whose native node accepts only numeric addresses."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from peercore.base.url import parse_url, scheme_of, without_credentials
 
 _RECEIVE_BUFFER_BYTES = 2**21
-"""Asked for; the kernel grants up to net.core.rmem_max."""
+"""The requested size. The kernel grants up to net.core.rmem_max."""
 
 
 class Address(NamedTuple):
@@ -35,12 +35,15 @@ class Address(NamedTuple):
 
     @property
     def is_group(self) -> bool:
-        """Whether it is a multicast or the broadcast address, at which no node is."""
+        """Whether it is a multicast or broadcast address, which cannot identify a single node."""
         return self.is_numeric and (ipaddress.ip_address(self.host).is_multicast or self.host == "255.255.255.255")
 
 
 def read_address(name: str, text: object, *, any_port: bool = False) -> Address:
-    """Return the address in ``udp://host:port`` or ``host:port``. Raises TypeError or ValueError, which say `name`."""
+    """Parse ``udp://host:port`` or ``host:port``. `any_port` also allows port 0.
+
+    Raises TypeError or ValueError, whose message calls the value `name`.
+    """
     if not isinstance(text, str):
         raise TypeError(f"{name} must be a text such as 'udp://host:8468', got {text!r:.80}")
     full = text.strip() if scheme_of(text.strip()) else f"udp://{text.strip()}"
@@ -60,7 +63,7 @@ async def resolve(address: Address) -> list[Address]:
     if address.is_numeric:
         return [address]
     result: Future[list[Address]] = Future()
-    result.set_running_or_notify_cancel()
+    result.set_running_or_notify_cancel()  # a cancelled caller must not make the thread's `set_result` fail
 
     def look_up() -> None:
         try:
@@ -69,7 +72,7 @@ async def resolve(address: Address) -> list[Address]:
         except (OSError, UnicodeError) as error:
             result.set_exception(OSError(f"cannot resolve {address}: {error}"))
 
-    # Not the loop's executor, which dead names would fill, and which `asyncio.run` waits for.
+    # The loop's executor is avoided: hanging lookups would fill it, and `asyncio.run` waits for it at exit.
     threading.Thread(target=look_up, name="peercore-dht-resolver", daemon=True).start()
     return await asyncio.wrap_future(result)
 

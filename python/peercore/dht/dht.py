@@ -1,4 +1,9 @@
-"""A DHT node: the asyncio face of the native one, which runs on its own thread."""
+"""`Dht`, the asyncio interface to the native DHT node.
+
+The native node runs on its own thread, so it responds even while Python is busy. `_call` submits an operation under a
+ticket number, and `_on_outcomes` resolves its future. This module also resolves the seeds' host names, repeats that in
+the background, and warns about seeds that do not work.
+"""
 
 from __future__ import annotations
 
@@ -23,21 +28,21 @@ from peercore.dht.addresses import Address, bind, read_address, resolve
 logger = get_logger("peercore.dht")
 
 Value = int | float | bool | str | bytes
-_Outcome = tuple[bool, Any]
+_Outcome = tuple[bool, Any]  # success, and the value
 
 MAX_VALUE_BYTES = 8137
-"""Of a str or bytes. The native node enforces it."""
+"""The maximum size of a str or bytes value. The native node enforces it."""
 
 _JOINED = 0
-"""The ticket of the outcome that tells of a join through another seed."""
+"""The reserved ticket with which the native node reports a join through a new seed."""
 _CLOCK_OFFSET = 2**64 - 1
-"""That of the outcome that tells how far another node's clock is ahead."""
+"""The reserved ticket with which it reports how far another node's clock is ahead."""
 _NAME_WAIT_S = 3.0
 """How long `start` waits for names, which are still looked up afterwards."""
 _FIRST_NAME_RETRY_S = 2.0
 _NAME_INTERVAL_S = 30.0
 _SEED_CHECK_S = 2.0
-"""After the start, by when the seeds that are alive have been joined through."""
+"""The delay before silent seeds are looked for. Live seeds have responded by then."""
 _LOOPBACK_FOR = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
@@ -136,7 +141,8 @@ class Dht:
 
     async def stop(self) -> None:
         """Close the socket, and drop the values that this node holds. Pending calls raise RuntimeError."""
-        core, self._core = self._core, None
+        core = self._core
+        self._core = None
         if core is None or self._loop is None:
             return
         self._loop.remove_reader(core.fileno())  # does nothing on a closed loop
@@ -225,7 +231,10 @@ class Dht:
         return f"<Dht {self.address}{'' if self._core else ', stopped'}>"
 
     def _forget_loop(self) -> None:
-        """A forked child shares the loop's epoll set: if it removed the reader, the parent's calls would never end."""
+        """Detach a forked child from the loop.
+
+        They share an epoll set, so removing the reader would hang the parent.
+        """
         self._loop = None
 
     def _started(self) -> _core.Dht:
@@ -257,7 +266,7 @@ class Dht:
                 waiter.set_result((ok, value))
 
     def _obstacle(self, seed: Address) -> str:
-        """Return why a numeric address cannot be a seed of this node, or an empty text."""
+        """Return why a numeric address cannot be a seed of this node, or an empty string."""
         if seed.is_group:
             return "it is a multicast or broadcast address"
         if not (self._ipv6 if ":" in seed.host else self._ipv4):
@@ -265,6 +274,7 @@ class Dht:
         return ""
 
     async def _join_any(self) -> bool:
+        """Try all seeds concurrently, and return whether one responded. Unfinished attempts keep running."""
         for seed in self._seeds:
             if seed.is_numeric and (obstacle := self._obstacle(seed)):
                 logger.warning("The DHT seed %s is skipped, because %s", seed, obstacle)
@@ -293,7 +303,7 @@ class Dht:
                     logger.warning("The DHT seed %s does not respond, and is tried again", seed)
 
     def _is_own(self, seed: Address) -> bool:
-        """The nodes of a network often share one list of seeds."""
+        """Whether a seed is this node itself, which is common when all nodes share one list of seeds."""
         if self._address.host in _LOOPBACK_FOR and seed.port == self._address.port:
             with suppress(OSError), bind(Address(seed.host, 0)):  # only this host's addresses can be bound
                 return True
@@ -307,7 +317,8 @@ class Dht:
             found = await resolve(name)
             problem = self._obstacle(found[0]) if all(map(self._obstacle, found)) else ""
         except OSError as error:
-            found, problem = [], str(error)
+            found = []
+            problem = str(error)
         if problem and found != known:
             logger.warning("The DHT seed %s is skipped for now: %s", name, problem)
         self._tasks.spawn(self._join_by_name(name, look_ups + 1, found))

@@ -1,4 +1,9 @@
-"""Publishes a node in the DHT, and tells it where its peers are."""
+"""`Discovery`, the protocol that publishes a node in the DHT and looks up its peers.
+
+Records expire and addresses change, so a background task republishes the record periodically and after every change.
+Searches combine the DHT with the node's membership and an optional registry. ``async with`` joins the DHT before it
+returns. After the synchronous `attach`, a task joins instead, and searches wait for it.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +37,12 @@ logger = get_logger("peercore.discovery")
 _Self = TypeVar("_Self", bound="Discovery")
 
 _POLL_S = 0.25
-"""Of the node's addresses. The host's own can change without any notice."""
+"""The interval for polling the node's addresses, because the host's addresses can change without notice."""
 _REPEATS_S = (0.25, 1.5, 8.0, 40.0, 300.0)
-"""Between publications. The early ones repair a page that two providers wrote to a plain node at the same moment."""
+"""The delays between publications, of which the last repeats.
+
+The early ones repair a page that two providers wrote concurrently to a ``kademlia`` node, which does not merge pages.
+"""
 _CLOCK_STEP_S = 60.0
 _WITHDRAW_S = 2.0
 _PEER_ID = re.compile("[0-9a-f]{64}")
@@ -55,14 +63,14 @@ class Discovery(Protocol):
         The ``udp://host:port`` on which the DHT node listens. Give a fixed port if others are to use this node as a
         seed.
     bootstrap
-        The seeds, which are the addresses of other DHT nodes. With None, they come from the variables
+        The seeds, which are the addresses of other DHT nodes. With None, they come from the environment variables
         ``PEERCORE_BOOTSTRAP_PEERS`` and ``PEERCORE_BOOTSTRAP_FILE``.
     capabilities
         The names under which other nodes `find` this node. The capabilities of the node's agents count too.
     registry
         A `DistributedRegistry` that the discovery searches in addition to the DHT.
     lan
-        Find seeds on the local network by mDNS, and announce this node as a seed there. This needs the extra ``lan``.
+        Find seeds on the local network by mDNS, and announce this node as a seed there. This needs the ``lan`` extra.
 
     Attributes
     ----------
@@ -93,7 +101,7 @@ class Discovery(Protocol):
         """Its DHT node, which also takes the application's values."""
         self._capabilities = records.read_capabilities(capabilities)
         self._members = Members.of(node)
-        self._has_capabilities = False  # in any publication
+        self._has_capabilities = False  # whether any were ever published, and so must be withdrawn at the end
         self._registry = registry
         self._lan = lan
         self._publisher = records.Publisher(self.dht, node.identity)
@@ -134,6 +142,7 @@ class Discovery(Protocol):
             self._background.add_done_callback(partial(lambda event, _: event.set(), self._has_joined))
 
     async def _run_in_background(self, previous: asyncio.Task[None] | None, has_joined: asyncio.Event) -> None:
+        """Join and stay published until cancelled. `previous` is the last run's task, which must finish first."""
         if previous is not None and not previous.get_loop().is_closed():
             await asyncio.wait([previous])
         await self.dht.stop()  # it may have outlived its loop
@@ -149,6 +158,7 @@ class Discovery(Protocol):
             await stack.enter_async_context(on_lan(self.dht, self.node.network_key))
 
     async def _announce(self, stack: AsyncExitStack) -> None:
+        """Publish the record now, and keep it published until `stack` closes."""
         state = self._state()
         await self._publish(*state[:2])
         stack.push_async_callback(self._withdraw, asyncio.ensure_future(self._keep_published(state)))
@@ -181,7 +191,7 @@ class Discovery(Protocol):
         ]
 
     async def find_addresses(self, peer_id: str) -> list[str]:
-        """Return where a peer is: by the registry, then by the DHT. The node calls it."""
+        """Return a peer's addresses, those from the registry before those from the DHT. The node calls this method."""
         await self._has_joined.wait()
         registered, record = await asyncio.gather(self._listeners(peer_id), records.find_record(self.dht, peer_id))
         addresses = _unique(registered + (record.addresses if record else []))
@@ -197,7 +207,10 @@ class Discovery(Protocol):
         return [entry.endpoint] if entry is not None and entry.endpoint else []
 
     async def _listeners(self, peer_id: str) -> list[str]:
-        """Return where the registry's node takes links. An HTTP endpoint is only asked: it would not prove the id."""
+        """Return a peer's link addresses according to the registry.
+
+        An HTTP endpoint cannot authenticate the peer id, so it is only asked for the addresses behind it.
+        """
         endpoints = self._registered(peer_id)
         if not endpoints or scheme_of(endpoints[0]) not in HTTP_SCHEMES:
             return endpoints
@@ -220,7 +233,7 @@ class Discovery(Protocol):
                 self._services[name] = url, self.node.peers[name]
 
     def _state(self) -> tuple[list[str], list[str], int]:
-        """Return the addresses and capabilities to publish, and what else calls for publishing when it changes."""
+        """Return the addresses and capabilities to publish, and the join count, since a new join needs a republish."""
         if self.running:
             self._addresses = self.advertised_addresses()
         names = self._capabilities if self.running else []
@@ -236,6 +249,7 @@ class Discovery(Protocol):
             await suggest_members(self.dht, self._members)
 
     async def _keep_published(self, published: tuple[list[str], list[str], int]) -> None:
+        """Republish on the schedule of `_REPEATS_S`, which restarts when the state changes or the clock jumps."""
         repeats = 0
         last = time.monotonic()
         offset = _clock_offset()
@@ -248,7 +262,9 @@ class Discovery(Protocol):
                 if has_changed or time.monotonic() - last >= _REPEATS_S[repeats]:
                     repeats = 0 if has_changed else min(repeats + 1, len(_REPEATS_S) - 1)
                     await self._publish(*state[:2])
-                    published, last, offset = state, time.monotonic(), new_offset
+                    published = state
+                    last = time.monotonic()
+                    offset = new_offset
             except OSError as error:  # listing the host's addresses takes a descriptor
                 logger.warning("The node's record is not renewed: %s", error)
                 await asyncio.sleep(_REPEATS_S[2])
@@ -262,7 +278,7 @@ class Discovery(Protocol):
 
 
 def _clock_offset() -> float:
-    """It jumps when the clock is set and after a suspend, and the record may then have expired."""
+    """Return a value that jumps when the clock is set or after a suspend, when the record may have expired."""
     return time.time() - time.monotonic()
 
 

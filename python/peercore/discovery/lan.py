@@ -1,4 +1,8 @@
-"""Seeds from the local network, by mDNS (RFC 6762). Only the DHT's address is announced; the rest is in the DHT."""
+"""Finds DHT seeds on the local network by mDNS (RFC 6762), so that nodes need no configured addresses.
+
+`Discovery` enters `on_lan` if ``lan=True``. Each node announces only its DHT address, and joins the addresses that
+others announce. Everything else is then looked up in the DHT.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +24,8 @@ from peercore.transports.interfaces import Interface, interfaces
 
 logger = get_logger("peercore.discovery")
 
-_FIRST_CONTACT_S = 1.5
+_FIRST_CONTACT_S = 1.5  # an mDNS responder may delay its response by up to a second
 _POLL_S = 0.05
-"""A responder may delay its response by up to a second."""
 _RESOLVE_MS = 3000
 _WATCH_S = 1.0
 _MAX_JOINING = 64
@@ -37,7 +40,7 @@ async def on_lan(dht: Dht, network_key: bytes | None = None) -> AsyncIterator[No
     is_logged = False
 
     async def refresh() -> None:
-        """Multicast sockets belong to the interfaces that were there when they were opened."""
+        """Restart mDNS if the interfaces have changed, since multicast sockets cover only those present at opening."""
         nonlocal known, is_logged
         try:
             if (present := _usable_interfaces()) != known:
@@ -75,10 +78,12 @@ def _usable_interfaces() -> set[Interface]:
 
 @asynccontextmanager
 async def _announced(dht: Dht, network_key: bytes | None) -> AsyncIterator[None]:
+    """Run one mDNS session on the current interfaces: announce this node, and join the nodes that appear."""
     with needs_extra("lan", "lan=True"):
         from zeroconf import InterfaceChoice, IPVersion, ServiceStateChange
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
+    # Each network key gets its own service name, derived so that it does not reveal the key.
     mesh = (
         "peercore" if network_key is None else "pc-" + hmac.digest(network_key, b"peercore mdns", "sha256").hex()[:12]
     )
@@ -90,7 +95,12 @@ async def _announced(dht: Dht, network_key: bytes | None) -> AsyncIterator[None]
         raise OSError("no interface has an address")
     hosts = [host for host in ranked if not ipaddress.ip_address(host).is_loopback][:_MAX_ADDRESSES] or ranked
     info = AsyncServiceInfo(service, f"{label}.{service}", own.port, server=f"{label}.local.", parsed_addresses=hosts)
-    version = IPVersion.All if own.host == "::" else IPVersion.V6Only if ":" in own.host else IPVersion.V4Only
+    if own.host == "::":
+        version = IPVersion.All
+    elif ":" in own.host:
+        version = IPVersion.V6Only
+    else:
+        version = IPVersion.V4Only
     tasks = TaskGroup()
 
     async def join(name: str) -> None:

@@ -1,4 +1,8 @@
-"""What the DHT and the node's membership tell each other."""
+"""Connects the DHT with the node's membership (`peercore.members`), which needs a first contact to join.
+
+Each member publishes the reserved capability `MEMBER`. After each publication, `Discovery` looks up other such nodes
+and suggests them to the membership. In the other direction, the membership supplies the capabilities of agents.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +15,11 @@ from peercore.members import Entry, Members
 
 MEMBER = "peercore:members"
 """The capability of each node on which the membership runs."""
-_BATCH = 8
+_BATCH = 8  # records looked up concurrently
 
 
 def capabilities_of(entry: Entry) -> list[str]:
-    """Return the capabilities of a living member's agents."""
+    """Return the capabilities of a live member's agents, ignoring malformed parts of its record."""
     match entry.sections.get("agents"):
         case [dict(offers), *_] if entry.is_living:
             lists = (each for each in offers.values() if isinstance(each, list))
@@ -33,5 +37,5 @@ async def suggest_members(dht: Dht, members: Members) -> None:
         found = [record for record in read if record and record.addresses and MEMBER in record.capabilities]
         for record in found:
             members.suggest(record.peer_id, record.addresses)
-        if found or members.neighbours:
+        if found or members.neighbours:  # only an isolated node keeps searching past stale entries
             return

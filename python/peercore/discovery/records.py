@@ -1,4 +1,10 @@
-"""What nodes publish about themselves, and how it is found: docs/internals/formats/dht.md."""
+"""Publishes and reads the signed DHT values with which `Discovery` finds nodes.
+
+A DHT can only look up exact keys. A node's record is stored under its peer id, and provider pages serve as the index
+from a capability to peer ids. Pages can be stale, so each result is checked against the node's record. The native code
+signs and verifies both; ``_core.dht_entries`` returns a value's entries as (public key, sequence number, body). See
+docs/internals/formats/dht.md.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +23,7 @@ LIFETIME_S = 1800
 _RENEW_AFTER_S = 240
 _MAX_CAPABILITY_BYTES = 5000
 _MAX_ADDRESS_BYTES = 2900
-"""Of their encoded lists, which together fit in a record."""
+"""The limits for the two encoded lists, chosen so that both fit in one record."""
 
 
 @dataclass(frozen=True)
@@ -39,14 +45,14 @@ def read_capabilities(capabilities: str | Iterable[str] | None) -> list[str]:
 
 
 def fitting(names: list[str]) -> list[str]:
-    """Return each capability once, as far as a record has room."""
+    """Remove duplicate capabilities, and truncate the list to what fits in a record."""
     names = list(dict.fromkeys(names))
     sizes = accumulate(len(cbor.encode(name)) for name in names)
     return [name for name, size in zip(names, sizes, strict=True) if size <= _MAX_CAPABILITY_BYTES]
 
 
 def check_capability(name: object) -> str:
-    """Return `name`. Raises TypeError or ValueError unless it is a text that is not empty."""
+    """Return `name`. Raises TypeError or ValueError unless it is a non-empty string."""
     if not isinstance(name, str):
         raise TypeError(f"a capability must be a str, got {name!r:.80}")
     if not name.encode():
@@ -86,18 +92,19 @@ class Publisher:
     def __init__(self, dht: Dht, identity: Identity) -> None:
         self._dht = dht
         self._key = identity._key
-        self._number = 0
+        self._number = 0  # the record's sequence number; the highest wins
         self._expires = 0
         self._body = b""
 
     async def publish(self, addresses: list[str], capabilities: list[str]) -> None:
-        """Store them on the nodes that lack them. They are signed anew if they have changed or aged."""
+        """Store the record and its page entries in the DHT. A changed or ageing record gets a new number and expiry."""
         body = _body(addresses, capabilities)
         now = time.time()
         is_new = body != self._body or abs(now + LIFETIME_S - self._expires) >= _RENEW_AFTER_S
         if is_new:
-            self._body, self._expires = body, int(now) + LIFETIME_S
-            self._number = max(self._number + 1, int(now * 1000))
+            self._body = body
+            self._expires = int(now) + LIFETIME_S
+            self._number = max(self._number + 1, int(now * 1000))  # based on time, so it also grows across restarts
         pages = [self._dht.set_signed(*_core.dht_sign_page(self._key, name, self._expires)) for name in capabilities]
         newest, *_ = await asyncio.gather(self._store_record(), *pages)
         if is_new and newest is not None:
@@ -109,8 +116,9 @@ class Publisher:
             warn_of_clock(self._dht.address, "The DHT refuses this node's record, as it does if the clock is wrong")
 
     async def withdraw(self, addresses: list[str]) -> None:
-        """Give up the capabilities, by a number so low that a successor with the same identity still wins."""
-        self._body, self._number = _body(addresses, []), self._number + 1
+        """Publish the record without capabilities. Its number grows by only one, so a restarted node still wins."""
+        self._body = _body(addresses, [])
+        self._number += 1
         await self._store_record()
 
     async def _store_record(self) -> bytes | None:
@@ -118,6 +126,7 @@ class Publisher:
 
 
 def _body(addresses: list[str], capabilities: list[str]) -> bytes:
+    """Encode a record's body, dropping the last addresses if they do not fit."""
     while len(cbor.encode(addresses)) > _MAX_ADDRESS_BYTES:
         addresses = addresses[:-1]
     return cbor.encode({"addresses": addresses, "capabilities": capabilities})

@@ -1,4 +1,8 @@
-"""The DHT seeds that the environment names, in the variables that it shares with the registry."""
+"""Reads DHT seeds from environment variables, for a `Discovery` that was given no ``bootstrap``.
+
+The registry and agents read the same variables, so these can also hold addresses that are not meant for the DHT. Such
+addresses are skipped, with a warning only if no DHT seed remains.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from peercore.transports.schemes import BUILT_IN, NATIVE
 logger = get_logger("peercore.discovery")
 
 _OTHER_SCHEMES = (*HTTP_SCHEMES, *NATIVE, *BUILT_IN)
-"""Of the seeds that are meant for the registry or for agents."""
+"""The URL schemes of seeds that are meant for the registry or for agents."""
 
 
 def load_seeds(environ: Mapping[str, str] = os.environ) -> list[str]:
@@ -28,6 +32,7 @@ def load_seeds(environ: Mapping[str, str] = os.environ) -> list[str]:
     BootstrapError
         If the file cannot be read, or is of neither known form.
     """
+    # Split at commas, semicolons, white space and quotes. Then strip any "id@" prefix, which the DHT does not need.
     words = re.findall(r"""[^,;\s"']+""", re.sub(r"\s*@\s*", "@", environ.get(bootstrap.PEERS_VARIABLE, "")))
     named: list[tuple[str, Any]] = [(bootstrap.PEERS_VARIABLE, re.sub(r"^[^@/]*@", "", word)) for word in words]
     if path := bootstrap.file_in(environ):
@@ -48,6 +53,7 @@ def load_seeds(environ: Mapping[str, str] = os.environ) -> list[str]:
 
 
 def _in_file(path: str) -> Iterator[tuple[str, Any]]:
+    """Yield (location for error messages, unvalidated address) from a list of peers or a v1.2 bootstrap file."""
     document, _ = bootstrap.read_document(path)
     if bootstrap.has_peers(document):
         yield from ((path, peer.endpoint) for peer in bootstrap.read_peers(path))

@@ -1,13 +1,17 @@
-"""Changes of a member list, and the list that a set of them gives.
+"""Changes to a member list, and the rules that resolve conflicts between them.
 
-The list is a function of the set alone, so members that have the same set agree. Of valid changes that did not know of
-each other:
+Admins can change the list concurrently, for example by removing each other. `merge`, which `History` calls, computes
+the list from the set of changes alone, so members with the same set agree regardless of arrival order.
 
-1. One whose author was removed or demoted meanwhile is void, and so is all that rests on a role that it gave.
-   One who was only demoted still leaves, but that voids nothing. An admission is void if its invitation has ended.
-2. Of revocations that would void each other, that of the author who has had its role the longest counts.
-3. Of several roles for one peer the lowest counts, but an admin cannot undo the making of an owner.
-4. If no owner is left, the member who has had the highest remaining role the longest is one.
+Two changes are concurrent if neither author knew of the other change. A revocation is a removal or demotion, and a void
+change stays in the history without effect. These rules apply to valid, concurrent changes:
+
+1. A change is void if its author was concurrently removed or demoted, and so is everything that depends on a role that
+   it granted. A member that was only demoted can still leave, but that leave voids nothing. An admission is void if its
+   invitation was revoked.
+2. If revocations would void each other, the author with the higher role wins, then the one who has held it longest.
+3. If a peer is given several roles, the lowest wins, but an admin cannot undo a promotion to owner.
+4. If no owner is left, the member who has held the highest remaining role the longest becomes the owner.
 """
 
 from __future__ import annotations
@@ -28,9 +32,10 @@ _MAX_LEAVE_BYTES = 256 << 10
 
 @dataclass(eq=False, slots=True)
 class Change:
-    """`author` gives `target` a role, or with None removes it. To remove an invitation's id revokes it.
+    """One change: `author` gives `target` a role, or removes it if `role` is None.
 
-    The fields up to `rests_on` are signed. The others follow from the change's place in a history.
+    If `target` is the id of an invitation, removing it revokes the invitation. The fields up to `rests_on` come from
+    the signed record. `History` derives the others when it places the change in the graph.
     """
 
     id: bytes
@@ -39,28 +44,30 @@ class Change:
     parents: list[bytes]
     target: str
     role: str | None
-    notes: list[bytes]  # of the first change, the name; of a join, the invitation; of a leave, undelivered batches
-    group: bytes | None  # None in version 1, which has signed none of these five
+    notes: list[bytes]  # the group's name (first change), the invitation (join), or undelivered batch ids (leave)
+    group: bytes | None  # None in format version 1, which lacks this field and the next four
     root: bytes | None  # the checkpoint or first change on which it was made
-    depth: int  # more than that of every change that it knew of
-    replaces: bytes | None  # the change that counted for the target
-    rests_on: bytes | None  # the change that counted for the author
-    old_role: str | None = None
+    depth: int  # greater than the depth of every ancestor
+    replaces: bytes | None  # the id of the change that was in effect for the target
+    rests_on: bytes | None  # the id of the change that was in effect for the author
+    old_role: str | None = None  # the target's role before this change
     author_role: str | None = None
-    basis: Change | None = field(default=None, repr=False)  # what gave the author that role
+    basis: Change | None = field(default=None, repr=False)  # the change that granted `author_role`
     since: int = 0  # the depth at which the target was admitted
-    invitations: bytes = b""  # the ids of those with which it was ever admitted, one after the other
+    invitations: bytes = b""  # the concatenated ids of the invitations with which the target has joined
     is_late: bool = False  # a checkpoint was made without it, and stands in for its parents
-    bit: int = 1  # sets of changes are bit masks; 1 is the root
-    past: int = 1  # itself and all that it knew of
+    bit: int = 1  # this change's bit in the masks that represent sets of changes; 1 is the root
+    past: int = 1  # the mask of this change and all its ancestors
 
     @classmethod
     def read(cls, record: bytes) -> Change:
-        """Return what a record says. Raises ValueError."""
+        """Verify and parse a signed record. Raises ValueError."""
         author, _, content = records.CHANGE.open(record)
         change = cls(id_of(record), record, author, *content)
         change.depth = change.depth or 0
         check_peer_id(change.target)
+
+        # A parent's id takes 34 bytes in CBOR: a 2-byte header and the hash.
         limit = (_MAX_LEAVE_BYTES if change.is_leave else _MAX_CHANGE_BYTES) + 34 * len(change.parents)
         if change.role not in RANK or len(record) > limit:
             raise ValueError(f"a change has an unknown role, or more than {limit} bytes")
@@ -70,21 +77,24 @@ class Change:
         """Whether its author knew of `other`."""
         if self.past & other.bit:
             return True
+
+        # Late changes have lost their parent links to a checkpoint, so their order is inferred from signed fields.
         are_late = self.is_late and other.is_late and self.depth > other.depth
         return are_late and (self.author == other.author or self.replaces == other.id)
 
     def voids(self, other: Change) -> bool:
-        """Whether this change of the role of `other`'s author takes the right to it, unknown to each other."""
+        """Whether this change, which targets the author of `other`, concurrently revokes the role `other` needs."""
         if self.knows(other) or other.knows(self) or (other.author_role == OWNER and self.is_by_admin):
             return False
-        # A leave voids its author's changes, so it takes the role that it gives up. `_counts` still lets anybody go.
+        # A leave can void its author's other changes, so it is treated as needing the role that it gives up. `_counts`
+        # still lets a demoted member leave.
         needed = other.old_role if other.is_leave else needed_role(other.old_role, other.role, own=False)
         return RANK[self.role] < RANK[needed]
 
     def voids_admission(self, other: Change) -> bool:
-        """As `voids`, for a change that bars the invitation with which `other` admits a peer."""
-        is_beyond_it = other.role == OWNER and self.is_by_admin
-        return self.group is not None and not (is_beyond_it or self.knows(other) or other.knows(self))
+        """Like `voids`, for a change that revokes the invitation with which `other` admits a peer."""
+        exceeds_authority = other.role == OWNER and self.is_by_admin
+        return self.group is not None and not (exceeds_authority or self.knows(other) or other.knows(self))
 
     @property
     def invitation(self) -> bytes:
@@ -94,7 +104,7 @@ class Change:
 
     @property
     def bars(self) -> list[str]:
-        """The peer that needs a new invitation after it, and the invitations that it ends."""
+        """The peer that needs a new invitation after this change, and the hex ids of the invitations it revokes."""
         if not self.is_revocation or self.is_leave:
             return []
         return [self.target, *self.invitations.hex(" ", ID_BYTES).split()]
@@ -111,12 +121,15 @@ class Change:
 
     @property
     def is_by_admin(self) -> bool:
-        """Whether it is somebody else's change, made without an owner's rights."""
+        """Whether the author is not an owner, and targets someone other than itself."""
         return self.author_role != OWNER and self.author != self.target
 
 
 class View:
-    """The member list after some changes. latest: the change that counts for each peer, removals included."""
+    """The member list that results from a set of changes.
+
+    `latest` maps each peer to the change in effect for it, including removals. `roles` has only current members.
+    """
 
     def __init__(self, latest: dict[str, Change]) -> None:
         self.latest = latest
@@ -142,7 +155,7 @@ class View:
 
 
 def merge(changes: list[Change]) -> dict[str, Change]:
-    """Return the change that counts for each peer."""
+    """Apply the module's rules, and return the change in effect for each peer."""
     changes = sorted(changes, key=lambda change: (change.depth, change.id))
     revocations: dict[str, list[Change]] = defaultdict(list)
     barred_by: dict[str, list[Change]] = defaultdict(list)
@@ -151,12 +164,16 @@ def merge(changes: list[Change]) -> dict[str, Change]:
             revocations[change.target].append(change)
             for name in change.bars:
                 barred_by[name].append(change)
+
+    # Rule 1: a change's threats are the revocations that would void it or the change that gave its author's role.
     threats: dict[Change | None, set[Change]] = defaultdict(set)
     for change in changes:
         direct = {each for each in revocations.get(change.author, ()) if each.voids(change)}
         direct.update(each for each in barred_by.get(change.invitation.hex(), ()) if each.voids_admission(change))
         threats[change] = threats[change.basis] | direct if direct else threats[change.basis]
 
+    # Revocations can be void themselves. Uphold those that no undecided one threatens, discard what they void, and
+    # repeat. If all are threatened, they form a cycle, which rule 2 breaks.
     undecided = {change for each in revocations.values() for change in each}
     upheld: set[Change] = set()
     while undecided:
@@ -164,6 +181,7 @@ def merge(changes: list[Change]) -> dict[str, Change]:
         upheld |= safe or _winners(undecided, threats)
         undecided = {change for change in undecided - upheld if threats[change].isdisjoint(upheld)}
 
+    # Keep each target's surviving changes that no descendant supersedes. Rule 3 chooses among them.
     newest: dict[str, list[Change]] = defaultdict(list)
     for change in changes:
         if change in upheld or _counts(change, threats[change] & upheld):
@@ -172,7 +190,7 @@ def merge(changes: list[Change]) -> dict[str, Change]:
 
 
 def _winners(undecided: set[Change], threats: dict[Change | None, set[Change]]) -> set[Change]:
-    """Return what counts of revocations of which each is threatened by another."""
+    """Return the revocations to uphold when each undecided one is threatened by another."""
     rivals = {threat for change in undecided for threat in threats[change] & undecided}
     if all(change.group is None for change in rivals):
         return rivals  # the rule of version 1, whose lists must stay as they were
@@ -185,11 +203,12 @@ def _winners(undecided: set[Change], threats: dict[Change | None, set[Change]]) 
 
 
 def _counts(change: Change, against: set[Change]) -> bool:
-    """Whether a change counts in spite of these revocations: only a leave does, and only against a demotion."""
+    """Whether a change survives the revocations in `against`: there are none, or they only demote a leaving member."""
     return all(change.is_leave and each.target == change.author and each.role is not None for each in against)
 
 
 def _lowest(rivals: list[Change]) -> Change:
+    """Choose among concurrent changes for one peer, by rule 3."""
     if any(change.role == OWNER for change in rivals):
         rivals = [change for change in rivals if not change.is_by_admin]
     return min(rivals, key=lambda change: (RANK[change.role], change.is_leave, change.id))

@@ -1,4 +1,9 @@
-"""Requests to a member: over a link, or through another member when neither of the two can dial the other."""
+"""Transports a session's requests to another member, even if the two cannot connect directly.
+
+Members may be behind NAT or firewalls. The channel uses an existing link, dials the peer, or asks the peer to dial
+back. If all of that fails, a third member forwards the request. Forwarded requests and responses are signed, because
+the link then authenticates only the forwarder.
+"""
 
 from __future__ import annotations
 
@@ -20,18 +25,19 @@ from peercore.signed import fields, id_of
 
 _SYNC, _FORWARD, _FORWARDED = (f"peercore.groups.2.{name}" for name in ("sync", "forward", "forwarded"))
 _OLD_TYPES = [f"peercore.groups.1.{name}" for name in ("sync", "forward", "forwarded", "join")]
-_OLD_ANSWER = "expected an array of 9 fields"  # of version 1, to an empty `sync`
+_OLD_ANSWER = "expected an array of 9 fields"  # version 1 responds with this to an empty `sync`
 _TIMEOUT_S = 120.0  # for up to a megabyte; a dead link is noticed sooner
 _DIAL_TIMEOUT_S = 15.0
-_DIAL_BACK_S = 0.7
+_DIAL_BACK_S = 0.7  # how long to wait for a peer that was asked to dial back
 _FORWARD_TIMEOUT_S = 5.0
 _FORWARDERS_TRIED = 3
 
 
 class Channel:
-    """Carries requests, and proves their sender to `respond(sender, payload)`.
+    """Sends and receives the requests of all groups of a node.
 
-    may_forward(group, sender, target): whether this node passes on requests between the two.
+    ``respond(sender, payload)`` handles an incoming request, whose sender is authenticated. ``may_forward(group,
+    sender, target)`` decides whether this node forwards requests between two peers.
     """
 
     def __init__(
@@ -43,9 +49,11 @@ class Channel:
         self.linked: set[str] = set()
         self._protocol = protocol
         self._node = protocol.node
-        self._respond, self._may_forward, self._members = respond, may_forward, Members.of(self._node)
-        self._waits: dict[str, list[asyncio.Event]] = {}
-        self._forwarders: dict[tuple[bytes, str], str] = {}  # the one that worked last
+        self._respond = respond
+        self._may_forward = may_forward
+        self._members = Members.of(self._node)
+        self._waits: dict[str, list[asyncio.Event]] = {}  # by peer; see `_link_event`
+        self._forwarders: dict[tuple[bytes, str], str] = {}  # (group, peer) -> the last forwarder that worked
         protocol.claim(_SYNC, lambda message: respond(message.sender, message.payload))
         protocol.claim(_FORWARD, self._on_forward)
         protocol.claim(_FORWARDED, self._on_forwarded)
@@ -59,7 +67,11 @@ class Channel:
             ended.set()
 
     async def request(self, group: bytes, peer: str, payload: Any, members: Collection[str], is_urgent: bool) -> Any:
-        """Return the peer's response. Raises NodeError, TimeoutError or ValueError."""
+        """Return the peer's response. Raises NodeError, TimeoutError or ValueError.
+
+        `members` are the possible forwarders. `is_urgent` means that messages are waiting for the peer.
+        """
+        # A forwarder that worked last time saves the slow dial. It is remembered again only if it succeeds.
         known = self._forwarders.pop((group, peer), "")
         if peer in self.linked or (known not in self.linked and await self._dial(peer, is_urgent)):
             return await self._request_while_reachable(peer, payload)
@@ -95,12 +107,16 @@ class Channel:
             on_failure()
 
     async def _check_version(self, peer: str, timeout: float) -> None:
+        """Raise VersionMismatch if the peer responds to a probe as version 1 does."""
         with contextlib.suppress(RequestFailed):
             if await self._node.request(peer, _OLD_TYPES[0], None, timeout=timeout) == _OLD_ANSWER:
                 raise version_mismatch("groups", peer, 1, 2)
 
     async def _request_while_reachable(self, peer: str, payload: Any) -> Any:
-        """The node would redial for `give_up_after`, and no other way would be tried meanwhile."""
+        """Send a direct request, but raise LinkLost if the link closes and one redial fails.
+
+        Otherwise the node would keep redialling for `give_up_after`, and no forwarder would be tried meanwhile.
+        """
         request = asyncio.create_task(self.request_directly(peer, _SYNC, payload, _TIMEOUT_S))
         try:
             with self._link_event(peer) as changed:
@@ -115,9 +131,10 @@ class Channel:
             request.cancel()
 
     async def _dial(self, peer: str, is_urgent: bool = False) -> bool:
-        """Make one attempt, then ask the peer to dial.
+        """Dial once, then ask the peer to dial back. Return whether there is a link.
 
-        is_urgent: messages wait, so ask during a slow attempt too. If gossip did, it would add to an overload.
+        An urgent request also asks while a slow dial is still running. Gossip does not, as that would worsen an
+        overload.
         """
         timer = self._protocol.every(ASK_AFTER_S, lambda: is_urgent and self._members.ask_to_dial(peer))
         try:
@@ -144,6 +161,7 @@ class Channel:
                 del self._waits[peer]
 
     async def _request_through(self, forwarder: str, group: bytes, peer: str, payload: Any) -> Any:
+        """Send a signed request through a forwarder, and verify that the peer signed the response to it."""
         data = cbor.encode(payload)
         proof = records.REQUEST.sign(self._node.identity, peer, records.digest(data), randomness.token(16))
         timeout = _FORWARD_TIMEOUT_S + _TIMEOUT_S * len(data) / PIECE_BYTES  # a silent forwarder must not hold it up
@@ -157,6 +175,7 @@ class Channel:
         return cbor.decode(data)
 
     async def _on_forward(self, message: Any) -> Any:
+        """As the forwarder, relay a request and return its response, or None on failure."""
         try:
             group, target, *forwarded = fields(message.payload, bytes, str, bytes, bytes)
             if target in self.linked and self._may_forward(group, message.sender, target):
@@ -166,6 +185,7 @@ class Channel:
         return None
 
     async def _on_forwarded(self, message: Any) -> Any:
+        """As the target, verify a forwarded request and sign the response. Return None if it is invalid."""
         try:
             proof, data = fields(message.payload, bytes, bytes)
             sender, _, (target, digest, _) = records.REQUEST.open(proof)

@@ -1,4 +1,9 @@
-"""Checkpoints: an owner's signed summary of a member list, which takes the place of the changes that led to it."""
+"""Reads and writes checkpoints, which keep a group's history from growing without bound.
+
+A checkpoint is an owner's signed snapshot of the member list, and replaces the changes that led to it. It also keeps
+enough of the past to reject replayed changes and revoked invitations. `History` decides when to make one and whether to
+trust its author.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +17,7 @@ from peercore.roles import OWNER, RANK
 from peercore.signed import fields, id_of
 
 EVERYBODY = ""
-"""The key in `barred` that stands for all that had to be left out."""
+"""The key in `barred` that replaces entries dropped for space. It invalidates all tokens from before its depth."""
 _MAX_FORMER_MEMBERS = 1000
 _MAX_FORMER_BYTES = 2 << 20
 _MAX_BARRED = 10_000
@@ -20,7 +25,7 @@ _MAX_PROMOTIONS = 256
 
 
 class Checkpoint(NamedTuple):
-    """What a checkpoint says. The first change of a group is read as one too."""
+    """A parsed checkpoint. `History` represents a group's first change as one too."""
 
     id: bytes
     record: bytes
@@ -29,7 +34,7 @@ class Checkpoint(NamedTuple):
     view: View
     seen: dict[str, int]  # member -> the depth of its last change that is included
     barred: dict[str, int]  # peer or invitation -> the depth of the first checkpoint after its last revocation
-    promotions: list[Change]  # to owner, oldest first: they prove the author to a member that was away
+    promotions: list[Change]  # promotions to owner, oldest first; they prove the author's role to a returning member
 
     @classmethod
     def read(cls, record: bytes, group: bytes) -> Checkpoint:
@@ -54,7 +59,7 @@ def write_checkpoint(
     barred: dict[str, int],
     promotions: Iterable[Change],
 ) -> bytes:
-    """Return the record of a checkpoint. Of what grows with the group's age it keeps the newest."""
+    """Return a signed checkpoint. Former members, `barred` and `promotions` are truncated to their newest entries."""
     kept = [change for change in view.latest.values() if change.role is not None]
     former = sorted((each for each in view.latest.values() if each.role is None), key=lambda each: -each.depth)
     room = _MAX_FORMER_BYTES
@@ -62,6 +67,8 @@ def write_checkpoint(
         if len(change.record) <= room:
             room -= len(change.record)
             kept.append(change)
+
+    # Forgetting a revocation must not make a token valid again, so dropped entries are folded into EVERYBODY.
     newest = sorted(barred.items(), key=lambda item: -item[1])
     barred = dict(newest[:_MAX_BARRED])
     if len(newest) > _MAX_BARRED:
@@ -73,6 +80,7 @@ def write_checkpoint(
 
 
 def _read_entry(entry: Any) -> Change:
+    """Parse a change, and restore the derived fields that cannot be recomputed without its ancestors."""
     record, *rest = _exactly(entry, bytes, (str, type(None)), int, int, bytes)
     change = Change.read(record)
     change.old_role, change.depth, change.since, change.invitations = rest
@@ -86,7 +94,7 @@ def _read_depths(pairs: list[Any]) -> dict[str, int]:
 
 
 def _exactly(value: Any, *shapes: Any) -> list[Any]:
-    """As `fields`, but as strict as the record itself."""
+    """Like `fields`, but reject extra fields, because all releases must agree on which checkpoints are valid."""
     if (known := fields(value, *shapes)) != value:
         raise ValueError(f"expected an array of {len(shapes)} fields")
     return known

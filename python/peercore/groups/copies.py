@@ -1,4 +1,9 @@
-"""Copies of other members' batches, kept for the members that have yet to get them."""
+"""Keeps copies of other members' batches, so that a message arrives even while its author is offline.
+
+`Inbox` adds each batch that it receives, and `Session` offers the copies to members that may lack them. A copy is
+dropped once every member has it, as shown by the author's progress reports and the responses to offers. This module
+only does the bookkeeping; `Saver` writes and deletes the data on disk.
+"""
 
 from __future__ import annotations
 
@@ -17,25 +22,25 @@ _REFUSED_S = 60.0  # enough for a member to get the list, and the earlier messag
 
 
 class _Refusals(NamedTuple):
-    """An unbroken run of one member's refusals, of the copies after `cursor` and up to `through`."""
+    """One member's consecutive refusals of the copies after `cursor` and up to `through`."""
 
     cursor: int
     through: int
-    since: float
-    latest: float
+    since: float  # the time of the first refusal
+    latest: float  # the time of the last refusal
 
 
 @dataclass(eq=False, slots=True)
 class Stream:
     """The copies of what one author has sent in one run."""
 
-    id: bytes  # in the store
+    id: bytes  # the key of its batches in the store
     author: str
     newest: bytes = b""  # the last header
-    progress: bytes = b""  # the author's last report
+    progress: bytes = b""  # the author's last signed `Progress` report
     batches: list[Batch] = field(default_factory=list)
     cursors: dict[str, int] = field(default_factory=dict)  # a member that is left out may lack everything
-    quiet_ticks: int = 0  # since the author's last word about it
+    quiet_ticks: int = 0  # ticks since the last batch or progress report
     refused: dict[str, _Refusals] = field(default_factory=dict)
 
     def confirm(self, peer: str, number: int) -> None:
@@ -66,11 +71,12 @@ class Copies:
         self.dropped: list[tuple[bytes, int]] = []  # stream and last number of the batches to delete from the disk
         self.streams: dict[tuple[str, bytes], Stream] = {}  # oldest first
         self.members: dict[str, int] = {}  # each other member -> the depth at which it was admitted
-        self.size = 0
-        self.size_in_memory = 0
+        self.size = 0  # bytes of all copies
+        self.size_in_memory = 0  # bytes that are not written to disk yet
 
     def add(self, header: Header, batch: Batch) -> bool:
         """Keep a batch that is new, if there is a third member. Returns whether it is kept."""
+        # Nobody needs a copy if the author is the only other member. The boolean counts as 0 or 1.
         if len(self.members) <= (header.author in self.members):
             return False
         if (stream := self.streams.get((header.author, header.stream))) is None:
@@ -83,11 +89,13 @@ class Copies:
         stream.quiet_ticks = 0
         self.size += batch.size
         self.size_in_memory += 0 if batch.pieces is None else batch.size
+
+        # The author owes nobody a message before `header.oldest`.
         self._drop(stream, slice(bisect.bisect_left(stream.batches, header.oldest, key=_LAST)))
         return True
 
     def on_progress(self, report: Progress, record: bytes) -> None:
-        """Take an author's word for who has a stream."""
+        """Advance the members' cursors according to the author's progress report."""
         if (stream := self.streams.get((report.author, report.stream))) is not None:
             stream.progress = record
             stream.quiet_ticks = 0
@@ -95,7 +103,10 @@ class Copies:
                 stream.confirm(peer, report.cursor_of(peer))
 
     def free(self, name: bytes, batch: Batch) -> None:
-        """Free a batch that has been written or dropped. When it has been both, it has to be deleted."""
+        """Release a batch of the stream `name`. This is called when it is written, and when it is dropped.
+
+        The first call frees its memory. The second, in either order, schedules its deletion from disk.
+        """
         if batch.pieces is None:
             self.dropped.append((name, batch.last))
         else:
@@ -123,7 +134,8 @@ class Copies:
         self._drop(stream, slice(len(stream.batches) * 7 // 8, None))
 
     def _drop(self, stream: Stream, part: slice) -> None:
-        dropped, stream.batches[part] = stream.batches[part], []
+        dropped = stream.batches[part]
+        stream.batches[part] = []
         for batch in dropped:
             self.size -= batch.size
             self.free(stream.id, batch)

@@ -1,7 +1,8 @@
-"""Holds a peer's changes back while this member compares lists with others.
+"""Delays incoming changes to the member list until this member has compared lists with other members.
 
-A member that was away does not know who has lost a role meanwhile. If it took that one's back-dated changes, it would
-be their witness to all others.
+A removed admin can back-date a change, by signing it with parents from before the removal. A member that was offline
+does not know of the removal. It would accept the change, and then vouch for it to everyone else. `Session` therefore
+calls `hold` before it merges changes, which gives the removal a chance to arrive first.
 """
 
 from __future__ import annotations
@@ -16,14 +17,16 @@ from peercore.groups.saving import Spawn
 from peercore.roles import ADMIN, RANK
 
 _TIMEOUT_S = 1.5  # less than the author of a change waits for the members
-_FRESH_S = 5.0  # for so long after a check, changes that only give roles need none
+_FRESH_S = 5.0  # for this long after a check, changes that only grant roles need no new check
 _SAMPLE = 16  # members that are asked besides the admins, the owners and the targets
 
 
 class _Held(NamedTuple):
+    """The changes from one request or response, waiting for a check to end."""
+
     sender: str
-    is_author: bool
-    targets: set[str]
+    is_author: bool  # the sender made some of the changes itself
+    targets: set[str]  # the peers that the changes remove or demote
     released: asyncio.Event
 
 
@@ -40,7 +43,9 @@ class CrossCheck:
     """
 
     def __init__(self, replica: Replica, contacts: Contacts, delivery: Delivery, spawn: Spawn) -> None:
-        self.unheard: set[str] = set()  # a new set for each check, so that responses to earlier requests do not count
+        # The members yet to respond; `Session` removes them. Each check has a new set, so that responses to earlier
+        # requests do not count.
+        self.unheard: set[str] = set()
         self._replica = replica
         self._contacts = contacts
         self._delivery = delivery
@@ -50,7 +55,7 @@ class CrossCheck:
         self._checked_at = float("-inf")
 
     async def hold(self, sender: str, changes: list[bytes]) -> None:
-        """Return when it is the turn of these changes. Raises ValueError."""
+        """Wait until these changes may be merged, starting a check if necessary. Raises ValueError."""
         authors, targets = self._replica.history.preview(sender, changes)
         if not authors or not self._delivery.is_open:
             return
@@ -66,7 +71,7 @@ class CrossCheck:
         await held.released.wait()
 
     async def wait(self) -> None:
-        """Return when the changes that are held now have had their turn."""
+        """Wait for the running check, if there is one."""
         if self._task is not None:
             await asyncio.wait([self._task])
 
@@ -78,6 +83,7 @@ class CrossCheck:
         return chosen.union(randomness.source.sample(peers, min(len(peers), _SAMPLE)))
 
     async def _ask(self, targets: set[str]) -> None:
+        """Contact the chosen members, and wait until each has responded or failed, or the timeout expires."""
         contacts = self._contacts
         self.unheard = self.choose_peers(targets) - {held.sender for held in self._held}
         for peer in self.unheard:
@@ -92,11 +98,15 @@ class CrossCheck:
         self._checked_at = clock.uptime()
 
     def _release(self, _: asyncio.Task[None]) -> None:
-        held, self._held, self._task = self._held, [], None
+        """Wake the callers of `hold`, in the order in which their changes should be merged."""
+        held = self._held
+        self._held = []
+        self._task = None
         roles = self._replica.roles
         targets = {target for each in held for target in each.targets}
-        # Of two who revoke each other, neither's word counts before a third member's. Between them the first to
-        # arrive stays first, or a member could answer its removal by removing its remover.
+        # Non-members, and authors who are being revoked themselves, go last, so a third member is believed before two
+        # who revoke each other. The sort is stable: otherwise a member could answer its removal by removing its
+        # remover.
         held.sort(key=lambda each: each.sender not in roles or (each.is_author and each.sender in targets))
         for each in held:
             each.released.set()

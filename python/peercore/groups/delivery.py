@@ -1,6 +1,8 @@
-"""Who has to be contacted, and when again after a failure: the outbox, with one entry for each group and peer.
+"""Schedules exchanges with other members, and retries failed ones with exponential backoff.
 
-An entry holds no message. An attempt sends whatever the peer lacks by then, so one copy of a message serves all.
+A queue of messages per recipient would hold each message many times. Instead, the outbox has one `Contact` per group
+and peer, which holds no message: each attempt sends whatever the peer lacks at that time. Sessions add entries through
+`Contacts`, and wait for results with `Delivery.until`.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ _FAILURES = NodeError | OSError | ValueError | asyncio.TimeoutError | asyncio.Ca
 
 
 class Contact(Entry):
-    """The need to talk to one peer about one group.
+    """An outbox entry that says that one peer needs an exchange about one group.
 
     ===========  =========================================  =====================================================
     State        Begins when                                Ends when
@@ -47,10 +49,10 @@ class Contact(Entry):
     def __init__(self, peer: str, exchange: Callable[[Contact], Awaitable[bool]], owner: dict[str, Contact]) -> None:
         self.peer = peer
         self.exchange = exchange
-        self.owner = owner
-        self.again = False  # there is news since the last request was made
-        self.retry = False  # a failed attempt is repeated; gossip's is not
-        self.informed = False  # it has the member list
+        self.owner = owner  # the `Contacts` that lists this entry until it ends
+        self.again = False  # there is something new to send since the last request
+        self.retry = False  # whether to retry a failed attempt; False for best-effort gossip
+        self.informed = False  # the peer has confirmed this node's member list
         self.absent = False  # the last attempt has failed, and nobody needs to wait for the next
         self.failures = 0
         self.warn_at: float | None = None  # set while the peer has a link, and yet the attempts fail
@@ -59,8 +61,8 @@ class Contact(Entry):
 class Delivery:
     """Calls `contact.exchange` until it returns False, which means that nothing is left to send.
 
-    It serves all groups of a node, and is open while their protocol runs. While `refusal` has a text, such as that
-    the node was removed from its mesh, no exchange begins and nothing waits for one.
+    One instance serves all groups of a node, and is open while their protocol runs. A non-empty `refusal` suspends it
+    and gives the reason, such as the node's removal from its mesh. No exchange starts then, and all waits end.
     """
 
     def __init__(self) -> None:
@@ -102,7 +104,7 @@ class Delivery:
             self._store.notify()
 
     def hurry(self, contact: Contact) -> None:
-        """End a back-off."""
+        """Retry a contact now if it is backing off."""
         if contact.due is not None and not contact.in_flight:
             self._store.remove(contact)
             contact.absent = False
@@ -111,7 +113,8 @@ class Delivery:
 
     async def until(self, condition: Callable[[], bool], timeout: float) -> bool:
         """Wait for a condition that exchanges bring about, for at most `timeout` seconds. Returns whether it holds."""
-        end, outbox = clock.monotonic() + timeout, self.outbox  # the wait ends with this run, even if another follows
+        end = clock.monotonic() + timeout
+        outbox = self.outbox  # the wait ends with this run, even if another follows
         with contextlib.suppress(asyncio.TimeoutError):
             while not (condition() or outbox.is_stopping or self.refusal):
                 await wait_for(self._progress.wait(), end - clock.monotonic())
@@ -124,7 +127,7 @@ class Delivery:
 
     async def _attempt(self, contact: Contact) -> bool:
         while contact.again and not self.refusal:
-            contact.again = False  # before the exchange, so that news during it cause another
+            contact.again = False  # reset first, so that an `add` during the exchange causes another one
             contact.again = await contact.exchange(contact) or contact.again
             contact.failures = 0
             contact.absent = False
@@ -133,6 +136,7 @@ class Delivery:
         return True
 
     def _ended(self, contact: Contact, result: SendResult, _counted: bool) -> float | None:
+        """Record an attempt's result. Return the seconds until the retry, or None to end the contact."""
         self.notify()
         if not isinstance(result.exception, _FAILURES | None) and self._bug_throttle.admit() is not None:
             logger.error("An exchange with the member %s has failed", contact.peer, exc_info=result.exception)
@@ -148,6 +152,7 @@ class Delivery:
         return backoff_delay(contact.failures - 1, 0.1, 3.0, jitter=0.2)
 
     def _warn_if_lasting(self, contact: Contact, result: SendResult) -> None:
+        """Log once if a linked peer keeps failing. A version mismatch is permanent, so it is logged immediately."""
         now = clock.monotonic()
         is_final = isinstance(result.exception, VersionMismatch)
         if contact.warn_at is None:
@@ -169,7 +174,11 @@ class Contacts(dict[str, Contact]):
         self._exchange = exchange
 
     def add(self, peer: str, *, retry: bool = False, news: bool = False) -> None:
-        """Send a peer what it lacks. news: there is something that does not wait for a back-off."""
+        """Schedule an exchange with a peer.
+
+        With `retry`, failed attempts are repeated. With `news`, any backoff is skipped, and the peer counts as
+        uninformed until it responds.
+        """
         contact = self.get(peer) or Contact(peer, self._exchange, self)
         contact.retry |= retry
         self._delivery.add(contact)

@@ -1,4 +1,4 @@
-"""The errors of groups."""
+"""The exceptions that `Groups` and `Group` raise. They can be imported without loading the protocol."""
 
 from peercore.node.errors import NodeError
 

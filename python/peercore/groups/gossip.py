@@ -1,4 +1,9 @@
-"""Whom a member contacts without a message to send. While nothing changes, that is nobody."""
+"""Spreads member list changes to members that their author did not reach.
+
+A member passes each change to a few random peers, which is fast but may miss some. In addition, the members form a ring
+sorted by peer id, and each keeps its next online successor up to date, which eventually reaches all. No requests are
+sent while nothing changes. `Session` calls this module, which only chooses whom to contact or dial.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +15,11 @@ from peercore.groups.delivery import Contacts
 from peercore.groups.presence import Presence
 from peercore.groups.replica import Replica
 
-FANOUT = 3
+FANOUT = 3  # how many random members are contacted at a time
 
 
 class Gossip:
-    """Spreads one group's member list: quickly to a few random members, and surely round the ring of peer ids."""
+    """Chooses the members with which one group's member list is synchronized."""
 
     def __init__(self, replica: Replica, contacts: Contacts, presence: Presence, channel: Channel) -> None:
         self._replica = replica
@@ -22,15 +27,18 @@ class Gossip:
         self._presence = presence
         self._linked = channel.linked
         self._dial = channel.dial_nowait
-        self._turns = itertools.count()
+        self._turns = itertools.count()  # round-robin counter for dialling lost members
         self._told: dict[str, object] = {}  # successor -> the member list that it was last given, and in which run
 
     def is_present(self, peer: str) -> bool:
-        """Whether a peer has a link, or is known to be living."""
+        """Whether a peer has a link, or the membership considers it live."""
         return peer in self._linked or self._presence.is_living(peer)
 
     def on_failure(self, peer: str) -> bool:
-        """Return whether to repeat a failed exchange. The ring brings the member list to one that comes back."""
+        """Record a failed exchange, and return whether to retry it.
+
+        A known offline peer with no pending messages needs no retry: the ring updates it when it returns.
+        """
         self._told.pop(peer, None)
         can_wait = self._replica.is_member and peer in self._presence.archive.seen and not self.is_present(peer)
         return not can_wait or any(self._replica.log.due(peer))
@@ -49,7 +57,7 @@ class Gossip:
             self._follow_dial_back(peer)
 
     def tick(self) -> None:
-        """Tell new successors, follow dial-backs, and look for one member that would not come back by itself."""
+        """Update successors, honour dial-back requests, and dial one offline member that cannot reconnect by itself."""
         peers = self._peers()
         presence = self._presence
         self._tell_successors()
@@ -62,8 +70,10 @@ class Gossip:
         return self._replica.log.recipients if self._replica.is_member else ()
 
     def _tell_successors(self) -> None:
-        """Bring the next members up to date, as far as the first that will do the same."""
-        replica, told, self._told = self._replica, self._told, {}
+        """Update the next online members in the ring, up to the first that runs groups and so continues the chain."""
+        replica = self._replica
+        told = self._told
+        self._told = {}
         for peer in filter(self.is_present, sorted(self._peers(), key=lambda peer: (peer < replica.me, peer))):
             runs_groups = self._presence.runs_groups(peer)
             entry = self._presence.members.get(peer)
@@ -74,11 +84,12 @@ class Gossip:
                 break
 
     def _follow_dial_back(self, peer: str) -> None:
+        """Dial a peer that has asked for it because it cannot reach this node."""
         if self._presence.members.is_asked_to_dial(peer):
             self._dial(peer, self._dial_forwarders)
 
     def _dial_forwarders(self) -> None:
-        """Neither this node nor the asking one can dial the other, and that may pick any member to forward."""
+        """Link to all live members after a failed dial-back, since the peer may pick any of them as its forwarder."""
         for peer in self._peers():
             if peer not in self._linked and self._presence.is_living(peer):
                 self._dial(peer)

@@ -1,4 +1,4 @@
-"""What a program sees of one group."""
+"""The public interface of one group. `Group` validates arguments and delegates the work to its `Session`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ from peercore.roles import MEMBER, ROLES
 
 
 async def plain_peer_id(member: str, listed: Collection[str] = ()) -> str:
-    """Return the peer id that a program means where members have no names. Raises TypeError or ValueError."""
+    """Validate and return a peer id. Raises TypeError or ValueError.
+
+    This is the default resolver. A mesh supplies one that also accepts names, and only that one uses `listed`.
+    """
     check_peer_id(member)
     return member
 
@@ -141,7 +144,7 @@ class Group:
         expires = clock.wall() + check_seconds("ttl", ttl)
         self._session.check_member()
         history = self._replica.history
-        history.view.check(self._replica.me, "that joins", role)
+        history.view.check(self._replica.me, "that joins", role)  # the placeholder target appears only in the error
         return write_token(self._replica.identity, history, role, expires, self._members.own_addresses())
 
     async def revoke(self, token: str) -> None:

@@ -1,4 +1,9 @@
-"""How a group's messages reach the handler: one sender's one after the other, whoever brings them."""
+"""Passes a group's incoming messages to the application's handler, in order for each author.
+
+An author's messages can arrive directly (`take_request`) or as copies from other members (`take_offer`), even at the
+same time. Both paths feed one task per author, which calls the handler and then records the position that the next
+response acknowledges.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +21,8 @@ from peercore.groups.store import Store
 from peercore.node.gate import Gate
 from peercore.signed import id_of
 
-_POLL_S = 1.0  # a response waits so long for the handler; a removal can then reach a member whose handler is stuck
-_PARTS_TIMEOUT_S = 150.0
+_POLL_S = 1.0  # the longest a response waits for the handler, so a stuck handler cannot block member list changes
+_PARTS_TIMEOUT_S = 150.0  # a partly received batch is freed after this long without a piece
 _SOURCE_TIMEOUT_S = 5.0  # while one member brings an author's messages, the others' copies are declined
 
 
@@ -26,13 +31,13 @@ class Intake:
     """What the receiving sides of all groups share: the program's handler, the limits on memory, and the counters."""
 
     call_handler: Callable[[bytes, str, bytes], Awaitable[bool]]
-    """Gets the group, the sender and the encoded payload. It returns False if the message stays due."""
-    on_copies_added: Callable[[int], None]  # with their bytes
-    has_room_for_parts: Callable[[], bool]
+    """Called with the group, the sender and the encoded payload. Returns False if the message must be redelivered."""
+    on_copies_added: Callable[[int], None]  # called with the size of the received messages in bytes
+    has_room_for_parts: Callable[[], bool]  # whether partly received batches fit the memory limit
     counts: Counter[str]
-    gate: Gate
+    gate: Gate  # holds handlers back while the node starts or shuts down
     has_handler: asyncio.Event = field(default_factory=asyncio.Event)
-    is_accepting: bool = False  # it ends before the protocol stops, so that running handlers can finish
+    is_accepting: bool = False  # cleared before the protocol stops, so that running handlers can finish
 
 
 class Handling:
@@ -66,7 +71,7 @@ class Handling:
                 del self._sources[author]
 
     async def take_request(self, peer: str, request: Request) -> str:
-        """Take in the pieces of a request, and return why the next message is refused, if it is."""
+        """Process a request's pieces. Return why the next message is rejected, or an empty string."""
         refusal = ""
         if request.pieces and self._is_ready_for(peer):
             messages, refusal = self._replica.receive(peer, request)
@@ -77,7 +82,7 @@ class Handling:
         return refusal
 
     async def take_offer(self, peer: str, offer: Offer) -> OfferResponse:
-        """Take in an offer of copies. Raises ValueError or GroupError."""
+        """Process another member's offer of copies. Raises ValueError or GroupError."""
         replica = self._replica
         newest = replica.check_offer(peer, offer)
         author = newest.author
@@ -96,10 +101,12 @@ class Handling:
         return author not in self.tasks and self._intake.is_accepting and self._intake.gate.takes_more
 
     async def _poll(self, author: str) -> None:
+        """Wait briefly for the author's task, so that the response can already acknowledge its messages."""
         if author in self.tasks and self._intake.has_handler.is_set():
             await asyncio.wait([self.tasks[author]], timeout=_POLL_S)
 
     def _start(self, source: str, author: str, stream: bytes, messages: list[Incoming]) -> None:
+        """Start the handler task for any complete messages that the peer `source` has delivered."""
         inbox = self._replica.inbox_of(author)
         if messages or inbox.parts:
             self._sources[author] = source, clock.monotonic()
@@ -108,10 +115,13 @@ class Handling:
             self.tasks[author] = self._spawn(self._handle(author, stream, messages))
             self.tasks[author].add_done_callback(lambda _: self.tasks.pop(author))
             self._intake.on_copies_added(sum(len(message.data) for message in messages))
+
+        # The memory limit is checked at a batch's first piece, so that transfers in progress can finish.
         if len(inbox.parts) == 1 and not self._intake.has_room_for_parts():
             inbox.forget_parts()
 
     async def _handle(self, author: str, stream: bytes, messages: list[Incoming]) -> None:
+        """Call the handler for each message. If this stops early, the rest is unacknowledged and is sent again."""
         intake = self._intake
         replica = self._replica
         group = replica.history.id

@@ -1,8 +1,16 @@
-"""A group's member list, as a graph of signed changes in which each names the hashes of those before it.
+"""A group's member list, stored as a graph of signed changes in which each names its parents by hash.
 
-A change is valid if its author was allowed to make it in the list that its parents give. The root of the graph is the
-group's first change, and later an owner's checkpoint. A change that a checkpoint has missed is late: it becomes a child
-of the checkpoint, and is valid if the list there allows it.
+No server orders the changes, so each member must be able to validate them alone. A change is valid if the member list
+that results from its parents allows it. `Replica` exchanges changes with peers, and `changes.merge` resolves conflicts.
+The graph's root is the group's first change, until an owner compacts the history into a checkpoint.
+
+- A *late* change is one that a checkpoint missed. It becomes a child of the checkpoint, and is valid if the
+  checkpoint's list allows it.
+- A *back-dated* change names old parents, to use a role that its author has since lost.
+- A *witness* of a change is a member that has lost no role since the change's parents, and so may vouch for it.
+- An *heir* is a member that became the owner without a promotion, because no owner was left.
+
+Sets of changes are integer bit masks. Bit 0 is the root, and each inserted change takes the next bit.
 """
 
 from __future__ import annotations
@@ -22,18 +30,18 @@ from peercore.roles import ADMIN, OWNER, RANK, VIEWER, needed_role
 from peercore.signed import id_of
 
 COMPACT_AFTER = 1000
-"""Changes after which the senior owner makes a checkpoint. Other owners wait twice as long, and so seldom race."""
+"""The number of changes after which the senior owner makes a checkpoint. Others wait twice as long, to avoid races."""
 MAX_CHANGES = 10_000
 """Without a checkpoint, only removals and demotions go beyond this number."""
 MAX_MEMBERS = 1000
 MAX_NAME_BYTES = 1000
-MAX_PARTING_BATCHES = 4096
+MAX_PARTING_BATCHES = 4096  # undelivered batches that a leave can list
 _COMPACT_AFTER_BYTES = 4 << 20
-_MAX_POSTPONEMENT = 5  # times the changes or bytes after which a checkpoint is due
+_MAX_POSTPONEMENT = 5  # a checkpoint is no longer postponed at this multiple of the compaction thresholds
 _MAX_HISTORY_BYTES = 32 << 20  # it has to fit into one message
-_MAX_DEPTH_STEP = 1 << 32  # so that nobody can use up the numbers
-_MAX_VOID_CHANGES = 64  # of one message: each costs a merge
-_MAX_INVITATIONS = 16  # that are remembered of one peer
+_MAX_DEPTH_STEP = 1 << 32  # limits jumps in depth, so that a peer cannot exhaust the 64-bit range
+_MAX_VOID_CHANGES = 64  # per message, because each costs a merge
+_MAX_INVITATIONS = 16  # remembered per peer
 _CACHED_VIEWS = 8
 
 
@@ -46,7 +54,7 @@ class BackDated(NotPermitted):
 
 
 class History:
-    """The changes of one group since its first record, or since a checkpoint. Raises ValueError for a bad first one."""
+    """One group's changes since its root. Raises ValueError if `first` is not a valid first change."""
 
     def __init__(self, first: bytes, checkpoint: Checkpoint | None = None) -> None:
         start = Change.read(first)
@@ -59,9 +67,9 @@ class History:
         self.changes: dict[bytes, Change] = {}  # after the root; parents come first
         self.heads = [self.root.id]
         self.depth = self.root.depth
-        self.lineage = object()  # the same for histories whose `records` begin alike
+        self.lineage = object()  # shared by copies, whose `records` have a common prefix; lets `Saver` append
         self._bytes = 0
-        self._views: dict[int, View] = {}
+        self._views: dict[int, View] = {}  # cached member lists, by mask of changes
 
     @classmethod
     def create(cls, identity: Identity, name: str) -> History:
@@ -73,7 +81,7 @@ class History:
 
     @classmethod
     def of(cls, all_records: Sequence[bytes]) -> History:
-        """Return the history whose `records` these are. Raises as `add`."""
+        """Rebuild a history from the result of `records`. Raises the same errors as `add`."""
         if not all_records:
             raise ValueError("the group has no first change")
         checkpoint, changes = _split(id_of(all_records[0]), all_records)
@@ -89,30 +97,31 @@ class History:
     def copy(self) -> History:
         """Return a history that can be changed without changing this one."""
         other = copy.copy(self)
-        other.changes, other._views = dict(self.changes), dict(self._views)
+        other.changes = dict(self.changes)
+        other._views = dict(self._views)
         return other
 
     @property
     def view(self) -> View:
         """The present member list."""
-        return self._view_of((2 << len(self.changes)) - 1)
+        return self._view_of((2 << len(self.changes)) - 1)  # the mask of the root and all changes
 
     @property
     def generation(self) -> bytes:
-        """The root's depth and id. Of two roots, the one with the greater value counts."""
+        """The root's depth and id, as comparable bytes. The greater generation wins."""
         return self.root.depth.to_bytes(8, "big") + self.root.id
 
     # -- changes
 
     def change(self, identity: Identity, target: str, role: str | None, notes: Sequence[bytes] = ()) -> None:
-        """Make a change. Raises NotPermitted, or GroupError at a limit."""
+        """Sign and add a change by this node. Raises NotPermitted, or GroupError at a limit."""
         view = self.view
         author = identity.peer_id
         view.check(author, target, role)
         if role is not None and target not in view.roles and len(view.roles) >= MAX_MEMBERS:
             raise GroupError(f"a group may have {MAX_MEMBERS} members: remove one first")
         is_full = len(self.changes) >= MAX_CHANGES or self._bytes >= _MAX_HISTORY_BYTES
-        if is_full and RANK[role] >= max(RANK[view.roles.get(target)], 1):
+        if is_full and RANK[role] >= max(RANK[view.roles.get(target)], 1):  # neither a removal nor a demotion
             raise GroupError(f"the member list has had {len(self.changes)} changes: an owner must run to compact them")
         if target != author and view.roles[author] != view.latest[author].role:
             self.change(identity, author, OWNER)  # or an heir would lose the role by making a second owner
@@ -121,15 +130,15 @@ class History:
         self.add(records.CHANGE.sign(identity, self.heads, str(target), role, list(notes), *place))
 
     def add(self, record: bytes) -> None:
-        """Take in a change whose parents are known. Raises ValueError or GroupError if it is not valid."""
+        """Add a change whose parents are known. Raises ValueError or GroupError if it is not valid."""
         if not self.knows([id_of(record)]):
             self._insert(*self._place(record))
 
     def add_from(self, sender: str, changes: Iterable[bytes]) -> None:
-        """As `add`, for what a peer has sent. Raises BackDated.
+        """Like `add`, for changes that a peer has sent. Also raises BackDated.
 
-        A back-dated change looks like a concurrent one. So a change whose author has lost its role since is taken only
-        from a witness, who thereby says that it had the change first; or from a member, if it is void anyway.
+        A back-dated change looks like a concurrent one. If its author has since lost the role, it is accepted only from
+        a witness, which thereby attests that it had the change first, or from a member if the change is void anyway.
         """
         roles = self.view.roles
         void_changes = 0
@@ -140,8 +149,9 @@ class History:
             if not _is_witness(sender, view, roles):
                 roles = self.view.roles
                 if RANK[roles.get(change.author)] < RANK[VIEWER if change.is_leave else change.author_role]:
+                    # Apply the change to a copy, to see whether it would alter any role.
                     trial = self.copy()
-                    void_changes = void_changes + 1
+                    void_changes += 1
                     trial._insert(change, view)
                     has_room = void_changes <= _MAX_VOID_CHANGES and len(self.changes) < MAX_CHANGES
                     if sender not in roles or not has_room or trial.view.roles != roles:
@@ -149,9 +159,10 @@ class History:
             self._insert(change, view)
 
     def preview(self, sender: str, offered: Sequence[bytes]) -> tuple[set[str], set[str]]:
-        """Return the authors of what is new in a peer's `missing`, and whose roles they take. Raises ValueError.
+        """Inspect a peer's records without adding them, for `CrossCheck`. Raises ValueError.
 
-        Both are empty if no admin or owner has a part in it. A checkpoint may hide a removal, so it counts as one.
+        Returns the authors of the new records, and the peers that they remove or demote. Both sets are empty if no
+        admin or owner is involved. A checkpoint may hide a removal, so it counts as one.
         """
         roles: dict[str, str | None] = dict(self.view.roles)
         root = None
@@ -172,7 +183,10 @@ class History:
         return authors, targets
 
     def without(self, refused: bytes, me: str, refuser: str) -> History:
-        """Return it without a change that a witness has called back-dated, if this member is no witness of it."""
+        """Return the history without a change that `refuser` rejected as back-dated, and without its descendants.
+
+        Nothing is dropped unless `refuser` is a witness and this member was revoked concurrently with the change.
+        """
         if (change := self.changes.get(refused)) is None:
             return self
         revocations = (each for each in self.changes.values() if each.target == me and each.is_revocation)
@@ -183,7 +197,7 @@ class History:
         return History.of([*self._start(), *(e.record for e in self.changes.values() if not e.past & change.bit)])
 
     def _place(self, record: bytes) -> tuple[Change, View]:
-        """Return a valid change with its place in the graph, and the list that it changes."""
+        """Validate a change and fill in its derived fields. Return it with the member list that it applies to."""
         change = Change.read(record)
         if change.group not in (None, self.id):
             raise ValueError("the change is of another group")
@@ -197,10 +211,12 @@ class History:
             depth = 1 + max([self.root.depth, *depths])
             if change.group is not None and change.depth != depth:
                 raise ValueError(f"a change has the depth {change.depth}, not {depth}")
-            change.depth, change.past = depth, self.past_of(change.parents)
+            change.depth = depth
+            change.past = self.past_of(change.parents)
             view = self._view_of(change.past)
             view.check(change.author, change.target, change.role)
-        change.old_role, change.author_role = view.roles.get(change.target), view.roles[change.author]
+        change.old_role = view.roles.get(change.target)
+        change.author_role = view.roles[change.author]
         change.basis = view.latest[change.author]
         if not change.is_revocation and change.past.bit_count() > MAX_CHANGES + 1:
             raise GroupError(f"a change that gives a role follows more than {MAX_CHANGES} others")
@@ -218,6 +234,7 @@ class History:
         return change, view
 
     def _check_late(self, change: Change) -> View:
+        """Validate a change that was made on another root, and return the member list that it applies to."""
         view = self.root.view
         author = change.author
         needed = needed_role(view.roles.get(change.target), change.role, own=author == change.target)
@@ -238,6 +255,7 @@ class History:
         return view
 
     def _insert(self, change: Change, view: View) -> None:
+        """Add a change that `_place` has validated. It replaces the heads that are its ancestors."""
         others = [head for head in self.heads if head in self.changes and not self.changes[head].bit & change.past]
         self.changes[change.id] = change
         self.heads = sorted([change.id, *others])
@@ -246,14 +264,14 @@ class History:
         self._cache(change.past, View({**view.latest, change.target: change}))
 
     def barred(self, known: Iterable[bytes] = ()) -> set[str]:
-        """Return who was removed or demoted after the root, unknown to these heads, and with what they had joined."""
+        """Return the peers and invitations revoked since the root, except by the heads `known` or their ancestors."""
         past = self.past_of(known)
         return {name for each in self.changes.values() if not each.bit & past for name in each.bars}
 
     # -- checkpoints
 
     def compacted(self, identity: Identity) -> History:
-        """Return it with a new checkpoint, if one is due and this owner's to make."""
+        """Return a history with a new checkpoint if this node should make one now, and otherwise this history."""
         load = max(len(self.changes) // COMPACT_AFTER, self._bytes // _COMPACT_AFTER_BYTES)
         is_owner = self.view.roles.get(identity.peer_id) == OWNER
         if not (load and is_owner and (load > 1 or self.view.senior() == identity.peer_id)):
@@ -267,9 +285,9 @@ class History:
     def rebased(
         self, identity: Identity, sender: str, offered: Sequence[bytes], *, is_trusted: bool = False
     ) -> tuple[History, Sequence[bytes]]:
-        """Judge the root in what a peer's `missing` has returned. Returns the history to go on with, and the changes.
+        """Choose between the local root and the one in a peer's records. Return the history and the changes to add.
 
-        The deeper checkpoint counts, if an owner has made it. is_trusted: the sender's word is enough for that.
+        The deeper checkpoint wins if an owner made it. With `is_trusted`, the sender need not prove that.
         """
         if not offered or id_of(offered[0]) != self.id:
             return self, offered
@@ -283,7 +301,8 @@ class History:
             history = History(self.first, root)
             history._carry_over(self.view)
             return history, changes
-        # Members that had not heard of its author's demotion may have taken it. A deeper one brings them back.
+        # The checkpoint is rejected, but members that missed its author's demotion may have accepted it. An owner
+        # brings them back by making a deeper one.
         view = self.view
         me = identity.peer_id
         is_owner = view.roles.get(me) == root.view.roles.get(me) == OWNER
@@ -298,7 +317,7 @@ class History:
         return self.root.author in History(self.first)._owners_after(self.root.promotions)
 
     def _guarantor(self, root: Checkpoint, sender: str) -> str | None:
-        """Return the owner on whose word a checkpoint counts, if there is one.
+        """Return the owner who vouches for a checkpoint, or None.
 
         No promotion proves an heir. So an owner that has resigned may vouch for it, by sending the checkpoint.
         """
@@ -312,7 +331,7 @@ class History:
         return sender if is_new and last.author == sender and last.role != OWNER else None
 
     def _owners_after(self, promotions: list[Change]) -> set[str]:
-        """Return the owners, and whom they have made one without this history's knowing."""
+        """Return the current owners, plus those whom they promoted in changes that this history has not seen."""
         view = self.view
         seen = self._seen()
         owners = {peer for peer, role in view.roles.items() if role == OWNER}
@@ -323,7 +342,7 @@ class History:
         return owners
 
     def _carry_over(self, view: View) -> None:
-        """Add what counted in an earlier history and the checkpoint has missed."""
+        """Add the changes that were in effect in the previous history's `view`, but that the checkpoint missed."""
         # The id settles ties, which the order of a set would leave to the objects' addresses.
         for change in sorted(_with_bases(view.latest.values()), key=lambda change: (change.depth, change.id)):
             if change.depth > self.root.seen.get(change.author, 0):
@@ -331,6 +350,7 @@ class History:
                     self.add(change.record)
 
     def _with_checkpoint(self, identity: Identity, depth: int) -> History:
+        """Return a new history whose root is this node's checkpoint of the current list."""
         view = self.view
         chain = _with_bases(view.latest[peer] for peer, role in view.roles.items() if role == OWNER)
         new = [each for each in self.changes.values() if each in chain and each.role == OWNER and each.group]
@@ -343,12 +363,14 @@ class History:
         return member in self._seen()
 
     def _seen(self) -> dict[str, int]:
+        """Return the depth of each author's latest change."""
         seen = dict(self.root.seen)
         for change in self.changes.values():
             seen[change.author] = max(seen.get(change.author, 0), change.depth)
         return seen
 
     def _start(self) -> list[bytes]:
+        """Return the records that precede the changes: the first change, and the checkpoint if there is one."""
         return [self.first] if self.root.id == self.id else [self.first, self.root.record]
 
     # -- sets of changes
@@ -358,7 +380,7 @@ class History:
         return all(each in self.changes or each == self.root.id for each in ids)
 
     def past_of(self, ids: Iterable[bytes]) -> int:
-        """Return the set of these changes and all before them. Unknown ones are left out."""
+        """Return the mask of these changes and their ancestors. Unknown ids are ignored."""
         past = 1
         for each in ids:
             past |= self.changes[each].past if each in self.changes else 0
@@ -369,6 +391,8 @@ class History:
         if generation > self.generation:
             return []
         start = [] if generation == self.generation else self._start()
+
+        # A peer on an older root needs every change. Any other needs those that its heads do not cover.
         wanted = ~(1 if start else self.past_of(heads)) & ((2 << len(self.changes)) - 1)
         if not wanted and not start:
             return []
@@ -380,9 +404,11 @@ class History:
         return [*start, *(change.record for change in self.changes.values() if change.bit & wanted)]
 
     def _view_of(self, past: int) -> View:
+        """Return the member list that results from the changes in the mask `past`."""
         if (view := self._views.get(past)) is not None:
             return view
-        # Changes that knew of all others apply one after the other. That is also how `_insert` made the cached views.
+        # Trailing changes that descend from all earlier ones conflict with nothing, so they are applied in order
+        # without a merge. That is also how `_insert` made the cached views.
         changes = [change for change in self.changes.values() if change.bit & past]
         rest = past
         later = []
@@ -400,7 +426,7 @@ class History:
 
 
 def _is_witness(peer: str, then: View, roles: dict[str, str]) -> bool:
-    """Whether a peer is a member, and has lost nothing since an earlier list."""
+    """Whether a peer is a member whose role is no lower than in the earlier list `then`."""
     return peer in roles and RANK[roles[peer]] >= RANK[then.roles.get(peer)]
 
 

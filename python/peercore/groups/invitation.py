@@ -1,4 +1,8 @@
-"""Invitation tokens. The inviter signs them and checks them when they come back, so it keeps no list."""
+"""Invitation tokens, which let a node join a group without the inviter knowing its peer id in advance.
+
+`Group.invite` writes a token, and `Groups.join` presents it to the inviter. The token is signed, so the inviter keeps
+no list of tokens. It records the state of the member list, so that later revocations can invalidate it.
+"""
 
 from __future__ import annotations
 
@@ -18,24 +22,26 @@ _PREFIX = "group-"
 
 
 class Invitation(NamedTuple):
-    """What a token says."""
+    """The verified contents of a token."""
 
     id: bytes
     inviter: str
     group: bytes
-    heads: list[bytes]
+    heads: list[bytes]  # the heads of the inviter's history when it made the token
     role: str
     expires: float  # in seconds since 1970, by the inviter's clock
     addresses: list[str]
-    root_depth: int | None  # of the inviter's checkpoint; None in a token of version 1
+    root_depth: int | None  # the depth of that history's root; None in a token of version 1
 
     def check(self, history: History, joiner: str, now: float) -> None:
         """Raise InvalidToken unless the invitation still admits `joiner`."""
         if not now < self.expires:
             raise InvalidToken(f"the invitation expired {now - self.expires:.0f} s ago: ask for a new one")
+
+        # Collect what was revoked after the token was made, both in the changes and in the checkpoint.
         barred = history.barred(self.heads)
         barred |= {name for name, depth in history.root.barred.items() if depth > (self.root_depth or 0)}
-        # Who has lost a role may hold the token, and could use it under another identity.
+        # A removed or demoted member may still hold the token, and could use it under another identity.
         if self.id.hex() in barred or EVERYBODY in barred:
             raise InvalidToken("the invitation was revoked, or a holder was removed or demoted: ask for a new one")
         if self.inviter in barred:
@@ -52,9 +58,10 @@ def write_token(identity: Identity, history: History, role: str, expires: float,
 
 
 def read_token(token: str, *, is_strict: bool = False) -> Invitation:
-    """Return what a token says; white space in it is ignored. Raises InvalidToken, which does not quote it.
+    """Verify and parse a token, ignoring white space. Raises InvalidToken, which never quotes the secret token.
 
-    is_strict: refuse a later release's terms. The inviter must, because they may restrict whom the token admits.
+    `is_strict` rejects fields added by a later release. The inviter must set it, because such fields may restrict whom
+    the token admits.
     """
     if not isinstance(token, str):
         raise TypeError(f"a token is the text that invite() returns, not a {type(token).__name__}")

@@ -1,4 +1,9 @@
-"""What groups take from the node's membership: who is there, and where. The directory keeps it for the next start."""
+"""Tracks which group members are online, and remembers their addresses across restarts.
+
+A member list has only peer ids. Liveness and addresses come from the node's membership, in which each node gossips a
+signed record with one section per protocol. `Presence` publishes this node's section, ``[has a directory]``, and saves
+the other members' last known addresses in the store.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +17,13 @@ from peercore.members.archive import Archive, Sighting
 from peercore.node import Protocol
 
 _SECTION = "groups"
-_MAX_RECORD_BYTES = 16 << 10  # of a larger record only the addresses are kept
+_MAX_RECORD_BYTES = 16 << 10  # if a record is larger, only its addresses are kept
 
 
 class Presence:
-    """The peers of all groups of a node. The node has a section in its record only while there are some.
+    """Watches the peers of all groups of a node. The section is published only while there are such peers.
 
-    on_living(peer): a peer that runs groups is back, or its record has changed.
+    ``on_living(peer)`` is called when a peer that runs groups comes back online or changes its record.
     """
 
     def __init__(self, protocol: Protocol, on_living: Callable[[str], None]) -> None:
@@ -27,7 +32,7 @@ class Presence:
         self._protocol = protocol
         self._on_living = on_living
         self._peers: set[str] = set()
-        self._section: list[bool] | None = None
+        self._section: list[bool] | None = None  # as last published
         self._stop_watching: Callable[[], object] = lambda: None
         self._store: Store | None = None
 
@@ -62,7 +67,7 @@ class Presence:
         self._save_soon()
 
     def is_living(self, peer: str) -> bool:
-        """Whether the membership holds the peer for alive or suspect."""
+        """Whether the membership considers the peer alive or suspect."""
         return (entry := self.members.get(peer)) is not None and entry.is_living
 
     def is_lasting(self, peer: str) -> bool:
@@ -70,7 +75,7 @@ class Presence:
         return (seen := self.archive.seen.get(peer)) is not None and seen.is_lasting
 
     def runs_groups(self, peer: str) -> bool:
-        """Whether the peer is living, and is in some group."""
+        """Whether the peer is live and advertises that it is in at least one group."""
         return (entry := self.members.get(peer)) is not None and entry.is_living and _SECTION in entry.sections
 
     def records_of(self, peers: Iterable[str]) -> list[bytes]:
@@ -109,6 +114,7 @@ class Presence:
             self._on_living(entry.peer_id)
 
     def _describe(self, entry: Entry) -> Sighting | None:
+        """Return what the archive should store for a peer. Returning the old value avoids a write."""
         peer = entry.peer_id
         old = self.archive.seen.get(entry.peer_id)
         if peer not in self._peers or peer == self.members.own.peer_id:

@@ -1,4 +1,9 @@
-"""Groups: the protocol on a node."""
+"""`Groups`, the entry point that runs all groups of one node.
+
+Each group has its own `Session`. This module owns what they share: the store, the channel, the delivery scheduler, the
+application's handler and the memory limits. It creates, joins and restores groups, and dispatches incoming requests to
+their sessions. Any linked peer can add this node to a group, so it also limits the number of groups.
+"""
 
 from __future__ import annotations
 
@@ -48,8 +53,8 @@ _Handler = TypeVar("_Handler", bound=Callable[[GroupMessage], object])
 _JOIN = "peercore.groups.2.join"
 _LOG_COUNTERS = ("sent", "delivered", "failed")
 _TICK_S = 5.0
-_MAX_COPIES_IN_MEMORY = 64 << 20  # bytes, of all groups
-_MAX_PARTS_BYTES = 1 << 30  # of all large messages that are arriving
+_MAX_COPIES_IN_MEMORY = 64 << 20  # bytes, across all groups
+_MAX_PARTS_BYTES = 1 << 30  # the total announced size of partly received batches
 
 
 @monitored
@@ -61,8 +66,8 @@ class Groups(Protocol):
     Parameters
     ----------
     directory
-        The folder that keeps the keys, members and undelivered messages for this node's identity. With None, nothing is
-        kept on disk.
+        The state directory for this node's keys, member lists and undelivered messages. With None, nothing is kept on
+        disk.
     max_backlog_bytes
         The limit for this node's undelivered messages in each group. They are on disk with a directory, and otherwise
         in memory. The same limit applies to the copies that this node keeps for absent members, in all groups together.
@@ -96,7 +101,7 @@ class Groups(Protocol):
         self._is_ticking = False
         self._delivery = Delivery()
         self._handler: Callable[[GroupMessage], object] | None = None
-        self._joining: list[Invitation] = []
+        self._joining: list[Invitation] = []  # the invitations of the `join` calls in progress
         self._unchecked_bytes = 0  # received since the copies were measured
         self._counts: Counter[str] = Counter()
         self._intake = Intake(
@@ -113,13 +118,13 @@ class Groups(Protocol):
         )
         self.claim(_JOIN, self._on_join)
 
-    # -- for programs
+    # -- public API
 
     def on_message(self, handler: _Handler) -> _Handler:
         """Set the handler that receives each `GroupMessage` of all groups. This method also works as a decorator.
 
-        The handler may be plain or async, and its exceptions are logged. A sender's next message in a group waits until
-        the handler has returned. While there is no handler, messages wait, and their senders see them as pending.
+        The handler may be synchronous or async, and its exceptions are logged. A sender's next message in a group waits
+        until the handler has returned. While there is no handler, messages wait, and their senders see them as pending.
         """
         check_handler(handler)
         self._handler = handler
@@ -156,7 +161,7 @@ class Groups(Protocol):
         session = self._new_session(history, "")
         try:
             await session.saver.save()
-            self._check_room("")  # others may have come meanwhile
+            self._check_room("")  # other groups may have been added during the write
         except BaseException:
             self._delete_soon(history.id)
             raise
@@ -166,7 +171,7 @@ class Groups(Protocol):
         return group
 
     async def _peer_id_of(self, member: str, listed: Collection[str] = ()) -> str:
-        """Return the peer id that a program means. A mesh also takes names, and prefers the peers in `listed`."""
+        """Resolve `member` to a peer id. A mesh overrides this to accept names, preferring the peers in `listed`."""
         return await plain_peer_id(member)
 
     async def join(self, token: str, *, timeout: float = 30.0) -> Group:
@@ -198,6 +203,7 @@ class Groups(Protocol):
             self._joining.remove(invitation)
 
     async def _join(self, token: str, invitation: Invitation, timeout: float, end: float) -> Group:
+        """Present the token to the inviter, then wait until the inviter sends the group in a request of its own."""
         if invitation.inviter == self.node.peer_id:
             refusal = "" if self.get(invitation.group.hex()) else "the token is this node's own"
         else:
@@ -288,7 +294,7 @@ class Groups(Protocol):
         self._channel.linked.clear()
         self._intake.is_accepting = True
         if self._handler is None:
-            self._intake.has_handler = asyncio.Event()  # the loop may be another
+            self._intake.has_handler = asyncio.Event()  # a restart may use a different event loop
         self._is_ticking = False
         self._presence.start(self._store, self._peers())
         for session in self._sessions():
@@ -313,7 +319,7 @@ class Groups(Protocol):
         self._delivery.notify()
 
     def _set_refusal(self, refusal: str) -> None:
-        """End all waits and later calls with NotPermitted, until the text is empty or the protocol stops."""
+        """Fail current waits and later calls with NotPermitted, until `refusal` is cleared or the protocol stops."""
         if self._delivery.is_open and refusal != self._delivery.refusal:
             self._delivery.refusal = refusal
             self._delivery.notify()
@@ -325,7 +331,7 @@ class Groups(Protocol):
         return list(seen.addresses) if seen and not self._presence.members.is_standing_by else []
 
     async def _drain(self) -> None:
-        """Give the last messages, in both directions, a moment."""
+        """Shut down gracefully: wait briefly for outgoing messages and running handlers, then save the state."""
         sessions = self._sessions()
         for session in sessions:
             session.release()
@@ -383,6 +389,7 @@ class Groups(Protocol):
         return self._groups[group_id]._session if group_id in self._groups else None
 
     def _restore(self, restored: Restored) -> Group:
+        """Rebuild a group from its stored state."""
         saved = restored.saved
         identity = self.node.identity
         cursors = saved.cursors or {}
@@ -395,6 +402,8 @@ class Groups(Protocol):
         for name, header, batch in restored.copies:
             if not replica.copies.add(header, batch):
                 replica.copies.dropped.append((name, batch.last))
+
+        # Version 1 did not store who added this node, so infer it from the history.
         if (added_by := saved.added_by) is None:
             own = history.view.latest.get(identity.peer_id)
             added_by = "" if own is None or own.invitations or history.root.author == own.target else own.author
@@ -408,6 +417,7 @@ class Groups(Protocol):
         return Session(replica, added_by, self._store, self._shared)
 
     def _adopt(self, session: Session) -> Group:
+        """Register a new session, which makes its group visible to the application."""
         assert session.replica.history.id not in self._groups, "two sessions would write the same rows"
         group = self._groups[session.replica.history.id] = Group(self, session, self._peer_id_of)
         self._presence.add(session.replica.roles)
@@ -416,10 +426,15 @@ class Groups(Protocol):
         return group
 
     def _check_room(self, added_by: str) -> None:
-        """Raise GroupError unless there is a place for a group that a peer brings, or with "" for one's own."""
+        """Find room for another group, evicting an ended or unused one if necessary. Raises GroupError.
+
+        `added_by` is the peer that adds this node to the group, or "" if this node creates or joins it.
+        """
         known = self._known_peers() if added_by else set()
 
         def has_room() -> bool:
+            # A peer must hold fewer groups than there are free slots, which limits it to half of them. Strangers'
+            # groups do not use up the slots of known peers.
             bringers = [session.added_by for session in self._sessions()]
             taken = sum(each in known for each in bringers) if added_by in known else len(bringers)
             return bringers.count(added_by) < self.max_groups - (taken if added_by else 0)
@@ -431,7 +446,7 @@ class Groups(Protocol):
             self._forget(ended)
         else:
             return
-        # One place for each peer, so that a single stranger cannot clear out the others.
+        # Only a peer's first group may evict a stranger's unused one, so one stranger cannot evict all the others.
         if added_by and all(each.added_by != added_by for each in sessions):
             for session in sessions:
                 if session.added_by and session.added_by not in known and session.is_unused:
@@ -440,11 +455,12 @@ class Groups(Protocol):
         raise GroupError(f"{self.node.peer_id} is in {len(self._groups)} groups: leave one, or raise max_groups")
 
     def _known_peers(self) -> set[str]:
-        """Return the peers that the program has named, and those who run the groups that it has created or joined."""
+        """Return the peers that the application added, and the admins and owners of groups it created or joined."""
         own = (session.replica.roles for session in self._sessions() if not session.added_by and session.is_member)
         return self.added_peers() | {peer for roles in own for peer in roles if RANK[roles[peer]] >= RANK[ADMIN]}
 
     def _forget(self, session: Session) -> None:
+        """Delete a group, but keep its counters in the totals."""
         del self._groups[session.replica.history.id]
         session.replica.is_forgotten = True
         self._counts.update({name: getattr(session.log, name) for name in _LOG_COUNTERS})
@@ -459,11 +475,13 @@ class Groups(Protocol):
             self.spawn(delete(self._store))
 
     def _on_copies_added(self, size: int) -> None:
+        """Enforce the limits on copies only after enough new bytes, because that visits every group."""
         self._unchecked_bytes += size + BATCH_OVERHEAD
         if self._unchecked_bytes > min(self.max_backlog_bytes, _MAX_COPIES_IN_MEMORY) // 8:
             self._limit_copies()
 
     def _limit_copies(self) -> None:
+        """Drop copies from the largest groups until the limits hold, and start moving large amounts to disk."""
         self._unchecked_bytes = 0
         all_copies = [session.replica.copies for session in self._sessions()]
         for size_of, limit in (
@@ -476,9 +494,10 @@ class Groups(Protocol):
             if session.replica.copies.size_in_memory > _MAX_COPIES_IN_MEMORY // 8:
                 session.save_copies_soon()
 
-    # -- what peers ask for. A refusal is a response: an exception would let them fill the log
+    # -- incoming requests. Rejections are returned as strings, because exceptions would let peers flood the log.
 
     async def _respond(self, peer: str, payload: Any) -> Any:
+        """Dispatch a request. A "sync" for an unknown group is how this node learns that it was added to it."""
         try:
             self._delivery.check_open()
             kind, content = fields(payload, str, list)
@@ -513,6 +532,7 @@ class Groups(Protocol):
             return str(error)
 
     async def _on_join(self, message: Any) -> str:
+        """As the inviter, add the sender of a valid token. Return the reason for a rejection, or an empty string."""
         try:
             invitation = read_token(*fields([message.payload], str), is_strict=True)
             joiner = message.sender
@@ -546,13 +566,14 @@ class Groups(Protocol):
         latest = group._session.replica.history.view.latest
         if target not in latest or sender not in latest:
             return False
-        return latest[sender].role is not None or latest[sender].is_leave  # one that left may still owe some
+        return latest[sender].role is not None or latest[sender].is_leave  # one that left may have messages to deliver
 
     def _has_room_for_parts(self) -> bool:
         inboxes = [inbox for session in self._sessions() for inbox in session.replica.inboxes.values()]
         return sum(inbox.announced for inbox in inboxes) <= _MAX_PARTS_BYTES
 
     async def _call_handler(self, group: bytes, sender: str, data: bytes) -> bool:
+        """Decode a message and call the handler. Return False if the message must be redelivered."""
         try:
             message = GroupMessage(group.hex(), sender, cbor.decode(data))
         except ValueError:
@@ -563,4 +584,6 @@ class Groups(Protocol):
         if (error := await call_hook(self._handler, message)) is not None:
             self._counts["handlers_failed"] += 1
             logger.error("The handler of %s failed", message, exc_info=error, extra={"peer_id": sender})
+
+        # A failed message counts as handled, unless a shutdown may have caused the failure.
         return error is None or not await self.node._gate.postpones()

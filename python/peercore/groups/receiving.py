@@ -1,4 +1,8 @@
-"""One sender's messages to a group, as a member receives them: checked, put together and decrypted."""
+"""Reassembles, verifies and decrypts the batches that one sender has sent to a group.
+
+Pieces can arrive more than once, and from members other than their author. `Replica` keeps one `Inbox` per sender,
+which checks each batch against its signed header, drops duplicates, and rejects copies that would skip a message.
+"""
 
 from __future__ import annotations
 
@@ -14,35 +18,32 @@ from peercore.sealing import unseal
 from peercore.signed import Forged, fields, id_of
 
 MAX_STREAMS = 10_000
-"""For each sender; the oldest is forgotten. A member that has missed more of its runs may get messages twice."""
+"""The number of streams remembered per sender. A member that has missed more of its runs may get duplicates."""
 
 
 class Incoming(NamedTuple):
     """A message that is ready for the handler."""
 
-    batch: bytes  # its id
+    batch: bytes  # the id of the batch that contained it
     number: int
     data: bytes
 
 
 class Inbox:
-    """Receives from one sender.
-
-    A stream is a numbering of messages: a sender has one for each run. `keep` gets each whole batch.
-    """
+    """The receive state for one sender. `keep` is called with each verified batch, to store a copy for others."""
 
     def __init__(self, identity: Identity, group: bytes, sender: str, keep: Callable[[Header, Batch], object]) -> None:
         self.positions: dict[bytes, int] = {}  # stream -> the last message that was handled
-        self.parts: list[bytes] = []  # of an incomplete batch
-        self.announced = 0  # its size
+        self.parts: list[bytes] = []  # the pieces received so far of an incomplete batch
+        self.announced = 0  # that batch's size according to its header
         self._identity = identity
         self._group = group
         self._sender = sender
         self._keep = keep
-        self._header = self._sealed_key = self._key = b""
+        self._header = self._sealed_key = self._key = b""  # the last ones seen; saves unsealing for each batch
 
     def handled(self, stream: bytes, number: int) -> None:
-        """Drop the messages up to this one from now on."""
+        """Record that a stream was handled up to `number`. Those messages are duplicates from now on."""
         self.positions[stream] = number
         if len(self.positions) > MAX_STREAMS:
             del self.positions[next(iter(self.positions))]
@@ -53,9 +54,10 @@ class Inbox:
         self.announced = 0
 
     def receive(self, stream: bytes, piece: Piece, after: int, oldest: int | None = None) -> list[Incoming]:
-        """Return the messages after number `after` that this piece completes. Raises ValueError for a bad one.
+        """Return the messages after number `after` that this piece completes. Raises ValueError for a bad piece.
 
-        oldest: the piece is a third member's copy, and its author owes this member no message before this one.
+        `oldest` is given only for a third member's copy. It is the first message that the author may still owe this
+        member.
         """
         header = Header.read(piece.header)
         first = header.first
@@ -69,6 +71,8 @@ class Inbox:
             return []
         if oldest is not None and not self._is_next(header, after, oldest):
             raise ValueError("messages before the batch are missing")
+
+        # Collect pieces in order. Others are ignored, since the response tells the sender which one comes next.
         if piece.header != self._header:
             self._header = piece.header
             self.forget_parts()
@@ -80,18 +84,24 @@ class Inbox:
         self.announced = size
         if len(self.parts) * PIECE_BYTES < size:
             return []
+
+        # The batch is complete: verify and decrypt it.
         parts = self.parts
         data = b"".join(self.parts)
         self.forget_parts()
         if piece.sealed_key != self._sealed_key:
-            self._key, self._sealed_key = unseal(self._identity, piece.sealed_key), piece.sealed_key
+            self._key = unseal(self._identity, piece.sealed_key)
+            self._sealed_key = piece.sealed_key
         if records.digest(self._key) != header.key_digest or records.digest(data) != header.data_digest:
             raise Forged("the key or the data of a batch is not what was signed")
+
+        # The associated data is the header from `author` to `key_digest`, as in `SendLog.close_batch`.
         data = _core.aead_decrypt(self._key, cbor.encode(header[:7]), data)
         (messages,) = fields([cbor.decode(data)], [bytes])
         if len(messages) != last - first + 1:
             raise ValueError(f"a batch of the messages {first} to {last} has {len(messages)}")
-        if header.depth is not None:  # nobody could check the place of a copy of version 1
+        # A version 1 header does not name its predecessor, so `_is_next` would reject the copy.
+        if header.depth is not None:
             size += BATCH_OVERHEAD + len(piece.header)
             self._keep(
                 header, Batch(first, last, self._key, size, piece.header, len(parts), stream, header.depth, parts)
@@ -100,7 +110,7 @@ class Inbox:
         return [Incoming(batch, number, each) for number, each in enumerate(messages, first) if number > after]
 
     def _is_next(self, header: Header, after: int, oldest: int) -> bool:
-        """Whether a copy skips nothing that is owed here. The author would take the skipped messages for delivered."""
+        """Whether accepting a copy leaves no gap. The author would consider skipped messages delivered."""
         if header.depth is None or header.last < oldest:
             return False
         position = after if header.previous_stream == header.stream else self.positions.get(header.previous_stream, 0)

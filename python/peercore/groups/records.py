@@ -1,4 +1,8 @@
-"""What members send each other, and its checks. Malformed input is a ValueError."""
+"""The wire formats of groups: signed records, and the requests and responses that carry them.
+
+The named tuples are serialized as arrays, so their field order is part of the protocol. Each `read` method checks the
+types of untrusted input, and raises ValueError if it is malformed. `Replica` builds and interprets the messages.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +50,7 @@ class Header(NamedTuple):
     key_digest: bytes
     size: int
     data_digest: bytes
-    depth: int | None  # of the author's member list: the batch is for those who were admitted by then
+    depth: int | None  # the depth of the author's history: the batch is for members admitted by then
     oldest: int  # the first message that anybody was still owed
     previous_stream: bytes  # these two name the end of the batch before it
     previous_last: int
@@ -86,22 +90,22 @@ class Piece(NamedTuple):
     """A batch of messages, or a part of a large one."""
 
     header: bytes  # a signed record
-    sealed_key: bytes
-    number: int
+    sealed_key: bytes  # the batch's key, encrypted for the recipient
+    number: int  # the piece's index within the batch
     data: bytes
 
 
 class Request(NamedTuple):
-    """Everything that one member has for another. Repeating it does no harm."""
+    """A "sync" request, with the member list changes and messages that the receiver lacks. It is idempotent."""
 
     group: bytes
     generation: bytes
     heads: list[bytes]
     changes: list[bytes]
-    run: bytes  # the receiver's, from its last response: a forwarder cannot replay this request after a restart
+    run: bytes  # the receiver's run id from its last response, so a forwarder cannot replay this after a restart
     stream: bytes
     progress: bytes  # a signed record, if there is a new one
-    waiting: bool  # for messages to be handled: the response may be delayed until they are
+    waiting: bool  # the sender awaits an acknowledgement, so the response may wait for the handler
     pieces: list[Any]
 
     @classmethod
@@ -113,7 +117,7 @@ class Request(NamedTuple):
 
 
 class Response(NamedTuple):
-    """Where the receiver of a request stands."""
+    """The receiver's state after a `Request`, with the changes that the requester lacks."""
 
     public_key: bytes
     run: bytes
@@ -122,8 +126,8 @@ class Response(NamedTuple):
     heads: list[bytes]
     changes: list[bytes]
     back_dated: bytes  # the id of a change that it has refused
-    position: int  # of the last message of the request's stream that was handled
-    next_piece: int
+    position: int  # the number of the last handled message in the request's stream
+    next_piece: int  # the index of the piece that it expects next
     busy: bool  # messages wait for its handler
     has_handler: bool
     refusal: str  # why it does not take the message after `position`
@@ -154,7 +158,7 @@ class Offer(NamedTuple):
 
 
 class OfferResponse(NamedTuple):
-    """Where the receiver of an offer stands in that stream."""
+    """The receiver's progress in the offered stream. The shared fields mean the same as in `Response`."""
 
     public_key: bytes
     run: bytes

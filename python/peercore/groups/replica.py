@@ -1,4 +1,10 @@
-"""One member's copy of a group, and its exchange with the other members: requests and responses in and out."""
+"""One member's state of a group, and the logic that synchronizes it with other members.
+
+A `Replica` combines the member list (`History`), outgoing messages (`SendLog`), incoming messages (`Inbox`) and
+`Copies`. It performs no I/O; `Session` transports what it returns. In one exchange, the sender calls `next_pieces` and
+`request`, the receiver calls `on_request`, `receive` and `response`, and the sender calls `on_response`. The first
+request to a peer carries no changes or pieces, and only discovers the peer's state.
+"""
 
 from __future__ import annotations
 
@@ -23,42 +29,43 @@ from peercore.signed import Forged, id_of
 
 @dataclass(slots=True)
 class _Peer:
-    """What a peer's last response said. Nothing of it has to survive a restart."""
+    """A peer's state according to its last response. It is not persisted."""
 
     public_key: bytes = b""
     run: bytes = b""
     generation: bytes = b""
     heads: list[bytes] | None = None
-    progress: bytes = b""  # the last that it was told
+    progress: bytes = b""  # the last progress report sent to it
     next_piece: int = 0
     busy: bool = False
     key: bytes = field(default=b"", repr=False)  # the last one that was sealed for it
     sealed_key: bytes = b""
 
     def piece(self, batch: Batch, number: int, data: bytes) -> tuple[bytes, bytes, int, bytes]:
-        """Return the fields of a Piece, which is slow to make."""
+        """Return the fields of a `Piece` as a tuple, which is faster to construct. Each key is sealed only once."""
         if batch.key != self.key:
-            self.key, self.sealed_key = batch.key, seal(self.public_key, batch.key)
+            self.sealed_key = seal(self.public_key, batch.key)
+            self.key = batch.key
         return batch.header, self.sealed_key, number, data
 
 
 class Replica:
-    """A group as one node knows it. It stays after the node's membership, so that old changes cannot bring it back."""
+    """A group as one node knows it. It is kept after the node's removal, so replayed changes cannot re-add the node."""
 
     def __init__(self, identity: Identity, history: History, log: SendLog) -> None:
         self.identity = identity
         self.history = history
         self.log = log
         self.me = identity.peer_id
-        self.on_forged: Callable[[str], object] = lambda peer: None  # it has sent a forged piece
+        self.on_forged: Callable[[str], object] = lambda peer: None  # called when a peer sends a forged piece
         self.is_forgotten = False  # its node has deleted it
         self.copies = Copies()
-        self.progress = b""  # of the log, as the members are to be told
+        self.progress = b""  # the signed `Progress` report to send to the members
         self.roles: dict[str, str] = {}
         self.inboxes: dict[str, Inbox] = {}
         self._run = randomness.token(16)
         self._peers: dict[str, _Peer] = defaultdict(_Peer)
-        self._generation = b""
+        self._generation = b""  # this and `_heads` identify the history that `_update` last applied
         self._heads: list[bytes] = []
         self._update()
 
@@ -70,7 +77,7 @@ class Replica:
         return self.me in self.roles and not self.is_forgotten
 
     def draft(self, target: str, role: str | None, notes: Sequence[bytes] = ()) -> History:
-        """Return the history with a change, for `commit`. Nothing changes here. Raises as `History.change`."""
+        """Return a copy of the history with a change, to be stored and then committed. Raises like `History.change`."""
         history = self.history.compacted(self.identity).copy()
         if role is None and target == self.me:  # the others still accept the batches that a leave names
             self.log.close_batch()
@@ -82,7 +89,7 @@ class Replica:
         return history
 
     def commit(self, history: History) -> None:
-        """Go on with a history that follows from the present one."""
+        """Adopt a history that was derived from the current one."""
         self.history = history
         self._update()
 
@@ -96,7 +103,7 @@ class Replica:
         return last is not None and last.is_leave and RANK[last.old_role] >= RANK[MEMBER] and batch in last.notes
 
     def _merge(self, peer: str, news: Request | Response, *, is_trusted: bool = False) -> bytes:
-        """Take in what a peer has sent, and return the id of a change that is refused as back-dated."""
+        """Merge a peer's changes. Return the id of a change that was rejected as back-dated, or empty bytes."""
         back_dated = b""
         changes: Sequence[bytes] = news.changes
         # Changes without their root are of no use to a history that has moved on to another.
@@ -111,6 +118,7 @@ class Replica:
         return back_dated
 
     def _update(self) -> None:
+        """If the history has changed, refresh the roles and recipients, and rotate the encryption key."""
         if (self._generation, self._heads) == (self.history.generation, self.history.heads):
             return
         self._generation = self.history.generation  # a late change can be the head before and after a checkpoint
@@ -126,7 +134,7 @@ class Replica:
         self.log.begin_epoch(records.digest(self._generation + b"".join(self._heads)), self.history.depth, recipients)
         self.copies.members = {peer: view.latest[peer].since for peer in recipients if self.me in self.roles}
 
-    # -- asking
+    # -- sending requests
 
     def next_pieces(self, peer: str) -> list[tuple[Batch, int]]:
         """Return the pieces to send to a peer next, as batch and number."""
@@ -153,7 +161,7 @@ class Replica:
         )
 
     def on_response(self, peer: str, request: Request, response: Response) -> bool:
-        """Take in a response, and return whether there is more to send. Raises ValueError or GroupError."""
+        """Process a response, and return whether there is more to send. Raises ValueError or GroupError."""
         if peer_id_of(response.public_key) != peer:
             raise ValueError("the response has another peer's public key")
         state = self._peers[peer]
@@ -162,13 +170,19 @@ class Replica:
         self._merge(peer, response)
         if response.back_dated:
             self.commit(self.history.without(response.back_dated, self.me, peer))
+
+        # An exchange without progress must fail, so that it is retried with backoff and not in a tight loop.
         is_stuck = (state.generation, state.heads, heads) == (response.generation, response.heads, self._heads)
         if not response.in_sync and is_stuck:
             raise GroupError("it does not accept this node's member list")
         state.generation = response.generation
         state.heads = [*request.heads, *response.heads] if response.in_sync else response.heads
         state.progress = request.progress or state.progress
-        state.public_key, state.run, state.busy = response.public_key, response.run, response.busy
+        state.public_key = response.public_key
+        state.run = response.run
+        state.busy = response.busy
+
+        # Apply the acknowledgement. Here too, a lack of progress is a failure.
         before = log.cursor_of(peer), state.next_piece
         state.next_piece = response.next_piece
         log.confirm(peer, request.stream, response.position)
@@ -177,21 +191,22 @@ class Replica:
         was_due = request.pieces and response.in_sync and request.run == response.run and peer in log.cursors
         if was_due and not response.busy and before == (log.cursor_of(peer), state.next_piece):
             raise GroupError("it has no room for the message now")
-        if self.me not in self.roles and response.in_sync and request.heads == self._heads:  # it will tell the others
+        if self.me not in self.roles and response.in_sync and request.heads == self._heads:
+            # The peer knows that this node has left and will tell the others. Keep only those still owed messages.
             for other in [other for other in log.cursors if not any(log.between(log.cursors[other], log.last))]:
                 log.drop(other)
         return not response.in_sync or any(log.due(peer))
 
     def on_failure(self, peer: str) -> None:
-        """Ask a peer where it stands before sending it anything large again."""
+        """Forget the peer's state, so that the next request probes it before sending anything large."""
         self._peers.pop(peer, None)
 
     # -- responding
 
     def on_request(self, peer: str, request: Request, *, is_trusted: bool = False) -> bytes:
-        """Take in all of a request but its pieces, and return the response's `back_dated`.
+        """Process a request except for its pieces, and return the response's `back_dated`.
 
-        is_trusted: this node is no member, and has asked the peer to let it in. Raises ValueError or GroupError.
+        `is_trusted` means that this node is joining and the peer is its inviter. Raises ValueError or GroupError.
         """
         if request.progress and (report := Progress.read(request.progress)) and report.author == peer:
             self.copies.on_progress(report, request.progress)
@@ -214,7 +229,7 @@ class Replica:
     def response(
         self, peer: str, request: Request, back_dated: bytes, refusal: str, *, busy: bool, has_handler: bool
     ) -> Response:
-        """Return the response to a request that `on_request` has had."""
+        """Build the response to a request that `on_request` has processed."""
         history = self.history
         inbox = self.inbox_of(peer)
         in_sync = self.is_in_sync(request)
@@ -243,6 +258,10 @@ class Replica:
     def _unpack(
         self, peer: str, author: str, stream: bytes, pieces: list[Piece], oldest: int | None
     ) -> tuple[list[Incoming], str]:
+        """Feed pieces from `peer` to the author's inbox. Return the new messages and the reason for a rejection.
+
+        A rejection refers to the first unacknowledged batch, so it is reported only if no messages precede it.
+        """
         messages: list[Incoming] = []
         inbox = self.inbox_of(author)
         for piece in pieces:
@@ -275,7 +294,7 @@ class Replica:
         return Offer(history.id, history.generation, history.heads, state.run, stream.newest, stream.progress, sent)
 
     def on_offer_response(self, peer: str, stream: Stream, response: OfferResponse) -> list[tuple[Batch, int]]:
-        """Take in a response, and return the pieces to offer next. Raises ValueError."""
+        """Process the response to an offer, and return the pieces to offer next. Raises ValueError."""
         if peer_id_of(response.public_key) != peer:
             raise ValueError("the response has another peer's public key")
         stream.confirm(peer, response.position)

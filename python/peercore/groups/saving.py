@@ -1,4 +1,8 @@
-"""When a replica is written to the store. Sends that wait at the same time share one transaction."""
+"""Decides when a group's replica is written to the `Store`, and which parts are new.
+
+`Session.send` returns only when its message is on disk, but one disk sync per message would be slow. A single task
+therefore writes everything that has accumulated, and concurrent sends share its transaction (group commit).
+"""
 
 from __future__ import annotations
 
@@ -16,11 +20,11 @@ from peercore.groups.store import Saved, Store
 Spawn = Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
 """Runs a task until the protocol stops, as `Protocol.spawn` does."""
 
-_CACHED_BYTES = 16 << 20  # of the newest stored batches
+_CACHED_BYTES = 16 << 20  # the newest stored batches stay in memory up to this size
 
 
 class Saver:
-    """Saves one group; without a store it does nothing. on_stored: new batches are on disk.
+    """Saves one group, and calls `on_stored` when new batches are on disk. Without a store it does nothing.
 
     ==============  ==========================  ==========================================================
     State           Holds when                  A call of `save`
@@ -30,20 +34,20 @@ class Saver:
     writing         the task holds `lock`       makes another write due, since this one may lack its data
     ==============  ==========================  ==========================================================
 
-    A write that fails takes back every message that is not stored, and fails the write that is due too.
+    A failed write rolls back every message that is not stored, and fails the write that is due too.
     """
 
     def __init__(
         self, replica: Replica, added_by: str, store: Store | None, spawn: Spawn, on_stored: Callable[[], None]
     ) -> None:
         self.lock = asyncio.Lock()  # held for a write, and to change the history
-        self.is_dirty = False
+        self.is_dirty = False  # asks the session's next tick to save
         self._replica = replica
         self._added_by = added_by
         self._store = store
         self._spawn = spawn
         self._on_stored = on_stored
-        self._lineage: object = None  # these describe what is on disk
+        self._lineage: object = None  # this and the next three fields describe what is on disk
         self._record_count = 0
         self._heads: list[bytes] = []
         self._cursors: dict[str, int] | None = None
@@ -60,7 +64,7 @@ class Saver:
 
     @property
     def has_new_cursors(self) -> bool:
-        """Whether a recipient has come further than the disk says. The next write then frees batches."""
+        """Whether the cursors differ from those on disk. The next write then deletes delivered batches."""
         return self._replica.log.cursors != self._cursors
 
     @property
@@ -71,15 +75,17 @@ class Saver:
     def on_restored(self) -> None:
         """Note that the replica was read from the store."""
         history = self._replica.history
-        self._lineage, self._record_count, self._heads = history.lineage, len(history.records()), history.heads
+        self._lineage = history.lineage
+        self._record_count = len(history.records())
+        self._heads = history.heads
 
     async def save(self) -> None:
-        """Return when all that has happened so far, but for copies, is on disk. Raises GroupError."""
+        """Wait until the current state, except for copies, is on disk. Raises GroupError."""
         if (saving := self.save_soon()) is not None and (error := await asyncio.shield(saving)):
             raise GroupError(*error.args)
 
     def save_soon(self) -> asyncio.Future[GroupError | None] | None:
-        """As `save`, without waiting."""
+        """Schedule a write. Return a future whose result is the error, if any. Without a store, return None."""
         if self._next_save is None and self._store is not None:
             if self._task is None:
                 self._task = self._spawn(self._keep_saving())
@@ -94,12 +100,16 @@ class Saver:
         store = self._store
         if store is None or self._replica.is_forgotten:  # a write after the deletion would leave a part on disk
             return
+
+        # Within one lineage, records are only appended. Otherwise, as after a checkpoint, all are rewritten.
         start = self._record_count if history.lineage is self._lineage else 0
         changes = [] if start and history.heads == self._heads else list(enumerate(history.records()))[start:]
         cursors = dict(log.cursors)
         new_cursors = None if cursors == self._cursors else cursors
         await store.write(Saved(history.id, self._added_by, log.last, new_cursors, changes, batches))
-        self._lineage, self._record_count, self._heads = history.lineage, start + len(changes), history.heads
+        self._lineage = history.lineage
+        self._record_count = start + len(changes)
+        self._heads = history.heads
         self._cursors = cursors
 
     async def save_copies(self) -> None:
@@ -110,7 +120,7 @@ class Saver:
             if store is None:
                 return
             if dropped := list(copies.dropped):
-                await store.drop_copies(dropped)  # by itself, since it makes room on a full disk
+                await store.drop_copies(dropped)  # a separate transaction, since it makes room on a full disk
                 del copies.dropped[: len(dropped)]
             if copies.size_in_memory:
                 new = {each.id: [b for b in each.batches if b.pieces is not None] for each in copies.streams.values()}
@@ -122,7 +132,8 @@ class Saver:
     async def _keep_saving(self) -> None:
         while self._next_save is not None:
             async with self.lock:
-                done, self._next_save = self._next_save, None
+                done = self._next_save
+                self._next_save = None
                 result: GroupError | None = GroupError("Groups has stopped while it was writing")
                 try:
                     await self._write_log()
@@ -149,6 +160,7 @@ class Saver:
             self._next_save = None
 
     async def _write_log(self) -> None:
+        """Write the batches that are not stored yet, then evict old ones from memory."""
         log = self._replica.log
         self.is_dirty = False
         log.close_batch()

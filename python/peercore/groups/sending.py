@@ -1,7 +1,10 @@
-"""One member's messages to a group: encrypted and signed once, in batches, and kept until all have them.
+"""The log of this member's outgoing messages to a group, and the receipts that report their delivery.
 
-Messages are numbered, and each recipient has a cursor: the number up to which nothing more is owed to it. Each run
-signs with a new stream, so a directory that was restored from a copy uses no number twice in one stream.
+Encrypting and storing each message for each recipient would be expensive. Messages are instead numbered and collected
+in batches, each encrypted and signed once. A recipient has only a cursor into the log, and a batch is freed when all
+cursors have passed it. `Session` appends messages, and `Replica` advances the cursors.
+
+Each run uses a new stream id, so a directory restored from a backup never reuses a number within a stream.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from peercore.identity import Identity
 PIECE_BYTES = 1 << 20
 MAX_MESSAGE_BYTES = 256 << 20
 BATCH_OVERHEAD = 1000
-"""What a batch counts for beside its messages: its header and its place in memory."""
+"""The bytes charged to each batch in addition to its messages, for its header and bookkeeping."""
 _FIRST = attrgetter("first")
 _LAST = attrgetter("last")
 
@@ -43,13 +46,13 @@ class Batch:
     stream: bytes = b""
     depth: int = 0  # as in its header
     pieces: list[bytes] | None = field(default=None, repr=False)  # None: they are only on disk
-    waiting: int = 0  # recipients that are owed some of it
+    waiting: int = 0  # the number of recipients whose cursor has not passed it
     failed: dict[str, int] = field(default_factory=dict)  # recipient -> the first message that it does not get
-    done: asyncio.Event | None = None
+    done: asyncio.Event | None = None  # created by `Receipt.wait`, and set when `waiting` reaches zero
 
 
 def first_pieces(batches: Iterable[Batch], next_piece: int) -> list[tuple[Batch, int]]:
-    """Return the pieces for one request, as batch and number. They are all of one stream."""
+    """Choose about PIECE_BYTES of one stream for a request, as (batch, piece index). Resume at `next_piece`."""
     chosen: list[tuple[Batch, int]] = []
     room = PIECE_BYTES
     for batch in batches:
@@ -86,21 +89,21 @@ class SendLog:
         self.recipients: tuple[str, ...] = ()
         self.size = 0
         self.sent = 0
-        self.delivered = self.failed = 0  # messages times recipients
-        self.on_wait: Callable[[], object] = lambda: None  # somebody waits for a receipt
-        self.on_wait_failed: Callable[[], object] = lambda: None  # the message is still pending; it may raise
+        self.delivered = self.failed = 0  # each message counts once per recipient
+        self.on_wait: Callable[[], object] = lambda: None  # called when `Receipt.wait` starts to wait
+        self.on_wait_failed: Callable[[], object] = lambda: None  # called if the wait ends while pending; may raise
         self._identity = identity
         self._group = group
         self._epoch = self._key = b""
         self._depth = 0
-        self._open: list[bytes] = []
+        self._open: list[bytes] = []  # the plaintext messages of the open batch
         self._admitted: dict[str, int] = {}  # recipient -> its first cursor in this run
-        self._stream_ends: dict[bytes, int] = {}  # of earlier runs
-        self._progress: tuple[object, bytes] = None, b""
+        self._stream_ends: dict[bytes, int] = {}  # an earlier run's stream -> its last message number
+        self._progress: tuple[object, bytes] = None, b""  # the last report and its signed record
 
     @property
     def pending(self) -> int:
-        """Messages times recipients that are neither delivered nor failed."""
+        """The number of messages that are neither delivered nor failed, counted once per recipient."""
         totals = [0, *itertools.accumulate(batch.last - batch.first + 1 for batch in self.batches)]
         count = 0
         for cursor in self.cursors.values():
@@ -111,7 +114,10 @@ class SendLog:
     def begin_epoch(self, epoch: bytes, depth: int, recipients: Iterable[str]) -> None:
         """Use a new key from now on. New recipients get only what is later, and former ones nothing more."""
         self.close_batch()
-        self._epoch, self._depth, self._key, self.recipients = epoch, depth, randomness.token(32), tuple(recipients)
+        self._epoch = epoch
+        self._depth = depth
+        self._key = randomness.token(32)
+        self.recipients = tuple(recipients)
         for peer in self.cursors.keys() - self.recipients:
             self.drop(peer)
         for peer in self.recipients:
@@ -120,14 +126,16 @@ class SendLog:
         assert len(self.cursors) == len(self.recipients), "a batch waits for as many cursors as there are recipients"
 
     def drop(self, peer: str) -> None:
-        """Give up what a recipient is owed, and forget it."""
+        """Fail a recipient's pending messages, and remove its cursor."""
         self.advance(peer, self.last, failed=True)
         del self.cursors[peer]
         self._admitted.pop(peer, None)
 
     def restore(self, batches: list[Batch], cursors: dict[str, int]) -> None:
-        """Go on with what an earlier run has left."""
-        self.batches, self.cursors, self._admitted = batches, cursors, dict(cursors)
+        """Load the batches and cursors that an earlier run stored."""
+        self.batches = batches
+        self.cursors = cursors
+        self._admitted = dict(cursors)
         ordered = sorted(cursors.values())
         for batch in batches:
             batch.waiting = bisect.bisect_left(ordered, batch.last)
@@ -159,10 +167,14 @@ class SendLog:
         """Encrypt and sign the open batch, if any."""
         if not self._open:
             return
-        batch, messages, self._open = self.batches[-1], self._open, []
+        batch = self.batches[-1]
+        messages = self._open
+        self._open = []
         assert len(messages) == batch.last - batch.first + 1, "the open batch is the newest"
         context = [self._group, self._epoch, self.stream, batch.first, batch.last, records.digest(batch.key)]
         data = _core.aead_encrypt(batch.key, cbor.encode([self._identity.peer_id, *context]), cbor.encode(messages))
+
+        # These are the `Header` fields from `depth` to `newcomers`. They let the receiver of a copy detect a gap.
         order: list[object] = [self._depth, self.batches[0].first, b"", 0, []]
         if len(self.batches) > 1:
             previous = self.batches[-2]
@@ -194,11 +206,11 @@ class SendLog:
 
     def confirm(self, peer: str, stream: bytes, position: int) -> None:
         """Record that a recipient has handled a stream up to a number."""
-        # The peer is not believed beyond what it can have got.
+        # Do not trust an acknowledgement beyond what the peer can have received.
         self.advance(peer, min(position, self._stream_ends.get(stream, self.released)))
 
     def progress(self) -> bytes:
-        """Return the record of a `Progress`, or nothing if this run has sent nothing."""
+        """Return a signed `Progress` report, or empty bytes if this run has sent nothing."""
         report = [self.released, [[peer, cursor] for peer, cursor in self.cursors.items() if cursor < self.released]]
         if self.sent and report != self._progress[0]:
             self._progress = report, records.PROGRESS.sign(self._identity, self._group, self.stream, *report)
@@ -228,7 +240,7 @@ class SendLog:
         self._prune()
 
     def discard(self) -> None:
-        """Take back the messages that are not stored."""
+        """Roll back the messages that are not stored, after a failed write."""
         self.close_batch()
         while self.batches and self.batches[-1].last > self.stored:
             batch = self.batches.pop()
@@ -245,6 +257,7 @@ class SendLog:
                 batch.done = None
 
     def _prune(self) -> None:
+        """Free the closed batches at the front of the log that no recipient needs."""
         ended = list(itertools.takewhile(lambda batch: batch.header and not batch.waiting, self.batches))
         del self.batches[: len(ended)]
         for batch in ended:

@@ -1,4 +1,11 @@
-"""A replica on a running node: how it changes, whom it contacts, and when it sends."""
+"""Drives one group on a running node, by connecting its `Replica` to the network, the disk and timers.
+
+`Group` calls `send` and `change`. Both store their result first, and then schedule an exchange with each member, for
+which `Delivery` calls `_exchange`. `Groups` calls `respond` for incoming requests, and `tick` periodically.
+
+The session also applies backpressure: `send` waits while the backlog is full. If unresponsive members hold up
+responsive ones, the oldest messages fail for the unresponsive members.
+"""
 
 from __future__ import annotations
 
@@ -32,14 +39,14 @@ from peercore.signed import Forged, fields
 logger = get_logger("peercore.groups")
 
 SETTLE_S = 2.0
-"""How long a change, or the end, waits for members that neither respond nor fail."""
-_ROOM_TIMEOUT_S = 10.0
+"""How long a change or a shutdown waits for members that neither respond nor fail."""
+_ROOM_TIMEOUT_S = 10.0  # how long `send` waits on a full backlog that makes no progress
 _AWAY_AFTER_FAILURES = 8  # their back-offs take about as long as that timeout
-_LINGER_S = 0.001  # for each recipient, between two rounds of requests: more messages share one
+_LINGER_S = 0.001  # the delay per recipient between rounds of requests, so that more messages share a request
 _MAX_LINGER_S = 0.05
-_QUIET_TICKS = 2  # after which the copies of a linked author's messages are offered too
+_QUIET_TICKS = 2  # after this many silent ticks, copies are offered even if their author has a link
 _OFFER_ATTEMPTS = 4
-_BLIND_ATTEMPTS = 3  # to reach a peer through others although it is not known to be living
+_BLIND_ATTEMPTS = 3  # after this many failures, forwarders are tried only for a peer known to be live
 
 
 class Shared(NamedTuple):
@@ -55,7 +62,7 @@ class Shared(NamedTuple):
 
 
 class Session:
-    """One group of a `Groups`. added_by: the peer that has brought it, or "" if this node has created or joined it.
+    """One group of a `Groups`. `added_by` is the peer that added this node, or "" if it created or joined the group.
 
     =========  ======================================  ======================================================
     State      Begins when                             The group
@@ -84,22 +91,23 @@ class Session:
         self._spawn = shared.spawn
         self._max_backlog_bytes = shared.max_backlog_bytes
         self.contacts = Contacts(self._delivery, self._exchange)
-        self.was_asked_for = False  # by the program, in this run
+        self.was_asked_for = False  # the application has used the group in this run, which prevents eviction
         self.saver = Saver(replica, added_by, store, self._spawn, self._release_soon)
         self.handling = Handling(replica, self._intake, store, self._spawn, self._catch_up_after_start)
         self._gossip = Gossip(replica, self.contacts, self._presence, self._channel)
-        self._unlocated: set[str] = set()  # members for whose records the next one to respond is asked
+        self._unlocated: set[str] = set()  # members whose addresses `_locate` has yet to ask for
         self._cross_check = CrossCheck(replica, self.contacts, self._delivery, self._spawn)
         self._id = replica.history.id
         self._is_stale = False  # the member list may have changed while this node was not running
         self._offers = Contacts(self._delivery, self._offer_all)
-        self._given_up: dict[str, int] = {}  # recipient -> its cursor after that, until it takes something
+        self._given_up: dict[str, int] = {}  # recipient -> the last message dropped for it, until it makes progress
         self._positions: dict[str, tuple[bytes, int, int]] = {}  # recipient -> run, position and piece, as last told
         self._release_timer: asyncio.Handle | None = None
         self._released_at = float("-inf")
-        self._room = WaitQueue()
+        self._room = WaitQueue()  # the sends that wait for room in the backlog
         self._check_loop = shared.check_loop
-        self.log.on_wait, self.log.on_wait_failed = self._on_wait, self._check_refusal
+        self.log.on_wait = self._on_wait
+        self.log.on_wait_failed = self._check_refusal
         replica.on_forged = self._presence.on_forged
 
     @property
@@ -132,7 +140,7 @@ class Session:
         self.contacts.clear()
         self._offers.clear()
         self._is_stale = True
-        self.saver.lock = asyncio.Lock()  # the loop may be another
+        self.saver.lock = asyncio.Lock()  # a restart may use a different event loop
         self._unlocated = set(self.log.recipients)
         self.announce()
         self.release()
@@ -145,7 +153,7 @@ class Session:
         self.log.end_waits()
 
     def on_refusal(self) -> None:
-        """End the waits for receipts when a refusal begins, and catch up with every member when it ends."""
+        """React to `Delivery.refusal`: end the waits for receipts when it is set, and resynchronize when cleared."""
         if self._delivery.refusal:
             self.log.end_waits()
         else:
@@ -187,7 +195,7 @@ class Session:
         self.contacts.add(source)
 
     def on_reachable(self, peer: str) -> None:
-        """Go on with a peer that has a new link or a new record."""
+        """Resume delivery to a peer that has a new link or a new membership record."""
         if (contact := self.contacts.get(peer)) is not None:
             self._delivery.hurry(contact)
         self.offer(peer)
@@ -199,14 +207,14 @@ class Session:
             self.contacts.add(peer, retry=True, news=True)
 
     def report_progress(self) -> None:
-        """Tell the members who still lacks this node's messages, so that they keep copies for no other."""
+        """Report which members still lack this node's messages, so that the others can drop unneeded copies."""
         if len(self.log.recipients) > 1 and (progress := self.log.progress()) != self.replica.progress:
             self.replica.progress = progress
             for peer in self.log.cursors:
                 self.contacts.add(peer)
 
     async def settle(self, newcomers: Collection[str] = ()) -> None:
-        """Wait until the members that can be reached know what this node does, and it knows where the new ones are."""
+        """Wait up to SETTLE_S until reachable members have the member list, and the newcomers' addresses are known."""
 
         def is_located(peer: str) -> bool:
             is_absent = peer not in self._channel.linked or self.contacts.failures_of(peer)
@@ -222,7 +230,7 @@ class Session:
         self._check_refusal()
 
     async def catch_up(self) -> None:
-        """Hear from other members that can be reached. They may know that a right was taken away."""
+        """Compare member lists with reachable members, which may know of a revocation that this node missed."""
         peers = self._cross_check.choose_peers(set())
         for peer in peers:
             self.contacts.add(peer, news=True)
@@ -242,7 +250,7 @@ class Session:
 
     @contextmanager
     def _acting_on_news(self, source: str) -> Iterator[None]:
-        """Pass on what the replica learns within the block."""
+        """Propagate any member list change that happens within the block. `source` is the peer that supplied it."""
         replica = self.replica
         roles = replica.roles
         try:
@@ -252,6 +260,8 @@ class Session:
                 self.saver.is_dirty = True
                 self._presence.add(replica.roles)
                 self._unlocated |= replica.roles.keys() - roles.keys() - {replica.me}
+
+                # Removed members are no longer recipients, so they must be told separately.
                 for peer in roles.keys() - replica.roles.keys() - {replica.me}:
                     self.contacts.add(peer, news=True)
                 if source == replica.me:
@@ -263,10 +273,10 @@ class Session:
     async def change(
         self, target: str, role: str | None, notes: Sequence[bytes] = (), *, check: Callable[[], None] = lambda: None
     ) -> None:
-        """Give a peer a role, and return when that is on disk and the members that can be reached have it.
+        """Set a peer's role, or remove it with None. Wait until the change is stored and reachable members have it.
 
-        Nothing counts before it is on disk, so a change that raises has not happened. `check` may raise to refuse
-        it, and runs when the changes before it are done.
+        The change takes effect only once it is on disk, so a failed write changes nothing. `check` runs after earlier
+        changes have finished, and may raise to reject this one.
         """
 
         async def commit() -> Exception | None:
@@ -282,7 +292,7 @@ class Session:
             return None
 
         self.check_member()
-        committing = self._spawn(commit())  # a cancelled caller must not part the disk from the replica
+        committing = self._spawn(commit())  # a task, so cancelling the caller cannot leave disk and memory different
         await asyncio.wait([committing])
         if committing.cancelled():
             raise NodeClosed("Groups has stopped during the change: its next start shows whether that was stored")
@@ -292,6 +302,7 @@ class Session:
         await self.settle([target] if role else [])
 
     async def _exchange(self, contact: Contact) -> bool:
+        """Send one "sync" request and process its response. Return whether there is more to send."""
         replica = self.replica
         peer = contact.peer
         unheard = self._cross_check.unheard
@@ -327,7 +338,7 @@ class Session:
         return more
 
     async def _locate(self, peer: str) -> None:
-        """Ask for the records of absent members, since the membership passes on only those of the living."""
+        """Ask a peer for the records of offline members, since the membership gossips only those of live ones."""
         wanted = self._presence.archive.absent(self._unlocated)
         self._unlocated = set()
         try:
@@ -339,7 +350,7 @@ class Session:
             self._presence.archive.remember(record)
 
     async def respond(self, peer: str, request: Request, *, is_trusted: bool) -> Response:
-        """Take in a request. Raises ValueError or GroupError."""
+        """Process a "sync" request: first its changes, then its messages. Raises ValueError or GroupError."""
         replica = self.replica
         if request.changes and not is_trusted:
             await self._cross_check.hold(peer, request.changes)
@@ -355,6 +366,7 @@ class Session:
         return replica.response(peer, request, back_dated, refusal, busy=busy, has_handler=has_handler)
 
     async def _ask(self, peer: str, kind: str, payload: Any) -> Any:
+        """Send a request and return the response. A string response is a rejection, and raises GroupError."""
         is_hopeless = self.contacts.failures_of(peer) >= _BLIND_ATTEMPTS and not self._presence.is_living(peer)
         forwarders = () if is_hopeless else self.replica.roles
         is_urgent = any(self.log.due(peer))
@@ -364,6 +376,7 @@ class Session:
         return response
 
     async def _read(self, name: bytes, wanted: list[tuple[Batch, int]]) -> list[bytes]:
+        """Return the data of pieces from memory or the store. `name` is the id of the group, or of a copied stream."""
         data = [batch.pieces[number] for batch, number in wanted if batch.pieces is not None]
         if len(data) == len(wanted) or self._store is None:
             return data
@@ -379,6 +392,7 @@ class Session:
             self._offers.add(peer, news=True)
 
     def _streams_for(self, peer: str) -> list[Stream]:
+        """Return the copied streams that a peer may lack, and whose authors are disconnected or silent."""
         copies = self.replica.copies
         linked = self._channel.linked
         idle = (s for s in copies.streams.values() if s.author not in linked or s.quiet_ticks >= _QUIET_TICKS)
@@ -393,6 +407,7 @@ class Session:
         return False
 
     async def _offer_stream(self, peer: str, stream: Stream) -> bool:
+        """Offer one stream's copies while the peer makes progress. Return whether it now has them all."""
         replica = self.replica
         last = None
         wanted: list[tuple[Batch, int]] = []
@@ -425,7 +440,7 @@ class Session:
         return receipt
 
     def release(self) -> None:
-        """Let the stored messages go to their recipients."""
+        """Start delivering the stored messages."""
         if self._release_timer is not None:
             self._release_timer.cancel()
             self._release_timer = None
@@ -435,7 +450,8 @@ class Session:
             log.stored = log.last
         assert log.released <= log.stored <= log.last, "nothing leaves before it is stored"
         if log.released < log.stored and self._delivery.is_open:
-            log.released, self._released_at = log.stored, clock.monotonic()
+            log.released = log.stored
+            self._released_at = clock.monotonic()
             for peer in log.cursors:
                 self.contacts.add(peer, retry=True)
 
@@ -446,6 +462,7 @@ class Session:
             self._release_timer = asyncio.get_running_loop().call_later(delay, self.release)
 
     def _on_wait(self) -> None:
+        """Skip the batching delay when someone waits for a receipt, or end the wait if nothing can be delivered."""
         self._check_loop()
         if not self._delivery.is_open or self._delivery.refusal:
             self.log.end_waits()
@@ -466,6 +483,7 @@ class Session:
         return not self.log.size or self.log.size + size <= self._max_backlog_bytes()
 
     async def _wait_for_room(self, size: int) -> None:
+        """Wait in FIFO order until `size` bytes fit into the backlog. Any progress restarts the timeout."""
         log = self.log
         waiter = self._room.add()
         end = clock.monotonic() + _ROOM_TIMEOUT_S
@@ -492,20 +510,24 @@ class Session:
         self._check_sender()
 
     def _note_position(self, peer: str, response: Response) -> None:
-        """The cursor alone would not show that a member is back: it is moved past whatever is given up."""
+        """Record a recipient's reported progress. Its cursor cannot show that, since dropping messages moves it too."""
         position = response.run, response.position, response.next_piece
         if peer in self.log.cursors and response.has_handler and self._positions.get(peer) != position:
             self._positions[peer] = position
             self._given_up.pop(peer, None)
 
     def _oldest_state(self) -> object:
-        """Return what changes when the backlog shrinks, or a member that holds its oldest batch takes something."""
+        """Return a value that changes when the backlog shrinks, or a member lacking the oldest batch makes progress."""
         log = self.log
         last = log.batches[0].last if log.batches else 0
         return log.size, [self._positions.get(peer) for peer, cursor in log.cursors.items() if cursor < last]
 
     def _give_up_oldest(self, *, has_waited: bool) -> bool:
-        """Let the oldest batch fail for the members that are away, if they hold up one that is there."""
+        """Fail the oldest batch for the members that lack it, and return whether that was done.
+
+        This requires an online member that has the batch and is being held up. Until the sender `has_waited` for the
+        timeout, it also requires that all members that lack the batch are offline.
+        """
         log = self.log
         if (last := log.batches[0].last) > log.released:
             return False
@@ -522,5 +544,6 @@ class Session:
         return True
 
     def _is_away(self, peer: str) -> bool:
+        """Whether a peer counts as offline: it keeps failing, or has made no progress since a batch was dropped."""
         has_taken_nothing_since = self._given_up.get(peer) == self.log.cursor_of(peer)
         return self.contacts.failures_of(peer) >= _AWAY_AFTER_FAILURES or has_taken_nothing_since

@@ -1,4 +1,12 @@
-"""A directory that keeps a node's groups: member lists, keys, undelivered messages, and what has been received."""
+"""Persists a node's groups, so that member lists, keys and undelivered messages survive a restart.
+
+Most state is in the SQLite database ``groups.db``, which `Saver` writes and `Groups` loads at startup. In the tables
+``batches`` and ``pieces``, ``id`` is the group's id for this node's own batches, and a stream's id for copies. The code
+calls either a `name`.
+
+Receive positions change after every handled message, which is too often for a synced transaction. They are overwritten
+in place in the file ``positions``, which has one fixed-size slot per group, sender and stream.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +31,7 @@ from peercore.signed import fields
 
 _VERSION = 3
 _FILES = ("groups.db", "groups.db-wal", "groups.db-wal-mark", "positions")
-_TABLES = (  # of version 1
+_TABLES = (  # the schema of version 1; `_upgrade` migrates new databases too
     "node (peer_id TEXT NOT NULL, stream BLOB NOT NULL)",
     "groups (id BLOB PRIMARY KEY, last INTEGER NOT NULL, cursors BLOB NOT NULL)",
     "cards (id BLOB PRIMARY KEY, records BLOB NOT NULL)",
@@ -32,7 +40,7 @@ _TABLES = (  # of version 1
     " PRIMARY KEY (id, last))",
     "pieces (id BLOB, last INTEGER, number INTEGER, data BLOB NOT NULL, PRIMARY KEY (id, last, number))",
 )
-_SETTINGS = (  # a backlog is large and short-lived, so the log is longer than `Database` makes it, and nothing shrinks
+_SETTINGS = (  # a backlog is large and short-lived, so the WAL limit is higher than in `Database`, and nothing shrinks
     "journal_mode = WAL",
     "synchronous = FULL",
     f"journal_size_limit = {16 << 20}",
@@ -42,13 +50,13 @@ _POSITION = struct.Struct(">32s32s16sQ40x")  # group, sender, stream, number; no
 
 
 class Saved(NamedTuple):
-    """A group as it is read; or as it is written, with only those changes and batches that are new."""
+    """A group's stored state. When it is written, `changes` and `batches` contain only what is new."""
 
     id: bytes
     added_by: str | None  # "" if this node has created or joined it; None in version 1
-    last: int
+    last: int  # the number of this node's last message
     cursors: dict[str, int] | None  # None: unchanged
-    changes: list[tuple[int, bytes]]  # with number 0 they replace all
+    changes: list[tuple[int, bytes]]  # (index, record); they replace the stored records from the first index on
     batches: list[Batch]
 
 
@@ -95,7 +103,7 @@ class Store:
         self._resources.close()
 
     def load(self) -> Iterator[Restored]:
-        """Yield every group. Raises ValueError too."""
+        """Yield every stored group. Raises GroupError, or ValueError for corrupt data."""
         changes = self._read_by_id("SELECT id, number, record FROM changes ORDER BY 1, 2")
         streams = self._read_by_id("SELECT id, stream FROM copies ORDER BY rowid")
         batches = self._read_by_id("SELECT id, first, last, key, size, header, pieces FROM batches ORDER BY 1, 3")
@@ -107,7 +115,7 @@ class Store:
             yield Restored(saved, copies, self._first_positions.pop(group, []))
 
     def load_last_seen(self) -> dict[str, Sighting]:
-        """Return what is known of the members of all groups. Raises ValueError too."""
+        """Return the last known addresses of all members. Raises GroupError, or ValueError for corrupt data."""
         rows = self._read("SELECT peer_id, last_seen FROM peers")
         decoded = {peer: fields(cbor.decode(encoded), [str], bool, bytes) for peer, encoded in rows}
         return {peer: Sighting(record, addresses, lasts) for peer, (addresses, lasts, record) in decoded.items()}
@@ -174,18 +182,19 @@ class Store:
         await self._transact(delete)
 
     def write_position(self, group: bytes, sender: str, stream: bytes, number: int) -> None:
-        """Note that a message was handled. One write and no sync: to lose it costs a repeat, never a message."""
+        """Record that a message was handled. The write is not synced, since losing it only causes a redelivery."""
         slots = self._slots[group, sender]
         if stream not in slots:
             if len(slots) >= MAX_STREAMS:
                 slots[stream] = slots.pop(next(iter(slots)))
             else:
-                slots[stream], self._slot_count = self._slot_count, self._slot_count + 1
+                slots[stream] = self._slot_count
+                self._slot_count += 1
         self._unwritten[slots[stream]] = _POSITION.pack(group, bytes.fromhex(sender), stream, number)
         self.flush_positions()
 
     def flush_positions(self) -> None:
-        """Write the positions for which a full disk had no room."""
+        """Write the pending positions. Any that fail, as on a full disk, are kept for the next call."""
         while self._unwritten and not self.is_closed:  # a handler may return after it has stopped `Groups`
             slot, record = self._unwritten.popitem()
             try:
@@ -218,12 +227,13 @@ class Store:
             raise GroupError(f"{self._path} cannot be written: {error.__cause__ or error}") from error
 
     def _reserve(self, db: sqlite3.Connection) -> None:
-        """Give the database the room that its log will need there. Without it, a full disk would stay full for good."""
+        """Preallocate the space that a WAL checkpoint will need. Otherwise a full disk could never be freed again."""
         size = db.execute("PRAGMA page_count").fetchone()[0] * self._page_size
         if size > (present := os.fstat(self._file).st_size) and hasattr(os, "posix_fallocate"):
             os.posix_fallocate(self._file, present, size - present)
 
     def _prepare(self, db: sqlite3.Connection, peer_id: str) -> None:
+        """Check the database's version and owner, and create or migrate its schema."""
         (version,) = db.execute("PRAGMA user_version").fetchone()
         (self._page_size,) = db.execute("PRAGMA page_size").fetchone()
         if version > _VERSION:
@@ -266,14 +276,18 @@ class Store:
 def _batch_of(row: tuple[Any, ...]) -> tuple[Header, Batch]:
     batch = Batch(*fields(list(row), int, int, bytes, int, bytes, int))
     header = Header.read(batch.header, is_stored=True)
-    batch.stream, batch.depth = header.stream, header.depth or 0
+    batch.stream = header.stream
+    batch.depth = header.depth or 0
     return header, batch
 
 
 def _upgrade(db: sqlite3.Connection, version: int) -> None:
+    """Migrate an older schema to the current version, within the caller's transaction."""
     if version < 2:
         db.execute("ALTER TABLE groups ADD COLUMN added_by TEXT")
         db.execute("CREATE TABLE copies (stream BLOB PRIMARY KEY, id BLOB NOT NULL)")  # `stream` names its batches
+
+    # Version 3 replaces each group's signed address cards with one row per peer.
     addresses: dict[str, dict[str, None]] = defaultdict(dict)
     for (encoded,) in db.execute("SELECT records FROM cards").fetchall():
         with suppress(ValueError, TypeError):  # the groups work without them
@@ -296,6 +310,7 @@ def _write_last_seen(db: sqlite3.Connection, peers: dict[str, Sighting | None]) 
 
 
 def _make_private(directory: Path) -> None:
+    """Restrict the files to their owner, because they contain encryption keys."""
     # A folder that the user shares with other files, such as the home folder, keeps its mode.
     if directory.stat().st_uid == os.geteuid() and set(os.listdir(directory)) <= set(_FILES):
         directory.chmod(0o700)
@@ -305,7 +320,7 @@ def _make_private(directory: Path) -> None:
 
 
 def _inserter(batches: dict[bytes, list[Batch]]) -> Callable[[sqlite3.Connection], None]:
-    """Return what inserts these batches. It reads them now, since their pieces may be freed before it runs."""
+    """Return a function that inserts these batches. Their pieces are captured now, as they may be freed meanwhile."""
     named = [(name, batch) for name, each in batches.items() for batch in each]
     rows = [(name, b.last, b.first, b.key, b.size, b.header, b.piece_count) for name, b in named]
     pieces = [(name, b.last, number, data) for name, b in named for number, data in enumerate(b.pieces or ())]

@@ -1,4 +1,4 @@
-"""Calling the user's callbacks."""
+"""Runs the application's callbacks for discovered peers, so that a failing callback cannot interrupt discovery."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 
 async def notify(callbacks: Iterable[Callable[[Any], object]], peer: object, logger: logging.Logger) -> None:
-    """Call each one, plain or async. Its exception is logged."""
+    """Call each synchronous or async callback with `peer`, in order. Exceptions are logged."""
     for callback in list(callbacks):
         try:
             if inspect.isawaitable(result := callback(peer)):

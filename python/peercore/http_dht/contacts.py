@@ -1,4 +1,9 @@
-"""A node's requests, and the upkeep of its routing table by their outcome."""
+"""Sends a DHT node's requests, and keeps its routing table up to date from their outcomes.
+
+Nodes disappear, restart with new ids, and pass on stale contacts. A node named by others is therefore pinged before it
+is queried, and one that does not respond is evicted. As in Kademlia, a newcomer never displaces a contact that still
+responds. `Values` and the services make their requests through `Contacts`.
+"""
 
 from __future__ import annotations
 
@@ -23,15 +28,15 @@ from peercore.http_dht.types import K, NodeID, NodeInfo, naive, utc_now
 _FRESH_S = 60.0
 """A contact that was seen within this time is not pinged to make room."""
 _SKIP_SILENT_S = 60.0
-"""After a timeout. Others still name the address, and each lookup would wait for it again."""
+"""How long an address is skipped after a timeout. Other nodes still name it, which would delay every lookup."""
 _MAX_TASKS = 256
-"""Of background work, which others can cause."""
+"""The limit on background tasks, since remote nodes can trigger them."""
 
 
 class Contacts:
     """Sends a node's requests, and keeps its table by their outcome.
 
-    on_new: run in the background for each contact that enters the table.
+    `on_new` runs in the background for each contact that enters the table.
     """
 
     def __init__(self, table: RoutingTable, on_new: Callable[[NodeInfo], Coroutine[Any, Any, None]]) -> None:
@@ -39,7 +44,7 @@ class Contacts:
         self.listening: wire.Address | None = None
         """None while the node does not serve: it then tells nobody of itself, and does nothing in the background."""
         self.lost: deque[wire.Address] = deque(maxlen=K)
-        """The last that were evicted, to rejoin through: the outage may have been this host's."""
+        """The most recently evicted addresses. They are kept for rejoining, since the outage may have been local."""
         self._silent: deque[tuple[wire.Address, float]] = deque(maxlen=3 * K)  # and until when it is skipped
         self._on_new = on_new
         self._tasks = TaskGroup()
@@ -82,19 +87,19 @@ class Contacts:
         return node.node_id
 
     def note(self, node: NodeInfo) -> None:
-        """Note a sign of life. It displaces a contact only after that has failed a ping."""
+        """Add or refresh a node that was seen alive. It displaces a contact only if that contact fails a ping."""
         if node.distance_to(self.table.node_id) == 0:
             return
         known = self.table.get_node(node.node_id)
         if known and known.endpoint == node.endpoint:
             self.table.add_node(replace(known, last_seen=utc_now()))
-        elif known:
+        elif known:  # the same id at a different address
             self._check(known, node)
         elif self.table.add_node(node):
             if len(self._at((node.host, node.port))) > 1:  # it has restarted with another id
                 self._check(node, None)
             self._spawn(self._on_new(node))
-        elif bucket := self.table.get_bucket_for_node(node.node_id):
+        elif bucket := self.table.get_bucket_for_node(node.node_id):  # the bucket is full
             oldest = bucket.nodes[-1]
             if oldest.last_seen is None or (utc_now() - naive(oldest.last_seen)).total_seconds() > _FRESH_S:
                 self._check(oldest, node)
@@ -105,7 +110,10 @@ class Contacts:
         return any(each and each != self.table.node_id for each in found)
 
     async def refresh(self, everything: bool) -> None:
-        """Look up the own id, and one in each empty bucket. `everything`: in all buckets, and ping every contact."""
+        """Look up this node's id, and a random id in each empty bucket.
+
+        With `everything`, do so for all buckets, and ping every contact.
+        """
         own = self.table.node_id
         await self.look_up(own)
         for bucket in self.table.buckets:
@@ -113,7 +121,7 @@ class Contacts:
                 await self.ping_all((node.host, node.port) for node in bucket.nodes)
             if bucket.min_distance and (everything or not bucket.nodes):
                 bit = 1 << bucket.min_distance
-                await self.look_up(NodeID(own.int ^ bit ^ NodeID().int % bit))
+                await self.look_up(NodeID(own.int ^ bit ^ NodeID().int % bit))  # a random id at this bucket's distance
 
     async def stop(self) -> None:
         """End the background work."""
@@ -134,6 +142,7 @@ class Contacts:
             task.add_done_callback(lambda _: self._checking.discard(contact.endpoint))
 
     async def _get(self, address: wire.Address, route: str, query: wire.Query) -> dict[str, Any] | None:
+        """Make a request. If the address is unreachable, evict its contacts and return None."""
         began = time.monotonic()
         try:
             return await wire.get(address, route, query)
@@ -146,6 +155,7 @@ class Contacts:
             return None
 
     async def _introduction(self, peer: wire.Address, *names: str) -> dict[str, str]:
+        """Return this node's id, host and port as query parameters with the given names, if it is listening."""
         if (own := self.listening) is None:
             return {}
         values = self.table.node_id.hex, await wire.own_host(own[0], peer), str(own[1])
@@ -159,6 +169,7 @@ class Contacts:
         return [node.node_id for node in self.table.get_all_nodes() if (node.host, node.port) == address]
 
     def _evict(self, address: wire.Address, keep: NodeID | None = None) -> bool:
+        """Remove all contacts at an address except `keep`, and return whether any was removed."""
         return sum(self.table.remove_node(each) for each in self._at(address) if each != keep) > 0
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
@@ -168,7 +179,7 @@ class Contacts:
         return self._tasks.spawn(work)
 
     def _adopt(self, task: asyncio.Task[Any]) -> None:
-        """Let a request go on, so that its timeout evicts the node."""
+        """Keep a finished lookup's open request running, so that its timeout still evicts the node."""
         self._tasks.keep(task)
         if self.listening is None:
             task.cancel()

@@ -1,4 +1,8 @@
-"""The JSON files of nodes and registries. Failures are logged, since a node runs without its file."""
+"""Saves and loads the JSON state files of v1.2's DHT nodes and registries.
+
+A node can run without its file, so failures are logged and not raised. Loading salvages the readable items of a damaged
+file, and keeps a backup of it.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +30,10 @@ def save(path: Path, content: dict[str, Any], logger: logging.Logger) -> None:
 
 
 def load(path: Path, readers: Mapping[str, Callable[[Any], object]], logger: logging.Logger) -> None:
-    """Give each item of each section, a list or a dict's values, to that section's reader.
+    """Pass each item of each top-level section (a list, or a dict's values) to that section's reader.
 
-    A file that cannot be read whole gets a second name, so that the next save does not destroy it. It keeps its first,
-    because that save may fail.
+    A damaged file is hard-linked to a backup name, so that the next save does not destroy it. The original name stays
+    too, because that save may fail.
     """
     problem: Exception | None = None
     try:

@@ -1,4 +1,8 @@
-"""The core's iterative lookup, driven over HTTP."""
+"""Kademlia's iterative lookup, which finds the nodes closest to an id by asking ever closer nodes.
+
+The native ``DhtLookup`` decides whom to ask next and when to stop, but performs no I/O. This module makes the requests
+concurrently for `Contacts`, and reports each as answered, failed or late, so one slow node cannot stall the lookup.
+"""
 
 from __future__ import annotations
 
@@ -29,18 +33,21 @@ class Found(NamedTuple):
 async def look_up(
     target: NodeID | bytes, first: Iterable[NodeInfo], ask: Ask, on_late: Callable[[asyncio.Task[Any]], object]
 ) -> list[Found]:
-    """Return the nodes that have answered, the closest to `target` first: the K closest of all are among them.
+    """Return the nodes that responded, closest to `target` first. They include the network's K closest.
 
-    A key as `target` fetches the copies too. `on_late` takes over each request that is still open at the end.
+    The search starts at the nodes in `first`. If `target` is a key (bytes), each node's copy of the value is fetched
+    too. `on_late` takes over each request that is still open at the end.
     """
     place = target if isinstance(target, NodeID) else NodeID(target)
     lookup = _core.DhtLookup(padded(place))
     loop = asyncio.get_running_loop()
+
+    # The native lookup identifies a candidate by (node id, endpoint number). `numbers` assigns those numbers.
     numbers: dict[str, int] = {}
     nodes: dict[tuple[bytes, int], NodeInfo] = {}
     requests: dict[asyncio.Task[tuple[Found, list[NodeInfo]] | None], tuple[bytes, int]] = {}
     deadlines: dict[tuple[bytes, int], float] = {}
-    found: dict[NodeID, Found] = {}  # a node may be known by two names
+    found: dict[NodeID, Found] = {}  # by id, since a node may be known under two endpoints
 
     def add(named: Iterable[NodeInfo]) -> None:
         for node in named:
@@ -87,6 +94,7 @@ async def look_up(
 
 
 def _read_entry(key: bytes, response: dict[str, Any]) -> ValueEntry | None:
+    """Return the value in a response, or None. Its timestamp is capped at now, because the newest copy wins."""
     with suppress(*MALFORMED):
         _, value, timestamp, publisher = value_from_dict(response | {"key": ""})
         return ValueEntry(key, value, min(naive(timestamp), utc_now()), publisher)

@@ -1,6 +1,11 @@
-"""The two kinds of value that do not yield to any later one: signed peer records, and pages of peer ids.
+"""Decides which value wins when a key has several. Normally the last write does, but there are two exceptions.
 
-Both are JSON that v1.2's nodes hold like any value, and both count only under the key that their content names.
+- A signed *peer record* must not be overwritten by others. Until it expires, only a higher sequence number from the
+  same signer replaces it.
+- A *page* lists peers that have a capability. Many peers write to it, so its versions are merged.
+
+`successor` applies these rules to writes, and `best` to reads. Both kinds are JSON, which original v1.2 nodes store
+like any other value. They get this treatment only under the key that is derived from their content.
 """
 
 from __future__ import annotations
@@ -15,7 +20,7 @@ from peercore.http_dht.types import EXPIRATION_TIME, ValueEntry
 from peercore.identity import Identity
 
 PAGES = 8
-"""For each capability. A peer id has its place in one of them."""
+"""The number of pages per capability. The hash of a peer id selects its page."""
 _MAX_PAGE_BYTES = 3900
 _MAX_CLOCK_DRIFT_S = 300
 _SIGNED_PREFIX = b"peercore http dht\n"
@@ -25,7 +30,7 @@ MALFORMED = (ValueError, TypeError, KeyError, AttributeError, OverflowError, Rec
 
 
 class Claim(NamedTuple):
-    """A valid signature that has not expired."""
+    """The signer's public key in hex and the sequence number, from a valid signature that has not expired."""
 
     signer: str
     number: int
@@ -45,6 +50,8 @@ def sign(record: dict[str, Any], owner: Identity, number: int, lifetime_s: float
     """Return a peer's record with a signature, which protects it for `lifetime_s`."""
     expires = int(time.time() + min(lifetime_s, EXPIRATION_TIME))
     record = record | {"signed": {"version": 1, "key": owner.public_key.hex(), "number": number, "expires": expires}}
+
+    # The closing brace is cut off and the signature appended, so verifying needs no canonical form of JSON.
     body = json.dumps(record)[:-1].encode()
     return body + _signature_member(owner.sign(_SIGNED_PREFIX + body))
 
@@ -54,7 +61,7 @@ def _signature_member(signature: bytes) -> bytes:
 
 
 def claim_of(key: bytes, value: bytes) -> Claim | None:
-    """Return who has signed a value for `key`, if anybody has."""
+    """Return the claim of a validly signed, unexpired peer record for `key`, or None for any other value."""
     try:
         record = json.loads(value)
         signed = record["signed"]
@@ -100,12 +107,13 @@ def _merged(pages: Sequence[dict[str, Any]]) -> bytes:
     room = _MAX_PAGE_BYTES - len(json.dumps(pages[0] | {"peers": {}}))
     for at, peer in sorted(((at, peer) for page in pages for peer, at in page["peers"].items()), reverse=True):
         if peer not in peers and (size := len(json.dumps({peer: at}))) <= room:
-            peers[peer], room = at, room - size
+            peers[peer] = at
+            room -= size
     return json.dumps(pages[0] | {"peers": peers}).encode()
 
 
 def successor(key: bytes, old: bytes | None, new: bytes) -> bytes | None:
-    """Return what a node holds after `new` was stored over `old`; None if it refuses."""
+    """Return the value to keep when `new` is stored over `old`, or None if the write is rejected."""
     if old is None or old == new:
         return new
     if page := read_page(key, old):
@@ -118,7 +126,7 @@ def successor(key: bytes, old: bytes | None, new: bytes) -> bytes | None:
 
 
 def best(key: bytes, copies: Sequence[ValueEntry]) -> bytes | None:
-    """Return the value that a reader takes from several copies, the most trusted first.
+    """Choose the value to read from `copies`, which must be ordered with the most trusted first.
 
     That is the union of the pages, or the newest record of the first signer, or else what was stored last.
     """

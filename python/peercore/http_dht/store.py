@@ -1,4 +1,8 @@
-"""The values that a node holds, with a bound on what others can make it hold."""
+"""A DHT node's in-memory values, with quotas.
+
+Anyone can store values on a node. To keep one sender from exhausting memory or evicting everyone else's values, each
+value is charged to its *source*, the IP address that sent it.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +21,9 @@ OWN = ""
 
 
 class ValueStore:
-    """`entries` by key, which callers may change too.
+    """The stored values. Callers may also modify `entries` directly.
 
-    A value is charged to the address that brought it. An address over its limit loses its own oldest values; when the
-    store is full, the largest address does.
+    A source over its quota loses its own oldest values. When the whole store is full, the largest source does.
     """
 
     def __init__(self) -> None:
@@ -40,16 +43,19 @@ class ValueStore:
         return self._sources.get(key) == OWN
 
     def put(self, entry: ValueEntry, source: str) -> bool:
-        """Store an entry. Return False if what is there does not yield to it."""
+        """Store an entry, which may be merged with the old one. Return False if `successor` rejects it."""
         key = entry.key
         old = self.get(entry.key)
         value = successor(key, old.value if old else None, entry.value)
         if value is None:
             return False
-        if old and old.value == value and source != OWN:  # else a repeat and a flood would evict another's value
+        if old and old.value == value and source != OWN:
+            # Keep the source, or a sender could take over another's value and evict it by exceeding its own quota.
             source = self._sources.get(key, source)
         self.remove(key)
-        entry.value, self.entries[key], self._sources[key] = value, entry, source
+        entry.value = value
+        self.entries[key] = entry
+        self._sources[key] = source
         if source != OWN:
             cost = self._costs.setdefault(source, OrderedDict())[key] = len(key) + len(value) + _OVERHEAD_BYTES
             self._used[source] += cost

@@ -1,4 +1,8 @@
-"""v1.2's view of the core's routing table."""
+"""The Kademlia routing table, with the interface of v1.2's `RoutingTable` and `KBucket`.
+
+The native ``DhtTable`` arranges the ids in buckets, and `RoutingTable` maps them to contacts. v1.2 programs also
+inspect buckets, so the table builds `KBucket` snapshots on demand. Changing a snapshot does not change the table.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ class KBucket:
     """
 
     _origin = NodeID(0)
-    """Where distances are measured from; a table's buckets have its id."""
+    """The id from which distances are measured. A table sets it to its own id."""
 
     def __init__(self, min_distance: int, max_distance: int, k: int = K) -> None:
         self.min_distance = min_distance
@@ -96,9 +100,12 @@ class RoutingTable:
         """Copies of the buckets, the nearest first."""
         found: list[KBucket] = []
         levels = self._ids.buckets()
+
+        # The native table lists buckets and contacts in the opposite order. The nearest bucket covers all lower bits.
         for bit, ids in enumerate(reversed(levels), KEY_SIZE - len(levels)):
             bucket = KBucket(bit if found else 0, bit, self.k)
-            bucket._origin, bucket.nodes = self.node_id, [self._nodes[each] for each in reversed(ids)]
+            bucket._origin = self.node_id
+            bucket.nodes = [self._nodes[each] for each in reversed(ids)]
             if bucket.nodes and (seen := bucket.nodes[0].last_seen):
                 bucket.last_updated = seen
             found.append(bucket)

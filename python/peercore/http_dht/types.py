@@ -1,4 +1,8 @@
-"""Ids, contacts and stored values. Times are naive UTC, as v1.2's nodes compare them."""
+"""The ids, contacts and stored values of v1.2's DHT, and their JSON forms for the wire and for files.
+
+The services export these classes under v1.2's names. Times are naive datetimes in UTC, because v1.2's nodes compare
+them with naive datetimes.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +13,10 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from typing import Any, TypeVar
 
-K = 20
-ALPHA = 3
-KEY_SIZE = 160
-EXPIRATION_TIME = 86400
+K = 20  # contacts per bucket, and per lookup response
+ALPHA = 3  # concurrent requests per lookup
+KEY_SIZE = 160  # bits in an id
+EXPIRATION_TIME = 86400  # a value's lifetime in seconds
 ID_BYTES = KEY_SIZE // 8
 
 _Id = TypeVar("_Id", bound="NodeID")
@@ -107,7 +111,7 @@ class NodeID:
 
 
 def padded(node_id: NodeID) -> bytes:
-    """Return an id as the core takes it."""
+    """Return an id padded to the 20 bytes that the native code requires."""
     return node_id.bytes.rjust(ID_BYTES, b"\0")
 
 

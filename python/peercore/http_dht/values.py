@@ -1,4 +1,9 @@
-"""Which nodes hold a value: publishing, republishing, and the hand-over to nodes that join."""
+"""Replicates values, so that they stay findable while nodes join and leave.
+
+A value belongs on the `REPLICATION_FACTOR` nodes closest to its key. The DHT node service calls `publish` to put it
+there, and `republish` periodically to replace lost copies. A new contact is handed the values that it is now among the
+closest to. Only a value's publisher extends its lifetime.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +46,7 @@ class Values:
                 continue
             value = records.best(key, self._ranked(key, found))
             if value is None or (value != entry.value and not records.read_page(key, value)):
-                self.store.remove(key)  # it has missed a newer one
+                self.store.remove(key)  # the local copy has been superseded
             elif self.store.is_own(key):
                 await self._spread(replace(entry, value=value), found)
             else:
@@ -49,7 +54,7 @@ class Values:
                 await asyncio.gather(*(self._send(each.node, entry, copy=True) for each in closest if not each.entry))
 
     def _ranked(self, key: bytes, found: list[Found]) -> list[ValueEntry]:
-        """What this node has published is trusted most, then the copy closest to the key: anybody can fill far ones."""
+        """Order the copies by trust: this node's own first, then by distance, since anyone can fill distant nodes."""
         place = NodeID(key)
         copies = [(each.node.distance_to(place), each.entry) for each in found if each.entry]
         if own := self.store.get(key):
@@ -57,10 +62,11 @@ class Values:
         return [entry for _, entry in sorted(copies, key=lambda copy: copy[0])]
 
     async def _spread(self, entry: ValueEntry, found: list[Found]) -> bool:
+        """Store a value here and on the closest nodes with a new lifetime. Return whether enough nodes have it."""
         entry = ValueEntry(entry.key, entry.value, publisher_id=entry.publisher_id)
         if not self.store.put(entry, OWN) and self.store.is_own(entry.key):
             return False  # a newer record has overtaken it
-        # Also where an older copy is, which would otherwise be read there.
+        # Also update every node that has an older copy, which readers could otherwise still get.
         holders = [each.node for rank, each in enumerate(found) if rank < REPLICATION_FACTOR or each.entry]
         table = self.contacts.table
         answered = {node.node_id for node in holders}
@@ -68,10 +74,16 @@ class Values:
             known = table.find_closest(NodeID(entry.key), REPLICATION_FACTOR)
             holders += [node for node in known if node.node_id not in answered]
         stored = await asyncio.gather(*(self._send(node, entry) for node in holders))
+
+        # This node counts as one copy. A small network needs only as many copies as it has live nodes.
         alive = sum(ok or table.get_node(node.node_id) is not None for node, ok in zip(holders, stored, strict=True))
         return 1 + sum(stored) >= min(REPLICATION_FACTOR, alive + 1)
 
     async def _send(self, node: NodeInfo, entry: ValueEntry, copy: bool = False) -> bool:
+        """Store an entry on a node, and return whether it accepted.
+
+        A `copy` never replaces a value on peercore nodes.
+        """
         query = {"key": entry.key.hex(), "value": entry.value.hex()}
         if entry.publisher_id:
             query["publisher_id"] = entry.publisher_id.hex
@@ -81,12 +93,13 @@ class Values:
         return await self.contacts.ask(node, "store", query) is not None
 
     async def _hand_over(self, joiner: NodeInfo) -> None:
+        """Give a new contact the values that it lacks and is among the closest nodes for."""
         table = self.contacts.table
         for count, key in enumerate(list(self.store.entries), 1):
             if count % 256 == 0:
                 await asyncio.sleep(0)
             if any(each.node_id == joiner.node_id for each in table.find_closest(NodeID(key), REPLICATION_FACTOR)):
-                # A v1.2 node would let this copy replace a newer one.
+                # Ask first, because a v1.2 node would let this copy replace a newer one.
                 response = await self.contacts.ask(joiner, "find_value", {"key": key.hex()})
                 if response and "value" not in response and (entry := self.store.get(key)):
                     await self._send(joiner, entry, copy=True)

@@ -1,4 +1,9 @@
-"""HTTP requests and responses through aiohttp, and the checks of what they carry."""
+"""The HTTP client and server of v1.2's DHT, and the validation of the addresses that nodes exchange.
+
+Every request is a GET with its arguments in the URL, which limits the size of values. `get` distinguishes a failed
+request (None) from a dead node (`Unreachable`), because `Contacts` evicts only dead nodes. aiohttp is optional, so it
+is imported on first use.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ logger = get_logger("services.dht_node")
 
 TIMEOUT_S = 5.0
 MAX_STORE_BYTES = 4057
-"""Of key and value together: as hex digits they fill the 8,190 bytes that aiohttp allows a URL."""
+"""The limit for key and value together. As hex digits they fill the 8,190 bytes that aiohttp allows a URL."""
 _MAX_URL_BYTES = 8190 + len("&copy=86400")
 _MAX_RESPONSE_BYTES = 1 << 20
 _HOST = re.compile(r"[A-Za-z0-9_.-]{1,253}|[0-9A-Fa-f:.]{2,45}")
@@ -58,7 +63,7 @@ def read_seeds(seeds: Iterable[Any]) -> list[Address]:
 
 
 def read_contact(node_id: str, host: Any, port: Any, source: str) -> NodeInfo:
-    """Return a contact that the host `source` has named. An address that means "here" stands for `source`."""
+    """Parse a contact sent by the host `source`, which replaces a wildcard or a remote node's loopback address."""
     host, port = read_address(host or source, port)
     if _is_wildcard(host) or (_is_loopback(host) and not _is_loopback(source)):
         host = source

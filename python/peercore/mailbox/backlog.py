@@ -1,4 +1,11 @@
-"""Which of a recipient's messages to deliver next. No loop, no clock, no store."""
+"""Chooses which of a recipient's messages to deliver next, and when to retry failed ones.
+
+Messages should arrive in order, but a poison message must not block the rest forever. Each sender therefore has a
+*lane*, an ordered queue that is tried from its oldest message in *rounds* with exponential backoff. A failing message
+blocks its lane for `HOLD_S`. After that, each round tries it once and then passes over it.
+
+The mailbox server and the mesh's mail use this module. It performs no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +18,17 @@ from dataclasses import dataclass, field
 from peercore.base.backoff import backoff_delay
 
 HOLD_S = 60.0
-"""For so long a message whose handler fails holds back the later ones of its sender."""
+"""How long a message whose handler fails blocks the later messages in its lane."""
 _FIRST_RETRY_S = 0.25
 _MAX_RETRY_S = 10.0
-_RETRIES_PER_S, _RETRIED_BYTES_PER_S = 50, 1 << 20  # of messages that were passed over
+# These rates limit the retries of messages that were passed over.
+_RETRIES_PER_S = 50
+_RETRIED_BYTES_PER_S = 1 << 20
 
 
 @dataclass(eq=False, slots=True)
 class Mail:
-    """A message that waits."""
+    """The scheduling state of an undelivered message, without its content."""
 
     id: str
     sender: str
@@ -37,22 +46,24 @@ class _Lane:
     """The messages of one sender. A round goes through them from the oldest, until one holds back the rest."""
 
     waiting: OrderedDict[str, Mail] = field(default_factory=OrderedDict)
-    passed: dict[str, Mail] = field(default_factory=dict)  # in this round
-    is_held: bool = False
+    passed: dict[str, Mail] = field(default_factory=dict)  # failed and passed over in this round
+    is_held: bool = False  # the first waiting message has failed, and blocks the lane until the next round
     rounds: int = 0
     next_round: float = math.inf
-    turn: int = 0  # after a failure, the messages with lower numbers go first
+    turn: int = 0  # after a failure, other lanes' messages with numbers below this go first
 
     @property
     def head(self) -> Mail | None:
         return None if self.is_held else next(iter(self.waiting.values()), None)
 
     def rewind(self) -> None:
+        """Start a new round, with all messages in their original order."""
         if self.passed:
             mails = sorted([*self.passed.values(), *self.waiting.values()], key=lambda mail: mail.number)
             self.waiting = OrderedDict((mail.id, mail) for mail in mails)
             self.passed = {}
-        self.is_held, self.next_round = False, math.inf
+        self.is_held = False
+        self.next_round = math.inf
 
     def schedule(self, now: float) -> None:
         """Begin the next round if it is due, or plan it once all that failed before has been tried."""
@@ -67,7 +78,7 @@ class _Lane:
 class Backlog:
     """One recipient's messages, in the order in which they were added. A failure delays only those of its sender.
 
-    Times are seconds on a clock that is never set. Not thread-safe.
+    Times are seconds on a monotonic clock. Not thread-safe.
     """
 
     def __init__(self) -> None:
@@ -75,11 +86,12 @@ class Backlog:
         self.bytes = 0
         self._lanes: dict[str, _Lane] = {}
         self._numbers = itertools.count(1)
-        self._first_expiry = math.inf  # or earlier
+        self._first_expiry = math.inf  # a lower bound, which lets `expired` skip its scan
 
     def add(self, mail: Mail) -> None:
         """Put a message behind all others."""
-        mail.number, mail.lane = next(self._numbers), mail.lane or mail.sender
+        mail.number = next(self._numbers)
+        mail.lane = mail.lane or mail.sender
         self.mails[mail.id] = self._lanes.setdefault(mail.lane, _Lane()).waiting[mail.id] = mail
         self.bytes += mail.size
         self._first_expiry = min(self._first_expiry, mail.expires)
@@ -98,7 +110,7 @@ class Backlog:
             del self._lanes[mail.lane]
 
     def next(self, now: float, busy: Container[str] = ()) -> Mail | None:
-        """Return the message to deliver, but none of a `busy` lane. Else there may be one at `next_round`."""
+        """Return the next message outside the `busy` lanes. After None, ask again at `next_round`."""
         for lane in self._lanes.values():
             lane.schedule(now)
         lanes = (lane for name, lane in self._lanes.items() if name not in busy)
@@ -115,14 +127,16 @@ class Backlog:
         return min((lane.next_round for lane in self._lanes.values()), default=math.inf)
 
     def failed(self, mail: Mail, now: float, *, has_handler: bool) -> None:
-        """Keep a message for the next round. One without a handler holds nothing back."""
+        """Keep a failed message for the next round. A message without a handler does not block its lane."""
         lane = self._lanes[mail.lane]
-        mail.is_stuck, lane.turn = True, next(self._numbers)
+        mail.is_stuck = True
+        lane.turn = next(self._numbers)
         if has_handler and mail.failing_since == math.inf:
             mail.failing_since = now
             lane.rounds = 0
         if has_handler and now < mail.failing_since + HOLD_S:
-            lane.is_held, lane.next_round = True, math.inf
+            lane.is_held = True
+            lane.next_round = math.inf
         else:
             lane.passed[mail.id] = lane.waiting.pop(mail.id)
 
@@ -130,12 +144,13 @@ class Backlog:
         """Make everything due, for a recipient that has come back."""
         for lane in self._lanes.values():
             lane.rewind()
-            # A message that keeps being cut off may be what kills its recipient, so the other senders go first.
+            # A delivery that is repeatedly interrupted may be crashing the recipient, so the other lanes go first.
             is_suspect = lane.head is not None and lane.head.interruptions > 1
-            lane.rounds, lane.turn = 0, next(self._numbers) if is_suspect else 0
+            lane.rounds = 0
+            lane.turn = next(self._numbers) if is_suspect else 0
 
     def expired(self, now: float) -> list[Mail]:
-        """Return the messages whose time is over."""
+        """Return the expired messages, without removing them."""
         if now < self._first_expiry:
             return []
         self._first_expiry = min((mail.expires for mail in self.mails.values()), default=math.inf)

@@ -1,4 +1,9 @@
-"""One recipient's messages: their rows in the queue, and the backlog that mirrors those."""
+"""Stores one recipient's messages for the `Mailbox` server, and enforces the recipient's quota.
+
+The envelopes are rows in the offline queue, and an in-memory `Backlog` mirrors them for scheduling. Delivery must work
+on a full disk, so a finished message leaves the backlog at once, and `flush` updates its row when it can. An operator
+may also purge or replay rows directly; `reconcile` detects that by comparing counts.
+"""
 
 from __future__ import annotations
 
@@ -30,20 +35,20 @@ End = Literal["delivered", "dead", "expired", "purged"]
 
 
 class Box:
-    """The messages of one recipient. Delivering them needs no write to succeed, so it works on a full disk.
+    """The messages of one recipient.
 
-    `counts` is added to: each message once as `stored` or `found`, and once under its end.
+    Each message is added to `counts` twice: as ``stored`` or ``found`` when it enters, and under its `End`.
     """
 
     def __init__(self, queue: PersistentOfflineQueue, recipient: str, counts: Counter[str]) -> None:
         self.backlog = Backlog()
-        self.sending: Mail | None = None  # only its delivery may end it
+        self.sending: Mail | None = None  # the message in delivery, which must not expire or be purged meanwhile
         self._queue = queue
         self._recipient = recipient
         self._counts = counts
-        self._dead: dict[str, Mail] = {}
-        self._to_delete: dict[str, None] = {}
-        self._to_give_up: dict[str, str] = {}  # with the reason
+        self._dead: dict[str, Mail] = {}  # dead letters, which still count towards the quota
+        self._to_delete: dict[str, None] = {}  # an ordered set of the ids of rows to delete
+        self._to_give_up: dict[str, str] = {}  # rows to mark as dead letters: id -> reason
         self._lock = asyncio.Lock()  # held while rows change, so that a count of them is exact
         self._throttle = LogThrottle(1, 60.0)
 
@@ -55,12 +60,12 @@ class Box:
             count = len(self.backlog.mails) + len(self._dead)
             size = self.backlog.bytes
             size += sum(each.size for each in self._dead.values())
-            if count >= max_messages or size + mail.size > max_bytes:  # the bad mail of others takes no room
+            if count >= max_messages or size + mail.size > max_bytes:  # recount without other senders' failing mail
                 failing = {each.sender for each in self.backlog.mails.values() if each.failing_since < math.inf}
                 for each in (*self.backlog.mails.values(), *self._dead.values()):
                     if (each.is_stuck or each.sender in failing) and each.sender != sender:
-                        count = count - 1
-                        size = size - each.size
+                        count -= 1
+                        size -= each.size
             return count < max_messages and size + mail.size <= max_bytes
 
         async with self._lock:
@@ -88,7 +93,7 @@ class Box:
             self._counts["stored"] += 1
 
     async def read(self, mail: Mail) -> bytes | None:
-        """Return a message's envelope; None if the message has ended instead. Raises sqlite3.Error."""
+        """Return a message's envelope, or end it and return None if it is undeliverable. Raises sqlite3.Error."""
         if mail.expires <= clock.uptime():
             self.end(mail, "expired")
         elif not (rows := await self._queue.records(status="pending", message_ids=[mail.id])):
@@ -108,19 +113,21 @@ class Box:
         self._counts[end] += 1
         if end == "dead":
             logger.warning("Message %r for %s is a dead letter: %.300r", mail.id, self._recipient, reason)
-            mail.is_stuck, self._dead[mail.id], self._to_give_up[mail.id] = True, mail, reason
+            mail.is_stuck = True
+            self._dead[mail.id] = mail
+            self._to_give_up[mail.id] = reason
         elif end != "purged":
             self._to_delete[mail.id] = None
             if end == "expired" and mail.is_stuck:
                 logger.warning("Message %r for %s has expired: no handler took it", mail.id, self._recipient)
 
     async def flush(self) -> None:
-        """Write what has ended to the queue, as far as that works."""
+        """Update the rows of ended messages. Writes that fail are retried by the next call."""
         async with self._lock:
             await self._flush()
 
     async def maintain(self, pending_rows: int) -> None:
-        """Expire and flush. pending_rows: a recent count, which shows what an operator has purged or replayed."""
+        """Expire and flush messages. `pending_rows` is a recent row count, which reveals an operator's changes."""
         self._expire()
         if self._to_delete or self._to_give_up or pending_rows != len(self.backlog.mails):
             await self.reconcile()
@@ -155,7 +162,7 @@ class Box:
         self._expire()
         if not await self._flush():
             return
-        counts = await self._queue.purge(recipient_id=self._recipient, dry_run=True)
+        counts = await self._queue.purge(recipient_id=self._recipient, dry_run=True)  # only counts the rows by status
         if counts.get("pending", 0) != len(self.backlog.mails) + len(self._to_delete) + len(self._to_give_up):
             pending = await self._list("pending")
             for mail in [each for each in self.backlog.mails.values() if each.id not in pending]:
@@ -169,7 +176,7 @@ class Box:
             self._dead = await self._list("failed")
 
     async def _list(self, status: str) -> dict[str, Mail]:
-        """Return the messages in the order of their row ids, which no clock has a part in."""
+        """Return the messages with a status in row id order, which clock changes cannot affect."""
         mails: dict[str, Mail] = {}
         async for page in pages(self._queue, status=status, recipient_id=self._recipient):
             mails |= {row["message_id"]: self._mail_of(row) for row in page}
@@ -177,5 +184,5 @@ class Box:
 
     def _mail_of(self, row: Record) -> Mail:
         expires = clock.uptime() + (to_epoch(row["expires_at"]) or math.inf) - self._queue._time()
-        size = len(row["payload"]) * 3 // 4
+        size = len(row["payload"]) * 3 // 4  # the approximate size before base64
         return Mail(row["message_id"], row["sender_id"], size, expires, is_stuck=row["status"] == "failed")

@@ -1,4 +1,9 @@
-"""MailboxClient: sends through a mailbox, and collects from it."""
+"""`MailboxClient`, which sends messages through a mailbox and receives those stored for this node.
+
+The mailbox may be unable to dial this node, so the client keeps a link open by registering periodically. The mailbox
+then delivers each envelope as a request. The client acknowledges it only after the handler has returned, and records
+its id, because a lost acknowledgement causes a redelivery.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +52,7 @@ _REGISTER_S = 10.0  # also keeps the link open, which the mailbox may have no wa
 _MAX_MISSED = 10_000
 _CLOCK_SKEW_S = 3600.0
 _SLOW_HANDLER_S = 60.0
-_OLD_RETRY_DELAYS_S = (1.0, 4.0)  # at a mailbox of release 0.6.0
+_OLD_RETRY_DELAYS_S = (1.0, 4.0)  # local retries, because a mailbox of release 0.6.0 does not retry
 
 
 @monitored
@@ -64,8 +69,8 @@ class MailboxClient(Protocol):
     mailbox_peer_id
         The peer id of the mailbox's node. This node must be able to reach that peer.
     directory
-        The folder in which the client records which messages it has handled. With None, the record is only in memory,
-        so a later client cannot recognize a message that is delivered again.
+        The state directory in which the client records which messages it has handled. With None, the record is only in
+        memory, so a later client cannot recognize a message that is delivered again.
 
     Raises
     ------
@@ -162,9 +167,10 @@ class MailboxClient(Protocol):
         await self._save()
 
     def on_start(self) -> None:
-        """Stay registered."""
+        """Start the periodic registration, and the retries of failed saves."""
         self._sending: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._receiving, self._is_due = asyncio.Lock(), asyncio.Event()
+        self._receiving = asyncio.Lock()
+        self._is_due = asyncio.Event()  # set to register again immediately
         self._is_due.set()
         self._saving = asyncio.Lock()
         self._registering = self.spawn(self._keep_registering())
@@ -185,6 +191,7 @@ class MailboxClient(Protocol):
     # -- requests
 
     async def _request(self, *request: Any) -> list[Any]:
+        """Send a request to the mailbox and return its results. A rejection raises the matching error."""
         if self.mailbox_peer_id == self.node.peer_id:
             raise UnknownPeer("a node cannot be a client of its own mailbox: give the mailbox a node for itself")
         try:
@@ -199,6 +206,7 @@ class MailboxClient(Protocol):
         raise MailboxError(f"the peer {self.mailbox_peer_id} does not respond as a Mailbox does")
 
     async def _register(self) -> None:
+        # A mailbox of release 0.6.0 responds without a delivery version.
         self._is_mailbox_old = not await self._request("register", self.node.identity.public_key)
 
     async def _keep_registering(self) -> None:
@@ -213,6 +221,7 @@ class MailboxClient(Protocol):
                         logger.warning("Cannot register at the mailbox %s; trying on: %r", self.mailbox_peer_id, error)
 
     async def _look_up(self, peer_id: str) -> tuple[bytes, float]:
+        """Fetch and cache a recipient's public key and the mailbox's maximum TTL."""
         match await self._request("key", peer_id):
             # A peer id is the hash of its key, so the mailbox cannot give out another.
             case [bytes(key), float(ttl)] if len(key) == PUBLIC_KEY_BYTES and peer_id_of(key) == peer_id and ttl > 0:
@@ -223,6 +232,7 @@ class MailboxClient(Protocol):
     # -- deliveries
 
     async def _on_delivery(self, delivery: Any) -> list[str]:
+        """Verify, deduplicate and handle one envelope. Return the response for the mailbox."""
         if delivery.sender != self.mailbox_peer_id:
             return ["refused", "not this node's mailbox"]
         try:
@@ -239,7 +249,7 @@ class MailboxClient(Protocol):
                 self._counts["replayed"] += 1
                 self._warn("The mailbox delivered %.300r again; it is dropped", message)
                 return ["ok"]
-            if clock.wall() > letter.expires + _CLOCK_SKEW_S:  # the mailbox applies the TTL, and needs no clock of ours
+            if clock.wall() > letter.expires + _CLOCK_SKEW_S:  # only warn, since the mailbox enforces the TTL
                 self._warn("%.300r has expired by this node's clock: it or the sender's may be wrong", message)
             response = await self._handle(message)
             for delay in _OLD_RETRY_DELAYS_S:
@@ -267,7 +277,7 @@ class MailboxClient(Protocol):
         kind = hash((message.sender, message.type))
         has_handler = self.can_deliver(message.type)
         if has_handler and self._missed.pop(kind, message.id) != message.id:
-            return "later"  # the handler is new: the mailbox starts again with the messages that it has missed
+            return "later"  # the handler is new: to keep the order, the mailbox must restart at the skipped messages
         if not has_handler and len(self._missed) < _MAX_MISSED:
             self._missed.setdefault(kind, message.id)
         outcomes: asyncio.Queue[str] = asyncio.Queue()
@@ -289,7 +299,7 @@ class MailboxClient(Protocol):
             received = self._counts["received"]
             try:
                 await asyncio.to_thread(self._guard.save, content)
-                self._is_saved = received == self._counts["received"]
+                self._is_saved = received == self._counts["received"]  # more may have been handled during the write
             except OSError as error:
                 self._warn("Cannot note which mail was handled; trying on: %s", error)
 

@@ -1,4 +1,8 @@
-"""A message as the mailbox has it: signed by its sender, then sealed for its recipient."""
+"""The end-to-end encryption of mailbox messages, and the constants that client and server share.
+
+The mailbox is not trusted with the content. The sending client signs a `Letter` and seals it for the recipient's public
+key. The letter names its recipient and mailbox, so it cannot be replayed to another recipient or mailbox.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +15,10 @@ from peercore.identity import Identity, peer_id_of
 from peercore.sealing import seal, unseal
 
 REQUEST_TYPE = "peercore.mailbox.1"
-DELIVERY_VERSION = 2  # knows "later" and "skip"; a mailbox of release 0.6.0 names none
+DELIVERY_VERSION = 2  # adds "later" and "skip"; a mailbox of release 0.6.0 reports no version
 MAX_SEALED_BYTES = 10 << 20  # in base64 it fits a queue's default limit
-LEAVE_TIMEOUT_S = 1.0  # for the delivery that is under way
-_CONTEXT = b"peercore mailbox 1"
+LEAVE_TIMEOUT_S = 1.0  # how long leaving waits for a delivery in progress
+_CONTEXT = b"peercore mailbox 1"  # prefixed to the signed bytes for domain separation
 
 
 def delivery_type(mailbox_id: str) -> str:
@@ -50,7 +54,7 @@ class Letter(NamedTuple):
 
 
 def seal_letter(sender: Identity, recipient_key: bytes, letter: Letter) -> bytes:
-    """Return the envelope."""
+    """Return the envelope: the sender's public key (32 bytes), the signature (64) and the letter, all encrypted."""
     signed = cbor.encode(tuple(letter))
     return seal(recipient_key, sender.public_key + sender.sign(_CONTEXT + signed) + signed)
 

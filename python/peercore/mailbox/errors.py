@@ -1,4 +1,4 @@
-"""The refusals of a mailbox."""
+"""The exceptions of mailboxes and of `Mesh.send`, and the codes that represent them in a server's response."""
 
 from __future__ import annotations
 
@@ -31,4 +31,4 @@ REFUSALS: dict[str, type[NodeError]] = {
     "too_large": MessageTooLarge,
     "invalid": MailboxError,
 }
-"""By the word in a response."""
+"""The exception for each rejection code on the wire."""

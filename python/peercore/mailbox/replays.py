@@ -1,4 +1,9 @@
-"""What a recipient remembers so that no message is handled twice."""
+"""Remembers which letters a recipient has handled, so that redelivered ones can be dropped.
+
+Letters can be handled out of order, so the highest number alone is not enough. Each letter has one bit in a *block*, a
+bitmap for 1,024 consecutive numbers of one sender's session. `MailboxClient` saves the blocks in a file, and the mesh's
+mail store saves them itself.
+"""
 
 from __future__ import annotations
 
@@ -28,11 +33,12 @@ class Numbered(Protocol):
 
 
 class ReplayGuard:
-    """The id of each letter that was handled: its sender, session and number. path: where that is kept.
+    """The set of handled letters, identified by sender, session and number. `path` is its file, if it has one.
 
-    No clock has a part in it: a new letter from a slow clock looks like an old one, and refusing it would lose it.
+    Entries are evicted by count and never by age. A new letter from a sender with a slow clock looks old, and rejecting
+    it would lose it.
 
-    Raises ValueError and OSError if the file cannot be read.
+    Raises ValueError or OSError if the file cannot be read.
     """
 
     def __init__(self, path: Path | None) -> None:
@@ -59,6 +65,8 @@ class ReplayGuard:
             return True
         if not self.marks:
             return False
+
+        # Version 1 stored each session's highest handled number, plus a key for each unhandled letter below it.
         session = f"{sender}/{letter.session.hex()}"
         return letter.number <= self.marks.get(session, (-1, 0.0))[0] and (
             f"{session}/{letter.number}" not in self.marks
@@ -70,7 +78,7 @@ class ReplayGuard:
         return self.merge(key, 1 << bit)
 
     def merge(self, key: bytes, bits: int) -> list[bytes]:
-        """Set bits in a block. Return its key, and that of a block which was forgotten to make room."""
+        """Set bits in a block. Return the changed keys: this block's, and that of any block evicted to make room."""
         bits |= int.from_bytes(self.blocks.pop(key, b""), "little")
         self.blocks[key] = bits.to_bytes((bits.bit_length() + 7) // 8, "little")
         if len(self.blocks) <= _MAX_BLOCKS:
@@ -94,7 +102,8 @@ class ReplayGuard:
             case [1, marks]:
                 self.marks = _marks(marks)
             case [2, dict(blocks), marks] if all(type(key) is type(bitmap) is bytes for key, bitmap in blocks.items()):
-                self.blocks, self.marks = blocks, _marks(marks)
+                self.blocks = blocks
+                self.marks = _marks(marks)
             case [int(version), *_] if version > _VERSION:
                 raise ValueError(f"it has version {version}, and this release reads up to {_VERSION}")
             case _:
@@ -113,6 +122,7 @@ def _block_key(sender: str, session: bytes, block: int) -> bytes:
 
 
 def _marks(table: Any) -> dict[str, tuple[int, float]]:
+    """Validate and return the table of a version 1 file. Raises ValueError."""
     if type(table) is not dict or not all(
         type(key) is str and type(entry) is list and list(map(type, entry)) == [int, float]
         for key, entry in table.items()

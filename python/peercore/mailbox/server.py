@@ -1,4 +1,9 @@
-"""Mailbox: keeps sealed messages in a queue, and delivers them to the clients that are registered."""
+"""`Mailbox`, the server that stores sealed messages until their recipients come online.
+
+It serves four requests: "register", "leave", "key" (look up a recipient's public key) and "put". Each recipient has a
+`Box` of messages and, while it is registered, a task that delivers them one at a time. Public keys are stored in the
+same queue as the messages, so that senders can write to an offline recipient after a restart.
+"""
 
 from __future__ import annotations
 
@@ -53,10 +58,10 @@ class _Client:
     """One allowed peer."""
 
     key: bytes | None = None
-    registration: object = None  # new with each; None while it is away
-    has_returned: bool = False  # since the last delivery began
+    registration: object = None  # a unique token for each registration; None while the client is offline
+    has_returned: bool = False  # it has come back online, so its backlog must be rewound
     wakeup: asyncio.Event = field(default_factory=asyncio.Event)
-    delivering: asyncio.Task[None] | None = None  # ends when it is away
+    delivering: asyncio.Task[None] | None = None  # ends when the client goes offline
 
 
 @monitored
@@ -149,7 +154,7 @@ class Mailbox(Protocol):
             await box.flush()
 
     def on_start(self) -> None:
-        """Look after the queue now and then."""
+        """Start the periodic maintenance of the queue."""
         self._loading = asyncio.Lock()
         self.every(_MAINTAIN_S, self._maintain)
 
@@ -159,7 +164,7 @@ class Mailbox(Protocol):
             self.on_link(peer_id, False)
 
     def on_link(self, peer_id: str, up: bool) -> None:
-        """Take a client for away until it registers again."""
+        """Treat a client whose link has closed as offline until it registers again."""
         if not up and (client := self._clients.get(peer_id)):
             client.registration = None
             client.wakeup.set()
@@ -167,6 +172,7 @@ class Mailbox(Protocol):
     # -- the queue
 
     async def _load(self) -> None:
+        """Open the queue, and restore the clients' keys and backlogs."""
         await self._queue.initialize()
         self._make_private()
         self._clients = {peer_id: _Client() for peer_id in self._clients}
@@ -192,7 +198,7 @@ class Mailbox(Protocol):
         return self._boxes[recipient]
 
     def _make_private(self) -> None:
-        """Release 0.6.0 made the file readable by all, and so does a queue with `compat`."""
+        """Restrict the queue's files to their owner. Release 0.6.0 and a queue with `compat` let everyone read them."""
         if self._queue._url is not None:
             return
         for suffix in ("", "-journal", "-wal", "-shm"):
@@ -206,6 +212,7 @@ class Mailbox(Protocol):
                 logger.warning("Other users can see who writes to whom, because chmod has failed: %s", error)
 
     async def _maintain(self) -> None:
+        """Expire messages and dead letters, and pick up an operator's changes to the queue."""
         try:
             await self._load_once()
             stats = await self._queue.get_stats()
@@ -250,7 +257,7 @@ class Mailbox(Protocol):
             case ["key", str(recipient)]:
                 return [self._key(recipient), self._ttl]
             case ["put", str(recipient), bytes(sealed), float(ttl)] if ttl > 0:
-                self._key(recipient)
+                self._key(recipient)  # raises unless the recipient is allowed and known
                 if len(sealed) > (limit := min(MAX_SEALED_BYTES, self._max_bytes)):
                     raise MessageTooLarge(f"the message takes {len(sealed)} bytes, and the mailbox takes {limit}")
                 await self._box(recipient).put(sender, sealed, min(ttl, self._ttl), self._max_messages, self._max_bytes)
@@ -285,11 +292,11 @@ class Mailbox(Protocol):
         client.wakeup.set()
 
     async def _store_key(self, peer_id: str, key: bytes) -> None:
-        """Store it as a delivered row of no age, which no cleanup deletes."""
+        """Store a public key as a row that is marked as delivered in the far future, so that no cleanup deletes it."""
         row = {"message_id": f"{_KEYS}.{peer_id}", "sender_id": peer_id, "recipient_id": _KEYS}
         row |= {"message_type": REQUEST_TYPE, "status": "delivered", "delivered_at": _NEVER}
         try:
-            await self._queue._delete(row["message_id"])  # one that cannot be read
+            await self._queue._delete(row["message_id"])  # an unreadable row may already have this id
             await self._queue.import_records([{**row, "payload": {"key": key.hex()}}])
         except sqlite3.Error as error:
             if is_disk_full(error):
@@ -328,6 +335,7 @@ class Mailbox(Protocol):
             await box.flush()
 
     async def _deliver(self, peer_id: str, box: Box, mail: Mail) -> None:
+        """Deliver one message, and apply the client's response to the box."""
         client = self._clients[peer_id]
         sealed = await box.read(mail)
         if sealed is None or (registration := client.registration) is None or client.has_returned:
@@ -344,6 +352,7 @@ class Mailbox(Protocol):
             case ["later" | "skip" as word]:
                 box.backlog.failed(mail, clock.uptime(), has_handler=word == "later")
             case _:
+                # Without a valid response the client counts as offline, unless it has registered again meanwhile.
                 mail.interruptions += 1
                 if client.registration is registration:
                     client.registration = None

@@ -1,4 +1,8 @@
-"""A card is a signed text with all that others need to send onion packets to a node."""
+"""Reads and writes cards, the signed strings that give others a node's address and onion key.
+
+Cards pass through untrusted places such as a registry, so each is signed with the node's identity. They expire because
+onion keys rotate. `OnionRouter` writes this node's card, and `Directory` keeps those of other nodes.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +20,8 @@ RELAY = "onion-relay"
 
 CARD_LIFETIME_S = 7200
 
-_PURPOSE = b"peercore onion card 1"
-_HEAD = struct.Struct(">BBI32s32s")
+_PURPOSE = b"peercore onion card 1"  # prefixed to the signed bytes for domain separation
+_HEAD = struct.Struct(">BBI32s32s")  # flags, key number, expiry, onion key, public key; the address follows
 _SIGNATURE_BYTES = 64
 _MAX_ADDRESS_BYTES = 255
 _IS_RELAY = 1

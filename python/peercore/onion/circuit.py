@@ -1,4 +1,9 @@
-"""A circuit is a path on which the relays keep their keys for one sender, so a message needs no key agreement."""
+"""The two ends of a circuit, which carries many messages to one peer without a key agreement for each.
+
+Key agreements are most of an onion packet's cost. On a circuit, the relays keep the keys from the opening packet.
+`Circuit` is the sender's end. It keeps each message until the response arrives, pings a silent path (a *line*), and
+resends on a new line if that one breaks. `InboundCircuit` is the destination's end.
+"""
 
 from __future__ import annotations
 
@@ -26,14 +31,14 @@ CELL: str = _core.CELL_TYPE
 """Type of the messages between nodes that carry a cell, or the id of a circuit that has ended."""
 SESSION_BYTES = 8
 _PING = 0
-"""Number of the frame that is echoed."""
+"""The frame number reserved for pings, which the peer echoes."""
 _MAX_PENDING_BYTES = 8 << 20
 """Bytes of messages that await their response. Further senders wait."""
 _OVERHEAD_BYTES = 8 << 10
 """Added to the size of each message, so that at most about 1000 await responses."""
 _PING_AFTER_S = 1.0
 _LOST_AFTER_S = 3.0
-"""Of silence. Doubles with each line that stays silent: a large message may just take that long."""
+"""The silence after which a line is replaced. It doubles each time, since a large message may just take that long."""
 _MAX_LOST_AFTER_S = 60.0
 _REOPEN_AFTER_S = 0.1
 
@@ -67,20 +72,20 @@ class Circuit:
         self._driver = io_of(self._loop)
         self._open_line = open_line
         self._close_line = close_line
-        self._session = os.urandom(SESSION_BYTES)
+        self._session = os.urandom(SESSION_BYTES)  # the same on every line, so the peer can recognize resent messages
         self._numbers = itertools.count(_PING + 1)
         self._pending: dict[int, _Request] = {}
         self._pending_bytes = 0
         self._waiters = WaitQueue()
         self._room = asyncio.Event()  # wakes the first of them
-        self._expires = math.inf
+        self._expires = math.inf  # when the `_expiry` timer fires
         self._expiry: asyncio.TimerHandle | None = None
-        self._watch: asyncio.TimerHandle | None = None
+        self._watch: asyncio.TimerHandle | None = None  # the next `_check_alive`
         self._busy_since = 0.0  # when the oldest pending message was sent
-        self._silent_lines = 0
+        self._silent_lines = 0  # consecutive lines on which nothing arrived
         self._closed = False
         self._line: _core.CircuitLine | None = open_line(self, self._session)
-        self._opened = self._line.heard
+        self._opened = self._line.heard  # `heard` starts as the line's creation time, and advances on receipt
 
     async def send(self, message_type: str, payload: Any = None, *, timeout: float = 30.0) -> bool:
         """Send a message, and return True once the peer has it. Messages arrive in the order of the calls.
@@ -131,6 +136,7 @@ class Circuit:
     # -- sending
 
     async def _exchange(self, message: dict[str, Any], timeout: float) -> bytes:
+        """Send a message and return the encoded response. While it is in `_pending`, `_renew` can resend it."""
         body = encode(message)
         timeout = read_timeout(timeout)
         if len(body) > MAX_MESSAGE_BYTES:
@@ -190,10 +196,11 @@ class Circuit:
             self._room.set()
 
     def _expire_at(self, when: float) -> None:
-        """One timer serves all messages, since nearly every response comes in time."""
+        """Set the timeout timer. One timer serves all messages, since nearly every response comes in time."""
         if self._expiry is not None:
             self._expiry.cancel()
-        self._expires, self._expiry = when, self._loop.call_at(when, self._expire)
+        self._expiry = self._loop.call_at(when, self._expire)
+        self._expires = when
 
     def _expire(self) -> None:
         now = self._loop.time()
@@ -231,6 +238,7 @@ class Circuit:
             self._watch = self._loop.call_later(_PING_AFTER_S, self._check_alive)
 
     def _renew(self) -> None:
+        """Open a new line and resend the pending messages. If that fails, `_check_alive` tries again."""
         self._drop_line()
         try:
             self._line = self._open_line(self, self._session)
@@ -246,7 +254,8 @@ class Circuit:
 
     def _drop_line(self) -> None:
         if self._line is not None:
-            line, self._line = self._line, None
+            line = self._line
+            self._line = None
             line.close()
             self._close_line(line)
 

@@ -1,4 +1,9 @@
-"""The circuits of one node: those that it opened, those that others opened to it, and those that it relays."""
+"""Sets up and tears down a node's circuits: those that it opens, accepts or relays.
+
+Cells are too frequent to handle in Python, so the native ``CircuitCarrier`` forwards and decrypts them. This module
+handles the rest for `OnionRouter`: opening packets, end notices, complete incoming frames, and idle timeouts. A circuit
+has a different id on each link, so it is identified here by the neighbour's peer id and that id.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +30,7 @@ _MAX_INBOUND = 10_000
 _MAX_IDLE_S = 300.0
 _IDLE_CHECK_S = 60.0
 
-Hop = tuple[bytes, int, bytes, int]
+Hop = tuple[bytes, int, bytes, int]  # peer id, onion key number, onion key, delay in milliseconds
 
 
 class Kind:
@@ -55,7 +60,7 @@ class Circuits:
         self._reach = reach
         self._soon = soon
         self._is_relay = is_relay
-        self._own: dict[tuple[str, int], tuple[Circuit, Callable[[], None]]] = {}
+        self._own: dict[tuple[str, int], tuple[Circuit, Callable[[], None]]] = {}  # the callable ends `expect`
         self._open: WeakSet[Circuit] = WeakSet()  # with those that have no line at the moment
         self._inbound: OrderedDict[tuple[str, int], InboundCircuit] = OrderedDict()  # least recently used first
         self.counts = Counter(circuits_opened=0, circuits_accepted=0, circuits_extended=0, circuits_broken=0)
@@ -86,7 +91,7 @@ class Circuits:
         return line
 
     def close(self, line: _core.CircuitLine) -> None:
-        """End one of them, and tell its relays."""
+        """End a line that this node opened, and notify its relays."""
         self._release(line.neighbour, line.id)
         self._send_end(line.neighbour, line.id)
 
@@ -97,11 +102,12 @@ class Circuits:
         return circuit
 
     def stop(self) -> None:
-        """End all of them."""
+        """Close all circuits that this node opened."""
         for circuit in list(self._open):
             circuit.close()
 
     def _begin_at(self, peer_id: str, circuit_id: int, packet: bytes) -> None:
+        """Send an opening packet to the next hop, and end the circuit if that hop is unreachable."""
         if not self._protocol.send_nowait(peer_id, OPENING, circuit_id.to_bytes(ID_BYTES, "big") + packet):
             raise SendQueueFull(f"cannot open a circuit: the send queue for the peer {peer_id} is full")
         self._protocol.if_unreachable(peer_id, lambda: self._on_end(peer_id, circuit_id))
@@ -117,6 +123,7 @@ class Circuits:
                 self._send_end_soon(message.sender, circuit_id)
 
     def _begin(self, sender: str, circuit_id: int, opened: tuple[int, int, bytes, bytes, Any]) -> bool:
+        """Accept or extend a circuit as its decrypted opening packet instructs. Return False to reject it."""
         kind, _, next_id, rest, keys = opened
         if keys is None or (sender, circuit_id) in self._inbound:
             return False
@@ -132,6 +139,8 @@ class Circuits:
             self._inbound[sender, circuit_id] = InboundCircuit(line, rest, self._inbox.take_message)
             self.counts["circuits_accepted"] += 1
             return True
+
+        # This node is a relay on the path: extend the circuit under a new id.
         following = next_id.hex()
         following_id = _draw_id()
         if not self._is_relay or not self.carrier.relay(sender, circuit_id, following, following_id, keys):
@@ -156,7 +165,7 @@ class Circuits:
                 self._send_end(message.sender, circuit_id)
 
     def _take_frames(self, frames: list[tuple[str, int, int, bytes | None]]) -> None:
-        """Handle the frames that are not responses. No body: the circuit has broken."""
+        """Handle the frames that are not responses. A body of None means that the circuit has broken."""
         for peer_id, circuit_id, number, body in frames:
             inbound = self._inbound.get((peer_id, circuit_id))
             if body is None:
@@ -169,6 +178,7 @@ class Circuits:
                 inbound.take(number, body)
 
     def _on_end(self, sender: str, circuit_id: int) -> None:
+        """Tear down a circuit that has ended on one link. A relay passes the notice on to its other neighbour."""
         own = self._release(sender, circuit_id)
         inbound = self._inbound.pop((sender, circuit_id), None)
         if own is not None:

@@ -1,4 +1,8 @@
-"""Splits messages and responses into the contents of onion packets, and reassembles them."""
+"""Splits messages and responses into pieces that fit onion packets, and reassembles them.
+
+Packets have a limited size, and may arrive out of order, twice or never. Each piece therefore names its message, its
+index and the number of pieces. Senders are anonymous, so the memory for incomplete messages has one shared limit.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +12,15 @@ from collections import OrderedDict
 from peercore import _core
 from peercore.node.errors import MessageTooLarge
 
-_HEAD = struct.Struct(">16sHH")
+_HEAD = struct.Struct(">16sHH")  # message id, piece index, piece count
 ID_BYTES = 16
 PIECE_ROOM: int = _core.ONION_ROOM - _HEAD.size
-"""Bytes of a message that the largest packet takes."""
+"""The number of message bytes that fit in the largest packet."""
 BLOCK_BYTES: int = _core.ONION_BLOCK_BYTES
-"""Of a reply block."""
+"""The size of a reply block."""
 MAX_PIECES = 64
 MAX_MESSAGE_BYTES = MAX_PIECES * PIECE_ROOM
-"""2 MB."""
+"""About 2 MB."""
 _PIECE_COST = 500
 """Counted for each piece, so that empty ones cannot fill the memory."""
 
@@ -38,9 +42,9 @@ class Assembly:
         self._unfinished: OrderedDict[bytes, dict[int, bytes]] = OrderedDict()
 
     def add(self, content: bytes) -> tuple[bytes, bytes] | None:
-        """Take a packet's content; return id and body of the message that it completes.
+        """Add a packet's content. Return the message's id and body if it is now complete, and otherwise None.
 
-        Raises ValueError for what `cut` cannot have made.
+        Raises ValueError if the content is malformed.
         """
         if len(content) < _HEAD.size:
             raise ValueError("an onion packet's content is too short")

@@ -1,4 +1,9 @@
-"""The known cards, and the choice of relays."""
+"""Keeps the cards of other nodes, and chooses the relays of a path for `OnionRouter`.
+
+Whoever controls several relays of a path may be able to link its sender and destination. Relays are therefore chosen at
+random, with different operators and networks where possible. Cards come from the application, which is trusted, or from
+a registry, which is not.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +42,7 @@ _MAX_REFRESH_S = 0.1
 class Directory:
     """The cards that a node knows: given to it, or found in a registry.
 
-    clock: seconds since the epoch. draw: what chooses the relays.
+    `clock` returns seconds since the epoch. `draw` is the random generator that chooses relays.
     """
 
     def __init__(self, own_id: str, clock: Callable[[], float] = time.time, draw: random.Random | None = None) -> None:
@@ -46,16 +51,16 @@ class Directory:
         self._draw = draw or random.SystemRandom()
         self._cards: dict[str, Card] = {}
         self._operators: dict[str, str] = {}  # peer id -> who runs it, if the caller said so
-        self._read: set[tuple[str, str]] = set()  # what a registry had, be it good or bad: not to be read again
+        self._read: set[tuple[str, str]] = set()  # (card, endpoint) pairs already verified, whether valid or not
         self._refreshed_at = float("-inf")
         self.registry: DistributedRegistry | None = None
 
     def learn(self, card: Card, *, trusted: bool = False, operator: str = "") -> None:
         """Keep a card, unless a later one of that node is known.
 
-        trusted: it may name a Unix socket. An untrusted card could point at any socket of this machine.
-        operator: who runs the node; "" leaves what is known of that. Raises ValueError for a card that claims to be
-        good for more than two hours, and when there are too many.
+        Only a `trusted` card may name a Unix socket, since it could point at any socket on this machine. `operator`
+        names who runs the node; an empty string keeps the known name. Raises ValueError if the card claims to be valid
+        for more than two hours, or if there are too many cards.
         """
         self._keep(card, (*_REMOTE, "unix") if trusted else _REMOTE, replaces_later=False)
         if operator:
@@ -93,11 +98,10 @@ class Directory:
         suspected: Collection[str] = (),
         weights: Mapping[str, float] = MappingProxyType({}),
     ) -> list[Card]:
-        """Return relays for a path, `without` those nodes and this one.
+        """Return `count` random relays, excluding this node and those in `without`. Raises TooFewRelays.
 
-        Each is as likely as another, or by its weight, which is 1 for those that have none. As far as there are enough,
-        they have different operators and are in different networks, or at least on different hosts, and none of them is
-        `suspected`. Raises TooFewRelays.
+        A relay's probability is proportional to its weight, which defaults to 1. If there are enough relays, none is
+        `suspected`, and they have different operators and networks, or at least different hosts.
         """
         found = self._relays(without)
         if len(found) < count:
@@ -108,13 +112,19 @@ class Directory:
         good = [card for card in found if card.peer_id not in suspected]
         bad = [card for card in found if card.peer_id in suspected]
         places: set[str] = set()
-        # In a network of its own, on a host of its own, neither or run by the same; and the same of the suspected.
+        # Sort the drawn relays into tiers, best first: 0 is in a new network, 1 shares a network with an earlier relay,
+        # and 2 shares a host or an operator. Tiers 3 to 5 are the same for suspected relays.
         apart: list[list[Card]] = [[] for _ in range(6)]
         for card in chain(self._drawn(good, weights), self._drawn(bad, weights)):
             host = _host_of(card.address)
             network = _network_of(host)
             operator = f"operator {self._operators.get(card.peer_id, card.peer_id)}"
-            alike = 2 if operator in places or host in places else 1 if network in places else 0
+            if operator in places or host in places:
+                alike = 2
+            elif network in places:
+                alike = 1
+            else:
+                alike = 0
             apart[alike + 3 * (card.peer_id in suspected)].append(card)
             places |= {network, host, operator}
             if len(apart[0]) == count:
@@ -122,7 +132,7 @@ class Directory:
         return list(chain(*apart))[:count]
 
     def _drawn(self, cards: list[Card], weights: Mapping[str, float]) -> Iterator[Card]:
-        """Take cards out of a list by their weights, until none is left. Lazy, so undrawn ones cost nothing."""
+        """Remove and yield cards in weighted random order, by rejection sampling. Undrawn cards cost nothing."""
         max_weight = max(weights.values(), default=1.0)
         while cards:
             place = self._draw.randrange(len(cards))
@@ -143,6 +153,7 @@ class Directory:
         return cards
 
     def _relays(self, without: Collection[str]) -> list[Card]:
+        """Return the usable relays, after refreshing them from the registry if that is due."""
         now = self._clock()
         if self.registry is not None and not 0 <= now - self._refreshed_at < _REFRESH_AFTER_S:
             self._refreshed_at = now
@@ -157,7 +168,7 @@ class Directory:
         ]
 
     def _read_entry(self, entry: RegistryEntry) -> bool:
-        """Take the card that an entry has; whether there was something new."""
+        """Learn the cards in a registry entry, and return whether any had not been read before."""
         before = len(self._read)
         for text in entry.capabilities:
             if not text.startswith(PREFIX) or (text, entry.endpoint) in self._read:
@@ -184,7 +195,7 @@ class Directory:
 
 
 def _host_of(address: str) -> str:
-    """Return the host of an address, all of it if there is none."""
+    """Return the host of an address, or the whole address if it has no host."""
     try:
         return parse_url(address).server_name or address
     except ValueError:
@@ -192,9 +203,9 @@ def _host_of(address: str) -> str:
 
 
 def _network_of(host: str) -> str:
-    """Return the part of an IP address that mostly stands for one operator; of a name, the name.
+    """Return an IP address's network, as an estimate of who operates it. A host name is returned unchanged.
 
-    /16 and /32 are what Tor takes for that.
+    The prefix lengths, /16 for IPv4 and /32 for IPv6, are those that Tor uses.
     """
     try:
         address = ip_address(host)

@@ -1,4 +1,9 @@
-"""Delivers the messages that arrive over relays: each once, however often it is sent."""
+"""Delivers incoming onion messages to the node's handlers, once each, and sends the responses.
+
+A sender that gets no response resends its message with the same id over another path. The inbox remembers recent ids
+and caches their responses, so a duplicate is answered without running the handler again. `OnionRouter` calls `take` for
+packets, and circuits call `take_message`.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +27,8 @@ RECEIPT = "receipt"
 ANSWER = "answer"
 """The keys under which a one-way message and a request have their reply blocks."""
 _MAX_REMEMBERED = 50_000
-_MAX_RESPONSE_BYTES = 16 << 20
-_SMALL_RESPONSE_BYTES = 64
+_MAX_RESPONSE_BYTES = 16 << 20  # the total size of cached responses
+_SMALL_RESPONSE_BYTES = 64  # responses up to this size do not count towards that total
 _MAX_RETURN_PATHS = 16
 """The newest return paths that are kept for a message while it is handled: a peer may repeat it without end."""
 _FORGOTTEN = encode({"failure": "the response has been sent and is not kept any more"})
@@ -77,8 +82,8 @@ class _Handled:
 class Inbox:
     """Gives messages to the node's handlers and sends the responses.
 
-    forward: sends a packet to a peer. link_only: types of messages that only links may bring: a packet in a packet
-    would go over more relays than there may be.
+    `forward` sends a packet to a peer. `link_only` lists the message types that are rejected inside an onion message,
+    because nesting packets would bypass the limit on a path's length.
     """
 
     def __init__(
@@ -99,7 +104,7 @@ class Inbox:
         self.counts = Counter(delivered=0, repeated=0, unreadable=0)
 
     def take(self, content: bytes) -> None:
-        """Take what a packet brought."""
+        """Add a packet's decrypted content, and deliver the message if it is complete."""
         try:
             whole = self._pieces.add(content)
             if whole is None:
@@ -128,7 +133,7 @@ class Inbox:
             self._deliver(message_id, decoded, respond)
 
     def _repeat(self, message_id: bytes, respond: Respond) -> None:
-        """Respond again: the first response was lost."""
+        """Answer a duplicate from the cache, or remember its return path if the handler is still running."""
         self.counts["repeated"] += 1
         handled = self._handled[message_id]
         if handled.response is None:
@@ -176,6 +181,7 @@ class Inbox:
         return True
 
     def _keep(self, handled: _Handled, size: int) -> None:
+        """Account for a cached response. Over the limit, the oldest are replaced by an error, but their ids stay."""
         self._kept.append(handled)
         self._response_bytes += size
         while self._response_bytes > _MAX_RESPONSE_BYTES:
@@ -184,6 +190,7 @@ class Inbox:
             oldest.response = _FORGOTTEN
 
     def _send(self, message_id: bytes, blocks: list[bytes], response: bytes) -> None:
+        """Send a response with one piece per reply block, or an error if the blocks are too few."""
         if len(response) > len(blocks) * PIECE_ROOM:
             response = encode({"failure": f"the response has {len(response)} bytes, more than `max_answer`"})
         for block, piece in zip(blocks, cut(message_id, response), strict=False):

@@ -1,4 +1,9 @@
-"""Reports an undeliverable packet to its sender, hop by hop along the way that it came."""
+"""Reports an undeliverable packet to its sender, so that it can retry without waiting for a timeout.
+
+A relay does not know the sender. Each relay therefore remembers briefly which incoming packet became which outgoing
+one, and the report travels back hop by hop. `OnionRouter` calls `expect` as a sender, and `note_hop` and `report` as a
+relay.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,7 @@ from peercore.node.base_protocol import BaseProtocol
 from peercore.node.errors import NodeError
 
 TYPE = "peercore.onion.lost"
-"""Of these reports; the payload is a packet's mark."""
+"""The message type of loss reports. The payload is a packet's mark."""
 
 MARK = slice(33, 49)
 """What identifies a packet on one link: the MAC of its routing, which differs on every link."""
@@ -34,6 +39,8 @@ class Losses:
 
     def __init__(self, protocol: BaseProtocol) -> None:
         self._protocol = protocol
+
+        # Two generations of (next hop, mark) -> the function to call if that packet is lost.
         self._newer: dict[tuple[str, bytes], Callable[[], object]] = {}
         self._older: dict[tuple[str, bytes], Callable[[], object]] = {}
         self._draw: random.Random = random.SystemRandom()
@@ -57,7 +64,7 @@ class Losses:
         return lost
 
     def note_hop(self, peer_id: str, packet: bytes, sender: str, came: bytes) -> None:
-        """Remember that what a peer gets is what came from `sender` with the mark `came`."""
+        """Remember that `packet`, forwarded to `peer_id`, arrived from `sender` with the mark `came`."""
         self._remember(peer_id, packet[MARK], functools.partial(self._send_report, sender, came))
 
     def report(self, peer_id: str, marks: Iterable[bytes]) -> int:
@@ -94,5 +101,6 @@ class Losses:
             self._newer[peer_id, mark] = on_lost
 
     def _age(self) -> None:
-        """Which packet came from where is sensitive, so it is kept no longer than needed."""
-        self._older, self._newer = self._newer, {}
+        """Drop the older generation. It could be used to trace packets, so it is kept no longer than needed."""
+        self._older = self._newer
+        self._newer = {}

@@ -1,4 +1,4 @@
-"""What a handler is given for a message that came over onion relays."""
+"""The message object that `Inbox` passes to handlers. It mirrors `peercore.Message`, so one handler serves both."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Cover traffic: a node's own packets leave at times that do not reveal whether it has messages."""
+"""Cover traffic, which hides from an observer when a node has messages to send.
+
+After `OnionRouter.keep_pace`, the node's own packets wait in a queue and leave at random times. If the queue is empty
+at such a time, a dummy packet leaves instead.
+"""
 
 from __future__ import annotations
 
@@ -11,17 +15,16 @@ from peercore.node.errors import SendQueueFull
 
 MAX_WAITING = 1000
 _MAX_RATE = 1000.0
-"""Packets a second: 32 MB."""
+"""The highest rate in packets per second, which is 32 MB per second."""
 
 Send = Callable[[str, bytes], None]
 
 
 class Pace:
-    """Sends a packet `rate` times a second on average: the next one that waits, or what `make_cover` gives.
+    """Sends `rate` packets per second on average: the next queued one, or else one from `make_cover`.
 
-    The times between are drawn from an exponential distribution, so that none tells anything about the next. send:
-    given a peer id and a packet. Belongs to the running event loop. Source: Piotrowska et al., "The Loopix Anonymity
-    System", 2017.
+    The intervals are exponentially distributed, so none reveals anything about the next (Piotrowska et al., "The Loopix
+    Anonymity System", 2017). `send` takes a peer id and a packet. The object belongs to the running event loop.
     """
 
     def __init__(self, rate: float, send: Send, make_cover: Callable[[], tuple[str, bytes] | None]) -> None:
@@ -30,6 +33,8 @@ class Pace:
         self.rate = rate
         self._send = send
         self._make_cover = make_cover
+
+        # Each item is a peer id, a packet, the future of its `add` call, and whether it is that call's last packet.
         self._waiting: deque[tuple[str, bytes, asyncio.Future[None], bool]] = deque()
         self._loop = asyncio.get_running_loop()
         self._timer = self._wait()
@@ -65,7 +70,7 @@ class Pace:
             self._send(*cover)
 
     def _send_next(self) -> bool:
-        """Return False when nothing waits that is still wanted."""
+        """Send the next packet that was not cancelled. Return False if there is none."""
         while self._waiting:
             peer_id, packet, sent, is_last = self._waiting.popleft()
             if not sent.cancelled():

@@ -1,4 +1,9 @@
-"""Which relays to avoid and which are fast, judged by the responses that came back over them."""
+"""Tracks which relays to avoid and which are fast, for the router's choice of paths.
+
+A sender cannot see which relay lost a message, so a timeout makes the whole path suspect. A response clears every relay
+that it passed through, which soon narrows the suspicion to the faulty one. Relays that this node cannot reach itself
+are tracked separately, because that failure is certain, while suspicion can at times fall on all relays.
+"""
 
 from __future__ import annotations
 
@@ -13,28 +18,22 @@ _MAX_RELAYS = 10_000
 
 @dataclass
 class _Record:
-    """proven: when the last message left that came back over this relay. suspected_until, away_until, all on the loop's
-    clock. latency: seconds that messages over it took, a moving mean; 0.0 while there were none."""
+    """The observations of one relay."""
 
-    proven: float = -math.inf
+    proven: float = -math.inf  # the send time of the latest message that got a response over this relay
     suspected_until: float = -math.inf
-    away_until: float = -math.inf
-    latency: float = 0.0
+    away_until: float = -math.inf  # it counts as unreachable until then
+    latency: float = 0.0  # the moving average of round trips over it in seconds; 0.0 without samples
 
 
 class RelayStats:
-    """Times are on one monotonic clock.
-
-    Of a path that brought nothing back any relay may be the cause. Those over which later messages did come back are
-    not, so that with some traffic suspicion soon falls on the right one. Which relays this node itself cannot reach is
-    known for certain, and is kept apart: suspicion may fall on all the others at times.
-    """
+    """The observations of all relays. All times are on the event loop's monotonic clock."""
 
     def __init__(self) -> None:
         self._records: dict[str, _Record] = {}
 
     def responded(self, relays: Iterable[str], sent: float, latency: float | None = None) -> None:
-        """Note that a message came back over these. latency: seconds, if they say something about the relays."""
+        """Record a response over these relays. Give `latency`, in seconds, only if it reflects their speed."""
         for peer_id in relays:
             record = self._record(peer_id)
             record.proven = max(record.proven, sent)
@@ -43,7 +42,7 @@ class RelayStats:
                 record.latency += (latency - record.latency) / 8 if record.latency else latency
 
     def timed_out(self, relays: Iterable[str], sent: float, now: float) -> None:
-        """Note that nothing has come back over these."""
+        """Suspect the relays of an unanswered message, except those that have since carried another successfully."""
         for peer_id in relays:
             record = self._record(peer_id)
             if record.proven < sent:
@@ -52,7 +51,8 @@ class RelayStats:
     def unreached(self, peer_id: str, now: float) -> bool:
         """Note that this node could make no link with a relay. Return whether that is new."""
         record = self._record(peer_id)
-        before, record.away_until = record.away_until, now + SUSPECT_S
+        before = record.away_until
+        record.away_until = now + SUSPECT_S
         return before <= now
 
     def away(self, now: float) -> set[str]:
@@ -64,9 +64,9 @@ class RelayStats:
         return {peer_id for peer_id, record in self._records.items() if record.suspected_until > now}
 
     def weights(self, favour: float) -> dict[str, float]:
-        """Return how likely relays are to be drawn beside one that is not in here: quick ones more, slow ones less.
+        """Return selection weights, inversely proportional to latency. A median or unlisted relay has the weight 1.
 
-        The largest is at bound `favour` times the smallest.
+        The largest weight is at most `favour` times the smallest.
         """
         if favour <= 1:
             return {}

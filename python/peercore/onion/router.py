@@ -1,4 +1,9 @@
-"""Onion routing sends, forwards and receives messages over relays. A node offers it as ``node.onion``."""
+"""`OnionRouter`, available as ``node.onion``, which acts as sender, relay and destination of onion packets.
+
+Any relay can fail, and the sender cannot see which one did. `_exchange` therefore resends a message over new paths
+until a response arrives. `_receive` removes one layer from each incoming packet, and then forwards it, delivers it, or
+matches it to a pending request. The router also rotates the node's onion key and keeps its card published.
+"""
 
 from __future__ import annotations
 
@@ -39,15 +44,15 @@ if TYPE_CHECKING:
     from peercore.registry.distributed import DistributedRegistry
 
 TYPE = "peercore.onion"
-"""Of the messages between nodes; the payload is a packet."""
+"""The type of the node messages whose payload is an onion packet."""
 
 KEY_LIFETIME_S = 3600
-"""After this a node draws a new key. It takes packets for the two before it as well."""
-_MAX_PACKETS_PER_KEY = 3_000_000
+"""The interval of key rotation. A node also accepts packets for its two previous keys."""
+_MAX_PACKETS_PER_KEY = 3_000_000  # bounds the memory for replay detection, which remembers each packet of a key
 _HEARTBEAT_S = 45
-_BEATS_PER_CARD = 40
+_BEATS_PER_CARD = 40  # the card is renewed every 30 minutes
 _KEY_CHECK_S = 60
-_PAUSE_S = 0.01
+_PAUSE_S = 0.01  # the base of the backoff after a reported loss
 _MAX_DELAYED_BYTES = 64 << 20
 _COVER_HOPS = 3
 
@@ -87,7 +92,7 @@ class OnionRouter:
         self._is_relay = is_relay
         self._codec = _core.OnionCodec()
         self._key_drawn = time.monotonic()
-        self._key_announced = -1
+        self._key_announced = -1  # the number of the key in the published card
         self._directory = Directory(node.peer_id)
         self._announces = False
         self._own_endpoint: str | None = None  # in the registry, unless the application has registered the node
@@ -95,19 +100,19 @@ class OnionRouter:
         self._inbox = Inbox(self._codec, protocol, self._send_own, frozenset({TYPE, OPENING, CELL, LOST}))
         self._losses = Losses(protocol)
         self._circuits = Circuits(protocol, self._codec, self._inbox, self._reach, self._losses.soon, is_relay)
-        self._return_paths: dict[bytes, ReturnPath] = {}
-        self._undo: dict[bytes, list[Callable[[], object]]] = {}  # by the mark of a packet whose response is awaited
-        self._card_addresses: dict[str, str] = {}  # that the node was given from cards
+        self._return_paths: dict[bytes, ReturnPath] = {}  # by reply block id
+        self._undo: dict[bytes, list[Callable[[], object]]] = {}  # packet mark -> its `PendingResponse.undo`
+        self._card_addresses: dict[str, str] = {}  # peer id -> the address that `_reach` last took from its card
         self._relay_stats = RelayStats()
         self.favour = 1.0
-        """How many times as often quick relays may be drawn as slow ones (float). 1.0, the default: all are alike.
+        """How many times as often fast relays may be chosen as slow ones (float). The default of 1.0 favours none.
 
-        What is known of their speed are the times of confirmed messages that went over them.
+        A relay's speed is estimated from the round trips of confirmed messages.
         """
         self._delayed_bytes = 0
         self._pace: Pace | None = None
-        self._packets_per_s: float | None = None  # also while the node is stopped, and keeps none
-        self._cover = os.urandom(ID_BYTES)
+        self._packets_per_s: float | None = None  # survives a stop, so that `start` can resume pacing
+        self._cover = os.urandom(ID_BYTES)  # the content by which this node recognizes its returning cover packets
         self._counts = Counter(
             packets_sent=0, unreachable=0, not_a_relay=0, crowded_out=0, late=0, cover_sent=0, cover_returned=0
         )
@@ -190,6 +195,7 @@ class OnionRouter:
             self._upkeep = self._protocol.spawn(self._keep_announced())
 
     async def _announce(self, registry: DistributedRegistry) -> None:
+        """Publish a new card in this node's registry entry, preserving what the application has put there."""
         own_id = self._node.peer_id
         entry = registry.get_entry(own_id)
         address = self._address
@@ -203,7 +209,7 @@ class OnionRouter:
         if entry is None or endpoint == self._own_endpoint:
             endpoint = self._own_endpoint = address
         others = [text for text in known if text != RELAY and not text.startswith(PREFIX)]
-        # An entry that says where the node is leaves more room for it than a card has in a capability.
+        # A capability has little room, so the card omits the address if the entry's endpoint provides it.
         card = self._card("" if endpoint == address or self._is_public_endpoint(endpoint) else address)
         self._key_announced = self._codec.key[0]
         await registry.register_local(own_id, name, endpoint, [*others, card, *[RELAY] * self._is_relay])
@@ -214,9 +220,9 @@ class OnionRouter:
         return is_wildcard(listener) and not is_wildcard(endpoint) and _core.Node.is_address(endpoint)
 
     async def _keep_announced(self) -> None:
-        """An entry expires without a heartbeat, and a card with its key."""
+        """Send heartbeats to keep the registry entry alive, and renew the card when it or its key gets old."""
         for beat in itertools.count():
-            await asyncio.sleep(_HEARTBEAT_S if beat else 0)  # the first one at once: it may have been away for long
+            await asyncio.sleep(_HEARTBEAT_S if beat else 0)  # the first is immediate, in case of a long stop
             registry = self._directory.registry
             if registry is None or not self._announces:
                 self._upkeep = None
@@ -255,6 +261,7 @@ class OnionRouter:
         return next(iter(advertised(self._node.addresses[:1])), "")
 
     def _keep_key_fresh(self) -> None:
+        """Rotate the onion key if it is too old or has opened too many packets."""
         now = time.monotonic()
         if now - self._key_drawn >= KEY_LIFETIME_S or self._codec.packets_seen >= _MAX_PACKETS_PER_KEY:
             self._codec.add_key()
@@ -379,10 +386,10 @@ class OnionRouter:
         """
         route = Route(self._directory.find(destination), hops, path, 0.0)
         now = asyncio.get_running_loop().time
-        before = list[str]()
+        before = list[str]()  # the relays of the previous line
 
         def open_line(circuit: Circuit, session: bytes) -> _core.CircuitLine:
-            if before and before[0] not in self._node.links:  # another one is asked for when one has failed
+            if before and before[0] not in self._node.links:  # a further line means that the previous one failed
                 self._relay_stats.unreached(before[0], now())
             else:
                 self._relay_stats.timed_out(before, now(), now())
@@ -415,15 +422,19 @@ class OnionRouter:
             self._pace.stop()
         self._pace = pace
         self._packets_per_s = packets_per_s
-        self._codec.alike = pace is not None
+        self._codec.alike = pace is not None  # pad all packets to the largest size
 
     async def _exchange(self, route: Route, message: dict[str, Any], kind: str, blocks: int, timeout: float) -> bytes:
-        """Send a message with reply blocks, over one path after the other, until something comes back."""
+        """Send a message over one path after another until a response arrives, and return the encoded response.
+
+        `kind` is RECEIPT or ANSWER, and `blocks` is the number of reply blocks to enclose. The blocks of earlier
+        attempts stay valid, so a slow response still counts.
+        """
         loop = asyncio.get_running_loop()
         end = loop.time() + timeout
         first_wait = route.retry_after + (0.0 if self._pace is None else 2 * self._pace.delay)
         timeouts = losses = 0
-        timed = kind == RECEIPT and not route.delay and self._pace is None
+        timed = kind == RECEIPT and not route.delay and self._pace is None  # otherwise latency is not due to the relays
         message_id = os.urandom(ID_BYTES)
         response = PendingResponse()
         return_paths = dict[bytes, ReturnPath]()
@@ -433,11 +444,14 @@ class OnionRouter:
             while (left := end - (sent := loop.time())) > 0:
                 if not self._protocol.running:
                     raise NodeClosed("the node is not running: use `async with node`, or await node.start()")
+
+                # Choose a path, and make reply blocks for it.
                 relays = self._relays(route)
                 given = []
                 there = {card.peer_id for card in relays}
                 for _ in range(blocks):
-                    block_id, back = os.urandom(32), self._back(route, relays)
+                    block_id = os.urandom(32)
+                    back = self._back(route, relays)
                     path = [*(hop_of(card, route.delay) for card in back), self._own_hop]
                     block, keys = self._codec.make_reply_block(path, block_id)
                     both = there | {card.peer_id for card in back}
@@ -445,6 +459,8 @@ class OnionRouter:
                         response, keys, both, sent, timed
                     )
                     given.append(block)
+
+                # Send the packets.
                 packets = self._packets(route, relays, message_id, {**message, kind: given})
                 lost = self._losses.expect(relays[0].peer_id, packets)
                 for packet in packets:
@@ -454,6 +470,8 @@ class OnionRouter:
                 if relays[0].peer_id not in expecting:
                     with contextlib.suppress(NodeError):  # its address is unknown
                         expecting[relays[0].peer_id] = self._protocol.expect(relays[0].peer_id)  # `_back` ends there
+
+                # Wait for the response, a loss report or the retry timeout.
                 outcomes: list[asyncio.Future[Any]] = [response.body, lost]
                 retry_after = backoff_delay(timeouts, first_wait, math.inf)
                 await asyncio.wait(outcomes, timeout=min(retry_after, left), return_when=asyncio.FIRST_COMPLETED)
@@ -461,10 +479,12 @@ class OnionRouter:
                     first = relays[0].peer_id
                     if first not in self._node.links and self._relay_stats.unreached(first, loop.time()):
                         continue  # none of the others is to blame
-                    losses += 1  # a relay may report one every time
+                    losses += 1  # back off, since a relay may report a loss every time
                     await asyncio.wait([response.body], timeout=backoff_delay(losses, _PAUSE_S, left))
                 if response.body.done():
                     return response.body.result()
+
+                # The attempt has failed, so avoid its relays in the next one.
                 for block_id in return_paths.keys() & self._return_paths.keys():
                     self._relay_stats.timed_out(return_paths[block_id].relays, return_paths[block_id].sent, loop.time())
                 timeouts += not lost.done()
@@ -485,6 +505,7 @@ class OnionRouter:
         return [self._codec.write(path, piece) for piece in cut(message_id, encode(message))]
 
     def _relays(self, route: Route) -> list[Card]:
+        """Return the relays for one attempt: the caller's fixed path, or a new random one."""
         destination = route.destination.peer_id
         if route.path is not None:
             try:
@@ -499,6 +520,7 @@ class OnionRouter:
         return self._choose(route.hops, {destination})
 
     def _choose(self, count: int, without: set[str]) -> list[Card]:
+        """Choose random relays, using recently unreachable ones only if there are too few others."""
         now = asyncio.get_running_loop().time()
         weights = self._relay_stats.weights(self.favour)
         suspected = self._relay_stats.suspected(now)
@@ -508,10 +530,10 @@ class OnionRouter:
             return self._directory.choose(count, without, suspected, weights)
 
     def _back(self, route: Route, relays: list[Card]) -> list[Card]:
-        """Return the relays of a path from the destination to this node.
+        """Return the relays of a return path from the destination to this node.
 
-        It ends over the relay that the message goes to first: that one has a link to here, whether others can make one
-        or not, and knows no more than before.
+        It ends at the first relay of the forward path. That relay has a link to this node even if others cannot dial
+        it, and it already knows this node.
         """
         if route.path is not None:
             return relays[::-1]
@@ -534,12 +556,13 @@ class OnionRouter:
     # -- receiving
 
     def _receive(self, messages: list[Any]) -> None:
+        """Remove one layer from each packet, and follow the instruction in it."""
         self._keep_key_fresh()
         for message in messages:
             opened = self._codec.open(message.payload if type(message.payload) is bytes else b"")
             if opened is None:
-                continue  # it has been counted
-            kind, delay_ms, slot_id, rest, _ = opened
+                continue  # the codec has counted the rejection
+            kind, delay_ms, slot_id, rest, _ = opened  # `slot_id` is the next hop's peer id, or a reply block's id
             if kind == Kind.DELIVER and rest == self._cover:
                 self._counts["cover_returned"] += 1
             elif kind == Kind.DELIVER:
@@ -566,6 +589,7 @@ class OnionRouter:
                 returning.response.add(content)
 
     def _pass_on(self, peer_id: str, packet: bytes, sender: str, came: bytes) -> None:
+        """Relay a packet that arrived from `sender` with the mark `came`."""
         self._losses.note_hop(peer_id, packet, sender, came)
         self._forward(peer_id, packet)
 
@@ -613,7 +637,7 @@ class OnionRouter:
             self._losses.report(peer_id, marks[sent:])
 
     def _reach(self, peer_id: str) -> None:
-        """Let the node know where a peer is, if its card says so, and follow a peer whose next card says otherwise."""
+        """Give the node a peer's address from its card, and update it when a newer card has a different one."""
         before = self._card_addresses.get(peer_id)
         if peer_id not in self._node.peers or (before is not None and self.knows(peer_id)):
             address = self._directory.find(peer_id).address

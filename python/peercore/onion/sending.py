@@ -1,4 +1,8 @@
-"""The route of one onion message, and its pending response."""
+"""The sender's state for one onion message, which `OnionRouter` keeps across retries.
+
+A message has one `Route` and one `PendingResponse`. Each attempt adds a `ReturnPath` per reply block, and all of them
+lead to the same pending response, so it does not matter which attempt is answered.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ MAX_DELAY_S = 60
 
 @dataclass(frozen=True)
 class Route:
-    """How a message is to travel."""
+    """The routing options of a message, as given to `OnionRouter.send`."""
 
     destination: Card
     hops: int
@@ -32,20 +36,20 @@ class Route:
 
     @property
     def retry_after(self) -> float:
-        """Seconds without a response after which a message is sent again: three times what delays take on average."""
+        """The seconds before the first retry. It allows for three times the relays' mean delay in both directions."""
         relays = self.hops if self.path is None else len(self.path)
         return RETRY_AFTER_S + 3 * 2 * relays * self.delay
 
 
 @dataclass(frozen=True)
 class ReturnPath:
-    """One reply block. `relays` are those of both directions; `timed`: whether its latency is down to them."""
+    """What the sender keeps for one reply block, to decrypt the response and to rate the relays."""
 
     response: PendingResponse
     keys: _core.ReplyKeys
-    relays: set[str]
-    sent: float
-    timed: bool
+    relays: set[str]  # the peer ids on both the forward and the return path
+    sent: float  # on the event loop's clock
+    timed: bool  # whether the round trip measures only the relays' speed
 
 
 class PendingResponse:
@@ -76,6 +80,6 @@ class PendingResponse:
 
 
 def hop_of(card: Card, delay: float) -> Hop:
-    """Return a hop in the core's form. `delay`: the mean seconds for which it holds the packet."""
+    """Return a hop for the native codec, with an exponentially distributed delay whose mean is `delay` seconds."""
     waits = int(random.SystemRandom().expovariate(1 / delay) * 1000) if delay > 0 else 0
     return bytes.fromhex(card.peer_id), card.key_number, card.key, min(waits, MAX_DELAY_S * 1000)

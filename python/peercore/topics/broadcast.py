@@ -1,11 +1,14 @@
-"""Brings every batch to every node, once and in its stream's order, after Plumtree.
+"""Delivers every batch to every node, once and in stream order, using Plumtree (epidemic broadcast trees).
 
-Each stream has a tree of its own. Its first batch is flooded, and duplicates prune all but one way to each node. Other
-neighbours only hear how far a node has got; one that stays behind grafts itself onto them and is served from their log.
+Flooding every batch would waste bandwidth, and a fixed tree breaks when a node fails. Each stream therefore has its own
+self-repairing tree. Its first batch is flooded, and a node that gets a duplicate sends "prune", which leaves it one
+parent. Neighbours that are not children get only *offers* ("have" frames), the range of messages available. A node that
+stays behind an offer sends "graft" to make that neighbour its parent, and is served from its log. `Overlay` passes in
+the frames and the time.
 
 Stream     Shown by         It leaves when
 ---------  ---------------  --------------
-hearsay    not `has_begun`  its first batch is taken; until then `position` may still move back
+tentative  not `has_begun`  its first batch is taken; until then `position` may still move back
 following  a `parent`       another neighbour offers more, or the parent goes
 behind     in `_behind`     no offer is ahead of it; at each stall, the best offerer becomes the parent
 orphaned   no `parent`      a neighbour pushes a batch, or offers more and is grafted
@@ -29,20 +32,21 @@ from peercore.topics.channel import MAX_QUEUE_BYTES, Channel, Entry
 from peercore.topics.losses import Losses
 from peercore.topics.wire import Batch, InvalidFrame, check_fields, check_stream, is_will
 
-LOG_S = 120.0
-ENTRY_BYTES = 500
+LOG_S = 120.0  # how long batches stay in the log for repairs
+ENTRY_BYTES = 500  # the memory charged per entry in addition to its body
 _MAX_STREAMS = 50_000
-_STREAM_IDLE_S = 600.0  # far longer than any log keeps what could come again
+_STREAM_IDLE_S = 600.0  # much longer than LOG_S, so that no duplicate can arrive after a stream is forgotten
 _MAX_FORGOTTEN = 10_000
-_GIVE_UP_S = 2.0  # for other neighbours to offer what one no longer has
+_GIVE_UP_S = 2.0  # the time for other neighbours to offer messages that one no longer has
 _MAX_OFFERS = 1000  # in a frame
-_STALL_S = 0.5
-_SHORT_STALL_S = 0.03
+_STALL_S = 0.5  # how long a stream may stay behind without progress before it is grafted
+_SHORT_STALL_S = 0.03  # the same, when it is more than _FAR_BEHIND_BYTES behind
 _FAR_BEHIND_BYTES = 4 << 20
-_PAUSE_S = 0.5
+_PAUSE_S = 0.5  # a pause expires after this time unless it is renewed
 _PAUSE_RENEWAL_S = 0.04
 _START_SLACK_S = 1.0  # for the time that a neighbour's greeting took
-_HANDOVER_BYTES, _HANDOVER_S = 1 << 20, LOG_S - 5  # of the log, for a newcomer; the rest could expire before it asks
+_HANDOVER_BYTES = 1 << 20  # how much of the log is offered to a node that started later
+_HANDOVER_S = LOG_S - 5  # older entries could expire before it asks for them
 
 
 class _Stream:
@@ -51,18 +55,18 @@ class _Stream:
     def __init__(self, stream_id: bytes, position: int, losses: Losses, now: float) -> None:
         self.id = stream_id
         self.publisher = peer_id_of(stream_id[:PUBLIC_KEY_BYTES])
-        self.position = position  # the number of the next message; hearsay until `has_begun`
-        self.has_begun = False
+        self.position = position  # the number of the next message; tentative until `has_begun`
+        self.has_begun = False  # a batch has been accepted
         self.origin: tuple[int, float] | None = None  # the earliest message known here, and when it was published
         self.gone_published = -math.inf  # when the last message before `gone_until` was published, at the latest
         self.losses = losses
         self.log: deque[Entry] = deque()
         self.parent: str | None = None
         self.children: set[str] = set()
-        self.offers: dict[str, tuple[int, int]] = {}  # what other neighbours can send
-        self.grafts = 0  # since the last batch
-        self.active = now
-        self.pauses: dict[str, float] = {}  # who has asked for one, and until when
+        self.offers: dict[str, tuple[int, int]] = {}  # neighbour -> (first, end) of the messages that it can send
+        self.grafts = 0  # attempts since the last batch, for exponential backoff
+        self.active = now  # when the last batch arrived
+        self.pauses: dict[str, float] = {}  # requester ("" for this node) -> when its pause expires
         self.pause_sent = -math.inf
 
     @property
@@ -106,9 +110,9 @@ class Broadcast:
         self._streams: OrderedDict[bytes, _Stream] = OrderedDict()  # the least recently active first
         self._log: deque[_Stream] = deque()  # once for each entry of theirs, oldest first
         self._log_bytes = 0
-        self._unannounced: dict[_Stream, None] = {}
-        self._behind: dict[_Stream, float] = {}  # -> since when it has not moved
-        self._missing: dict[_Stream, tuple[int, float]] = {}  # -> the end of what a neighbour cannot send, since when
+        self._unannounced: dict[_Stream, None] = {}  # an ordered set of the streams to offer at the next tick
+        self._behind: dict[_Stream, float] = {}  # stream -> the time of its last progress or graft
+        self._missing: dict[_Stream, tuple[int, float]] = {}  # stream -> (end of a gap, when it was reported)
         self._forgotten: dict[bytes, int] = {}  # how far idle streams had got, so that losses are counted from there
 
     @property
@@ -132,13 +136,13 @@ class Broadcast:
         return any(each.origin and each.origin[1] > started and not is_will(each.id) for each in others)
 
     def publish(self, batch: Batch, now: float, uptime: float = 0.0) -> None:
-        """Send a batch that starts here, unless it is known. It must be authentic."""
+        """Broadcast this node's batch or a neighbour's will, unless it is a duplicate. It must be authentic."""
         stream = self._stream(batch.stream, batch.first, now)
         if not stream.has_begun or batch.first >= stream.position:
             self._accept(stream, Entry(batch, len(batch.body) + ENTRY_BYTES, now, now, uptime), None)
 
     def pause(self, stream_id: bytes, paused: bool, now: float, asker: str = "") -> None:
-        """Ask a stream's publisher to wait a moment, or to go on unless others have asked too."""
+        """Set or clear the pause that `asker` requests, and pass the combined state up the tree to the publisher."""
         if (stream := self._streams.get(stream_id)) is None:
             return
         stream.pauses[asker] = now + _PAUSE_S * paused
@@ -152,7 +156,8 @@ class Broadcast:
     def tick(self, now: float) -> None:
         """Announce progress, repair streams that have stalled, and forget what is old."""
         if self._unannounced:
-            streams, self._unannounced = self._unannounced, {}
+            streams = self._unannounced
+            self._unannounced = {}
             for peer_id in self._channels:
                 self._offer(peer_id, [each for each in streams if peer_id not in each.children])
         for stream in list(self._behind):
@@ -188,7 +193,7 @@ class Broadcast:
             channel.send(["gone", *gaps[start : start + _MAX_OFFERS]])
 
     def neighbour_down(self, peer_id: str, now: float) -> None:
-        """Mend the trees that led through a neighbour."""
+        """Repair the trees that led through a neighbour."""
         for stream in self._streams.values():
             stream.children.discard(peer_id)
             stream.offers.pop(peer_id, None)
@@ -199,7 +204,7 @@ class Broadcast:
     # -- frames of neighbours; these raise InvalidFrame
 
     def on_batch(self, peer_id: str, fields: list[Any], now: float) -> None:
-        """The neighbour pushes a batch."""
+        """Handle a pushed batch. The fields are its age, the batch, and `Entry.uptime`."""
         check_fields(fields, float, list, float)
         batch = Batch.read(fields[1])
         stream = self._streams.get(batch.stream)
@@ -214,11 +219,11 @@ class Broadcast:
             if batch.first <= stream.position or self._gives_up_on_gap(stream, peer_id, entry):
                 self._accept(stream, entry, peer_id)
         if stream.parent != peer_id:
-            # A second way has brought this batch, or tried to. One way is enough.
+            # The batch came over a redundant edge, so remove that edge from the tree.
             self._channels[peer_id].send(["prune", stream.id])
 
     def on_have(self, peer_id: str, offers: list[Any], now: float) -> None:
-        """The neighbour tells what it can send."""
+        """Record a neighbour's offers, and graft if needed. An offer of this node's own stream confirms receipt."""
         for offer in offers[:_MAX_OFFERS]:
             stream_id, first, end = check_fields(offer, bytes, int, int)
             check_stream(stream_id)
@@ -235,7 +240,7 @@ class Broadcast:
                 self._repair(stream, now)
 
     def on_gone(self, peer_id: str, gaps: list[Any], now: float) -> None:
-        """The neighbour tells what it cannot send."""
+        """Record the ranges that a neighbour cannot send. `tick` counts them as lost unless another offers them."""
         for gap in gaps[:_MAX_OFFERS]:
             stream_id, first, end, first_age, last_age = check_fields(gap, bytes, int, int, float, float)
             check_stream(stream_id)
@@ -251,7 +256,7 @@ class Broadcast:
                 self._missing[stream] = max(before, end), since
 
     def on_graft(self, peer_id: str, fields: list[Any], now: float) -> None:
-        """The neighbour wants a stream from a position on."""
+        """Make the neighbour a child, and replay the log to it. The fields are the stream and the position."""
         check_fields(fields, bytes, int)
         if stream := self._streams.get(fields[0]):
             channel = self._channels[peer_id]
@@ -264,7 +269,7 @@ class Broadcast:
                 channel.gaps[stream.id] = stream.gone_until
 
     def on_prune(self, peer_id: str, fields: list[Any], now: float) -> None:
-        """The neighbour gets a stream from another."""
+        """Stop pushing a stream to a neighbour that has another parent."""
         check_fields(fields, bytes)
         if (stream := self._streams.get(fields[0])) and peer_id in stream.children:
             stream.children.remove(peer_id)
@@ -272,18 +277,19 @@ class Broadcast:
             self._unannounced[stream] = None
 
     def on_pause(self, peer_id: str, fields: list[Any], now: float) -> None:
-        """The neighbour, or a node behind it, is busy with a stream, or no longer."""
+        """Handle backpressure from the neighbour's subtree. The fields are the stream and whether to pause."""
         check_fields(fields, bytes, bool)
         self.pause(fields[0], fields[1], now, peer_id)
 
     def on_ack(self, peer_id: str, fields: list[Any], now: float) -> None:
-        """The neighbour has the frames up to a number."""
+        """Handle a cumulative acknowledgement, which may confirm this node's own messages."""
         check_fields(fields, int)
         self._confirm(self._channels[peer_id].on_acknowledged(fields[0], now).get(self._own_stream, 0))
 
     # -- streams
 
     def _accept(self, stream: _Stream, entry: Entry, sender: str | None) -> None:
+        """Log a new batch, forward it to the stream's children, and deliver it locally."""
         batch, _, published, now, _ = entry
         assert not stream.log or stream.log[-1].batch.end <= batch.first, "a batch is delivered once, and in order"
         if not stream.has_begun:
@@ -291,7 +297,10 @@ class Broadcast:
             stream.children |= self._channels.keys() - stream.offers.keys() - {stream.parent, stream.publisher}
         stream.origin = stream.origin or (batch.end if batch.is_empty else batch.first, published)
         stream.losses.on_arrival(stream.position, batch.first, batch.end)
-        stream.has_begun, stream.position, stream.grafts, stream.active = True, batch.end, 0, now
+        stream.has_begun = True
+        stream.position = batch.end
+        stream.grafts = 0
+        stream.active = now
         self._streams.move_to_end(stream.id)
         self._unannounced[stream] = None
         if stream in self._behind:
@@ -306,7 +315,7 @@ class Broadcast:
         self._deliver(entry, stream.publisher)
 
     def _gives_up_on_gap(self, stream: _Stream, peer_id: str, entry: Entry) -> bool:
-        """Whether to go on at `entry`, since the parent has nothing earlier and no other neighbour has offered it."""
+        """Whether to skip the gap before `entry`. If another neighbour has offered the missing messages, graft it."""
         batch, _, published, now, _ = entry
         if stream.parent != peer_id:
             return False
@@ -324,6 +333,7 @@ class Broadcast:
         return next((each for each, (first, end) in offers if each != but and first <= stream.position < end), None)
 
     def _give_up(self, stream: _Stream, end: int, now: float) -> None:
+        """Count the messages before `end` as lost, and schedule a report to the neighbours."""
         if stream.losses.add(stream.position, end):
             for channel in self._channels.values():  # nodes behind this one have lost them too
                 channel.gaps[stream.id] = end
@@ -342,6 +352,7 @@ class Broadcast:
                 channel.gaps[stream.id] = stream.gone_until
 
     def _repair(self, stream: _Stream, now: float) -> None:
+        """Graft the neighbour with the best offer if the stream is behind, and has stalled or has no parent."""
         best = max(stream.offers, key=lambda each: stream.offers[each][1], default=None)
         if best is None or (missing := stream.offers[best][1] - stream.position) <= 0:
             self._behind.pop(stream, None)
@@ -388,10 +399,12 @@ class Broadcast:
         return now - _HANDOVER_S
 
     def _confirm(self, position: int) -> None:
+        """Record that another node has this node's messages before `position`."""
         if stream := self._streams.get(self._own_stream):
             self.confirmed = max(self.confirmed, min(position, stream.position))
 
     def _stream(self, stream_id: bytes, position: int, now: float) -> _Stream:
+        """Return a stream, creating it if needed. A forgotten one resumes at its remembered position."""
         if (stream := self._streams.get(stream_id)) is None:
             if len(self._streams) >= _MAX_STREAMS:
                 self._forget_oldest()
@@ -420,5 +433,5 @@ class Broadcast:
 
 
 def _is_from_publisher(batch: Batch, peer_id: str) -> bool:
-    """The link proves what comes straight from its publisher."""
+    """Whether a batch is authentic. The link authenticates its peer, so only forwarded batches need verifying."""
     return peer_id_of(batch.stream[:PUBLIC_KEY_BYTES]) == peer_id or batch.is_authentic()

@@ -1,4 +1,8 @@
-"""What is on its way to one neighbour: a bounded queue behind a window."""
+"""Flow control for the frames sent to one neighbour.
+
+A slow neighbour must not use unbounded memory. `Broadcast` pushes batches into a bounded queue, which drops its oldest
+entries when full. `Overlay.flush` sends from it while the window of unacknowledged bytes has room.
+"""
 
 from __future__ import annotations
 
@@ -16,17 +20,17 @@ _numbers = itertools.count(1)  # shared, so that a late acknowledgement cannot c
 
 
 class Entry(NamedTuple):
-    """A batch as a node keeps it."""
+    """A batch with its local metadata."""
 
     batch: Batch
     size: int  # with an allowance for the objects around it
-    published: float  # never too early: the time that it spent on links is not known
+    published: float  # an upper bound, because the time spent on links is unknown
     arrived: float
     uptime: float  # for a will, the seconds from its author's start until it was published; else 0
 
 
 class Channel:
-    """Numbers the frames that the neighbour is to acknowledge. started: since when the neighbour has run."""
+    """The send queue and window for one neighbour. `started` is when the neighbour started, on the local clock."""
 
     def __init__(self, send: Callable[[Frame], None], started: float) -> None:
         self.send = send
@@ -34,10 +38,12 @@ class Channel:
         self.offered_since = started  # messages that were published earlier are not offered to it
         self.backlog = Backlog()
         self.queue: deque[Entry] = deque()
-        self.topics: OrderedDict[str, None] = OrderedDict()  # whose retained messages it is to get
-        self.gaps: dict[bytes, int] = {}  # to be told: stream -> the end of what it cannot get from here
-        self.to_acknowledge = 0
+        self.topics: OrderedDict[str, None] = OrderedDict()  # topics whose retained messages are still to be sent
+        self.gaps: dict[bytes, int] = {}  # gaps to report: stream -> the end of what this node cannot send
+        self.to_acknowledge = 0  # the latest received frame number that is not yet acknowledged, or 0
         self.is_established = False  # it has acknowledged something, so it has acted on our first frames
+
+        # Each item is a frame's number, its size, and for a batch its (stream, end).
         self._in_flight: deque[tuple[int, int, tuple[bytes, int] | None]] = deque()
         self._in_flight_bytes = 0
         self._waiting_since = 0.0
@@ -92,7 +98,7 @@ class Channel:
         self.send([kind, number, *fields])
 
     def on_acknowledged(self, number: int, now: float) -> dict[bytes, int]:
-        """Open the window, and return how far the neighbour has each stream now."""
+        """Acknowledge all frames up to `number`. Return the neighbour's new position in each affected stream."""
         positions = []
         while self._in_flight and self._in_flight[0][0] <= number:
             _, size, position = self._in_flight.popleft()

@@ -1,4 +1,8 @@
-"""Counts the messages of a stream that never reach this node, also when no later batch shows the gap."""
+"""Maintains the ``lost`` statistic: the messages of a stream that never reach this node.
+
+`Broadcast` learns of a gap from a later batch or from a neighbour's report. Reports can overlap, and a message reported
+as gone may still arrive. This module remembers the counted range, so that each loss is counted once.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +10,10 @@ from collections import Counter
 
 
 class Losses:
-    """Those of one stream. They follow its position, the number of the next message that the node expects.
+    """The losses of one stream. In all methods, `position` is the number of the next message that the node expects.
 
-    A neighbour's word is not signed by the publisher. So it moves only the counter, never the position, and a message
-    that comes after all is still delivered.
+    A neighbour's report is not signed by the publisher. It therefore changes only the counter, never the position, and
+    a message that arrives after all is still delivered.
     """
 
     __slots__ = ("_counts", "since", "until")
@@ -37,7 +41,7 @@ class Losses:
         return True
 
     def on_arrival(self, position: int, first: int, end: int) -> None:
-        """Take back those of a batch that has come after all."""
+        """Record a batch's arrival, and subtract any of its messages that were counted as lost."""
         self._begin_at(first)
         if self.until > first:
             self._counts["lost"] -= max(min(end, self.until) - max(first, position), 0)

@@ -1,4 +1,8 @@
-"""Topic names and filters (MQTT 3.1.1, sections 1.5.3 and 4.7)."""
+"""Validates topic names and filters, and matches them (MQTT 3.1.1, sections 1.5.3 and 4.7).
+
+A name consists of levels separated by ``/``. In a filter, ``+`` matches one level and a final ``#`` matches any number,
+including none. Both local arguments and the topics of received messages are checked here.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ def check_filter(filter: str) -> None:
 
 def matches(wanted: list[str], levels: list[str]) -> bool:
     """Whether the levels of a filter match those of a topic."""
-    if wanted[0] in ("+", "#") and levels[0].startswith("$"):
+    if wanted[0] in ("+", "#") and levels[0].startswith("$"):  # MQTT hides $ topics from leading wildcards
         return False
     if wanted[-1] == "#":
         wanted = wanted[:-1]

@@ -1,4 +1,9 @@
-"""Chooses the overlay's neighbours among the members, and greets them. Two are neighbours while either wants it.
+"""Chooses the overlay's neighbours among the members, and performs the handshake with them.
+
+The overlay must stay connected although some members fail or do not run topics. A node wants the membership's
+neighbours, plus substitutes from the ring of peer ids where those are not enough. It greets each with "hello", and a
+channel opens on "welcome". Two nodes stay neighbours while either wants the other. `Overlay` calls `update`, and
+`Topics` carries out the resulting `dials` and `frames`.
 
 Wanted peer  Shown by           It leaves when
 -----------  -----------------  --------------
@@ -32,7 +37,7 @@ _MAX_CANDIDATES = 8
 _MAX_NEIGHBOURS = 500
 _FIRST_RETRY_S = 0.5
 _MAX_RETRY_S = 60.0
-_STUCK_MEMORY_S = 10.0  # so that a slow link does not have its substitute come and go
+_STUCK_MEMORY_S = 10.0  # how long a neighbour counts as stuck, so that a slow link's substitute does not flap
 
 
 @dataclass(slots=True)
@@ -40,12 +45,13 @@ class _Wanted:
     """One run of a member that this node wants as a neighbour."""
 
     session: bytes
-    greeted: float | None = None  # when, while there is no response
+    greeted: float | None = None  # when the unanswered greeting or dial began
     failures: int = 0
-    due: float = -math.inf  # of the next greeting; never, once the run has stopped
+    due: float = -math.inf  # when to greet next; infinite once the run has stopped
     stuck_until: float = -math.inf
 
     def is_promising(self, now: float) -> bool:
+        """Whether the peer works as a neighbour or is expected to, and so needs no substitute."""
         is_overdue = self.greeted is not None and now >= self.greeted + HELLO_TIMEOUT_S
         return not (self.failures or is_overdue or now < self.stuck_until)
 
@@ -76,7 +82,7 @@ class Neighbours:
         self._will = will
         self._started = started
         self._wanted: dict[str, _Wanted] = {}
-        self._cut_off: set[str] = set()  # neighbours that went with their link, and may not have noticed
+        self._cut_off: set[str] = set()  # neighbours dropped when their link closed, which may not have noticed
         self._without_topics = {each.peer_id for each in members.all() if _lacks_topics(each)}
 
     def expects_response(self, now: float) -> bool:
@@ -109,20 +115,21 @@ class Neighbours:
             self._dismiss(peer_id, now)
 
     def on_failure(self, peer_id: str, now: float) -> None:
-        """The peer will not respond to a greeting, if it got one."""
+        """Back off from a peer whose pending greeting or dial has failed."""
         self.is_stale = True
         if (wanted := self._wanted.get(peer_id)) and wanted.greeted is not None:
-            wanted.greeted, wanted.due = None, now + backoff_delay(wanted.failures, _FIRST_RETRY_S, _MAX_RETRY_S)
+            wanted.greeted = None
+            wanted.due = now + backoff_delay(wanted.failures, _FIRST_RETRY_S, _MAX_RETRY_S)
             wanted.failures += 1
 
     def on_stuck(self, peer_id: str, now: float) -> None:
-        """A neighbour acknowledges nothing. Another is sought for it, long before it counts as dead."""
+        """Look for a substitute for a neighbour that acknowledges nothing, long before it is declared dead."""
         if wanted := self._wanted.get(peer_id):
             self.is_stale |= wanted.stuck_until <= now
             wanted.stuck_until = now + _STUCK_MEMORY_S
 
     def on_greeting(self, peer_id: str, is_hello: bool, fields: list[Any], now: float) -> None:
-        """Act on "hello" or "welcome". Raises InvalidFrame."""
+        """Handle "hello" or "welcome", whose fields are the peer's session, uptime and will. Raises InvalidFrame."""
         check_fields(fields, bytes, float, list)
         check_session(session := fields[0])
         will = Batch.read(fields[2]) if fields[2] else None
@@ -151,14 +158,16 @@ class Neighbours:
         self.on_failure(peer_id, now)
         if is_leaving:
             self.wills.discard(peer_id)
-            self._dismiss(peer_id, now)  # it waits for this, after which nothing more comes
+            self._dismiss(peer_id, now)  # the peer waits for this "bye" as the last frame
             if (wanted := self._wanted.get(peer_id)) and wanted.session == session:
-                wanted.failures, wanted.due = 1, math.inf
+                wanted.failures = 1
+                wanted.due = math.inf
 
     def update(self, now: float) -> None:
         """Greet those that are wanted, and dismiss those that no longer are."""
         self.is_stale = False
-        before, self._wanted = self._wanted, self._choose(now)
+        before = self._wanted
+        self._wanted = self._choose(now)
         for peer_id in sorted((before.keys() - self._wanted.keys()) & self._channels.keys()):
             if session_of(self._members.get(peer_id)):  # one that stops says goodbye itself, after its last messages
                 self._dismiss(peer_id, now)
@@ -171,7 +180,7 @@ class Neighbours:
                     self.dials.append(peer_id)
 
     def replace_will(self, will: Batch, now: float) -> None:
-        """Begin anew with all who hold the last will, since only a greeting carries one."""
+        """Reconnect to all neighbours with a new will, since only a greeting can carry one."""
         self._will = will
         self.is_stale = True
         for peer_id in list(self._channels):
@@ -180,16 +189,18 @@ class Neighbours:
             wanted.greeted = None
 
     def leave(self) -> None:
-        """Tell all who may take this node for a neighbour."""
+        """Send "bye" to every peer that may consider this node a neighbour."""
         greeted = [peer_id for peer_id, each in self._wanted.items() if each.greeted is not None]
         for peer_id in [*self._channels, *greeted]:
             self._send(peer_id, ["bye", self._session, True])
 
     def _choose(self, now: float) -> dict[str, _Wanted]:
+        """Return the peers that this node wants as neighbours, keeping the state of those already wanted."""
         members = self._members
         chosen = {}
 
         def take(peer_id: str) -> bool:
+            """Add a peer if it is eligible, and return whether it is promising."""
             if (session := session_of(members.get(peer_id))) is None or members.is_disconnected(peer_id):
                 return False
             known = self._wanted.get(peer_id)
@@ -198,6 +209,8 @@ class Neighbours:
 
         for peer_id in sorted(members.neighbours):
             take(peer_id)
+
+        # Failing neighbours stay wanted, but get substitutes. Those that stopped gracefully need none.
         failing = sum(not each.is_promising(now) and each.due < math.inf for each in chosen.values())
         lacking = min(failing, _SUCCESSORS)
         skipped = set(chosen)
@@ -236,4 +249,5 @@ class Neighbours:
 
 
 def _lacks_topics(entry: Entry) -> bool:
+    """Whether a member is live and listening, but does not run this version of topics."""
     return entry.is_living and bool(entry.addresses) and session_of(entry) is None

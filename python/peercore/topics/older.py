@@ -1,4 +1,8 @@
-"""Names the peers that speak version 1. They have no membership, so they would just seem to have no topics."""
+"""Detects peers that run the incompatible version 1 of topics, and logs an error that names them.
+
+Such peers do not take part in the membership, so they would otherwise be ignored silently. `Topics` claims their
+message type, and shortly after its start probes the linked peers that are not members.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ _PROBE = [0, len(_PING), _PING]
 
 
 def claim(protocol: Protocol) -> None:
-    """As `Protocol.claim_replaced`, but with a probe to which version 1 responds."""
+    """Register a handler that logs version 1 messages. Unlike `Protocol.claim_replaced`, it ignores `_PROBE`."""
     throttle = LogThrottle(3, 60.0)
 
     def refuse(message: Any) -> None:
@@ -30,7 +34,7 @@ def claim(protocol: Protocol) -> None:
 
 
 def probe(protocol: Protocol, peer_ids: Iterable[str]) -> None:
-    """Make version 1 show itself. By itself it greets only when a link opens, which may have been long ago."""
+    """Provoke a response from version 1 peers. They greet only when a link opens, which may have been long ago."""
     for peer_id in peer_ids:
         with contextlib.suppress(NodeError):
             protocol.send_nowait(peer_id, _MESSAGE_TYPE, _PROBE)

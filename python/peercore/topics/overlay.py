@@ -1,4 +1,9 @@
-"""One node's part in the overlay, without sockets or clocks: frames and time in, frames and messages out."""
+"""One node's topics protocol as a state machine without I/O, so that it can be tested in simulated time.
+
+`Topics` passes in frames, published messages and the time, and takes out frames to send and messages to deliver.
+`Overlay` dispatches each frame to `Neighbours`, `Broadcast` or `Unpacker`. It also handles what involves several of
+them: backpressure, waiting for the first neighbour, and ordering a will after its author's last messages.
+"""
 
 from __future__ import annotations
 
@@ -31,14 +36,14 @@ if TYPE_CHECKING:
 TICK_S = 1.0
 BUSY_TICK_S = 0.05
 MAX_WAIT_S = 5.0
-"""For a join, an acknowledgement, or room for one batch: no peer can hold up a call for ever."""
-_WILL_DELAY_S = 2 * BUSY_TICK_S  # for neighbours to announce its author's last messages, which take another way
+"""The longest wait for a join, an acknowledgement, or room for one batch, so that no peer can block a call forever."""
+_WILL_DELAY_S = 2 * BUSY_TICK_S  # lets neighbours offer the author's last messages, which use a different tree
 _MAX_HELD_WILLS = 1000
-_MAX_UPTIME_S = 1e9  # the author names its own, which must not make the frames of its neighbours invalid
+_MAX_UPTIME_S = 1e9  # caps the uptime claimed by a will's author, which could otherwise make our frames invalid
 
 
 class Overlay:
-    """Joins neighbours, wills, broadcast and retained messages.
+    """Coordinates neighbours, wills, broadcast and retained messages.
 
     After any event the caller calls `flush`, and empties `deliveries`, `neighbours.dials` and `neighbours.frames`. It
     calls `tick` every `TICK_S`, or `BUSY_TICK_S` while `is_busy`. Times are those of `clock.uptime`: nodes compare the
@@ -59,9 +64,10 @@ class Overlay:
         self.position = 0  # how many messages this node has published
         self.channels: dict[str, Channel] = {}
         self._identity = identity
-        self.session = random.randbytes(SESSION_BYTES - 1) + b"\0"
+        self.session = random.randbytes(SESSION_BYTES - 1) + b"\0"  # an odd last byte marks a will's stream
         self.started = now
-        self._members, self._stream = members, identity.public_key + self.session
+        self._members = members
+        self._stream = identity.public_key + self.session
         # A will is the next batch of a stream of its own, so nodes take it once however many neighbours publish it.
         self._will_messages = [will] if will else []
         self._will = Batch.sign(identity, paired(self.session), 0, [will]) if will else None
@@ -75,7 +81,7 @@ class Overlay:
         self._unconfirmed: deque[tuple[int, int]] = deque()  # end and size of the batches that no other node has
         self._unconfirmed_backlog = Backlog()
         self._has_published_alone = False
-        self._congested: set[bytes] = set()  # streams
+        self._congested: set[bytes] = set()  # the streams that the last `flush` paused
         self._handlers: dict[str, Callable[[str, list[Any], float], None]] = {
             "batch": broadcast.on_batch,
             "digest": unpacker.on_digest,
@@ -94,7 +100,7 @@ class Overlay:
         return bool(self._congested or self._held_wills) or self.broadcast.is_busy
 
     def is_joining(self, now: float) -> bool:
-        """Whether it has no responsive neighbour, but may be about to. Never for longer than `MAX_WAIT_S` on end."""
+        """Whether the node has no responsive neighbour but expects one. This lasts at most `MAX_WAIT_S` at a time."""
         channels = self.channels.values()
         if any(each.is_established and not each.is_stuck(now) for each in channels) or not (
             self._expects_neighbour(now) or any(not each.is_stuck(now) for each in channels)
@@ -120,7 +126,8 @@ class Overlay:
         """Sign encoded messages as one batch, and send it."""
         assert self.broadcast.confirmed <= self.position, "no message counts as confirmed before it is published"
         batch = Batch.sign(self._identity, self.session, self.position, messages)
-        self.position, size = batch.end, len(batch.body) + ENTRY_BYTES
+        self.position = batch.end
+        size = len(batch.body) + ENTRY_BYTES
         self._has_published_alone |= not self.channels
         self._unconfirmed.append((batch.end, size))
         self._unconfirmed_backlog.add(size, self._stream, now)
@@ -136,13 +143,13 @@ class Overlay:
         elif kind == "bye":
             self.neighbours.on_bye(peer_id, fields, now)
         elif peer_id in self.channels and (handler := self._handlers.get(kind)):
-            if kind in ("batch", "digest", "retained"):
+            if kind in ("batch", "digest", "retained"):  # these frames are numbered and must be acknowledged
                 check_fields(fields[:1], int)
                 self.channels[peer_id].to_acknowledge = fields.pop(0)
             handler(peer_id, fields, now)
 
     def tick(self, now: float) -> None:
-        """Do what is due."""
+        """Run the periodic work of all parts."""
         if now >= self._tick_due:
             self._tick_due = now + TICK_S - BUSY_TICK_S
             self.neighbours.is_stale = True
@@ -152,13 +159,16 @@ class Overlay:
 
     def flush(self, now: float, backlogs: Iterable[Backlog] = ()) -> None:
         """Send what the windows allow, and apply backpressure, also for the `backlogs` of local subscriptions."""
-        if self._will and self.broadcast.end_of(self._will.stream) == self._will.end:  # spent by a false alarm
+        # If this node was wrongly declared dead, its will has been published, and it needs a new one.
+        if self._will and self.broadcast.end_of(self._will.stream) == self._will.end:
             self._will = Batch.sign(self._identity, paired(self.session), self._will.end, self._will_messages)
             self.neighbours.replace_will(self._will, now)
         if self.neighbours.is_stale:
             self.neighbours.update(now)
             for will, started in self.neighbours.wills.take_due(now):
                 self.broadcast.publish(will, now, min(now - started, _MAX_UPTIME_S))
+
+        # Send on each channel, and collect the streams that congest it.
         congested: set[bytes] = set()
         for peer_id, channel in self.channels.items():
             if channel.is_stuck(now):
@@ -174,17 +184,19 @@ class Overlay:
             if channel.queue:
                 congested |= channel.backlog.streams_to_pause(now)
         self._count_unconfirmed(now)
-        if self._unconfirmed and self.can_confirm(now):  # do not outrun the log while the tree is being mended
+        if self._unconfirmed and self.can_confirm(now):  # do not outrun the log while the tree is being repaired
             congested |= self._unconfirmed_backlog.streams_to_pause(now)
         for backlog in backlogs:
             congested |= backlog.streams_to_pause(now)
+
+        # Renew the pauses of congested streams, and lift those of streams that have recovered.
         for stream in congested | self._congested:
             self.broadcast.pause(stream, stream in congested, now)
         self._congested = congested
 
     def leave(self, now: float) -> set[str]:
         """Hand over what is queued, and say goodbye. Returns the neighbours that can be expected to respond."""
-        if self._will:  # takes the will's place, also at holders that miss the goodbye
+        if self._will:  # an empty batch uses up the will's number, even at neighbours that miss the "bye"
             self.broadcast.publish(Batch.sign(self._identity, paired(self.session), self._will.first, []), now)
             self._will = None
         for channel in self.channels.values():
@@ -194,6 +206,7 @@ class Overlay:
         return {peer_id for peer_id, channel in self.channels.items() if not channel.is_stuck(now)}
 
     def _count_unconfirmed(self, now: float) -> None:
+        """Remove confirmed batches from the backlog, and those that no longer fit in the log."""
         while self._unconfirmed and self._unconfirmed[0][0] <= self.broadcast.confirmed:
             self._unconfirmed_backlog.consumed(self._unconfirmed.popleft()[1], now)
         while self._unconfirmed_backlog.size > MAX_QUEUE_BYTES:
@@ -208,19 +221,21 @@ class Overlay:
         self.unpacker.on_retained(peer_id, fields, now, self._pending_since(now))
 
     def _pending_since(self, now: float) -> float:
+        """Return the `pending_since` argument for `Retained.outbid`. It is finite only while this node is new."""
         # A message seems younger by its time on the link, which is long while a newcomer gets all retained ones. But
         # the newcomer's own message waits for the join and is still on its way, so it comes after any of them.
         is_newcomer = not (self.broadcast.confirmed or self._has_published_alone)
         return now - MAX_WAIT_S if is_newcomer else math.inf
 
     def _on_entry(self, entry: Entry, sender: str) -> None:
+        """Unpack a new batch from `Broadcast`, or hold it for `_deliver_wills` if it is a will."""
         if not is_will(entry.batch.stream):
             self.unpacker.unpack(entry, sender, self._pending_since(entry.arrived))
         elif not entry.batch.is_empty and len(entry.batch.body) <= 2 * MAX_WILL_BYTES:
             self._held_wills.append((entry, sender))
 
     def _deliver_wills(self, now: float) -> None:
-        """Deliver each after the last messages of its run, unless a later run has published."""
+        """Deliver each will after the last messages of its run. Drop it if a later run has published."""
         while self._held_wills:
             entry, sender = self._held_wills[0]
             stream = paired(entry.batch.stream)

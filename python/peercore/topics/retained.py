@@ -1,7 +1,10 @@
-"""Retained messages: for each topic the last one wins, and every node keeps them all.
+"""The store of retained messages, a last-writer-wins map by topic of which every node has a full replica.
 
-Stamps order them. A stamp exceeds all that its publisher knows for the topic, and the publisher raises it when it
-learns of an earlier message with a greater one. So the wall clock decides only between messages that crossed.
+Records are ordered by a timestamp, the *stamp*, but clocks can be wrong. A new stamp therefore exceeds the topic's
+previous one. If a publisher learns of an older message with a greater stamp, it *outbids* it by signing its own again
+with a higher stamp. The wall clock thus decides only between concurrent messages.
+
+`Topics` creates records and `Unpacker` merges received ones. Neighbours find differences by comparing digests.
 """
 
 from __future__ import annotations
@@ -36,10 +39,10 @@ class Record:
     stamp: int  # microseconds since 1970, or more
     signature: bytes
     public_key: bytes
-    published: float  # by this node's `clock.uptime`; never too early, since the time on links is not known
+    published: float  # on this node's `clock.uptime`; an upper bound, since the time on links is unknown
     is_own: bool = False  # published here, so `published` is exact
-    is_late: bool = False  # it came when no log had its batch any more
-    is_delivered: bool = False  # its batch has been through here
+    is_late: bool = False  # it arrived after its batch had expired from all logs
+    is_delivered: bool = False  # its batch has been delivered on this node
 
     @property
     def live_until(self) -> float:
@@ -70,7 +73,7 @@ class Retained:
 
     def __init__(self, wall_clock: Callable[[], float], counts: Counter[str]) -> None:
         self.records: dict[str, Record] = {}
-        self.digest = [0] * _BUCKETS
+        self.digest = [0] * _BUCKETS  # for each bucket of topics, the XOR of the records' signature prefixes
         self._tombstones: OrderedDict[str, None] = OrderedDict()
         self._bytes = 0
         self._wall_clock = wall_clock
@@ -96,7 +99,7 @@ class Retained:
         return last is None or (record.stamp, record.signature) > (last.stamp, last.signature)
 
     def outbid(self, identity: Identity, record: Record, pending_since: float) -> bool:
-        """If it would replace a message that was published here later, raise that one's stamp and return True.
+        """If `record` would replace a message published here later, raise that message's stamp and return True.
 
         What was published here after `pending_since` counts as later in any case.
         """
@@ -124,6 +127,7 @@ class Retained:
         return record.stamp <= int(self._wall_clock() * 1e6) + _MAX_LEAD_US
 
     def _store(self, record: Record) -> bool:
+        """Store a record, evicting the oldest tombstones if needed. Return False if there is no room."""
         assert self.is_newer(record), "a retained message is replaced only by a later one"
         while True:
             last = self.records.get(record.topic)
@@ -131,7 +135,7 @@ class Retained:
             if size <= MAX_BYTES and len(self.records) + (last is None) <= MAX_TOPICS:
                 break
             if not self._tombstones:
-                return record.is_deletion  # of nothing
+                return record.is_deletion  # the topic has no record, so the deletion succeeds without a tombstone
             self._remove(self.records[next(iter(self._tombstones))])
         if last is not None:
             self._remove(last)
@@ -147,6 +151,7 @@ class Retained:
         self._account(record, -1)
 
     def _account(self, record: Record, sign: int) -> None:
+        """Update the size and the digest for an added (`sign` 1) or removed (-1) record. XOR is its own inverse."""
         self._bytes += sign * record.size
         self.digest[_bucket(record.topic)] ^= int.from_bytes(record.signature[:7], "big")
 

@@ -1,4 +1,8 @@
-"""Subscriptions: which of them a topic matches, and the queue in front of each handler.
+"""Matches incoming messages to subscriptions, and runs their handlers.
+
+A slow handler must not block other handlers or forwarding. Each subscription therefore has its own bounded queue, and a
+task while that queue has messages. A long queue applies backpressure, and a full one drops its oldest messages.
+`Topics` feeds the queues through `Subscriptions.dispatch`.
 
 A message is *late* if it arrives from another member during a shutdown. It is delivered because code that is finishing
 may wait for it, but the shutdown does not wait for a backlog of late messages.
@@ -26,7 +30,7 @@ from peercore.topics.unpacking import Delivery
 logger = get_logger("peercore.topics")
 
 _MAX_QUEUE_BYTES = 64 << 20
-_HIGH_WATER_BYTES = 32 << 20  # a slow handler holds up nobody until then; the rest is for what is on its way
+_HIGH_WATER_BYTES = 32 << 20  # backpressure starts here; the rest of the queue absorbs messages in flight
 _MESSAGE_BYTES = 200  # what the objects of a queued message take
 _MAX_CACHED_TOPICS = 10_000
 _MAX_CACHED_LENGTH = 500
@@ -87,6 +91,8 @@ class Subscription:
         return f"<{type(self).__name__} {self.filter!r}{' cancelled' if self._is_cancelled else ''}>"
 
     def _push(self, messages: list[TopicMessage], delivery: Delivery, now: float, is_late: bool) -> None:
+        """Queue a delivery's matching messages, if the subscription began in the period that it is meant for."""
+        # A retained delivery is for subscriptions newer than the message. A live or missed one is for the others.
         if (delivery.retained and not delivery.is_missed) != (delivery.published < self._began):
             return
         if self._began <= delivery.served_until:
@@ -178,7 +184,7 @@ class Subscription:
 
 
 class Subscriptions:
-    """All of one node. `spawn` runs a task."""
+    """All subscriptions of one node. `spawn` starts a handler's task."""
 
     def __init__(
         self,
@@ -190,7 +196,7 @@ class Subscriptions:
         self.counts = counts
         self.check_loop = check_loop
         self.gate = gate
-        self.taken = 0  # from the queues; counted by the batch, which is cheaper than by the message
+        self.taken = 0  # messages taken from the queues; counted per batch, which is cheaper than per message
         self.running: dict[Subscription, asyncio.Task[None]] = {}  # those that have messages
         self._spawn = spawn
         self._exact: dict[str, list[Subscription]] = {}
@@ -222,7 +228,7 @@ class Subscriptions:
         return {"delivered": delivered, "queued": sum(each._count_waiting() for each in running)}
 
     def backlogs(self) -> list[Backlog]:
-        """Return those of the subscriptions that have messages."""
+        """Return the backlogs of the subscriptions that have messages."""
         return [each._backlog for each in self.running]
 
     def dispatch(self, delivery: Delivery, now: float, only: Subscription | None = None, is_late: bool = False) -> None:
@@ -276,6 +282,7 @@ class Subscriptions:
             logger.error("The handler of %.300r failed", message, exc_info=error, extra={"peer_id": message.sender})
 
     def _matching(self, topic: Any) -> list[Subscription]:
+        """Return the subscriptions for a topic. It comes from a peer, so it is validated before it is cached."""
         if type(topic) is str and (cached := self._cache.get(topic)) is not None:
             return cached
         try:

@@ -1,4 +1,9 @@
-"""Topics: the overlay on a node."""
+"""`Topics`, the public interface, which runs the I/O-free `Overlay` on a node's links and event loop.
+
+Signing and sending each message separately would be slow. `publish` therefore only appends to the current batch, and
+like every other event it schedules one `_step`. That step publishes the batch, dispatches received messages, sends the
+overlay's frames, and wakes the callers that wait for room, a confirmation or a first neighbour.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +40,7 @@ if TYPE_CHECKING:
 
 _Self = TypeVar("_Self", bound="Topics")
 
-_GRACE_S = 1.0  # at the end: for handlers, and for the neighbours' goodbyes
+_GRACE_S = 1.0  # how long a shutdown waits for handlers, and then for the neighbours' "bye"
 _COUNTERS = "published dropped lost duplicates unconfirmed invalid retained_refused handlers_failed"
 
 
@@ -53,7 +58,7 @@ class Topics(Protocol):
     ----------
     will
         A pair ``(topic, payload)`` of at most 64 KiB. If this node dies, its neighbours publish that message in its
-        name. An orderly stop publishes no will, but a network partition can.
+        name. A graceful shutdown publishes no will, but a network partition can.
 
     Raises
     ------
@@ -70,15 +75,15 @@ class Topics(Protocol):
         self._retained = Retained(clock.wall, self._counts)
         self._subscriptions = Subscriptions(self.spawn, self._counts, node._runtime.check_loop, node._gate)
         self._overlay: Overlay | None = None
-        self._checked_topic = "checked"
+        self._checked_topic = "checked"  # the last validated topic; any valid name serves as the initial value
         self._batch: list[bytes] = []
-        self._room = -1  # in the batch; negative while publishers have to wait
-        self._waiting: deque[tuple[bytes, asyncio.Future[int]]] = deque()
-        self._waiting_until = math.inf
-        self._unconfirmed: deque[tuple[int, float, asyncio.Future[bool]]] = deque()  # position, timeout
+        self._room = -1  # free bytes in the batch; negative while publishers have to wait
+        self._waiting: deque[tuple[bytes, asyncio.Future[int]]] = deque()  # messages, with futures of their positions
+        self._waiting_until = math.inf  # when waiting messages are admitted despite backpressure
+        self._unconfirmed: deque[tuple[int, float, asyncio.Future[bool]]] = deque()  # position, deadline, result
         self._joins: list[asyncio.Future[None]] = []
         self._members = Members.of(node)
-        self._watches: list[Callable[[], object]] = []  # the functions that end them
+        self._watches: list[Callable[[], object]] = []  # functions that unsubscribe from the membership
         self._farewells: set[str] = set()  # neighbours that have yet to say goodbye
         self._all_gone: asyncio.Future[None] | None = None
         self._step_is_scheduled = False
@@ -144,6 +149,8 @@ class Topics(Protocol):
             if not self._step_is_scheduled:
                 self._schedule_step()
             return await self._confirmation(self._running().position + len(self._batch)) if qos else None
+
+        # Slow path: wait for a later batch. Closing this one keeps smaller messages from overtaking.
         _check_size(len(message), wire.MAX_MESSAGE_BYTES)
         self.node._runtime.check_loop()
         self._running()
@@ -161,7 +168,7 @@ class Topics(Protocol):
         filter
             A topic, in which ``+`` stands for one level and a final ``#`` for any number of levels.
         handler
-            A plain or async function that receives one `TopicMessage` at a time. Its exceptions are logged.
+            A synchronous or async function that receives one `TopicMessage` at a time. Its exceptions are logged.
         qos
             0 or 1. With either value the handler gets each message once, including those that were missed while a link
             was down.
@@ -238,6 +245,7 @@ class Topics(Protocol):
             await super().__aexit__(*exception)
 
     def _handlers(self) -> HandlerKind:
+        """Describe the running handlers to the node, which waits for them during a graceful shutdown."""
         subscriptions = self._subscriptions
         return HandlerKind(
             "handlers of topics",
@@ -250,7 +258,8 @@ class Topics(Protocol):
 
     def on_start(self) -> None:
         """Begin a new stream, and tell the members."""
-        self._loop, self._thread = asyncio.get_running_loop(), get_ident()
+        self._loop = asyncio.get_running_loop()
+        self._thread = get_ident()
         identity = self.node.identity
         members = self._members
         now = clock.uptime()
@@ -266,7 +275,7 @@ class Topics(Protocol):
         self._schedule_step()
 
     def on_stop(self) -> None:
-        """Hand what was published to the links, and take leave."""
+        """Send what was published, say "bye" to the neighbours, and end all waiting calls."""
         if (overlay := self._overlay) is None:
             return
         self._overlay = None
@@ -299,6 +308,7 @@ class Topics(Protocol):
             self._schedule_step()
 
     def _on_gone(self, peer_id: str) -> None:
+        """Stop waiting for a neighbour's "bye"."""
         self._farewells.discard(peer_id)
         if self._all_gone is not None and not self._farewells:
             _resolve(self._all_gone, None)
@@ -313,6 +323,7 @@ class Topics(Protocol):
     # -- publishing
 
     def _encode_retained(self, topic: str, payload: Any, retain: bool) -> bytes:
+        """Store a retained message locally, and return its encoding for the batch."""
         read_flag("retain", retain)
         self._running()
         encoded = cbor.encode(payload)
@@ -322,7 +333,8 @@ class Topics(Protocol):
 
     def _publish_batch(self, overlay: Overlay, now: float) -> None:
         if self._batch:
-            batch, self._batch = self._batch, []
+            batch = self._batch
+            self._batch = []
             self._counts["published"] += len(batch)
             overlay.publish(batch, now)
 
@@ -355,6 +367,7 @@ class Topics(Protocol):
         return future
 
     def _confirm(self, overlay: Overlay, now: float) -> None:
+        """Resolve confirmations in order. One fails only if it was published, and timed out or nobody can confirm."""
         confirmed = overlay.broadcast.confirmed
         can_confirm = overlay.can_confirm(now)
         while self._unconfirmed:
@@ -380,7 +393,8 @@ class Topics(Protocol):
                 future.set_exception(error())
         for state in (self._waiting, self._unconfirmed, self._joins):
             state.clear()
-        self._room, self._waiting_until = -1, math.inf
+        self._room = -1
+        self._waiting_until = math.inf
 
     async def _join(self) -> None:
         """Wait for a first neighbour, if there may be one."""
@@ -460,7 +474,9 @@ class Topics(Protocol):
             self._busy_tick = self.call_later(BUSY_TICK_S, self._on_busy_tick)
 
     def _dispatch(self, overlay: Overlay, now: float) -> None:
-        deliveries, overlay.deliveries = overlay.deliveries, []
+        """Pass the overlay's deliveries to the subscriptions. During a shutdown, other nodes' messages are late."""
+        deliveries = overlay.deliveries
+        overlay.deliveries = []
         gate = self.node._gate
         for delivery in deliveries:
             if not gate.is_stopping or delivery.sender == self.node.peer_id:
@@ -470,7 +486,10 @@ class Topics(Protocol):
 
     def _send(self, overlay: Overlay) -> None:
         neighbours = overlay.neighbours
-        dials, frames, neighbours.dials, neighbours.frames = neighbours.dials, neighbours.frames, [], []
+        dials = neighbours.dials
+        frames = neighbours.frames
+        neighbours.dials = []
+        neighbours.frames = []
         for peer_id, frame in frames:
             if peer_id in neighbours.linked:
                 with contextlib.suppress(NodeError):  # only a peer that asks without reading fills the stream

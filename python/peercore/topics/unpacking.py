@@ -1,4 +1,13 @@
-"""Turns batches into deliveries, and keeps the retained messages of a node and of its subscribers up to date."""
+"""Decodes batches into deliveries, and keeps retained messages consistent for the node and its subscribers.
+
+A retained message can arrive in its batch, alone in response to a digest, or both, in any order. Subscribers should
+still get it once, and end up with the topic's newest value. Subscriptions older than the message get it *live* from the
+batch, and newer ones get it as *retained*. `Overlay` calls this module, which tracks three special cases:
+
+- *Earlier* batches predate all subscriptions. They are held briefly, so that only their newest values are delivered.
+- *Awaited* records have arrived before their batch. If the batch never comes, they are delivered as *missed*.
+- A topic is *outdated* if a batch delivered a value that was already replaced. The newest value is then repeated.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +23,8 @@ from peercore.topics.channel import Channel, Entry
 from peercore.topics.retained import Record, Retained
 from peercore.topics.wire import InvalidFrame, check_fields
 
-_RECORD_BYTES = 1000  # of the window for each, which bounds the time that checking their signatures takes at once
-_PLAIN_LENGTHS = 2, 3  # of a message that is not retained; the third field is left to later releases
+_RECORD_BYTES = 1000  # window space charged per record, which limits how many signatures arrive at once
+_PLAIN_LENGTHS = 2, 3  # field counts of a message that is not retained; the third field is reserved
 _MAX_EARLIER_BYTES = 4 << 20
 _EARLIER_QUIET_S = 1.0  # after which no more of the earlier batches are expected
 
@@ -29,12 +38,12 @@ class Delivery(NamedTuple):
     size: int
     published: float
     retained: bool = False  # True: for subscriptions that began after `published`; False: for the others
-    is_missed: bool = False  # a retained message for those others, whose batch has not come, or not last
+    is_missed: bool = False  # a retained message for the older subscriptions, whose batch was lost or out of order
     served_until: float = -math.inf  # subscriptions that began until then have it already
 
 
 class _Outdated(NamedTuple):
-    """The subscriptions that began `until` then were left with a replaced value of a topic."""
+    """Subscriptions that began up to `until` last received `last`, a value that has been replaced."""
 
     until: float
     last: Record
@@ -57,7 +66,8 @@ class Unpacker:
         self._channels = channels
         self._deliver = deliver
         self._counts = counts
-        self._wanted_since, self._has_subscribed = now, False  # no subscription is older
+        self._wanted_since = now  # no subscription is older
+        self._has_subscribed = False
         self._earlier: list[Entry] = []
         self._earlier_bytes = 0
         self._awaited: dict[str, Record] = {}  # by topic: retained messages that have come before their batches
@@ -70,25 +80,26 @@ class Unpacker:
             self._has_subscribed = True
 
     def tick(self, now: float) -> None:
-        """Do what is due."""
+        """Resolve the earlier, awaited and outdated messages that have waited long enough."""
         if self._earlier and self._earlier[-1].arrived + _EARLIER_QUIET_S <= now:
             self._merge_earlier(now)
         self._deliver_missed(now)
         self._correct_outdated()
 
     def unpack(self, entry: Entry, sender: str, pending_since: float = math.inf) -> None:
-        """Make deliveries of a batch, and store its retained messages. pending_since: as for `Retained.outbid`."""
+        """Deliver a batch and store its retained messages. See `Retained.outbid` for `pending_since`."""
         if entry.published < self._wanted_since:
             self._hold_earlier(entry)
             return
         stream = entry.batch.stream
         try:
             messages = _messages_in(entry)
-            if set(map(len, messages)) == {2}:
+            if set(map(len, messages)) == {2}:  # fast path: only [topic, payload], so nothing is retained
                 self._deliver(Delivery(messages, sender, stream, entry.size, entry.published))
                 return
             for message in messages:
-                published, size = entry.published, len(cbor.encode(message))
+                published = entry.published
+                size = len(cbor.encode(message))
                 if len(message) not in _PLAIN_LENGTHS:
                     record = _record_in(entry, message)
                     message = [record.topic, cbor.decode(record.payload)]
@@ -112,7 +123,7 @@ class Unpacker:
         self._channels[peer_id].send_numbered("digest", [list(self._retained.digest)], 0, now)
 
     def on_digest(self, peer_id: str, fields: list[Any], now: float) -> None:
-        """The neighbour asks for the retained messages that differ from its own."""
+        """Queue the retained messages that differ from a neighbour's digest."""
         check_fields(fields, list)
         self._channels[peer_id].topics.update(dict.fromkeys(self._retained.differing(fields[0])))
 
@@ -123,7 +134,7 @@ class Unpacker:
             channel.send_numbered("retained", fields, record.size + _RECORD_BYTES, now)
 
     def on_retained(self, peer_id: str, fields: list[Any], now: float, pending_since: float) -> None:
-        """The neighbour sends a retained message. pending_since: as for `Retained.outbid`."""
+        """Merge a neighbour's retained message, and pass it on if new. See `Retained.outbid` for `pending_since`."""
         age, public_key, *message = check_fields(fields, float, bytes, str, bytes, int, bytes)
         record = _record(message, public_key, now - age)
         record.is_late = age >= LOG_S
@@ -150,7 +161,9 @@ class Unpacker:
 
     def _merge_earlier(self, now: float) -> None:
         """Store the held batches' retained messages, the newest first, so that no subscription gets a replaced one."""
-        entries, self._earlier, self._earlier_bytes = self._earlier, [], 0
+        entries = self._earlier
+        self._earlier = []
+        self._earlier_bytes = 0
         for entry in reversed(entries):
             try:
                 for message in reversed(_messages_in(entry)):
@@ -167,6 +180,7 @@ class Unpacker:
             self._deliver_awaited(topic)
 
     def _deliver_awaited(self, topic: str) -> None:
+        """Stop waiting for a record's batch, and deliver the record as missed if it is still current."""
         record = self._awaited.pop(topic)
         stored = self._retained.records.get(topic)
         if stored and stored.repeats(record):
@@ -175,11 +189,11 @@ class Unpacker:
             self._outdated.pop(topic, None)
 
     def _note_delivery(self, record: Record, stored: Record | None, published: float) -> None:
-        """Note whether a batch leaves subscribers with a value that `stored` has replaced.
+        """Mark the topic as outdated if delivering `record` leaves subscribers with a value that `stored` replaced.
 
-        A later message of the same publisher is still to come, unless subscribers have already got it: as missed, or
-        in the stream of a later run, which can overtake that of an earlier one, or as retained, if a pause of this
-        node has made the earlier message look younger.
+        If both have the same publisher, `stored` normally follows in the stream, and no correction is needed. The
+        exception is that subscribers already have it: as missed, from a later run whose stream overtook this one, or as
+        retained because a pause of this node made `record` look newer.
         """
         if record.repeats(stored):
             if outdated := self._outdated.pop(record.topic, None):
@@ -198,12 +212,14 @@ class Unpacker:
                 self._correct(stored, outdated.until)
 
     def _correct(self, record: Record, until: float, served_until: float = -math.inf) -> None:
+        """Deliver a record to the subscriptions that began after `served_until` and up to `until`."""
         if served_until < until:
             delivery = retained_delivery(record)
             self._deliver(delivery._replace(published=until, is_missed=True, served_until=served_until))
 
     def _merge(self, record: Record, now: float, pending_since: float = math.inf) -> bool:
-        delivery = retained_delivery(record)
+        """Store a record unless this node outbids it, and deliver a changed value. Return whether it was stored."""
+        delivery = retained_delivery(record)  # first, because it raises if the payload cannot be decoded
         last = self._retained.records.get(record.topic)
         if self._retained.outbid(self._identity, record, pending_since):
             for channel in self._channels.values():
@@ -217,6 +233,7 @@ class Unpacker:
         return stored
 
     def _send_record_first(self, channel: Channel, topic: str, now: float) -> None:
+        """Send a record ahead of the channel's queue, or queue it if too much is already in flight."""
         channel.topics[topic] = None
         if channel.has_room_for_urgent:
             del channel.topics[topic]

@@ -1,4 +1,9 @@
-"""The wills of a node's neighbours, and when they are due."""
+"""Holds the neighbours' wills, and decides when to publish them.
+
+A will should be published when its author crashes, but not when it shuts down gracefully, changes neighbours or briefly
+loses a link. `Neighbours` stores the will from each greeting and reports when its author disconnects. `take_due`, which
+`Overlay` polls, then follows the author's status in the membership.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +18,9 @@ from peercore.topics.wire import MAX_WILL_BYTES, Batch, InvalidFrame, paired, se
 if TYPE_CHECKING:
     from peercore.members import Entry, Members
 
-_LOST_LINK_S = 10.0
-_SILENCE_S = 30.0
-_NOTICE_S = 3.0  # a member that is still alive so long after its link has closed did not end with it
+_LOST_LINK_S = 10.0  # the grace period for a dead author whose link has closed
+_SILENCE_S = 30.0  # the grace period for any other; also how long a live former neighbour's will is kept
+_NOTICE_S = 3.0  # if the author is still alive this long after parting, the longer grace period applies
 _MAX_WILLS = 1000
 
 
@@ -23,15 +28,15 @@ _MAX_WILLS = 1000
 class _Will:
     batch: Batch
     session: bytes
-    started: float  # its author's run
+    started: float  # when the author's run started
     author: Entry | None  # kept, since the membership may forget it first
-    parted: float = math.inf
-    due: float = math.inf
-    has_refused: bool = False  # its author's address, so that the author's next run proves its death
+    parted: float = math.inf  # when the author stopped being a neighbour
+    due: float = math.inf  # when to publish, if the author is considered dead then
+    has_refused: bool = False  # the author's address refused a connection, so a new run proves that this one died
 
 
 class Wills:
-    """Holds each will until its author has stopped, runs anew, or has lived on for a while with other neighbours."""
+    """Holds each will until it is published, or its author has stopped, restarted or moved to other neighbours."""
 
     def __init__(self, members: Members) -> None:
         self._members = members
@@ -54,9 +59,10 @@ class Wills:
         self._wills.pop(peer_id, None)
 
     def on_parted(self, peer_id: str, link_lost: bool, now: float) -> None:
-        """The peer is a neighbour no longer."""
+        """Start the grace period of a peer that is no longer a neighbour."""
         if will := self._wills.get(peer_id):
-            will.parted, will.due = now, now + (_LOST_LINK_S if link_lost else _SILENCE_S)
+            will.parted = now
+            will.due = now + (_LOST_LINK_S if link_lost else _SILENCE_S)
 
     def take_due(self, now: float) -> Iterator[tuple[Batch, float]]:
         """Yield the wills to publish now, each with the time at which its author started."""
@@ -66,13 +72,14 @@ class Wills:
         for peer_id, will in [each for each in self._wills.items() if each[1].parted <= now]:
             author = will.author = self._members.get(peer_id) or will.author
             if author and session_of(author) == will.session:
-                will.has_refused = False  # it has refuted
+                will.has_refused = False  # the same run is still live
             if author is None or author.status == "dead":
                 will.has_refused = author is not None and author.is_refusing
                 if now >= will.due or (author and author.is_gone):
                     self.discard(peer_id)
                     yield will.batch, will.started
             elif will.has_refused and author.status != "left":
+                # The author crashed, and restarted within the grace period.
                 self.discard(peer_id)
                 yield will.batch, will.started
             elif session_of(author) != will.session or (author.status == "alive" and now > will.parted + _SILENCE_S):

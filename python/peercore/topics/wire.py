@@ -1,4 +1,8 @@
-"""What nodes exchange about topics: a section of their records, frames, and signed batches."""
+"""The wire format of topics: the section in a member's record, frames, and signed batches.
+
+Batches pass through other nodes, so the publisher signs them. One signature covers a whole batch, and the body stays
+encoded while it is forwarded. The checks here validate untrusted frames, and ignore fields appended by later releases.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +20,13 @@ VERSION = 2
 MESSAGE_TYPE = f"peercore.topics.{VERSION}"
 SECTION = "topics"
 MAX_MESSAGE_BYTES = 17 << 20
-"""Of topic and payload, encoded: a payload of 16 MiB fits."""
+"""The limit for an encoded topic and payload together. It leaves room for a payload of 16 MiB."""
 MAX_WILL_BYTES = 1 << 16
 BATCH_BYTES = 60_000
 SESSION_BYTES = 8
 
 Frame = list[Any]
-"""Its kind, then its fields."""
+"""A list of the frame's kind followed by its fields."""
 
 
 class InvalidFrame(ValueError):
@@ -43,7 +47,7 @@ def check_fields(fields: Any, *types: type) -> list[Any]:
 
 def encode_message(*fields: Any) -> bytes:
     """Return a message as it stands in a batch. Raises TypeError or ValueError if it has no CBOR form."""
-    return cbor.encode((fields,))[1:]  # as deeply nested as it will be when it is read
+    return cbor.encode((fields,))[1:]  # encoded inside an array, so the nesting limit applies as when it is read
 
 
 class Batch(NamedTuple):
@@ -51,7 +55,7 @@ class Batch(NamedTuple):
 
     stream: bytes  # the publisher's public key, and a session that is new whenever it starts
     first: int  # the number of its first message
-    end: int  # and that of the next batch's
+    end: int  # the number after its last message
     body: bytes
     signature: bytes
 
@@ -103,7 +107,7 @@ def is_will(stream: bytes) -> bool:
 
 
 def paired(stream: bytes) -> bytes:
-    """Return the stream or session of a run's will, or the reverse."""
+    """Convert a run's stream or session id to that of its will, or the reverse."""
     return stream[:-1] + bytes([stream[-1] ^ 1])
 
 
