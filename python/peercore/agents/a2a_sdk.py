@@ -1,4 +1,9 @@
-"""The official A2A SDK on the mesh: a request handler as an agent, and a transport for its clients."""
+"""Connects the official A2A (agent-to-agent) SDK to the mesh.
+
+The SDK's JSON-RPC binding expects HTTP. On the serving side, `A2aAgent` replaces the SDK's HTTP routes, and calls the
+request handler directly. On the calling side, `factory` adds a transport for ``peercore://`` URLs to the SDK's
+clients. The SDK is optional, so `Host`, `P2PNode` and `Mesh` import this module only when they need it.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +48,8 @@ BINDING = "peercore"
 SCHEME = "peercore://"
 _GET_CARD = "GetAgentCard"
 _HEADERS = "_serviceParameters"
-"""The member of params with what HTTP would carry in headers."""
+"""The key in the params that holds what A2A would otherwise send as HTTP headers."""
+# Maps each JSON-RPC method to its protobuf request type and the name of the handler's method.
 _METHODS: dict[str, tuple[Any, str]] = {
     "SendMessage": (types.SendMessageRequest, "on_message_send"),
     "GetTask": (types.GetTaskRequest, "on_get_task"),
@@ -71,7 +77,7 @@ _STREAMING_METHODS: dict[str, tuple[Any, str]] = {
 
 
 class _PeerUser(User):
-    """The caller. Task stores keep each user's tasks apart."""
+    """The calling peer as an A2A user. The SDK's task stores keep each user's tasks separate."""
 
     def __init__(self, peer_id: str) -> None:
         self._peer_id = peer_id
@@ -90,17 +96,19 @@ class A2aAgent(Agent):
 
     kind = "a2a"
     runs_user_code = True
-    """If so, a refusal comes from a call that this code has made, and must not cause a failover."""
+    """Whether the handler is the user's. If so, a `Refused` comes from a nested call, and must not cause a failover."""
 
     def __init__(self, name: str, handler: Any, node_name: Callable[[], str]) -> None:
         super().__init__(name)
-        self._handler, self._node_name = handler, node_name  # a member gets its name only when it joins
+        self._handler = handler
+        self._node_name = node_name  # a function, because a member gets its name only when it joins
 
     async def call(self, method: str, params: Any) -> Any:
         """Run a method that has one result."""
         if method == _GET_CARD:
             return self._card_json(await self._card())
-        result = await self._begin(_METHODS, method, params)
+        result = await self._dispatch(_METHODS, method, params)
+
         if method == "ListTasks":
             with_artifacts = ParseDict(params, types.ListTasksRequest(), ignore_unknown_fields=True).include_artifacts
             return serialize_list_tasks_response(result, with_artifacts)
@@ -113,12 +121,12 @@ class A2aAgent(Agent):
         return None if result is None else MessageToDict(result)
 
     async def serve(self, session: Session) -> None:
-        """Send a response for each event, and then one whose result is null."""
+        """Serve one streaming call: send a response for each event, and then a null result to mark the end."""
         request, _ = await session.receive()
         request_id = request.get("id")
         method = str(request.get("method"))
         try:
-            async with aclosing(self._begin(_STREAMING_METHODS, method, request.get("params", {}))) as events:
+            async with aclosing(self._dispatch(_STREAMING_METHODS, method, request.get("params", {}))) as events:
                 async for event in events:
                     result = MessageToDict(to_stream_response(event))
                     await session.send(self.encode(rpc.result_response(request_id, result)))
@@ -136,16 +144,19 @@ class A2aAgent(Agent):
             return rpc.after_running(error)
         return super().as_rpc_error(error, method)
 
-    def _begin(self, methods: dict[str, tuple[Any, str]], method: str, params: Any) -> Any:
+    def _dispatch(self, methods: dict[str, tuple[Any, str]], method: str, params: Any) -> Any:
+        """Parse the params, and return the handler's coroutine or async generator. Raises RpcError."""
         if method not in methods:
             known = ", ".join(methods)
             raise RpcError(rpc.METHOD_NOT_FOUND, f"the A2A agent {self.name!r} has {known}, not {method!r:.100}")
+
         request_type, handler_name = methods[method]
         try:
             headers = {name.lower(): str(value) for name, value in params.pop(_HEADERS, {}).items()}
             request = ParseDict(params, request_type(), ignore_unknown_fields=True)
         except (ParseError, TypeError, ValueError, AttributeError) as error:
             raise RpcError(rpc.INVALID_PARAMS, f"invalid params of {method}: {error!s:.1000}") from None
+
         context = ServerCallContext(
             state={"method": method, "headers": headers},
             user=_PeerUser(caller() or ""),
@@ -155,12 +166,14 @@ class A2aAgent(Agent):
         return self._handle(handler_name, request, context)
 
     def _handle(self, handler_name: str, request: Any, context: ServerCallContext) -> Any:
+        """Call the handler. `HttpA2aAgent` overrides this method and `_card` to forward requests over HTTP."""
         return getattr(self._handler, handler_name)(request, context)
 
     async def _card(self) -> Any:
         return self._handler.agent_card
 
     def _card_json(self, original: types.AgentCard) -> Any:
+        """Return the agent card as JSON, with this agent's ``peercore://`` URL as its first interface."""
         card = copy.deepcopy(original)
         url = f"{SCHEME}{quote(self._node_name())}/{quote(self.name)}"
         del card.supported_interfaces[:]
@@ -182,29 +195,35 @@ class _Transport(JsonRpcTransport):
         self._target = f"{unquote(node_id)}:{unquote(name)}"
 
     async def close(self) -> None:
-        """The link belongs to the node."""
+        """Do nothing, because the node owns the link."""
 
     async def _send_request(self, payload: dict[str, Any], context: ClientCallContext | None = None) -> dict[str, Any]:
         call = self._call(self._target, payload["method"], _params(payload, context))
-        return self._checked(await _in_time(call, context))
+        return self._check_response(await _with_timeout(call, context))
 
     async def _send_stream_request(
         self, rpc_request_payload: dict[str, Any], context: ClientCallContext | None = None
     ) -> AsyncGenerator[types.StreamResponse, None]:
         try:
-            stream = await _in_time(self._open_session(self._target), context)
+            stream = await _with_timeout(self._open_session(self._target), context)
         except RpcError as error:
             raise A2AClientError(error.message) from None
+
         try:
             await stream.send(rpc.encode(rpc_request_payload | {"params": _params(rpc_request_payload, context)}))
-            while (event := self._checked(rpc.decode(await _in_time(stream.receive(), context)))["result"]) is not None:
+            while True:
+                data = await _with_timeout(stream.receive(), context)
+                event = self._check_response(rpc.decode(data))["result"]
+                if event is None:  # the end of the stream
+                    break
                 yield parse_lenient(event, types.StreamResponse())
         except (StreamClosed, ValueError) as error:
             raise A2AClientError(f"the stream of {self.url} has failed: {error}") from None
         finally:
             stream.close()
 
-    def _checked(self, response: Any) -> dict[str, Any]:
+    def _check_response(self, response: Any) -> dict[str, Any]:
+        """Return a successful response, or raise its error as one of the SDK's exceptions."""
         match response:
             case {"error": {"message": message, "data": {"may_have_run": _}}}:  # the mesh's, not the agent's
                 raise A2AClientError(message)
@@ -212,11 +231,12 @@ class _Transport(JsonRpcTransport):
 
 
 def _params(payload: dict[str, Any], context: ClientCallContext | None) -> dict[str, Any]:
+    """Return a request's params, with the context's service parameters added."""
     headers = context.service_parameters if context else None
     return {**(payload.get("params") or {}), **({_HEADERS: headers} if headers else {})}
 
 
-async def _in_time(work: Awaitable[Any], context: ClientCallContext | None) -> Any:
+async def _with_timeout(work: Awaitable[Any], context: ClientCallContext | None) -> Any:
     if context is None or context.timeout is None:
         return await work
     try:

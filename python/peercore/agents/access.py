@@ -1,4 +1,10 @@
-"""Who is calling, and the proofs of it beyond the link's handshake."""
+"""Identifies and authorizes the caller of an agent.
+
+A link's handshake proves only the other node's peer id, which `permits` checks against an ``allow`` rule. Two cases
+need more. A node without any rule accepts only processes of its own user (`proving_user`, `is_same_user`), and a CLI
+command calls on behalf of another key (`delegate`, `principal_of`). `Client` provides these proofs with its hello,
+and `Server` verifies them.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +23,7 @@ logger = get_logger("peercore.agents")
 current_caller: ContextVar[str | None] = ContextVar("peercore.agents.caller", default=None)
 
 _CREDENTIALS = struct.Struct("iII")  # pid, uid, gid
-_DELEGATION = b"peercore agents delegation 1"
+_DELEGATION = b"peercore agents delegation 1"  # prefixes the signed bytes, so the signature has no other use
 
 
 def caller() -> str | None:
@@ -29,12 +35,12 @@ def caller() -> str | None:
 
 
 def permits(allow: Callable[[str], bool] | None, peer_id: str) -> bool:
-    """Return whether `allow` is absent or admits the peer; not if it fails."""
+    """Return whether a peer may call. None allows every peer, and a function that raises rejects the peer."""
     try:
         allowed: object = allow is None or allow(peer_id)
         if allowed is True:
             return True
-        if hasattr(allowed, "__await__"):
+        if hasattr(allowed, "__await__"):  # an awaitable is truthy, so an async function would allow everybody
             raise TypeError("allow must return True or False, not an awaitable")
         return bool(allowed)
     except Exception:
@@ -62,24 +68,26 @@ def is_same_user(peer_id: str, nonce: bytes) -> bool:
         probe.setblocking(False)
         probe.connect(_socket_name(peer_id, nonce))
         credentials = probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        return bool(_CREDENTIALS.unpack(credentials)[1] == os.geteuid())
+        _pid, uid, _gid = _CREDENTIALS.unpack(credentials)
+        return bool(uid == os.geteuid())
     return False
 
 
 def _socket_name(peer_id: str, nonce: bytes) -> str:
-    return f"\0peercore-{peer_id}-{nonce.hex()}"
+    return f"\0peercore-{peer_id}-{nonce.hex()}"  # the leading null byte selects Linux's abstract namespace
 
 
 def delegate(identity: Identity, node_id: str) -> list[bytes]:
-    """Return the statement that a node calls in the name of `identity`.
+    """Return a delegation: a public key and a signature that let the node `node_id` call on behalf of `identity`.
 
-    A peer id has one link to a node at a time, so processes that share a key each link with an ephemeral one.
+    A peer id can have only one link to a node at a time. Processes that share a key therefore each connect with an
+    ephemeral key, and present a delegation.
     """
     return [identity.public_key, identity.sign(_DELEGATION + node_id.encode())]
 
 
 def principal_of(node_id: str, delegation: object) -> str:
-    """Return the peer id in whose name a node calls: its own, unless the delegation is valid."""
+    """Return the peer id that counts as the caller: the signer of a valid delegation, or else the node itself."""
     match delegation:
         case [bytes(key), bytes(signature), *_] if Identity.verify(key, _DELEGATION + node_id.encode(), signature):
             return peer_id_of(key)

@@ -1,4 +1,9 @@
-"""What a node needs of an agent, and the agent that is a function."""
+"""The base class of all agents, and the agent that wraps a Python function.
+
+Functions, MCP servers and A2A handlers have different APIs, and `Agent` gives them a common one. `Host` keeps `run`
+going while the agent is registered. `Server` uses `call` for a request, `stream` for a generator's items, and `serve`
+for a session.
+"""
 
 from __future__ import annotations
 
@@ -22,56 +27,58 @@ from peercore.base import randomness
 from peercore.base.blocking import name_of, warning_if_blocking
 from peercore.base.loop_thread import user_errors
 
-_MAX_WRAPPERS = 100
+_MAX_WRAPPERS = 100  # bounds the unwrapping of decorators, which could form a cycle
 _END = object()
 
 
 class Agent:
-    """Base of the kinds of agents."""
+    """An agent as its node sees it. Subclasses implement `call`, and override the other methods as needed."""
 
     kind = "function"
-    has_lifespan = False
+    has_lifespan = False  # whether the node's start briefly waits for this agent's setup code
     mask = Mask(())
-    """Has the secrets that the agent was given."""
-    may_yield = must_yield = False
-    """They differ for a decorated generator function, since a decorator may also collect the items."""
+    """Redacts the secrets that the agent was configured with."""
+    # These two differ for a decorated generator function, since the decorator may collect the items into one result.
+    may_yield = False  # whether `stream` is allowed
+    must_yield = False  # whether `call` is refused
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.capabilities: list[str] = []
         self.allow: Callable[[str], bool] | None = None
         self.tools: list[str] = []
-        self.spread = False
-        self.failure = ""
-        self._revision = randomness.source.getrandbits(
-            30
-        )  # so that it differs from that of a predecessor with this name
+        self.spread = False  # whether equal agents of this name on other nodes are interchangeable
+        self.failure = ""  # why the agent cannot start, or empty
+        # The first revision is random, so that it differs from that of an earlier agent with this name.
+        self._revision = randomness.source.getrandbits(30)
         self.started = asyncio.Event()
         """Set once `tools` is known, or the start has failed."""
         self.on_change: Callable[[], object] = lambda: None
         self.work: set[asyncio.Task[Any]] = set()
-        """Its calls."""
+        """The tasks of the agent's running calls. `Server` maintains this set and `sessions`."""
         self.sessions: dict[asyncio.Task[Any], Stream] = {}
 
     async def run(self) -> None:
-        """Hold what the agent needs, until cancelled."""
+        """Start the agent. A subclass that has resources, such as a process, holds them until it is cancelled."""
         self.set_tools([])
 
     def set_tools(self, tools: list[str]) -> None:
-        """Note the names of the agent's tools, and that it has started."""
+        """Record the names of the agent's tools, and mark the agent as started."""
         if tools != self.tools or not self.started.is_set():
             self.started.set()
             self.tools = tools
             self.note_change()
 
     def set_failure(self, reason: str) -> None:
-        """Note why the agent cannot start, or with "" that it can. A reason that stays the same is logged once."""
+        """Record why the agent cannot start, or clear the failure with "". A repeated reason is logged only once."""
         reason = without_usual_secrets(self.mask.keeping([f"agent {self.name!r}"])(reason)) if reason else ""
         if reason != self.failure:
             if reason:
                 logger.error("The agent %r cannot start: %s", self.name, reason)
-            # Another wording is no new revision: a reader of lists would ask again, and so cause the next start.
-            self._revision += bool(reason) != bool(self.failure)
+            # Only a change between failing and working is a new revision. A new revision makes other nodes request
+            # the agent's lists, which would trigger another start, and perhaps yet another reason.
+            if bool(reason) != bool(self.failure):
+                self._revision += 1
             self.failure = reason
             self.on_change()
 
@@ -103,14 +110,15 @@ class Agent:
         async def respond(request_id: Any, method: str, params: Any) -> None:
             with suppress(StreamClosed):
                 try:
-                    self._check_result(result := await call(request_id, method, params))
+                    result = await call(request_id, method, params)
+                    self._check_result(result)
                     data = self.encode(rpc.result_response(request_id, result))
                 except user_errors() as error:
                     await session.send_error(request_id, self.as_rpc_error(error, method))
                 except asyncio.CancelledError:
                     if running.get(request_id) is not asyncio.current_task():
                         raise
-                    # Not by the client: the agent has awaited something that was cancelled.
+                    # The client did not cancel this request. The agent awaited something that was cancelled.
                     await session.send_error(request_id, Interrupted(f"the call to {self.name!r} was cancelled"))
                 else:
                     await session.send(data, request_id)
@@ -131,7 +139,7 @@ class Agent:
                 running.popitem()[1].cancel()
 
     def encode(self, result: Any, encode: Callable[[Any], bytes] = rpc.encode) -> bytes:
-        """Return a result's JSON, or what another function of `rpc` makes of it. Raises Interrupted."""
+        """Serialize a result with `encode`, or else with the slower encoder for models. Raises Interrupted."""
         try:
             return encode(result)
         except ValueError:
@@ -146,7 +154,7 @@ class Agent:
             raise Interrupted(self.why_not_called())
 
     def why_not_called(self) -> str:
-        """Return what a call is told of an agent that has a generator in place of a result."""
+        """Return the error message for a caller that expects one result from a generator."""
         if self.may_yield:
             return f"the agent {self.name!r} yields items: read them with `mesh.stream`, or `peercore mesh stream`"
         return (
@@ -155,7 +163,7 @@ class Agent:
         )
 
     def as_rpc_error(self, error: BaseException, method: str) -> RpcError:
-        """Return what the caller is told of an exception, and log those that are unexpected."""
+        """Convert an exception into the error that the caller gets, and log it if it is unexpected."""
         if isinstance(error, RpcError):
             return error
         what = "failed" if isinstance(error, Exception) else "has tried to exit"
@@ -171,13 +179,16 @@ class FunctionAgent(Agent):
         role = f"the agent {name!r}"
         self._function = warning_if_blocking(function, role, logger)
         self._next = warning_if_blocking(next, role, logger, name_of(function))
-        self.must_yield = _yields(function, False)
-        self.may_yield = _yields(function, True)
+        self.must_yield = _is_generator_function(function, False)
+        self.may_yield = _is_generator_function(function, True)
 
     def call(self, method: str, params: Any) -> Coroutine[Any, Any, Any]:
-        """Return what the function returns. Its own coroutine is awaited without another around it."""
+        """Call the function, and return a coroutine for its result.
+
+        This method is not ``async``, so that the function's own coroutine is awaited without the cost of a wrapper.
+        """
         result: Any = self._function(method, params)
-        return result if type(result) is CoroutineType else _outcome_of(result)
+        return result if type(result) is CoroutineType else _await_if_needed(result)
 
     async def stream(self, method: str, params: Any, writer: Writer) -> None:
         """Send what the function yields."""
@@ -188,29 +199,30 @@ class FunctionAgent(Agent):
             items = await items
         if isinstance(items, AsyncGenerator):
             await writer.run(items, shares_frames=True)
-        elif isinstance(items, Generator):  # it waits by blocking, and then the items before could not leave
-            await writer.run(self._step_through(items), shares_frames=False)
+        elif isinstance(items, Generator):
+            # A synchronous generator blocks the loop while it waits, which would delay a partly filled batch.
+            await writer.run(self._as_async_generator(items), shares_frames=False)
         else:
             raise Interrupted(f"the agent {self.name!r} has returned a {type(items).__name__}, not items: use `call`")
 
-    async def _step_through(self, items: Generator[Any, None, object]) -> AsyncGenerator[Any, None]:
+    async def _as_async_generator(self, items: Generator[Any, None, object]) -> AsyncGenerator[Any, None]:
         with closing(items):
             while (item := self._next(items, _END)) is not _END:
                 yield item
 
     def as_rpc_error(self, error: BaseException, method: str) -> RpcError:
-        """As `Agent.as_rpc_error`. A refusal is that of a call which the function has made."""
+        """Convert an exception. A `Refused` comes from a nested call, so this call itself has run."""
         return rpc.after_running(error) if isinstance(error, Refused) else super().as_rpc_error(error, method)
 
 
-def _yields(function: Any, looks_inside: bool) -> bool:
-    """Return whether a callable is a generator function, or with `looks_inside` is a decorator's wrapper of one."""
+def _is_generator_function(function: Any, unwrap: bool) -> bool:
+    """Return whether a callable is a generator function, or with `unwrap` is a decorator's wrapper of one."""
     for _ in range(_MAX_WRAPPERS):
         if inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function):
             return True
         if isinstance(function, partial):
             function = function.func
-        elif looks_inside and hasattr(function, "__wrapped__"):
+        elif unwrap and hasattr(function, "__wrapped__"):
             function = function.__wrapped__
         elif callable(function) and inspect.isfunction(type(function).__call__):
             function = type(function).__call__
@@ -219,5 +231,5 @@ def _yields(function: Any, looks_inside: bool) -> bool:
     return False
 
 
-async def _outcome_of(result: Any) -> Any:
+async def _await_if_needed(result: Any) -> Any:
     return await result if type(result) is not dict and inspect.isawaitable(result) else result

@@ -1,4 +1,9 @@
-"""Which provider of a capability gets a call."""
+"""Load balancing and failover among the providers of a capability.
+
+A call that may have run must not be retried, so a call that is sent to a dead node is lost. If there is a choice, the
+balancer therefore probes a node before it sends the call. It fails over only after `Refused`. `P2PNode` and
+`MeshAgents` use it for calls by capability.
+"""
 
 from __future__ import annotations
 
@@ -14,15 +19,15 @@ _Result = TypeVar("_Result")
 
 _PROBE_S = 1.0
 _SUSPECT_S = 15.0
-"""A node that did not respond within `_PROBE_S` is the last choice for so long, or until there is news of it."""
+"""How long a node that missed a probe stays the last choice, unless `trust` is called for it earlier."""
 _MAX_CAPABILITIES = 10_000
 
 
 class Balancer:
-    """Round robin among equals, with failover while the call cannot have run.
+    """Picks the best provider for each call, and uses round robin among equally good ones.
 
-    `responds(node_id, timeout)` is asked first, since a call that was sent to a dead node may not be sent again.
-    `loads` has the number of running calls to each node that has any. `name_of` names a node in the log.
+    `responds(node_id, timeout)` probes a node. `loads` holds the number of running calls to each node that has any,
+    and is shared with `Client`. `name_of` names a node in the log.
     """
 
     def __init__(
@@ -34,8 +39,8 @@ class Balancer:
         self.outliers = Outliers(name_of)
         self._responds = responds
         self._call_numbers = itertools.count()
-        self._turns: dict[str, int] = {}
-        self._suspects: dict[str, float] = {}  # until when
+        self._turns: dict[str, int] = {}  # the round-robin counter of each capability
+        self._suspects: dict[str, float] = {}  # node id -> the time until which it is the last choice
         self._loads = {} if loads is None else loads
 
     def trust(self, node_id: str) -> None:
@@ -43,7 +48,7 @@ class Balancer:
         self._suspects.pop(node_id, None)
 
     def add_load(self, node_id: str, calls: int) -> None:
-        """Count calls to a node that begin, or with a negative number end."""
+        """Adjust a node's number of running calls. `calls` is negative for calls that have ended."""
         if load := self._loads.pop(node_id, 0) + calls:
             self._loads[node_id] = load
 
@@ -66,22 +71,31 @@ class Balancer:
         now = clock.monotonic()
         turn = self._next_turn(capability)
         self._suspects = {node_id: until for node_id, until in self._suspects.items() if until > now}
-        left = list(providers)
-        last = set(self._suspects)
+        remaining = list(providers)
+        unresponsive = set(self._suspects)
         refusals: dict[Provider, Refused] = {}
         has_choice = len(providers) > 1
-        while left:
-            # Those that have refused are included, or one refusal could end the ejections of all the others.
-            ejected = self.outliers.ejected(capability, [*left, *refusals]) if has_choice else []
-            ranks = {each: (rank(each), self._loads.get(each, 0), -weight(each)) if rank else () for each, _ in left}
-            keys = [(each[0] in last, each in ejected, ranks[each[0]]) for each in left]
+
+        while remaining:
+            # Providers that have refused are included, or one refusal could end the ejections of all the others.
+            ejected = self.outliers.ejected(capability, [*remaining, *refusals]) if has_choice else []
+            ranks = {
+                node_id: (rank(node_id), self._loads.get(node_id, 0), -weight(node_id)) if rank else ()
+                for node_id, _ in remaining
+            }
+            # The lowest key wins, and False sorts before True.
+            keys = [(each[0] in unresponsive, each in ejected, ranks[each[0]]) for each in remaining]
             lowest = min(keys)
-            best = [provider for provider, key in zip(left, keys, strict=True) if key == lowest]
-            node_id, name = provider = best[turn % len(best)]
-            if has_choice and node_id not in last and not await self._probe(node_id):
+            best = [provider for provider, key in zip(remaining, keys, strict=True) if key == lowest]
+            provider = best[turn % len(best)]
+            node_id, name = provider
+
+            needs_probe = has_choice and node_id not in unresponsive
+            if needs_probe and not await self._probe(node_id):
                 self._suspects[node_id] = clock.monotonic() + _SUSPECT_S
-                last.add(node_id)
+                unresponsive.add(node_id)
                 continue
+
             number = next(self._call_numbers)
             try:
                 result = await call(node_id, name)
@@ -94,10 +108,12 @@ class Balancer:
             else:
                 self.outliers.on_success(capability, provider, number)
                 return result
-            left.remove(provider)
+
+            remaining.remove(provider)
             if find_others:
-                left = await find_others(refusals)
+                remaining = await find_others(refusals)
                 has_choice = True
+
         first = next(iter(refusals.values()))
         raise Refused(first.code, f"no agent with the capability {capability!r} took the call: {first}")
 
@@ -111,6 +127,6 @@ class Balancer:
     def _next_turn(self, capability: str) -> int:
         if len(self._turns) > _MAX_CAPABILITIES:
             self._turns.clear()
-        # From a random start, or all short-lived callers would choose the same.
+        # The counter starts at random. Otherwise all short-lived callers would choose the same provider.
         turn = self._turns[capability] = self._turns.get(capability, randomness.source.getrandbits(30)) + 1
         return turn

@@ -1,4 +1,8 @@
-"""What an agent needs of the way to its MCP server, be that a process or a session over HTTP."""
+"""The interface between an agent and an external MCP server.
+
+`StdioAgent` uses it to treat all servers alike. `Process` implements it for a child process. In mesh/servers/,
+`HttpConnection` implements it for a URL, and `Guarded` wraps either.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ class Connection(Protocol):
 
     @property
     def ending(self) -> asyncio.Task[None] | None:
-        """Exists once the connection is being ended, and is done when nothing of it is left."""
+        """The shutdown task, or None before the shutdown. It is done once all resources are released."""
 
     @property
     def has_responded(self) -> bool:
@@ -30,17 +34,17 @@ class Connection(Protocol):
         """Yield each message until the end."""
 
     def stderr_tail(self) -> str:
-        """Return the end of the server's stderr as an addition to an error's text, if it is known."""
+        """Return the last lines of the server's stderr as a suffix for an error message, or ""."""
 
     async def cause(self) -> str:
-        """Return why it has ended."""
+        """Return why the connection has ended."""
 
     def stop(self) -> asyncio.Task[None]:
-        """Begin to end it, and return `ending`."""
+        """Begin a graceful shutdown, and return `ending`. The remaining messages can still be read."""
 
     def close(self) -> None:
         """Stop, and discard the messages that are still to come."""
 
 
 Connect = Callable[[], Awaitable[Connection]]
-"""Raises OSError."""
+"""Opens a new connection. Raises OSError."""

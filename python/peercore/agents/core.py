@@ -1,4 +1,9 @@
-"""Hosting agents and calling them, by peer id: what `P2PNode` and `Mesh` share."""
+"""Assembles the components with which a node hosts and calls agents.
+
+`P2PNode` and `Mesh` name their targets differently, but both resolve them to a peer id and an agent's name, and then
+use `Agents`. It routes local calls to `Server` and remote ones to `Client`. It also watches the membership, and ends
+the calls to and from a node that is gone.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,10 @@ NODE_DEFAULTS = {"give_up_after": 10.0, "max_handlers": 1 << 30}  # calls are li
 
 
 class Agents(Protocol):
-    """The parts that agents need on a node. Making it attaches all but `host`, with which the agents start.
+    """Owns a node's server, client, directory, balancer and host.
+
+    The constructor attaches all protocols to the node except `host`. The owner attaches that one, because the agents
+    start with it.
 
     Parameters
     ----------
@@ -48,21 +56,22 @@ class Agents(Protocol):
         self.members = Members.of(node)
         self.server = Server(node, allow, give_up_after, name_of)
         self.client = Client(node, name_of, on_fault, self._has_successor)
-        self.client.frames = self._frames(rpc.UP, self.server)
-        self.server.frames = self._frames(rpc.DOWN, self.client)
+        self.client.frames = self._make_frame_stream(rpc.UP, self.server)
+        self.server.frames = self._make_frame_stream(rpc.DOWN, self.client)
         self.directory = Directory(node, on_fault)
         self.host = Host(self.server, self.directory)
         self.balancer = Balancer(self.client.responds, self.client.loads, name_of)
         self.encode = rpc.BodyEncoder().encode
-        """For `rpc.encode_params`."""
-        self.calls_made = self.calls_made_failed = 0
+        """The encoder to pass to `rpc.encode_params`."""
+        self.calls_made = 0
+        self.calls_made_failed = 0
         self._own_id = node.peer_id
         self._give_up_after = give_up_after
         self.members.watch(self._on_member)
         for protocol in (self.server, self.client, self.directory, self):
             protocol.attach()
 
-    def _frames(self, message_type: str, end: Server | Client) -> OrderedStream:
+    def _make_frame_stream(self, message_type: str, end: Server | Client) -> OrderedStream:
         return OrderedStream(self, message_type, end.on_frame, max_bytes=MAX_FRAME_BYTES, accepts_large=end.has_session)
 
     def call(
@@ -77,10 +86,10 @@ class Agents(Protocol):
     ) -> Awaitable[Any]:
         """As `Client.call`, but also for this node's own agents."""
         if node_id == self._own_id:
-            return self._call_own(name, method, body, trace, reader)
+            return self._call_local(name, method, body, trace, reader)
         return self.client.call(node_id, name, method, body, trace, reader, by_capability)
 
-    async def _call_own(self, name: str, method: str, body: bytes, trace: str | None, reader: Reader | None) -> Any:
+    async def _call_local(self, name: str, method: str, body: bytes, trace: str | None, reader: Reader | None) -> Any:
         self.balancer.add_load(self._own_id, 1)
         try:
             return await self.server.call(name, method, body, trace, reader)
@@ -99,7 +108,7 @@ class Agents(Protocol):
         return await self.client.open(node_id, name)
 
     async def _has_successor(self, node_id: str, name: str) -> bool:
-        """Wait until a stopping node's link has ended. Its agent stays listed only if a newer process offers it."""
+        """Wait for a stopping node's link to close, and return whether a newer process offers the agent."""
 
         def is_offered() -> bool:
             return name in self.directory.offers.get(node_id, ())
@@ -109,7 +118,10 @@ class Agents(Protocol):
         return is_offered()
 
     async def wait_for_news(self, condition: Callable[[], object]) -> None:
-        """Wait briefly for a condition, and for longer while this node joins or an agent of any node starts."""
+        """Wait for membership updates to make a condition true. A timeout raises no error.
+
+        The wait is short, unless this node is still joining or an agent of any node is still starting.
+        """
 
         def is_over() -> object:
             return self.client.has_given_up() or condition()
@@ -120,7 +132,7 @@ class Agents(Protocol):
         end = clock.monotonic() + START_WAIT_S
         await wait_until(is_settled, START_WAIT_S)
         await wait_until(is_over)
-        await wait_until(is_settled, end - clock.monotonic())  # the news may have been that an agent starts
+        await wait_until(is_settled, end - clock.monotonic())  # an update may have announced a starting agent
 
     async def find_others(self, resolve: Callable[[], list[Provider]], refused: Collection[Provider]) -> list[Provider]:
         """Resolve a capability again, and return the providers that have not refused the call.
@@ -163,7 +175,7 @@ class Agents(Protocol):
         self.server.frames.clear()
 
     def on_link(self, peer_id: str, up: bool) -> None:
-        """Give a node that is back its turn again, and end the work of one that is gone."""
+        """Let the balancer use a reconnected node again, or end the calls of a node that is gone."""
         if up:
             self.balancer.trust(peer_id)
         elif (entry := self.members.get(peer_id)) and entry.is_gone:
@@ -182,8 +194,10 @@ class Agents(Protocol):
 
     def _end_soon(self, entry: Entry) -> None:
         if self.running:
-            self.call_later(0, lambda: self._end_if_gone(entry))  # after the callers whose responses have just arrived
+            # Deferred, so that callers first get the responses that have just arrived.
+            self.call_later(0, lambda: self._end_if_gone(entry))
 
     def _end_if_gone(self, entry: Entry) -> None:
-        if entry.is_gone and entry.peer_id not in self.node.links:  # responses may follow a node's farewell
+        # While the link is open, responses may still follow a node's announcement that it is leaving.
+        if entry.is_gone and entry.peer_id not in self.node.links:
             self.end_work(entry.peer_id)

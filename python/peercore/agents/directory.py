@@ -1,4 +1,9 @@
-"""Which node has which agents: an index of the membership's records."""
+"""A local index of which node offers which agents.
+
+Resolving a capability should need no network request. Each node publishes its agents in its membership record, which
+gossip replicates. `Directory` indexes those records by agent name and capability, so it is eventually consistent.
+`Host` adds this node's own agents with `put`.
+"""
 
 from __future__ import annotations
 
@@ -16,26 +21,27 @@ from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 
 PROPAGATION_S = 1.0
-"""A look-up waits so long for a record that may be on its way."""
+"""How long a lookup waits for a record that may still be propagating."""
 _POLL_S = 0.01
+# These message types belong to protocol version 1. They are used only to report a version mismatch.
 _OLD_JOIN = "agents.join"
 _OLD_RECORDS = "agents.records"
 
 
 class Directory(Protocol):
-    """The living nodes of a mesh, and their agents. `on_invalid` gets the id of one whose section is malformed."""
+    """Lists the live nodes and their agents. `on_invalid` gets the id of a node whose record is malformed."""
 
     def __init__(self, node: Node, on_invalid: Callable[[str], object]) -> None:
         super().__init__(node)
         self.offers: dict[str, Offers] = {}
-        """By node id, with this node's own."""
+        """The agents of each node, including this one, by node id."""
         self.details: dict[str, dict[str, Details]] = {}
-        """By node id and name, for each agent in `offers`."""
+        """The details of each agent in `offers`, by node id and agent name."""
         self.watchers: set[Callable[[], object]] = set()
-        """Are called when either may have changed."""
+        """Functions that are called when `offers` or `details` may have changed."""
         self.starting: set[str] = set()
         """The nodes with an agent that has yet to name its tools."""
-        self._index: dict[str, set[tuple[str, str]]] = {}  # by capability or agent's name
+        self._index: dict[str, set[tuple[str, str]]] = {}  # capability or agent name -> (node id, agent name)
         self._withdrawn: dict[str, Offers] = {}  # what each stopping node offered before its shutdown
         self._members = Members.of(node)
         self._on_invalid = on_invalid
@@ -56,7 +62,7 @@ class Directory(Protocol):
         return Peer(node_id, next(iter(entry.addresses), ""), {name: list(each) for name, each in offers.items()})
 
     def find(self, key: str) -> list[tuple[str, str]]:
-        """Return node id and name of the agents with a name or capability, sorted, this node's too."""
+        """Return the sorted (node id, agent name) pairs of all agents with this name or capability."""
         return sorted(self._index.get(key, ()))
 
     def find_withdrawn(self, key: str) -> list[tuple[str, str]]:
@@ -69,7 +75,7 @@ class Directory(Protocol):
         )
 
     def providers(self, capability: str) -> list[tuple[str, str]]:
-        """As `find`, without the agents that only have this name, and those of disconnected nodes."""
+        """Return the agents with a capability, except on disconnected nodes. A matching agent name is not enough."""
         found = [each for each in self.find(capability) if not self._members.is_disconnected(each[0])]
         return [(node_id, name) for node_id, name in found if name != capability or name in self.offers[node_id][name]]
 
@@ -82,7 +88,12 @@ class Directory(Protocol):
                 self._index[key].remove((node_id, name))
                 if not self._index[key]:
                     del self._index[key]
-        (self.starting.add if is_starting else self.starting.discard)(node_id)
+
+        if is_starting:
+            self.starting.add(node_id)
+        else:
+            self.starting.discard(node_id)
+
         self.details.pop(node_id, None)
         if offers is not None:
             self.details[node_id] = {name: (details or {}).get(name, Details()) for name in offers}
@@ -90,14 +101,17 @@ class Directory(Protocol):
             for name, capabilities in offers.items():
                 for key in (name, *capabilities):
                     self._index.setdefault(key, set()).add((node_id, name))
+
         for watcher in list(self.watchers):
             watcher()
 
     def _on_member(self, entry: Entry) -> None:
+        """Update the index from a node's changed membership record."""
         if entry.is_living and is_stopping(entry.sections.get(SECTION)):
             self._withdrawn.setdefault(entry.peer_id, self.offers.get(entry.peer_id, {}))
         else:
             self._withdrawn.pop(entry.peer_id, None)
+
         if not entry.is_living or SECTION not in entry.sections:
             return self.put(entry.peer_id, None)
         try:
@@ -106,6 +120,7 @@ class Directory(Protocol):
             offers = {}
             is_starting = False
             self._on_invalid(entry.peer_id)
+
         if is_starting:  # in a rolling restart, the predecessor's tools stand in for those that are not yet known
             before = self.offers.get(entry.peer_id, {})
             kept = {name: before[name] for name in offers.keys() & before if set(offers[name]) <= set(before[name])}
@@ -118,7 +133,7 @@ class Directory(Protocol):
             table.clear()
 
     def on_link(self, peer_id: str, up: bool) -> None:
-        """Find out why a seed sends no record."""
+        """Schedule a version check for a peer that has sent no record, since it may be a seed with an old release."""
         if up and self._members.get(peer_id) is None and peer_id not in self.added_peers():
             self.call_later(PROPAGATION_S, lambda: self._check_version(peer_id))
 
@@ -130,7 +145,7 @@ class Directory(Protocol):
 
 
 async def wait_until(condition: Callable[[], object], timeout: float = PROPAGATION_S) -> None:
-    """Wait a moment for news that makes the condition true."""
+    """Poll until the condition is true. A timeout ends the wait without an error."""
     end = clock.monotonic() + timeout
     while clock.monotonic() < end and not condition():  # noqa: ASYNC110  # rare and short
         await asyncio.sleep(_POLL_S)

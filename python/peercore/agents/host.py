@@ -1,4 +1,9 @@
-"""A node's own agents: registering, running, announcing and withdrawing them."""
+"""Manages the life cycle of a node's own agents: registration, start, announcement and withdrawal.
+
+Other nodes can only find the agents in this node's membership record, and an MCP server's tools are known only after
+it has started. `Host` therefore runs each agent in a task, and republishes the record whenever an agent changes.
+`P2PNode` and `Mesh` register agents here, and `Server` runs the calls to them.
+"""
 
 from __future__ import annotations
 
@@ -29,17 +34,20 @@ from peercore.node.gate import HandlerKind
 from peercore.node.protocol import Protocol
 
 NODE = "node"
-"""The name under which a node responds itself."""
-START_WAIT_S = 5.0
-_LIFESPANS_S = 1.0
+"""The reserved name of the built-in agent that describes a `P2PNode`."""
+START_WAIT_S = 5.0  # how long lookups wait for a starting agent's tools
+_LIFESPANS_S = 1.0  # how long the node's start waits for the lifespans (setup code) of MCP servers
 _DRAIN_S = 2.0
-"""For running calls, when their agent is withdrawn."""
+"""The grace period for running calls when their agent is withdrawn."""
 _IDLE_CHECK_S = 0.05
-_HAS_FAILED = "the cause is in its member's log, and in the error of an allowed call"
+_REDACTED_FAILURE = "the cause is in its member's log, and in the error of an allowed call"
 _MCP_SERVERS = [("mcp.server", name) for name in ("MCPServer", "Server", "FastMCP")] + [
     ("fastmcp.server.server", "FastMCP")
 ]
-"""The SDK's own `FastMCP` is of version 1, which the import of `McpAgent` names as too old."""
+"""The module and name of each MCP server class.
+
+The SDK's own `FastMCP` belongs to its version 1. It is listed so that importing `McpAgent` reports that as too old.
+"""
 
 
 class Host(Protocol):
@@ -48,15 +56,15 @@ class Host(Protocol):
     def __init__(self, server: Server, directory: Directory) -> None:
         super().__init__(server.node)
         self.launch: Launch | None = None
-        """How commands are started."""
+        """The environment for stdio servers, which only a mesh sets. With None, they inherit that of this process."""
         self._server = server
         self._agents = server.agents
         self._directory = directory
         self._members = Members.of(self.node)
         self._runs: dict[Agent, asyncio.Task[None]] = {}
-        self._ending = TaskGroup()
-        self._starts_until = 0.0
-        self._is_due = False
+        self._ending = TaskGroup()  # the tasks that shut down withdrawn agents
+        self._starts_until = 0.0  # after this time, no agent is announced as still starting
+        self._announcement_pending = False
 
     def on_start(self) -> None:
         """Start the agents, and name them in the node's record before any other node sees it."""
@@ -82,7 +90,10 @@ class Host(Protocol):
         self._runs.clear()
 
     def drain(self) -> None:
-        """Unlist the agents, and refuse other nodes' calls except callbacks. What runs goes on until `close`."""
+        """Begin a graceful shutdown: unlist the agents, and refuse remote calls except callbacks (see `Server`).
+
+        Running calls continue until `close`.
+        """
         if self._server.is_open and not (self._server.is_draining or self.has_outlived_its_loop):
             self._server.is_draining = True
             if self.names():
@@ -91,11 +102,12 @@ class Host(Protocol):
             self.every(_IDLE_CHECK_S, self._release_callers)
 
     def _release_callers(self) -> None:
+        """Let queued calls and idle sessions fail over to other providers."""
         self._server.refuse_waiting_calls()
         self._server.close_idle_sessions()
 
     def handlers(self) -> HandlerKind:
-        """Return the running calls and requests, for a mesh that stops."""
+        """Describe the running calls to the gate, which waits for them during a mesh's shutdown."""
         running = self._server.running_calls
         return HandlerKind("calls", _DRAIN_S, has_more=running, work=running)
 
@@ -126,6 +138,7 @@ class Host(Protocol):
         if not all(isinstance(each, str) and each.isprintable() for each in offered):
             raise TypeError(f"capabilities must be printable strings, not {offered!r}")
         passes = None if roots is None else read_flag("roots", roots)
+
         made = _make_agent(name, agent, self._server, Roots(name, passes), self.launch)
         made.capabilities = offered
         made.allow = allow
@@ -154,7 +167,7 @@ class Host(Protocol):
     async def settled(self) -> None:
         """Wait until the directory has this node's agents with their tools, which are not known at once."""
         await wait_until(lambda: not self._is_starting(), START_WAIT_S)
-        if self._is_due:
+        if self._announcement_pending:
             self._announce()
 
     def _is_starting(self) -> bool:
@@ -167,14 +180,19 @@ class Host(Protocol):
         self._expect_tools()
 
     def _expect_tools(self) -> None:
+        """Announce that agents are starting, so that lookups wait up to `START_WAIT_S` for their tools."""
         self._starts_until = clock.monotonic() + START_WAIT_S
-        self.call_later(START_WAIT_S + 0.1, self._announce_soon)  # so that nobody goes on waiting for one that hangs
+        self.call_later(START_WAIT_S + 0.1, self._announce_soon)  # clears the flag if an agent hangs
         self._announce_soon()
 
     def _withdraw(self, agent: Agent) -> None:
+        """Close an agent's sessions, and stop the agent in the background after its calls' grace period."""
+
         async def end(run: asyncio.Task[None], calls: set[asyncio.Task[Any]]) -> None:
             if calls and not gate.is_closed:
                 await asyncio.wait(calls, timeout=_DRAIN_S)
+            # Calls and sessions end before the agent that they use. A call that is itself stopping the node (one of
+            # the `stoppers`) is not cancelled.
             for tasks in ((calls - gate.stoppers) | agent.sessions.keys(), {run}):
                 for task in tasks:
                     task.cancel()
@@ -182,24 +200,26 @@ class Host(Protocol):
                     await asyncio.wait(tasks, timeout=START_WAIT_S)
 
         gate = self._server.gate
-        # At once, so that a client keeps its next request for the agent's successor instead of having it refused.
+        # Sessions close immediately, so that a client keeps its next request for the agent's successor.
         for stream in list(agent.sessions.values()):
             stream.close(self._server.why_withdrawn(agent.name))
         self._ending.keep(self._server.spawn(end(self._runs.pop(agent), set(agent.work))))
 
     def _announce_soon(self) -> None:
         """Announce once for all changes in this turn of the loop, and ahead of any response of a new agent."""
-        if self._server.is_open and not self._is_due:
-            self._is_due = True
+        if self._server.is_open and not self._announcement_pending:
+            self._announcement_pending = True
             self.call_later(0, self._announce)
 
     def _announce(self) -> None:
-        self._is_due = False
+        """Update the local directory and the membership record, if the agents have changed."""
+        self._announcement_pending = False
         agents = [self._agents[name] for name in self.names()] if self._server.is_open else []
         offers = {agent.name: list(dict.fromkeys(agent.capabilities + agent.tools)) for agent in agents}
         own_id = self.node.peer_id
         is_starting = self._is_starting()
         details = {agent.name: agent.details() for agent in agents}
+
         known = self._directory
         before = (known.offers.get(own_id), own_id in known.starting, known.details.get(own_id))
         if (offers, is_starting, details) != before:
@@ -211,10 +231,13 @@ class Host(Protocol):
         """Keep the cause of a failure from peers that may not call. Outside a mesh, any peer can read the record."""
         details = agent.details()
         is_open_to_all = agent.allow is None and self.launch is not None
-        return details if is_open_to_all or not details.failure else details._replace(failure=_HAS_FAILED)
+        return details if is_open_to_all or not details.failure else details._replace(failure=_REDACTED_FAILURE)
 
     def _publish(self, offers: Offers, is_starting: bool, details: dict[str, Details]) -> None:
-        """Put the agents into the node's record, without the largest if they do not all fit."""
+        """Write the agents into the node's record.
+
+        While the record is too large, the largest agent loses its capabilities, or is dropped if it has none.
+        """
         while True:
             section = [offers, is_starting, {name: list(details[name]) for name in offers}]
             if self._server.is_draining:
@@ -238,6 +261,7 @@ def check_agent_name(name: str) -> None:
 
 
 def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Launch | None) -> Agent:
+    """Wrap what the user has registered in the matching `Agent` subclass. Raises TypeError."""
     if isinstance(agent, Agent):
         return agent
     if isinstance(agent, list | tuple):
@@ -251,14 +275,17 @@ def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Lau
         made = StdioAgent(name, partial(Process.start, name, command, launch and replace(launch, mask=mask)), roots)
         made.mask = mask
         return made
+
     if any(_is_instance(agent, *kind) for kind in _MCP_SERVERS):
         from peercore.agents.mcp_sdk import McpAgent
 
         return McpAgent(name, agent, roots, server.gate, server.max_calls)
+
     if _is_instance(agent, "a2a.server.request_handlers", "RequestHandler"):
         from peercore.agents.a2a_sdk import A2aAgent
 
         return A2aAgent(name, agent, lambda: server.name)
+
     if callable(agent) and not isinstance(agent, type):
         return FunctionAgent(name, agent)
     raise TypeError(

@@ -1,4 +1,11 @@
-"""An MCP host's session, which outlives the sessions with its agent. No sockets or clocks."""
+"""The state machine that hides an agent's restarts from an MCP host.
+
+A host initializes its server once, but the session with a remote agent can be lost at any time. During an outage,
+`HostSession` queues the host's messages. In the next session it replays the host's setup, and then sends them.
+Requests that were in flight fail, because they may have run.
+
+This module does no I/O and reads no clock. `Bridge` drives it.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +28,7 @@ from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.slots import MAX_CALLS
 
 MAX_WAIT_S = 15.0
-"""How long a request waits for an agent that is away. Hosts give up after 30 to 60 s, and then show no cause."""
+"""How long a request waits for an offline agent. Hosts time out after 30 to 60 s, and then show no cause."""
 
 _MAX_WAITING_BYTES = 16 << 20
 _OVERHEAD = 1024  # what a parsed message costs beyond its bytes
@@ -32,7 +39,9 @@ Json = dict[str, Any]
 
 
 @dataclass(eq=False)
-class _Waiting:
+class _QueuedMessage:
+    """A message from the host that has not been sent yet, both parsed and as raw JSON."""
+
     message: Json
     data: bytes
     deadline: float
@@ -59,16 +68,16 @@ class HostSession:
         self.outage: str | None = "its node has not responded yet"
         self.failure: str | None = None
         self.input_has_ended = False
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[_QueuedMessage] = deque()
         self._waiting_bytes = 0
-        self._urgent: deque[bytes] = deque()  # ahead of those, and only for the current session
-        self._running: dict[Any, Json] = {}
-        self._asked: dict[Any, Any] = {}  # the ids of the agent's requests: the host's -> the agent's
+        self._urgent: deque[bytes] = deque()  # sent before `_waiting`, and dropped if the session is lost
+        self._running: dict[Any, Json] = {}  # the host's requests in flight, by id
+        self._agent_request_ids: dict[Any, Any] = {}  # for the agent's requests: id shown to the host -> original id
         self._setup = Setup()
-        self._listens: dict[Any, Json] = {}
-        self._replay: deque[Json] = deque()  # its first one has been sent
-        self._is_replayed = False
-        self._sessions = 0
+        self._listens: dict[Any, Json] = {}  # the acknowledged subscriptions/listen requests, by id
+        self._replay: deque[Json] = deque()  # the remaining setup messages; the first awaits its response
+        self._handshake_replayed = False
+        self._session_count = 0
         self._numbers = itertools.count(1)
 
     @property
@@ -85,7 +94,7 @@ class HostSession:
         return self._waiting_bytes < _MAX_WAITING_BYTES and len(self.to_host) + len(self._urgent) < _MAX_UNREAD
 
     def next_deadline(self) -> float | None:
-        """Return when `expire` has work."""
+        """Return when `expire` must be called next, or None. Messages expire only during an outage."""
         return self._waiting[0].deadline if self._waiting and self.outage else None
 
     def is_wanted(self) -> bool:
@@ -95,7 +104,7 @@ class HostSession:
     # -- from the host
 
     def from_host(self, data: bytes, now: float) -> None:
-        """Take a line of the host's."""
+        """Handle one line from the host: a request, a notification, or a response to the agent."""
         try:
             message = rpc.read_message(data)
         except Refused as refusal:
@@ -103,25 +112,28 @@ class HostSession:
             if "method" not in (damaged := rpc.salvage(data)):
                 self._refuse_agent(damaged.get("id"), f"the host's response cannot be sent: {refusal}")
             return
+
         match message:
             case {"method": method, "params": {"requestId": request_id}} if method == CANCELLED and (
                 "id" not in message and rpc.is_id(request_id)
             ):
                 self._cancel(request_id, message, data)
             case {"method": _}:
-                self._waiting.append(_Waiting(message, data, now + MAX_WAIT_S))
+                self._waiting.append(_QueuedMessage(message, data, now + MAX_WAIT_S))
                 self._waiting_bytes += len(data) + _OVERHEAD
-            case {"id": given} if (host_id := rpc.find_id(given, self._asked)) is not None:  # else a lost session asked
-                agent_id = self._asked.pop(host_id)
+            # A response with an unknown id belongs to a lost session, and is dropped.
+            case {"id": given} if (host_id := rpc.find_id(given, self._agent_request_ids)) is not None:
+                agent_id = self._agent_request_ids.pop(host_id)
                 self._urgent.append(data if agent_id == given else rpc.encode_again(message | {"id": agent_id}))
 
     def end_input(self) -> None:
         """Note that the host sends nothing more, so the agent must not wait for it."""
         self.input_has_ended = True
-        for host_id in list(self._asked):
+        for host_id in list(self._agent_request_ids):
             self._refuse_agent(host_id, "the host's input has ended")
 
     def _cancel(self, given: Any, message: Json, data: bytes) -> None:
+        """Forward the host's cancellation if its request was sent, or else remove that request from the queue."""
         waiting = [each for each in self._waiting if _is_request(each.message)]
         request_id = rpc.find_id(given, [*self._running, *self._listens, *(each.message["id"] for each in waiting)])
         if request_id is None:
@@ -134,9 +146,10 @@ class HostSession:
                 self._remove(each)
 
     def _refuse_agent(self, given: Any, reason: str) -> None:
-        if (host_id := rpc.find_id(given, self._asked)) is not None:
+        """Respond to one of the agent's requests with an error, in place of the host."""
+        if (host_id := rpc.find_id(given, self._agent_request_ids)) is not None:
             error = RpcError(rpc.INTERNAL_ERROR, reason)
-            self._urgent.append(rpc.encode_again(rpc.error_response(self._asked.pop(host_id), error)))
+            self._urgent.append(rpc.encode_again(rpc.error_response(self._agent_request_ids.pop(host_id), error)))
 
     # -- to the agent
 
@@ -144,7 +157,8 @@ class HostSession:
         """Return whether `take_next` has a message."""
         if self._urgent or self.outage or not self._waiting:
             return bool(self._urgent)
-        message = self._waiting[0].message  # beyond the node's limit, or with a running id, it would be refused
+        # A request stays queued while the node would refuse it: beyond the call limit, or with a duplicate id.
+        message = self._waiting[0].message
         has_slot = len(self._running) + len(self._listens) < MAX_CALLS or not self._running
         return not _is_request(message) or (has_slot and message["id"] not in self._running)
 
@@ -153,37 +167,42 @@ class HostSession:
         while self.has_next():
             if self._urgent:
                 return self._urgent.popleft()
-            self._remove(first := self._waiting[0])
+            first = self._waiting[0]
+            self._remove(first)
             if _is_request(first.message):
                 self._running[first.message["id"]] = first.message
-                self._is_replayed &= first.message["method"] != "initialize"
-            elif first.message["method"] == INITIALIZED["method"] and self._is_replayed:
-                continue
+                if first.message["method"] == "initialize":
+                    self._handshake_replayed = False
+            elif first.message["method"] == INITIALIZED["method"] and self._handshake_replayed:
+                continue  # the replay has already sent this notification
             return first.data
         return None
 
-    def _remove(self, waiting: _Waiting) -> None:
+    def _remove(self, waiting: _QueuedMessage) -> None:
         self._waiting.remove(waiting)
         self._waiting_bytes -= len(waiting.data) + _OVERHEAD
 
     # -- from the agent
 
     def from_agent(self, data: bytes) -> None:
-        """Take a message of the agent's. Raises RpcError if it does not accept the host's handshake any more."""
+        """Handle a message from the agent. Raises RpcError if the agent rejects the replayed handshake."""
         try:
             message = rpc.decode(data)
         except ValueError:
             message = rpc.salvage(data)
+
         match message:
             case {"method": _, "id": agent_id} if rpc.is_id(agent_id):
                 return self._on_request(agent_id, message, data)
             case {"method": method, "params": {"requestId": given} as params} if method == CANCELLED:
-                agent_id = rpc.find_id(given, self._asked.values())
-                for host_id in [host_id for host_id, each in self._asked.items() if each == agent_id]:
-                    del self._asked[host_id]
+                agent_id = rpc.find_id(given, self._agent_request_ids.values())
+                for host_id in [host_id for host_id, each in self._agent_request_ids.items() if each == agent_id]:
+                    del self._agent_request_ids[host_id]
                     data = rpc.encode_again(message | {"params": params | {"requestId": host_id}})
             case {"method": method, "params": {"_meta": dict(meta)}} if method == ACKNOWLEDGED:
                 if (key := rpc.find_id(meta.get(SUBSCRIPTION_ID), self._listens)) is not None:
+                    # The subscription was replayed. The host gets possible changes instead of a second
+                    # acknowledgement.
                     return self.to_host.extend(map(rpc.encode_again, missed_by(self._listens[key])))
                 key = rpc.find_id(meta.get(SUBSCRIPTION_ID), self._running)
                 if key is not None and self._running[key]["method"] == _LISTEN:
@@ -197,12 +216,13 @@ class HostSession:
         self.to_host.append(data)
 
     def _on_request(self, agent_id: Any, message: Json, data: bytes) -> None:
-        # A new process counts its ids from the start, and must not get the late response to an old question.
-        host_id = agent_id if self._sessions == 1 else f"peercore-{next(self._numbers)}"
-        self._asked[host_id] = agent_id
+        """Forward a request from the agent to the host, or reject it if the host cannot respond."""
+        # A new process reuses ids. They are rewritten, so that it cannot get a late response to its predecessor.
+        host_id = agent_id if self._session_count == 1 else f"peercore-{next(self._numbers)}"
+        self._agent_request_ids[host_id] = agent_id
         if self.input_has_ended:
             self._refuse_agent(host_id, "the host's input has ended")
-        elif len(self._asked) > _MAX_UNREAD:
+        elif len(self._agent_request_ids) > _MAX_UNREAD:
             self._refuse_agent(host_id, f"{_MAX_UNREAD} requests wait for the host already")
         else:
             self.to_host.append(data if host_id == agent_id else rpc.encode_again(message | {"id": host_id}))
@@ -220,45 +240,50 @@ class HostSession:
 
     def on_open(self) -> None:
         """Begin a new session. The host's requests follow once its setup has been replayed."""
-        self._sessions += 1
+        self._session_count += 1
         self._urgent.clear()
         self._replay = deque(self._setup.messages())
-        self._is_replayed = INITIALIZED in self._replay
+        self._handshake_replayed = INITIALIZED in self._replay
         self.outage = "its server has not responded to the handshake yet"
         self._replay_next()
 
     def on_loss(self, reason: str, now: float) -> None:
         """Note that a session has ended, or could not be opened. The requests that were running fail."""
-        if self.outage is None and self._waiting and self._waiting[0].deadline < now:  # they waited for a slot
+        # Messages that were only waiting for a slot get a new deadline, instead of expiring immediately.
+        if self.outage is None and self._waiting and self._waiting[0].deadline < now:
             for each in self._waiting:
                 each.deadline = now + MAX_WAIT_S
+
         self.outage = reason
         for request_id in self._running:
             self._fail(request_id, Interrupted(reason))
-        for host_id in self._asked:
+        for host_id in self._agent_request_ids:
             self.to_host.append(rpc.encode_again(cancellation(host_id, reason=reason)))
-        for of_the_session in (self._running, self._asked, self._urgent, self._replay):
-            of_the_session.clear()
+        for session_state in (self._running, self._agent_request_ids, self._urgent, self._replay):
+            session_state.clear()
 
     def expire(self, now: float) -> None:
         """Refuse what has waited too long for the agent."""
         while (deadline := self.next_deadline()) is not None and deadline <= now:
-            self._remove(first := self._waiting[0])
+            first = self._waiting[0]
+            self._remove(first)
             self.failure = f"the agent is not available: {self.outage}"
             if _is_request(first.message):
                 self._fail(first.message["id"], Refused(rpc.INTERNAL_ERROR, self.failure))
 
     def _replay_next(self) -> None:
+        """Send the setup messages up to the next request. When none is left, resubscribe and end the outage."""
         while self._replay and not _is_request(self._replay[0]):
             self._urgent.append(rpc.encode_again(self._replay.popleft()))
         if self._replay:
             self._urgent.append(rpc.encode_again(self._replay[0]))
             return
+
         self._urgent.extend(map(rpc.encode_again, self._listens.values()))
-        if self._sessions > 1 and not self.input_has_ended:
+        if self._session_count > 1 and not self.input_has_ended:
             self.failure = None
         self.outage = None
-        if self._is_replayed:
+        if self._handshake_replayed:
             self.to_host.extend(map(rpc.encode_again, self._setup.missed()))
 
     def _fail(self, request_id: Any, error: RpcError) -> None:

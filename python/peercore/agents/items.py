@@ -1,7 +1,11 @@
-"""The items of an agent that yields, on their way to the caller (docs/internals/formats/agents.md).
+"""Streams the items of a generator agent to its caller, in order and with backpressure.
 
-A stream is a call that lasts until its last item has arrived. So it is admitted, counted, cancelled and lost as any
-call is, and only its response says that it is complete. The items travel beside it, in numbered frames.
+A stream is a call that stays open until its last item has arrived. It is therefore authorized, counted and cancelled
+like any call, and only its response proves that it is complete. The items are sent separately, in numbered frames.
+
+`Server` creates a `Writer`, which batches small items and pauses the generator when its credit is used up.
+`Mesh.stream` creates a `Reader`, which reorders the frames and returns credit as the application consumes them.
+docs/internals/formats/agents.md specifies the frames.
 """
 
 from __future__ import annotations
@@ -22,26 +26,28 @@ from peercore.node.errors import NodeError
 from peercore.node.gate import work_for
 
 ITEMS, BYTES, END, READ = range(6, 10)
-"""Kinds of frames, after those of sessions."""
+"""Frame kinds: items as CBOR, items as raw bytes, the end, and returned credit. Sessions use the kinds 1 to 5."""
 
 Post = Callable[[int, int, Any], object]
 """Sends a frame's sequence, kind and value to the other end."""
 
-_MAX_ITEM_BYTES = rpc.MAX_MESSAGE_BYTES + 5  # with the head of its CBOR, so that 16 MiB of bytes fit
-_BATCH_BYTES = 60_000  # an ordered stream sends so many in one piece
-_WINDOW = 4 << 20
+_MAX_ITEM_BYTES = rpc.MAX_MESSAGE_BYTES + 5  # 5 for the CBOR header, so that a 16 MiB byte string fits
+_BATCH_BYTES = 60_000  # an ordered stream sends this much without splitting it
+_WINDOW = 4 << 20  # the flow-control window, in bytes
 _MAX_UNREAD = _WINDOW + 3 * _BATCH_BYTES + _MAX_ITEM_BYTES  # a frame may begin while the window has any room
-_FRAME_OVERHEAD, _ITEM_OVERHEAD = 256, 40  # what each takes in memory beyond its bytes
-_LEFT = "this stream was closed when its reader left it: call `stream` again"
+# What a frame and an item take in memory beyond their bytes. Both ends must count alike.
+_FRAME_OVERHEAD = 256
+_ITEM_OVERHEAD = 40
+_CLOSED_MESSAGE = "this stream was closed when its reader left it: call `stream` again"
 _SLICE_S = 0.001
-"""A generator that never waits gives the event loop a turn after so long."""
+"""How long a generator that never awaits may run before the writer yields to the event loop."""
 
 
 class Writer:
-    """The agent's end.
+    """The sending end of a stream, on the agent's node.
 
-    `send_large` is as `post`, for frames that would hold up the small ones of all other streams. They may arrive out
-    of turn. `drain` waits while too many small ones are queued.
+    `post` sends a small frame, and `drain` waits while too many of those are queued. `send_large` sends a frame that
+    would delay all other streams, by a route on which it may arrive out of order. A local stream needs only `post`.
     """
 
     def __init__(
@@ -57,43 +63,48 @@ class Writer:
         self._sending = TaskGroup()
         self._sequence = 0
         self._credit = _WINDOW
-        self._has_receipt = False
+        self._end_acknowledged = False
         self._changed = asyncio.Event()
         self._failure: str | None = None
 
     async def run(self, items: AsyncGenerator[Any, None], shares_frames: bool) -> None:
-        """Send all items, and return or raise the generator's error once they have arrived."""
+        """Send all items, and wait until they have arrived. Then raise the generator's error, if any.
+
+        With `shares_frames`, items that are yielded in quick succession are batched into one frame.
+        """
         # In a task of its own, so that a generator which swallows its cancellation cannot pass for a complete one.
         pump = asyncio.create_task(self._pump(items, shares_frames, asyncio.current_task()))
         try:
             await asyncio.wait([pump])
             self._flush()
             self._send(END, [])
-            await self._until(lambda: self._has_receipt)
+            await self._until(lambda: self._end_acknowledged)
         finally:
             self._failure = self._failure or "the stream was closed"
             self._batch.clear()
             self._sending.cancel()
-            pump.add_done_callback(_retrieve)
+            pump.add_done_callback(_ignore_exception)
             if pump.cancel():
                 await asyncio.wait([pump])
+
         if pump.cancelled():
             raise Interrupted("the agent has awaited something that was cancelled")
         pump.result()
 
     def on_frame(self, sequence: int, kind: int, value: object) -> None:
-        """Take a frame of the reader, which is untrusted."""
+        """Handle an untrusted frame from the reader: returned credit, or the acknowledgement of the end."""
         if kind == READ and type(value) is int and value > 0:
             self._credit = min(self._credit + value, _WINDOW)
-        self._has_receipt |= kind == END
+        self._end_acknowledged |= kind == END
         self._changed.set()
 
     async def _pump(self, items: AsyncGenerator[Any, None], shares_frames: bool, call: object) -> None:
+        """Run the generator, and send its items. `call` is the task that awaits this one."""
         work_for(call)
         encode: Callable[[Any], bytes] = cbor.encode
         batch = self._batch
         now = clock.monotonic
-        room = 0
+        room = 0  # bytes left in the current batch
         slice_end = 0.0
         async with aclosing(items):
             async for item in items:
@@ -104,19 +115,20 @@ class Writer:
                             batch.append(data)
                             continue
                     except (TypeError, ValueError):
-                        encode = _encode_item  # for further models; `_begin_frame` reports any other cause
+                        encode = _encode_item  # the item may be a model; `_begin_frame` reports other causes
+
                 self._flush()
                 room = self._begin_frame(item)
-                item = data = b""  # either may be large, and the wait long
+                item = data = b""  # frees both before the wait, since they may be large
                 if batch and shares_frames and self._credit > 0 and now() < slice_end:
-                    asyncio.get_running_loop().call_soon(self._flush)  # which is as soon as the generator waits
+                    asyncio.get_running_loop().call_soon(self._flush)  # runs as soon as the generator awaits
                 else:
                     await self._pause()
                     slice_end = now() + _SLICE_S
 
     def _begin_frame(self, item: Any) -> int:
-        """Send a large item, or put a small one into the empty batch. Return how many more bytes that takes."""
-        self._check()
+        """Send a large item, or start a batch with a small one. Return how many more bytes fit into the batch."""
+        self._raise_if_failed()
         is_raw = type(item) is bytes and _BATCH_BYTES < len(item) <= rpc.MAX_MESSAGE_BYTES  # it saves two copies
         try:
             data = item if is_raw else _encode_item(item)
@@ -131,7 +143,7 @@ class Writer:
         return _BATCH_BYTES - len(data) - _ITEM_OVERHEAD
 
     async def _pause(self) -> None:
-        """Send what there is, and return when the generator may go on."""
+        """Flush the batch, yield to the event loop, and wait for credit."""
         self._flush()
         await asyncio.sleep(0)
         if self._drain:
@@ -164,7 +176,7 @@ class Writer:
         self._failure = self._failure or f"a part of the stream was lost: {error}"
         self._changed.set()
 
-    def _check(self) -> None:
+    def _raise_if_failed(self) -> None:
         if self._failure:
             raise Interrupted(self._failure)
 
@@ -172,11 +184,11 @@ class Writer:
         while not (self._failure or condition()):
             self._changed.clear()
             await self._changed.wait()
-        self._check()
+        self._raise_if_failed()
 
 
 class Reader:
-    """The caller's end. `timeout` limits each wait for an item, and `target` is for its error."""
+    """The receiving end of a stream. `timeout` limits each wait for an item, and errors name the `target`."""
 
     _post: Post
 
@@ -186,31 +198,37 @@ class Reader:
         self._check_loop = check_loop
         self._context = contextvars.copy_context()  # with the caller's span, which may end before the first read
         self._frames: dict[int, tuple[int, list[bytes], int]] = {}  # by sequence: kind, parts and cost
-        self._arrived = self._taken = 0  # the sequence up to which all have
-        self._unread = self._unreported = 0  # bytes; the first include the second
+        self._arrived = 0  # all frames up to this sequence number have arrived
+        self._taken = 0  # all frames up to this sequence number have been consumed
+        self._unread = 0  # bytes received for which no credit has been returned
+        self._unreported = 0  # the part of `_unread` that has been consumed
         self._is_complete = False
         self._changed = asyncio.Event()
         self.failure: RpcError | None = None
         """Why this end has given up."""
-        self.was_left = False
+        self.was_abandoned = False
         """Whether reading has ended before the stream's end."""
 
     def connect(self, post: Post) -> None:
-        """Say how frames reach the provider that is asked next. Raises Interrupted."""
+        """Set how frames are sent to the provider. A failover calls this again. Raises Interrupted."""
         if self._arrived or self._frames:
             raise Interrupted("a provider has refused the stream after it had begun")
         self._post = post
 
     def on_frame(self, sequence: int, kind: int, value: object) -> None:
-        """Take a frame of the writer, which is untrusted."""
-        if self.failure or not sequence:  # of a later release, and no part of the stream
+        """Buffer an untrusted frame from the writer, which may arrive out of order."""
+        if self.failure or not sequence:  # sequence 0 is a later release's frame outside the stream
             return
         parts = value if kind in (ITEMS, BYTES) else []  # a later release's kind only counts in the sequence
         if type(parts) is not list or not set(map(type, parts)) <= {bytes}:
             return self._fail(Interrupted("the stream got a malformed frame"))
-        self._unread += (cost := _cost_of(parts))
-        if sequence <= self._arrived or sequence in self._frames or self._unread > _MAX_UNREAD:
+
+        cost = _cost_of(parts)
+        self._unread += cost
+        is_duplicate = sequence <= self._arrived or sequence in self._frames
+        if is_duplicate or self._unread > _MAX_UNREAD:
             return self._fail(Interrupted("the stream got a frame twice, or more than its window"))
+
         self._frames[sequence] = kind, parts, cost
         while frame := self._frames.get(self._arrived + 1):
             self._arrived += 1
@@ -222,7 +240,7 @@ class Reader:
     async def read(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> AsyncGenerator[Any, None]:
         """Make the call, and yield its items. Raises RpcError."""
         task = self._context.run(asyncio.create_task, call())
-        task.add_done_callback(_retrieve)
+        task.add_done_callback(_ignore_exception)
         task.add_done_callback(lambda _: self._changed.set())
         try:
             while await self._wait(task):
@@ -233,17 +251,18 @@ class Reader:
                 except cbor.CborError as error:
                     raise Interrupted(f"an item of the stream cannot be read: {error}") from None
         except BaseException:
-            self.was_left = True
+            self.was_abandoned = True
             raise
         finally:
             task.cancel()  # without a wait, so that it also works where the garbage collector closes this generator
 
     async def _wait(self, call: asyncio.Task[Any]) -> bool:
-        """Return whether there is a further frame."""
+        """Wait for the next frame. Return False at the end of a complete stream. Raises RpcError."""
         self._check_loop()
         if self._taken < self._arrived:
-            await asyncio.sleep(0)  # or a reader that never waits would keep its member from responding
+            await asyncio.sleep(0)  # otherwise a consumer that never awaits would starve the event loop
             return True
+
         timer = None if self._timeout is None else call.get_loop().call_later(self._timeout, self._time_out, call)
         try:
             while not (self._taken < self._arrived or self.failure or call.done()):
@@ -252,6 +271,7 @@ class Reader:
         finally:
             if timer:
                 timer.cancel()
+
         if self._taken < self._arrived:
             return True
         if self.failure:
@@ -263,11 +283,13 @@ class Reader:
         return False
 
     def _take(self) -> tuple[int, list[bytes]]:
+        """Return the next frame's kind and parts. Credit goes back once a quarter of the window is consumed."""
         self._taken += 1
         kind, parts, cost = self._frames.pop(self._taken)
         self._unreported += cost
         if self._unreported >= _WINDOW // 4 and not self._is_complete:
-            read, self._unreported = self._unreported, 0
+            read = self._unreported
+            self._unreported = 0
             self._unread -= read
             self._post(0, READ, read)
         return kind, parts
@@ -282,36 +304,43 @@ class Reader:
 
 
 class Items(AsyncIterator[Any]):
-    """What `Mesh.stream` returns. A loop gets the only reference to the generator, so leaving the loop closes it."""
+    """The async iterator that `Mesh.stream` returns.
+
+    Leaving an ``async for`` loop must cancel the call, even if the application keeps this object. `__aiter__`
+    therefore gives the loop the only strong reference to the generator, which Python closes when the loop drops it.
+    """
 
     def __init__(self, reader: Reader, call: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         generator: Any = reader.read(call)
         self._reader = reader
-        self._held = generator
-        self._find = weakref.ref(generator)
+        self._strong_ref = generator
+        self._weak_ref = weakref.ref(generator)
 
     def __aiter__(self) -> AsyncIterator[Any]:
         iteration = self._iteration()
-        self._held = None
+        self._strong_ref = None
         return iteration
 
     def __anext__(self) -> Coroutine[Any, Any, Any]:
-        return self._iteration().__anext__() if self._find() else _refuse()
+        return self._iteration().__anext__() if self._weak_ref() else _raise_closed()
 
     async def aclose(self) -> None:
         """End the stream."""
-        if generator := self._find():
-            self._reader.was_left = True
+        if generator := self._weak_ref():
+            self._reader.was_abandoned = True
             await generator.aclose()
 
     def _iteration(self) -> _Iteration:
-        if (generator := self._find()) is None:
-            raise RuntimeError(_LEFT)
+        if (generator := self._weak_ref()) is None:
+            raise RuntimeError(_CLOSED_MESSAGE)
         return _Iteration(self._reader, generator)
 
 
 class _Iteration(AsyncIterator[Any]):
-    """A generator that an error or a cancelled wait has closed would seem to have reached its end."""
+    """Iterates over the generator, but raises if an error or a cancellation has closed it.
+
+    A closed generator raises StopAsyncIteration, so a truncated stream would otherwise look complete.
+    """
 
     def __init__(self, reader: Reader, generator: AsyncGenerator[Any, None]) -> None:
         self._reader = reader
@@ -319,12 +348,12 @@ class _Iteration(AsyncIterator[Any]):
         self.aclose = generator.aclose
 
     def __anext__(self) -> Coroutine[Any, Any, Any]:
-        return _refuse() if self._reader.was_left else self._next()
+        return _raise_closed() if self._reader.was_abandoned else self._next()
 
 
-async def _refuse() -> None:
-    """CPython's ``anext(items, default)`` crashes if ``__anext__`` raises before it is awaited."""
-    raise RuntimeError(_LEFT)
+async def _raise_closed() -> None:
+    """Raise from a coroutine, because CPython's ``anext(items, default)`` crashes if ``__anext__`` itself raises."""
+    raise RuntimeError(_CLOSED_MESSAGE)
 
 
 def _encode_item(item: Any) -> bytes:
@@ -339,10 +368,11 @@ def _encode_item(item: Any) -> bytes:
 
 
 def _cost_of(parts: list[bytes]) -> int:
+    """Return how many bytes a frame counts against the window."""
     return _FRAME_OVERHEAD + _ITEM_OVERHEAD * len(parts) + sum(map(len, parts))
 
 
-def _retrieve(task: asyncio.Task[Any]) -> None:
+def _ignore_exception(task: asyncio.Task[Any]) -> None:
     """Keep asyncio from logging an error that came after its stream was closed."""
     if not task.cancelled():
         task.exception()

@@ -1,4 +1,8 @@
-"""How a server is started apart from its operator's environment, and what becomes of its stderr."""
+"""The environment and the stderr of a stdio server's process.
+
+A server should not inherit its operator's secrets, or leak its own into logs. `Launch` gives it a minimal
+environment, and `Stderr` redacts what it prints. `Process` uses both.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ _TAIL_CHARS = 600
 
 @dataclass(frozen=True, repr=False)
 class Launch:
-    """A server's own variables and folder. `mask` takes the secrets out of a text."""
+    """A server's own environment variables and working directory. `mask` redacts its secrets from a string."""
 
     env: Mapping[str, str] = field(default_factory=dict)
     cwd: str | None = None
@@ -31,23 +35,26 @@ class Launch:
 
 
 class Stderr:
-    """Passes a server's stderr on to ours, and keeps its end. It masks whole lines, since a read may split a secret."""
+    """Forwards a server's stderr to ours, and keeps the last lines.
+
+    It masks whole lines, since a read may split a secret.
+    """
 
     def __init__(self, mask: Callable[[str], str]) -> None:
         self._mask = mask
-        self._rest = b""
-        self._last: deque[str] = deque(maxlen=_TAIL_LINES)
+        self._partial_line = b""
+        self._last_lines: deque[str] = deque(maxlen=_TAIL_LINES)
 
     def feed(self, data: bytes) -> None:
-        """Take the next bytes."""
-        lines, _, rest = (self._rest + data).rpartition(b"\n")
-        self._rest = rest[:_MAX_LINE_BYTES]
+        """Forward the lines that `data` completes, and buffer the rest."""
+        lines, _, rest = (self._partial_line + data).rpartition(b"\n")
+        self._partial_line = rest[:_MAX_LINE_BYTES]
         if text := self._mask(lines.decode(errors="replace")):
-            self._last.extend(filter(None, map(str.strip, text.splitlines())))
+            self._last_lines.extend(filter(None, map(str.strip, text.splitlines())))
             with suppress(OSError, ValueError, AttributeError):  # ours may be closed or absent
                 sys.stderr.write(text + "\n")
 
     def tail(self) -> str:
-        """Return the last lines as an addition to an error's text."""
-        text = printable(without_usual_secrets(" | ".join(self._last)))
+        """Return the last lines as a suffix for an error message, or "" if there are none."""
+        text = printable(without_usual_secrets(" | ".join(self._last_lines)))
         return f"; its stderr ends with: {text[-_TAIL_CHARS:]}" if text else ""

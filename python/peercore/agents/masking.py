@@ -1,4 +1,9 @@
-"""Keeps the secrets of a server out of logs and errors."""
+"""Redacts a server's secrets from logs and error messages.
+
+Servers often echo their configuration when they fail, and those errors reach remote callers. The ``secrets_in``
+functions guess which parts of a command, URL or environment variable are secret. `Mask` then replaces those strings
+wherever they appear. `without_usual_secrets` is a fallback that recognizes unknown secrets by their form.
+"""
 
 from __future__ import annotations
 
@@ -12,20 +17,25 @@ from urllib.parse import parse_qsl, quote, unquote, urlsplit
 from weakref import WeakSet
 
 INHERITED = ("HOME", "LOGNAME", "PATH", "SHELL", "TERM", "USER")
-"""The variables that the official SDKs pass to a server. They are no secrets."""
+"""The environment variables that the official SDKs pass to a server. Their values are not secret."""
 _SECRET_NAME = re.compile(r"key|token|secret|pass|pwd|auth|credential|cookie|pin\b", re.IGNORECASE)
-_MIN_CHARS, _MIN_NAMED_CHARS = 6, 3  # to mask every "1" and "true" would leave nothing to read
-_MIN_SEGMENT_CHARS = 10
-_PREFIX_CHARS = 24
+_MIN_CHARS = 6  # masking every "1" and "true" would make messages unreadable
+_MIN_NAMED_CHARS = 3  # applies instead if the value's name suggests a secret
+_MIN_SEGMENT_CHARS = 10  # a segment of a URL's path of this length may be a key
+_PREFIX_CHARS = 24  # a truncated secret is recognized by this many leading characters
+# Matches `name=value` or `Name: value` in a command's argument.
 _ASSIGNMENT = re.compile(r"""(?<![\w-])([\w-]+)(?:=|: *(?!//))(?:"([^"]*)"|'([^']*)'|((?:Bearer |Basic )?\S+))""")
+# Matches `name=value` in a connection string, where ";" or "&" ends the value.
 _SETTING = re.compile(r"""(?<![\w-])([\w-]+) *= *(?=(?:"([^"]*)"|'([^']*)'|\{([^}]*)\}|([^\s;&]+)))""")
 _JSON_MEMBER = re.compile(r'"([\w.-]+)"\s*:\s*("(?:[^"\\]|\\.)*")')
 _LOGIN = re.compile(r"://[^\s/:@]*:(\S+)@|:(\S+)@(?:tcp|unix)?\(")  # the second is that of Go's driver for MySQL
+# Matches a URL's password, a bearer token, or a value such as `api_key=...`. The groups capture the prefix to keep.
 _USUAL_SECRET = re.compile(
     r"""(://[^\s/:@]*:)[^\s/]+(?=@) | (\bbearer\ +)(?=[^\s"']{8})(?![a-z]+[.,]?(?!\S))[^\s"']+
       | ((?:api.?key|token|secret|password|pwd)(?:=["']?|["']\ ?:\ ?["']))[^\s"'&]+""",
     re.IGNORECASE | re.VERBOSE,
 )
+# The values of these keys in an A2A card are identifiers, which must stay intact.
 _KEYS_OF_NAMES = (
     "name",
     "id",
@@ -36,7 +46,7 @@ _KEYS_OF_NAMES = (
     "defaultInputModes",
     "defaultOutputModes",
 )
-_CONTENT_TYPES = ("text", "image", "audio", "resource", "resource_link")
+_CONTENT_TYPES = ("text", "image", "audio", "resource", "resource_link")  # MCP clients need these to parse a result
 _LOGGERS_OF_URLS = ("httpx", "httpx2", "httpcore.http11", "httpcore2.http11", "a2a.client.card_resolver")
 
 
@@ -74,14 +84,16 @@ def secrets_in_url(text: str) -> Iterator[str]:
 
 
 def secrets_in_command(command: Sequence[str]) -> Iterator[str]:
-    """Yield what a command has in URLs, in variables as `env` takes them, and in options that are named like a key."""
+    """Yield the secrets in a command: in URLs, in ``NAME=value`` arguments, and in options such as ``--token``."""
     for before, word in zip(["", *command], command, strict=False):
         named = [(name, "".join(value)) for name, *value in _ASSIGNMENT.findall(word)]
         named += re.findall(r"^([\w-]+)=(.*)", word, re.DOTALL)
-        if re.fullmatch(r"--?[\w-]+", before) and not re.fullmatch(r"--[a-z-]+(=.*)?|-\w?", word):
+        follows_option = re.fullmatch(r"--?[\w-]+", before)
+        if follows_option and not re.fullmatch(r"--[a-z-]+(=.*)?|-\w?", word):  # a value, and not the next option
             named.append((before, word))
         for name, value in named:
-            if name not in INHERITED and ((name.isupper() and name[0] != "-") or _SECRET_NAME.search(name)):
+            is_environment_variable = name.isupper() and name[0] != "-"
+            if name not in INHERITED and (is_environment_variable or _SECRET_NAME.search(name)):
                 yield from secrets_in(name, value)
         yield from _secrets_within(word)
         for url in re.findall(r"\b\w+://\S+", word):
@@ -105,13 +117,14 @@ class Mask:
         forms = {
             form for each in self._secrets for form in (each, json.dumps(each)[1:-1], quote(each, "", errors="replace"))
         }
+        # The longest alternative comes first, so that a name or secret wins over a shorter one that it begins with.
         whole = [re.escape(form) for form in sorted(forms | self._names, key=len, reverse=True)]
         tokens = [form for form in forms if len(form) > _PREFIX_CHARS and not form.startswith("/")]
         cut = [re.escape(token[:_PREFIX_CHARS]) + r"\S*" for token in tokens]
-        self._pattern = re.compile("|".join(whole + cut) or "(?!)")
+        self._pattern = re.compile("|".join(whole + cut) or "(?!)")  # "(?!)" never matches
 
     def __call__(self, value: Any) -> Any:
-        """Return a text, or a value of JSON, without the secrets."""
+        """Return a string or a JSON value with the secrets replaced."""
         if isinstance(value, dict):
             return {
                 key: each if key == "type" and each in _CONTENT_TYPES else self(each) for key, each in value.items()
@@ -143,6 +156,7 @@ class Mask:
 
 
 def _names_in(value: Any, key: str = "") -> Iterator[str]:
+    """Yield the identifiers at any depth of an A2A card."""
     if isinstance(value, dict):
         yield from (name for inner, each in value.items() for name in _names_in(each, inner))
     elif isinstance(value, list):
@@ -155,8 +169,11 @@ _log_masks: WeakSet[Mask] = WeakSet()
 
 
 def _mask_record(record: logging.LogRecord) -> bool:
+    """Redact a log record in place. As a logging filter, it lets every record through."""
     for mask in list(_log_masks):
-        if (masked := mask(text := record.getMessage())) != text:
+        text = record.getMessage()
+        masked = mask(text)
+        if masked != text:
             record.msg = masked
             record.args = ()
     return True

@@ -1,4 +1,9 @@
-"""What each of the node's MCP clients does: the handshake, requests in either generation, and paging through lists."""
+"""The transport-independent part of peercore's MCP clients.
+
+A server may need the handshake or speak only the stateless version, and that is not known in advance. `McpClient`
+negotiates the version, adapts each request to it, and matches responses to requests. `StdioClient` and the gateway's
+`Upstream` add the transport.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +32,7 @@ def meta_of(params: Json) -> Json:
 
 
 def is_from_server(error: RpcError) -> bool:
-    """Return whether an error is the server's own response. A failure on the way says nothing about the server."""
+    """Return whether the server itself sent an error. peercore's own errors carry ``may_have_run``."""
     return not (isinstance(error.data, dict) and "may_have_run" in error.data)
 
 
@@ -37,12 +42,15 @@ async def pages(call: Callable[[str, Json], Awaitable[Any]], method: str, limit:
     cursors: list[Any] = []
     while isinstance(page, dict):
         yield page
-        if not ((cursor := page.get("nextCursor")) or cursor == "") or cursor in cursors:
+        cursor = page.get("nextCursor")
+        has_next_page = cursor or cursor == ""
+        if not has_next_page or cursor in cursors:
             return
         cursors.append(cursor)
         if len(cursors) == limit:
             raise RpcError(rpc.INTERNAL_ERROR, f"its list exceeds {limit} pages")
-        # The empty text is a cursor like any other. A server that means "no more" by it refuses it, or starts again.
+
+        # "" is a valid cursor. A server that uses it to mean "no more" will reject it, or repeat the first page.
         try:
             page = await call(method, {"cursor": cursor})
         except RpcError as error:
@@ -54,15 +62,18 @@ async def pages(call: Callable[[str, Json], Awaitable[Any]], method: str, limit:
 
 
 class McpClient:
-    """Sends requests to one server, in the generation of MCP that it speaks. A subclass carries the messages."""
+    """Sends requests to one server in its version of MCP.
+
+    A subclass implements `_send`, `_send_soon` and `_cause`, and reports to `_on_response` and `_on_end`.
+    """
 
     def __init__(self) -> None:
         self._ids = itertools.count(1)
         self._waiters: dict[int, asyncio.Future[Json | None]] = {}
-        self._greeting: Json | None = None  # the result of `initialize`, unless the server is stateless
+        self._initialize_result: Json | None = None  # the result of `initialize`, unless the server is stateless
 
     async def initialize(self, params: Json | None = None) -> None:
-        """Make the handshake, unless the server has none. Raises RpcError with the reason why it takes no requests."""
+        """Perform the handshake, falling back to an older or the stateless version. Raises RpcError if none works."""
         params = params or _OWN_HANDSHAKE
         try:
             greeting = await self._exchange("initialize", params)
@@ -78,7 +89,7 @@ class McpClient:
             if not (is_stateless or await self.discover(DISCOVER_TIMEOUT_S)):
                 raise RpcError(error.code, f"it has refused initialize: {error.message} ({error.code})") from None
         else:
-            self._greeting = greeting if isinstance(greeting, dict) else {}
+            self._initialize_result = greeting if isinstance(greeting, dict) else {}
             await self._send(INITIALIZED)
 
     async def discover(self, timeout: float | None = None) -> bool | None:
@@ -96,13 +107,14 @@ class McpClient:
     async def request(self, method: str, params: Json) -> Any:
         """Return the server's result. Raises RpcError."""
         meta = meta_of(params)
-        if self._greeting is None:
+        if self._initialize_result is None:
             params = params | {"_meta": ENVELOPE | meta}
         elif meta:  # after the handshake a server refuses envelopes
             params = params | {"_meta": {key: value for key, value in meta.items() if key not in ENVELOPE}}
         return await self._exchange(method, params)
 
     async def _exchange(self, method: str, params: Json) -> Any:
+        """Send a request unchanged, and return its result. A cancellation is forwarded to the server."""
         request_id = next(self._ids)
         await self._send({"id": request_id, "method": method, "params": params})
         waiter = self._waiters[request_id] = asyncio.get_running_loop().create_future()
@@ -114,6 +126,7 @@ class McpClient:
             raise
         finally:
             del self._waiters[request_id]
+
         if response is None:
             raise Interrupted(await self._cause())
         if response.get("error"):  # some servers write both members, and one of them as null
@@ -126,16 +139,22 @@ class McpClient:
         return RpcError.from_json(response["error"])
 
     def _on_response(self, response: Json) -> None:
-        if (waiter := self._waiters.get(rpc.find_id(response.get("id"), self._waiters))) and not waiter.done():
+        request_id = rpc.find_id(response.get("id"), self._waiters)
+        waiter = self._waiters.get(request_id)
+        if waiter and not waiter.done():
             waiter.set_result(response)
 
     def _on_end(self) -> None:
+        """Fail all pending requests, because the connection has ended."""
         for waiter in self._waiters.values():
             if not waiter.done():
                 waiter.set_result(None)
 
     async def _send(self, message: Json) -> None:
-        """Send a message once there is room, and return without a further wait. Raises Refused."""
+        """Send a message once there is room. Raises Refused.
+
+        It must not await after sending, because `_exchange` registers for the response only afterwards.
+        """
         raise NotImplementedError
 
     def _send_soon(self, message: Json) -> object:
@@ -143,5 +162,5 @@ class McpClient:
         raise NotImplementedError
 
     async def _cause(self) -> str:
-        """Return why the way to the server has ended."""
+        """Return why the connection to the server has ended."""
         raise NotImplementedError

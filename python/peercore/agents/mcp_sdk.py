@@ -1,4 +1,9 @@
-"""An `MCPServer` or `Server` of the official SDK, or a FastMCP server, as an agent."""
+"""Runs an in-process MCP server as an agent: the official SDK's `MCPServer` or `Server`, or a FastMCP server.
+
+Such a server has a *lifespan*, a context manager that opens its resources. Entering it for each call would be slow
+and lose state, so it stays open while the agent is registered. Calls go straight to the SDK's dispatcher, and
+sessions run the SDK's own message loop. `Host` imports this module on demand, because the SDK is optional.
+"""
 
 from __future__ import annotations
 
@@ -39,8 +44,10 @@ with needs_extra("mcp", "MCP (Python 3.11 or later)"):
     from mcp.shared.transport_context import TransportContext
     from mcp_types.version import LATEST_HANDSHAKE_VERSION, MODERN_PROTOCOL_VERSIONS
 
-_TOOLS_POLL_S = 1.0  # `add_tool` tells nobody
-_MAX_RETRY_DELAY_S = _MAX_POLL_S = _LIST_TIMEOUT_S = 60.0
+_TOOLS_POLL_S = 1.0  # the tools are polled, because the SDK's `add_tool` sends no notification
+_MAX_RETRY_DELAY_S = 60.0
+_MAX_POLL_S = 60.0
+_LIST_TIMEOUT_S = 60.0
 _MAX_PAGES = 100
 _RESPONSES = (types.JSONRPCResponse, types.JSONRPCError)
 
@@ -52,15 +59,15 @@ class _Lifespan:
     """
 
     def __init__(self, server: Server[Any], previous: _Lifespan | None) -> None:
-        self.agents = 0
+        self.agents = 0  # a reference count: the last agent to stop cancels `task`
         self.state: Any = None
         self.failure: str | None = None
-        self.started = asyncio.Event()
-        self._wanted = asyncio.Event()
+        self.started = asyncio.Event()  # set once the current attempt has succeeded or failed
+        self._wanted = asyncio.Event()  # cuts the backoff short
         self.task = asyncio.create_task(self._run(server, previous))
 
     async def settle(self) -> None:
-        """Wait until it runs, or has failed anew."""
+        """Wait for the outcome of the start. If the last attempt has failed, retry immediately."""
         if self.failure and self.started.is_set() and not self.task.done():
             self.started.clear()
             self._wanted.set()
@@ -114,17 +121,21 @@ class McpAgent(Agent):
         if not isinstance(server, Server):
             self._lowlevel = server._lowlevel_server if isinstance(server, MCPServer) else server._mcp_server
         self._was_used = asyncio.Event()
-        self._work_by_caller: Counter[tuple[str | None, int]] = Counter()  # and by depth
+        self._work_by_caller: Counter[tuple[str | None, int]] = Counter()  # by peer id and call depth
 
     async def run(self) -> None:
-        """Hold the lifespan, and follow the server's tools."""
+        """Keep the lifespan open and the list of tools current, until cancelled."""
         await self._gate.until_parts_work()  # a lifespan may use the mesh
         if self._gate.is_closed:
             return
-        lifespan = _lifespans.get(key := (self._lowlevel, asyncio.get_running_loop()))
+
+        key = (self._lowlevel, asyncio.get_running_loop())
+        lifespan = _lifespans.get(key)
         if lifespan is None or not lifespan.agents:
             lifespan = _lifespans[key] = _Lifespan(self._lowlevel, lifespan)
-        self._lifespan, self._threads = lifespan, anyio.to_thread.current_default_thread_limiter()
+        self._lifespan = lifespan
+        self._threads = anyio.to_thread.current_default_thread_limiter()
+
         lifespan.agents += 1
         try:
             await lifespan.started.wait()
@@ -137,18 +148,22 @@ class McpAgent(Agent):
                 await lifespan.task
 
     async def _follow_tools(self, lifespan: _Lifespan) -> None:
-        """An `MCPServer` has its list at hand. The others run code for it, so they are asked ever more seldom."""
+        """Poll the names of the server's tools.
+
+        That is cheap for an `MCPServer`. Other servers run code to list their tools, so polling backs off while they
+        are idle.
+        """
         self._was_used = asyncio.Event()
-        quiet = 0
+        idle_polls = 0
         while not lifespan.task.done():
             self._was_used.clear()
             with suppress(Exception):  # `tools/list` reports it
                 self.set_tools([] if lifespan.failure else await self._tool_names(lifespan.state))
-            self.set_tools(self.tools)
+            self.set_tools(self.tools)  # marks the agent as started even if the listing has failed
             await asyncio.sleep(_TOOLS_POLL_S)
             if not isinstance(self._server, MCPServer):
-                delay = backoff_delay(quiet, _TOOLS_POLL_S, _MAX_POLL_S)
-                quiet = 0 if await is_set_within(self._was_used, delay) else quiet + 1
+                delay = backoff_delay(idle_polls, _TOOLS_POLL_S, _MAX_POLL_S)
+                idle_polls = 0 if await is_set_within(self._was_used, delay) else idle_polls + 1
 
     async def _tool_names(self, state: Any) -> list[str]:
         if isinstance(self._server, MCPServer):
@@ -161,7 +176,7 @@ class McpAgent(Agent):
         return await wait_for(read(), _LIST_TIMEOUT_S)
 
     async def call(self, method: str, params: Any) -> Any:
-        """Run a request in the last protocol with a handshake, unless it has the envelope of a later one."""
+        """Run a request in the version that its envelope names, or else in the latest version with a handshake."""
         return await self._call(await self._lifespan_state(), method, rpc.mcp_params(params))
 
     async def _call(self, state: Any, method: str, params: dict[str, Any]) -> Any:
@@ -188,14 +203,17 @@ class McpAgent(Agent):
                         outcome.set_result(result)
             except user_errors() as error:
                 if not outcome.done():
-                    failure = (
-                        modern_error_data(error) if isinstance(error, Exception) else self.as_rpc_error(error, method)
-                    )
+                    failure: types.ErrorData | RpcError
+                    if isinstance(error, Exception):
+                        failure = modern_error_data(error)
+                    else:
+                        failure = self.as_rpc_error(error, method)
                     outcome.set_exception(RpcError(failure.code, failure.message, failure.data))
             finally:
-                outcome.cancel()  # unless it is done: the tool has awaited something that was cancelled
+                outcome.cancel()  # has an effect only if the tool awaited something that was cancelled
 
-        # A task of its own, as asyncio's cancellation would break anyio's shields and not reach a tool's thread.
+        # The tool runs in its own task, which is cancelled through anyio. asyncio's cancellation would break anyio's
+        # shields, and would not reach a tool's thread.
         work = start_eagerly(respond(asyncio.current_task()))
         try:
             return await outcome
@@ -210,20 +228,28 @@ class McpAgent(Agent):
         state = await self._lifespan_state()
         streams = _ServerStreams(session, self._roots)
         own_id = anyio.get_current_task().id  # the SDK starts a task for each request
+        # If a tool stops the mesh, the gate must know which session is waiting for that tool.
         awaited_by.set(lambda: anyio.get_current_task().parent_id == own_id and session)
         with self._worker_threads():
             await serve_dual_era_loop(self._lowlevel, streams, streams, lifespan_state=state)
 
     async def _lifespan_state(self) -> Any:
+        """Return the value that the lifespan has yielded, once it has started. Raises Refused if it fails."""
         self._was_used.set()
-        await (self._lifespan.settle() if self.started.is_set() else self.started.wait())
+        if self.started.is_set():
+            await self._lifespan.settle()
+        else:
+            await self.started.wait()
         if failure := self._lifespan.failure:
             raise Refused(rpc.INTERNAL_ERROR, f"the lifespan of the agent {self.name!r} failed: {failure}")
         return self._lifespan.state
 
     @contextmanager
     def _worker_threads(self) -> Iterator[None]:
-        """Add threads for the caller: tools that are not async share anyio's 40, which one peer could use up."""
+        """Raise anyio's thread limit while this caller has work here.
+
+        Synchronous tools share 40 threads by default, which a single peer could exhaust.
+        """
         limiter = self._threads
         key = (caller(), served_depth())
         if key not in self._work_by_caller:
@@ -244,7 +270,8 @@ class _CallContext:
     transport = TransportContext(kind="peercore", can_send_request=False)
     can_send_request = False
     request_id = 0
-    progress_token = message_metadata = None
+    progress_token = None
+    message_metadata = None
 
     @cached_property
     def cancel_requested(self) -> anyio.Event:
@@ -287,6 +314,8 @@ class MessageStreams:
 
 
 class _ServerStreams(MessageStreams):
+    """Adapts a `Session` to the streams that the SDK's server loop reads and writes."""
+
     def __init__(self, session: Session, roots: Roots) -> None:
         self._session = session
         self._roots = roots

@@ -1,4 +1,9 @@
-"""What restores an MCP session: the messages for the new server, and the news for the client. No sockets or clocks."""
+"""Records what an MCP client has set up, so that a lost session can be restored.
+
+A restarted server has forgotten the handshake, the log level and the subscriptions. `Setup` keeps those requests for
+replay. The client may also have missed changes, so it is notified that everything it watches has changed.
+`HostSession` and `HttpConnection` use this module, which does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ class Setup:
 
     def __init__(self, limit: float = math.inf) -> None:
         self.lists: list[str] = []
-        """Those that the server has."""
+        """The `LISTS` that the server has declared in its capabilities."""
         self._messages: dict[tuple[str, str], Json] = {}  # by method and resource
         self._limit = limit
 
@@ -31,11 +36,14 @@ class Setup:
         return bool(self._messages)
 
     def note(self, request: Json, response: Json) -> None:
-        """Keep what a request has set up."""
+        """Record a request if it has succeeded and changes the session's state. A handshake resets the record."""
         match response.get("error"), request, response.get("result"):
             case None, {"method": "initialize", "params": dict(params)}, dict(result):
                 version = {"protocolVersion": result.get("protocolVersion")}  # the client cannot change to another
-                self._messages = {("initialize", ""): request | {"params": params | version}, ("", ""): INITIALIZED}
+                self._messages = {
+                    ("initialize", ""): request | {"params": params | version},
+                    ("", ""): INITIALIZED,
+                }
                 offered = result.get("capabilities")
                 self.lists = [name for name in LISTS if isinstance(offered, dict) and name in offered]
             case None, {"method": "logging/setLevel" as method}, _:
@@ -47,7 +55,7 @@ class Setup:
                 self._messages.pop(("resources/subscribe", uri), None)
 
     def messages(self) -> list[Json]:
-        """Return what a new session is sent, each after the response to the one before."""
+        """Return the messages to replay, in order. Await each request's response before sending the next."""
         return list(self._messages.values())
 
     @staticmethod
@@ -79,6 +87,6 @@ def missed_by(listen: Json) -> list[Json]:
 
 def changes(lists: Iterable[str], uris: Iterable[Any], **params: Any) -> list[Json]:
     """Return the notifications that these lists and resources have changed."""
-    news = [(f"notifications/{name}/list_changed", params) for name in lists]
-    news += [("notifications/resources/updated", {"uri": uri} | params) for uri in uris]
-    return [{"jsonrpc": "2.0", "method": method, "params": each} for method, each in news]
+    notifications = [(f"notifications/{name}/list_changed", params) for name in lists]
+    notifications += [("notifications/resources/updated", {"uri": uri} | params) for uri in uris]
+    return [{"jsonrpc": "2.0", "method": method, "params": each} for method, each in notifications]

@@ -1,4 +1,8 @@
-"""A session with an agent as a transport for `mcp.Client`."""
+"""Lets the official `mcp.Client` talk to an agent over a session.
+
+The SDK expects a read stream and a write stream of its own message objects. `transport` adapts a `Stream` to them,
+for `P2PNode.mcp_transport` and `Mesh.mcp_transport`.
+"""
 
 from __future__ import annotations
 
@@ -23,16 +27,18 @@ with needs_extra("mcp", "MCP (Python 3.11 or later)"):
 
 
 class _ClientStreams(MessageStreams):
-    """Ends each request: with its response, or with the reason why it gets none.
+    """The client's streams. Every request gets its response, or an error that says why there is none.
 
-    After the end of its input the SDK says only "Connection closed". So the input ends when a request has been told.
+    Once its read stream ends, the SDK reports only "Connection closed". After a session is lost, the read stream
+    therefore stays open until at least one request has failed with the real cause.
     """
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
-        self._may_have_run: dict[Any, bool] = {}  # by the ids of the requests that wait
-        self._asked = asyncio.Event()
-        self._has_told = self._has_ended = False
+        self._may_have_run: dict[Any, bool] = {}  # pending request id -> whether it was sent
+        self._request_added = asyncio.Event()
+        self._has_reported_cause = False
+        self._has_ended = False
 
     async def send(self, item: SessionMessage, /) -> None:
         if self._has_ended:
@@ -41,7 +47,8 @@ class _ClientStreams(MessageStreams):
         request_id = None
         data = message.model_dump_json(by_alias=True, exclude_unset=True).encode()
         if isinstance(message, types.JSONRPCRequest):
-            self._may_have_run[request_id := message.id] = False
+            request_id = message.id
+            self._may_have_run[request_id] = False
         elif isinstance(message, types.JSONRPCNotification) and message.method == "notifications/cancelled":
             self._forget((message.params or {}).get("requestId"))
         try:
@@ -49,7 +56,7 @@ class _ClientStreams(MessageStreams):
         except StreamClosed as error:
             if request_id is None:
                 raise anyio.BrokenResourceError from error
-            self._asked.set()
+            self._request_added.set()  # `receive` fails the request with the cause
         except BaseException as error:
             self._forget(request_id)
             if isinstance(error, ValueError):
@@ -63,7 +70,7 @@ class _ClientStreams(MessageStreams):
         try:
             data = await self._stream.receive()
         except StreamClosed as closed:
-            return await self._tell(closed)
+            return await self._fail_next_request(closed)
         try:
             message = types.jsonrpc_message_adapter.validate_json(data, by_name=False)
         except ValueError as error:
@@ -76,20 +83,21 @@ class _ClientStreams(MessageStreams):
             self._forget(message.id)
         return SessionMessage(message)
 
-    async def _tell(self, closed: StreamClosed) -> SessionMessage:
-        """Return the failure of the next request of a session that has ended."""
-        while not self._may_have_run and not self._has_told:
-            self._asked.clear()
-            await self._asked.wait()
+    async def _fail_next_request(self, closed: StreamClosed) -> SessionMessage:
+        """Return an error response for one pending request. Raises anyio.EndOfStream after the last."""
+        while not self._may_have_run and not self._has_reported_cause:
+            self._request_added.clear()
+            await self._request_added.wait()
         if not self._may_have_run:
             self._has_ended = True
             raise anyio.EndOfStream
-        self._has_told, (request_id, may_have_run) = True, self._may_have_run.popitem()
+        request_id, may_have_run = self._may_have_run.popitem()
+        self._has_reported_cause = True
         metadata = ErrorMetadata(error_type=ConnectionClosedError, cause=closed)
         return _failure(request_id, types.CONNECTION_CLOSED, f"Connection closed: {closed}", may_have_run, metadata)
 
     def _forget(self, request_id: Any) -> bool:
-        """Return whether a request was waiting."""
+        """Stop tracking a request, and return whether it was pending."""
         return rpc.is_id(request_id) and self._may_have_run.pop(request_id, None) is not None
 
 

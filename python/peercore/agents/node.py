@@ -1,4 +1,8 @@
-"""P2PNode: a node with agents."""
+"""`P2PNode`, the public API for hosting and calling agents without a `Mesh`.
+
+Nodes find each other through seed addresses, and are addressed by peer id. This class validates the options, parses
+targets, and wraps results and errors in JSON-RPC responses. `Agents` (core.py) does the rest.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +57,7 @@ class P2PNode:
         Where the node listens, in the form of a `Node`'s ``listen``. With None, the node only dials.
     bootstrap_nodes
         The seeds, which are the addresses of other P2PNodes. To check a seed's id too, give it as a `Peer`, as
-        ``PEER_ID=ADDRESS`` or as ``PEER_ID@ADDRESS``. A seed that is away is logged, and tried again.
+        ``PEER_ID=ADDRESS`` or as ``PEER_ID@ADDRESS``. A seed that is offline is logged and retried.
     enable_encryption
         It must be True, since links are always encrypted.
     allow
@@ -61,7 +65,7 @@ class P2PNode:
         default, every node with the ``network_key`` may call. Without a key, only this user's processes on this host
         may call. This rule guards no other handler or protocol.
     **options
-        Further options for the `Node`. ``give_up_after`` is how long a call outlasts the loss of its link, and defaults
+        Further options for the `Node`. ``give_up_after`` is how long a call survives the loss of its link, and defaults
         to 10 s here.
 
     Attributes
@@ -84,6 +88,7 @@ class P2PNode:
     ) -> None:
         if not read_flag("enable_encryption", enable_encryption):
             raise ValueError("enable_encryption=False is refused: links are always encrypted")
+
         options = NODE_DEFAULTS | options
         self._addresses = [] if address is None else read_addresses(address)
         self._public: str | None = None  # the given address, if the node binds elsewhere
@@ -91,10 +96,13 @@ class P2PNode:
         self.node_id = identity.peer_id
         self._seeds = list_seeds(bootstrap_nodes)
         self._joins: list[asyncio.Future[bool]] = []  # the first attempt at each seed
-        self._is_guarded = allow is not None or self.node.network_key is not None
+        self._has_access_control = allow is not None or self.node.network_key is not None
+        # These options make a node reachable from other machines even if it listens only on loopback.
         self._exposing_options = [f"{name}=" for name in ("relays", "upnp") if options.get(name)]
+
         self._core = Agents(self.node, read_allow(allow), read_interval("give_up_after", options["give_up_after"]))
-        self._members, self.peer_registry = self._core.members, self._core.directory
+        self._members = self._core.members
+        self.peer_registry = self._core.directory
         self._members.own_addresses = self._advertised
         self._agents = self._core.server.agents
         self._agents[NODE] = FunctionAgent(NODE, self._describe)
@@ -127,15 +135,18 @@ class P2PNode:
         """
         if self._core.running and not self._core.has_outlived_its_loop:
             raise RuntimeError("this node has been started already")
+
         listen = list(self._addresses)
         if host is not None or port is not None:
             listen[:1] = [with_host(listen[0] if listen else "tcp://127.0.0.1:0", host, port)]
+
         exposed = [public_form(address) for address in listen if not is_local(address)] + self._exposing_options
-        if exposed and not self._is_guarded:
+        if exposed and not self._has_access_control:
             raise ValueError(
                 f"other machines could reach this node through {exposed[0]}, and a tool is code execution: "
                 "say who may call with allow= or network_key="
             )
+
         seeds = read_seeds(self._seeds)
         self._core.set_listen(listen)
         self._public = None
@@ -144,12 +155,14 @@ class P2PNode:
             if self._addresses and listen[0] != self._addresses[0]:
                 self._public = public_address(self._addresses[0], listen[0], self.node.addresses[0])
                 self._members.announce()
-            await self._join([seed for seed in seeds if seed.address not in self._advertised()])  # one list for all
+            # The node skips its own address, so that all nodes can be given the same list of seeds.
+            await self._join([seed for seed in seeds if seed.address not in self._advertised()])
         except BaseException:
             await self.stop()
             raise
 
     async def _join(self, seeds: list[Peer]) -> None:
+        """Add the seeds, and wait briefly for the first attempt at each. Retries continue in the background."""
         self._joins = [self._members.add_seed(seed.address, seed.node_id or None) for seed in seeds]
         if seeds:
             await asyncio.wait(self._joins, timeout=_JOIN_WAIT_S)
@@ -240,6 +253,7 @@ class P2PNode:
         return self._core.host.names()
 
     async def _describe(self, method: str, params: Any) -> dict[str, Any]:
+        """Implement the built-in agent ``node``. It lists only the local agents that the caller may call."""
         peer_id = caller() or ""
         names = [
             name for name in self.list_agents() if peer_id == self.node_id or permits(self._agents[name].allow, peer_id)
@@ -314,7 +328,7 @@ class P2PNode:
         """
         self._core.calls_made += 1
         try:
-            node_id, name = self._split(target)
+            node_id, name = self._parse_target(target)
             self._check_connected(node_id)
             result = await self._core.call(node_id, name, method, rpc.encode_params(method, params, self._core.encode))
         except RpcError as error:
@@ -351,6 +365,7 @@ class P2PNode:
                 request = rpc.decode(request.encode() if isinstance(request, str) else request)
             except ValueError as error:
                 return rpc.error_response(None, Refused(rpc.PARSE_ERROR, f"the request is not JSON: {error}"))
+
         fields = request if isinstance(request, Mapping) else {}
         request_id = fields.get("id")
         method = fields.get("method")
@@ -358,6 +373,7 @@ class P2PNode:
         if not is_valid or not isinstance(method, str):
             text = 'a request is an object with "jsonrpc": "2.0", a text as "method", and a text or number as "id"'
             return rpc.error_response(request_id if rpc.is_id(request_id) else None, Refused(rpc.INVALID_REQUEST, text))
+
         target, _, rest = method.partition("/")
         if ":" in target or target == NODE:
             method = rest
@@ -367,7 +383,8 @@ class P2PNode:
             )
         return await self.call_agent(target, method, fields.get("params")) | {"id": request_id}
 
-    def _split(self, target: object) -> tuple[str, str]:
+    def _parse_target(self, target: object) -> tuple[str, str]:
+        """Return the node id and the agent name in a target. Raises Refused."""
         if isinstance(target, str):
             node_id, _, name = target.rpartition(":")
             if name and target.isprintable():
@@ -375,18 +392,19 @@ class P2PNode:
         raise Refused(rpc.INVALID_REQUEST, f'a target is "<node id>:<agent>" or a local agent, not {target!r:.200}')
 
     async def _open_session(self, target: str) -> Stream:
-        node_id, name = self._split(target)
+        node_id, name = self._parse_target(target)
         self._check_connected(node_id)
         return await self._core.open(node_id, name)
 
     def _check_connected(self, node_id: str) -> None:
-        """A call takes a disconnected node back, if this one still hears of it through others."""
+        """Undo `disconnect_from_peer` if other nodes still report that node, or else raise Refused."""
         if self._members.is_disconnected(node_id):
             if not self._members.neighbours or node_id not in self.peer_registry.offers:
                 raise Refused(rpc.METHOD_NOT_FOUND, f"the node {node_id} was disconnected: call connect_to_peer")
             self._members.reconnect(node_id)
 
     async def _call_provider(self, capability: str, method: str, body: bytes) -> Any:
+        """Call a capability through the balancer. If it has no provider yet, wait briefly for one."""
         await self._core.host.settled()
         resolve = partial(self.peer_registry.providers, capability)
         if not (providers := resolve()):

@@ -28,10 +28,10 @@ _MAX_STREAKS = 10_000
 
 
 @dataclass(slots=True)
-class _Streak:
+class _ErrorStreak:
     """A provider's consecutive internal errors."""
 
-    first_call: int
+    first_call: int  # the number of the call whose error began the streak
     errors: int = 0
     ejected_until: float = -math.inf
 
@@ -49,7 +49,7 @@ class Outliers:
 
     def __init__(self, name_of: Callable[[str], str]) -> None:
         self._name_of = name_of
-        self._streaks: dict[tuple[str, Provider], _Streak] = {}
+        self._streaks: dict[tuple[str, Provider], _ErrorStreak] = {}
         self._throttle = LogThrottle(3, 60.0)
 
     def ejected(self, capability: str, providers: list[Provider]) -> list[Provider]:
@@ -68,7 +68,9 @@ class Outliers:
     def on_success(self, capability: str, provider: Provider, call_number: int) -> None:
         """Record that a provider has responded properly."""
         streak = self._streaks.get((capability, provider)) if self._streaks else None
-        # Bad requests fail faster than good ones succeed, so a few in a batch look like consecutive errors at first.
+        # During an ejection, only a call that began after the streak's first call shows a recovery. That also undoes
+        # a false alarm: bad requests fail faster than good ones succeed, so a few in a batch look consecutive at
+        # first.
         if streak and (call_number > streak.first_call or not streak.is_ejected):
             del self._streaks[capability, provider]
 
@@ -96,9 +98,10 @@ class Outliers:
         return streak is not None and streak.errors >= _ERRORS_TO_SUSPECT
 
     def _count_error(self, capability: str, provider: Provider, call_number: int, error: rpc.RpcError) -> None:
+        """Extend a provider's streak. From the threshold on, each error ejects it, with exponential backoff."""
         if len(self._streaks) > _MAX_STREAKS:
             self._streaks.clear()
-        streak = self._streaks.setdefault((capability, provider), _Streak(call_number))
+        streak = self._streaks.setdefault((capability, provider), _ErrorStreak(call_number))
         streak.errors += 1
         if streak.errors < _ERRORS_TO_EJECT:
             return

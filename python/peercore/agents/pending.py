@@ -1,4 +1,11 @@
-"""Which request a stdio server's response belongs to. No I/O and no clock."""
+"""Matches a stdio server's responses to the pending requests, even if they are damaged or lack an id.
+
+Without a match, a caller would wait forever. But what looks like a damaged response may be a log line, and an error
+without an id may belong to any request. Such an *uncertain* response is held back for a while. It is dropped if the
+real responses arrive, and otherwise assigned to a request by elimination.
+
+This module does no I/O and reads no clock. `Process` drives it.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +17,12 @@ from typing import Any, NamedTuple
 from peercore.agents import rpc
 from peercore.agents.lines import Output, is_response
 
-DOUBT_S = 2.0
-"""How long a proper response may take to follow a doubtful one."""
-_MAX_DOUBTS = 100
+HOLD_BACK_S = 2.0
+"""How long an uncertain response is held back, in case the real one follows."""
+_MAX_UNCERTAIN = 100
 
 
-class _Doubt(NamedTuple):
+class _UncertainResponse(NamedTuple):
     """A damaged response, or an error without an id, and the requests that it may belong to."""
 
     response: dict[str, Any]
@@ -28,52 +35,62 @@ class PendingRequests:
 
     def __init__(self) -> None:
         self.ids: dict[Any, int] = {}
-        """With each, how many notifications were sent before it."""
-        self.doubts: deque[_Doubt] = deque(maxlen=_MAX_DOUBTS)
-        # Many servers respond to a notification with an error whose id is null, which is no request's fault.
-        self._notified = self._notifications_read = 0
+        """Maps each pending request's id to the number of notifications that were sent before it."""
+        self.uncertain: deque[_UncertainResponse] = deque(maxlen=_MAX_UNCERTAIN)
+        # Many servers respond to a notification with an error whose id is null. Such an error is blamed on a request
+        # only once every notification is accounted for. Responses to the server count as notifications here.
+        self._notifications_sent = 0
+        self._notifications_read = 0
 
     def on_sent(self, message: dict[str, Any]) -> None:
         """Note a message to the server."""
         if not is_response(message) and "id" in message:
-            self.ids[message["id"]] = self._notified
+            self.ids[message["id"]] = self._notifications_sent
             return
-        self._notified += 1
+        self._notifications_sent += 1
         match message:
             case {"method": "notifications/cancelled", "params": {"requestId": given}}:
-                self.ids.pop(cancelled := self._find(given), None)
-                self._keep_doubts([doubt for doubt in self.doubts if cancelled not in doubt.candidates])
+                cancelled = self._find(given)
+                self.ids.pop(cancelled, None)
+                self._set_uncertain([held for held in self.uncertain if cancelled not in held.candidates])
 
     def on_output(self, output: Output, now: float) -> Output | None:
-        """Return a message of the server, a response with its request's own id; None if it is held as a doubt."""
+        """Return the message to forward, or None if it is held back or dropped.
+
+        A response gets its request's exact id.
+        """
         message = output.message
         if not is_response(message):
             return output
+
         given = message.get("id")
         if (request_id := self._find(given)) is None:
             if given is None and message.get("error"):
-                if self._notifications_read < self._notified:
+                if self._notifications_read < self._notifications_sent:
                     self._notifications_read += 1
                 elif self.ids:
-                    self.doubts.append(_Doubt(message, set(self.ids), now + DOUBT_S))
+                    self.uncertain.append(_UncertainResponse(message, set(self.ids), now + HOLD_BACK_S))
                     return None
             return output if output.is_certain else None
+
         if not output.is_certain:
-            self.doubts.append(_Doubt(message, {request_id}, now + DOUBT_S))
+            self.uncertain.append(_UncertainResponse(message, {request_id}, now + HOLD_BACK_S))
             return None
-        self._settle(request_id)
+        self._complete(request_id)
         return output if type(given) is type(request_id) else Output(message | {"id": request_id})
 
     def overdue(self, now: float) -> Iterator[Output]:
-        """Yield the doubtful responses for which no other request is left."""
-        for doubt in list(self.doubts):
-            if doubt.due > now or not doubt.candidates:
+        """Yield the held-back responses that are due and can be assigned to a request."""
+        for held in list(self.uncertain):
+            if held.due > now or not held.candidates:
                 continue
-            if sum(other.candidates <= doubt.candidates for other in self.doubts) >= len(doubt.candidates):
-                request_id = next(each for each in self.ids if each in doubt.candidates)
-                doubt.candidates.clear()
-                self._settle(request_id)
-                yield Output(doubt.response | {"id": request_id})
+            # Wait until there is an uncertain response for every candidate. Until then, one may just be slow.
+            responses = sum(other.candidates <= held.candidates for other in self.uncertain)
+            if responses >= len(held.candidates):
+                request_id = next(each for each in self.ids if each in held.candidates)
+                held.candidates.clear()
+                self._complete(request_id)
+                yield Output(held.response | {"id": request_id})
 
     def _find(self, given: Any) -> Any:
         """Return the pending id that a server means. The official clients take "1" and 1.0 for 1."""
@@ -84,16 +101,18 @@ class PendingRequests:
         if given in self.ids:
             return given
         with suppress(ValueError):
-            if (other := int(given) if isinstance(given, str) else str(given)) in self.ids:
+            other = int(given) if isinstance(given, str) else str(given)
+            if other in self.ids:
                 return other
         return None
 
-    def _settle(self, request_id: Any) -> None:
+    def _complete(self, request_id: Any) -> None:
+        """Remove a request that has its response. The server has then also read all earlier notifications."""
         self._notifications_read = max(self._notifications_read, self.ids.pop(request_id))
-        if self.doubts:
-            for doubt in self.doubts:
-                doubt.candidates.discard(request_id)
-            self._keep_doubts([doubt for doubt in self.doubts if doubt.candidates])
+        if self.uncertain:
+            for held in self.uncertain:
+                held.candidates.discard(request_id)
+            self._set_uncertain([held for held in self.uncertain if held.candidates])
 
-    def _keep_doubts(self, doubts: list[_Doubt]) -> None:
-        self.doubts = deque(doubts, _MAX_DOUBTS)
+    def _set_uncertain(self, uncertain: list[_UncertainResponse]) -> None:
+        self.uncertain = deque(uncertain, _MAX_UNCERTAIN)

@@ -1,4 +1,10 @@
-"""A child process that exchanges lines of JSON on stdin and stdout, and does not outlive this one."""
+"""Runs a stdio MCP server as a child process, and makes sure that it does not outlive this process.
+
+A server is often started by a launcher such as ``npx``, and may have children. It therefore gets its own process
+group, which is signalled as a whole. A small shell watchdog ends that group if this process is killed.
+
+`Process` implements `Connection` for `StdioAgent`. lines.py parses the output, and pending.py matches the responses.
+"""
 
 from __future__ import annotations
 
@@ -22,14 +28,14 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.open_files import limit_restorer
 
 _EXIT_GRACE_S = 2.0
-"""After the end of its input, and again after SIGTERM, as in the official SDKs."""
+"""How long a server may take to exit after its stdin closes, and again after SIGTERM, as in the official SDKs."""
 _LAST_OUTPUT_S = 0.1
 """How long the output of a dead server is read, if a child of it holds the pipe open."""
 _POLL_S = 0.01
-_DOUBT_POLL_S = 0.2
-_MAX_CHUNKS = 4
+_UNCERTAIN_POLL_S = 0.2
+_MAX_CHUNKS = 4  # reading from stdout pauses while this many chunks are buffered
 _WATCHDOG = 'read line; sleep "$1"; kill -TERM -"$0" && sleep "$1" && kill -KILL -"$0"'
-"""Ends a process group when its own input ends, as it does when this process is killed."""
+"""Ends the process group $0, with grace periods of $1 s, once its stdin closes. That happens when this process dies."""
 
 
 class Process(asyncio.SubprocessProtocol):
@@ -42,7 +48,7 @@ class Process(asyncio.SubprocessProtocol):
     def __init__(self, name: str, mask: Callable[[str], str] = str) -> None:
         self.pending = PendingRequests()
         self.ending: asyncio.Task[None] | None = None
-        """Exists once the server is being ended, and is done when nothing of it is left."""
+        """The shutdown task, or None before the shutdown. It is done once the process group has ended."""
         self.has_responded = False
         self._name = name
         self._loop = asyncio.get_running_loop()
@@ -50,23 +56,25 @@ class Process(asyncio.SubprocessProtocol):
         self._readable = asyncio.Event()
         self._writable = asyncio.Event()
         self._writable.set()
-        self._has_output = self._is_read = True
-        self._has_died = self._was_signalled = False
+        self._output_is_open = True
+        self._has_reader = True
+        self._has_died = False
+        self._was_signalled = False
         self._watchdog: subprocess.Popen[bytes] | None = None
         self._mask = mask
         self._stderr = Stderr(mask)
-        self._noise = LogThrottle(5, 60.0)
+        self._noise_throttle = LogThrottle(5, 60.0)
 
     @staticmethod
     async def start(name: str, command: list[str], launch: Launch | None = None) -> Process:
-        """Return a new process. Without `launch` it inherits environment, folder and stderr. Raises OSError."""
+        """Start a server. Without `launch`, it inherits the environment, directory and stderr. Raises OSError."""
         options: dict[str, Any] = {"env": launch.environment(), "cwd": launch.cwd} if launch else {"stderr": None}
         options["preexec_fn"] = limit_restorer()
         _, process = await asyncio.get_running_loop().subprocess_exec(
             lambda: Process(name, launch.mask if launch else str), *command, start_new_session=True, **options
         )
         try:
-            process._watchdog = _watch(process._transport.get_pid())
+            process._watchdog = _start_watchdog(process._transport.get_pid())
         except OSError:
             process.close()
             raise
@@ -91,7 +99,8 @@ class Process(asyncio.SubprocessProtocol):
 
     async def messages(self) -> AsyncIterator[Output]:
         """Yield each message until the server has ended. Other output is logged and skipped."""
-        decoder, is_last = LineDecoder(self._log_noise, lambda error: self.write(error, rpc.encode(error))), False
+        decoder = LineDecoder(self._log_noise, lambda error: self.write(error, rpc.encode(error)))
+        is_last = False
         while not is_last:
             if (data := await self._read()) is not None:
                 is_last = not data
@@ -99,21 +108,21 @@ class Process(asyncio.SubprocessProtocol):
                     if output := self.pending.on_output(decoded, clock.monotonic()):
                         self.has_responded = self.has_responded or is_response(output.message)
                         yield output
-            if self.pending.doubts and not self._chunks:
+            if self.pending.uncertain and not self._chunks:
                 for output in self.pending.overdue(math.inf if is_last else clock.monotonic()):
                     yield output
 
     async def _read(self) -> bytes | None:
-        """Return the next bytes: none at the end, and None when it is time to look at the doubtful responses."""
+        """Return the next chunk, b"" at the end, or None when it is time to check the uncertain responses."""
         while not self._chunks:
-            if not self._has_output:
+            if not self._output_is_open:
                 return b""
             self._stdout.resume_reading()
             self._readable.clear()
             if self._has_died:
                 self._loop.call_later(_LAST_OUTPUT_S, self._end_output)
-            elif self.pending.doubts:
-                timer = self._loop.call_later(_DOUBT_POLL_S, self._readable.set)
+            elif self.pending.uncertain:
+                timer = self._loop.call_later(_UNCERTAIN_POLL_S, self._readable.set)
                 await self._readable.wait()
                 timer.cancel()
                 return None
@@ -121,14 +130,14 @@ class Process(asyncio.SubprocessProtocol):
         return self._chunks.popleft()
 
     def _log_noise(self, line: bytes) -> None:
-        if self._noise.admit() is not None:
+        if self._noise_throttle.admit() is not None:
             line = self._mask(line.decode(errors="surrogateescape")).encode(errors="surrogateescape")
             logger.warning("The agent %r wrote what is not JSON-RPC: %r", self._name, line[:100])
 
-    # -- its end
+    # -- shutdown
 
     async def cause(self) -> str:
-        """Return how a server has ended that was not told to."""
+        """Stop the server, and return an error message that says how it has ended unexpectedly."""
         self.stop()
         await poll(self._has_exited, _EXIT_GRACE_S)  # its pipes close a moment before it exits
         if (code := self._transport.get_returncode()) is None or self._was_signalled:
@@ -142,7 +151,7 @@ class Process(asyncio.SubprocessProtocol):
         return f"the process of the agent {self._name!r} {how}{self.stderr_tail()}"
 
     def stderr_tail(self) -> str:
-        """Return the end of the server's stderr as an addition to an error's text."""
+        """Return the last lines of the server's stderr as a suffix for an error message."""
         self._stderr.feed(b"\n")
         return self._stderr.tail()
 
@@ -151,20 +160,21 @@ class Process(asyncio.SubprocessProtocol):
         if self.ending is None:
             self._stdin.close()
             self._writable.set()
-            self.ending = self._loop.create_task(self._end())
+            self.ending = self._loop.create_task(self._terminate())
             self.ending.add_done_callback(self._release)
         return self.ending
 
     def close(self) -> None:
         """Stop the server, and discard its output from now on, so that a full pipe does not keep it from saving."""
-        self._is_read = False
+        self._has_reader = False
         self._chunks.clear()
         if self.stop().done():
             self._transport.close()
         else:
             self._stdout.resume_reading()
 
-    async def _end(self) -> None:
+    async def _terminate(self) -> None:
+        """Wait for the server to exit, and escalate to SIGTERM and then SIGKILL."""
         # A launcher may exit before the server behind it, which has ended only when the output has.
         await poll(lambda: self._has_exited() and self._stdout.is_closing(), _EXIT_GRACE_S)
         self._was_signalled = not self._has_exited()
@@ -176,9 +186,10 @@ class Process(asyncio.SubprocessProtocol):
         self._readable.set()
 
     def _release(self, ending: asyncio.Task[None]) -> None:
+        """Release the pipes and the watchdog after the shutdown."""
         if ending.cancelled():  # the event loop ends
             self._signal(signal.SIGKILL)
-        if ending.cancelled() or not self._is_read:  # or else a slow reader would lose the last messages
+        if ending.cancelled() or not self._has_reader:  # a remaining reader still needs the last messages
             self._transport.close()
         if self._watchdog is not None:
             with self._watchdog:
@@ -188,6 +199,7 @@ class Process(asyncio.SubprocessProtocol):
         return self._transport.get_returncode() is not None
 
     def _signal(self, number: int) -> bool:
+        """Signal the process group, and return whether that succeeded. Signal 0 only checks that the group exists."""
         try:
             os.killpg(self._transport.get_pid(), number)
         except (ProcessLookupError, PermissionError):
@@ -195,21 +207,22 @@ class Process(asyncio.SubprocessProtocol):
         return True
 
     def _end_output(self) -> None:
-        self._has_output = False
+        self._output_is_open = False
         self._readable.set()
 
-    # -- asyncio's calls
+    # -- asyncio's protocol callbacks, in which fd 1 is stdout and fd 2 is stderr
 
     def connection_made(self, transport: Any) -> None:
         """Keep the pipes."""
         self._transport = transport
-        self._stdin, self._stdout = transport.get_pipe_transport(0), transport.get_pipe_transport(1)
+        self._stdin = transport.get_pipe_transport(0)
+        self._stdout = transport.get_pipe_transport(1)
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
-        """Keep output for `messages`, and make the server wait if that is slow."""
+        """Buffer stdout for `messages`, with backpressure if the reader is slow."""
         if fd == 2:
             self._stderr.feed(data)
-        elif self._is_read:
+        elif self._has_reader:
             self._chunks.append(data)
             self._readable.set()
             if len(self._chunks) >= _MAX_CHUNKS:
@@ -248,7 +261,7 @@ async def poll(condition: Callable[[], bool], timeout: float) -> bool:
     return condition()
 
 
-def _watch(group: int) -> subprocess.Popen[bytes] | None:
+def _start_watchdog(group: int) -> subprocess.Popen[bytes] | None:
     with suppress(FileNotFoundError):  # an image without a shell
         return subprocess.Popen(
             ["/bin/sh", "-c", _WATCHDOG, str(group), str(math.ceil(_EXIT_GRACE_S))],

@@ -1,4 +1,9 @@
-"""What a node says about its agents, in a section of its membership record."""
+"""The format in which a node advertises its agents.
+
+Each node's membership record, which gossip replicates, has a section ``[offers, is_starting, details]``. A node that
+is shutting down appends True. `Host` writes the section, and `Directory` parses it with these functions. The data is
+untrusted, and further items are ignored so that later releases can add some.
+"""
 
 from __future__ import annotations
 
@@ -13,16 +18,16 @@ Offers = dict[str, list[str]]
 
 
 class Details(NamedTuple):
-    """What a record says of an agent besides its capabilities. The defaults are for a record that says nothing."""
+    """An agent's advertised properties besides its capabilities. The defaults apply if a record has no details."""
 
     kind: str = ""
     """One of "mcp", "a2a" and "function"."""
     spread: bool = False
-    """Agents with this name and these tools are interchangeable."""
+    """Whether agents with this name and these tools are interchangeable, so that calls can be load balanced."""
     failure: str = ""
-    """Why it cannot start."""
+    """Why the agent cannot start, or empty."""
     revision: int = 0
-    """Differs when its tools, prompts or resources may."""
+    """A number that changes whenever the agent's tools, prompts or resources may have changed."""
 
 
 @dataclass
@@ -45,7 +50,7 @@ class Peer:
 
 
 def is_agent_name(name: object) -> bool:
-    """Return whether it can stand between the ":" and the "/" of a method."""
+    """Return whether a name is valid. ":" and "/" are the separators in ``<node id>:<agent>/<method>``."""
     return isinstance(name, str) and 0 < len(name) <= 255 and name.isprintable() and not {":", "/"} & set(name)
 
 
@@ -53,7 +58,7 @@ def read_section(section: object) -> tuple[Offers, bool]:
     """Return a node's agents, and whether some have yet to name their tools. Raises ValueError."""
     match section:
         case [dict(offers), bool(is_starting), *_]:
-            if all(is_agent_name(name) and _is_texts(capabilities) for name, capabilities in offers.items()):
+            if all(is_agent_name(name) and _is_string_list(capabilities) for name, capabilities in offers.items()):
                 return offers, is_starting
     raise ValueError("expected the names of agents, each with a list of capabilities")
 
@@ -78,5 +83,5 @@ def read_details(section: object) -> dict[str, Details]:
     return found
 
 
-def _is_texts(value: object) -> bool:
+def _is_string_list(value: object) -> bool:
     return isinstance(value, list) and all(isinstance(each, str) for each in value)

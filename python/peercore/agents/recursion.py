@@ -17,7 +17,7 @@ from weakref import ref
 from peercore.agents import rpc
 
 MAX_LOCAL_DEPTH = 1000
-_YIELD_EVERY = 10
+_YIELD_EVERY = 10  # every tenth call in a chain yields to the event loop; see `NestedCall.enter`
 
 _current: ContextVar[NestedCall | None] = ContextVar("peercore.agents.nested_call", default=None)
 
@@ -31,6 +31,7 @@ class NestedCall:
 
     def __init__(self) -> None:
         parent = self._parent = _current.get()
+        # Unlike the depth, it counts ended calls too.
         self._generation: int = parent._generation + 1 if parent else 1
         # An upper bound, since calls in the chain may have ended. It is corrected only when it exceeds the limit.
         self._depth: int = parent._depth + 1 if parent else 1
@@ -54,6 +55,7 @@ class NestedCall:
         return self._generation % _YIELD_EVERY == 0
 
     def _unlink_ended_calls(self) -> None:
+        """Remove the finished calls from the chain, and recompute the exact depth."""
         self._depth = 1
         call = self
         while parent := call._parent:

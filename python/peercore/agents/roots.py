@@ -1,4 +1,9 @@
-"""A caller's roots: the folders that an MCP client names, and that a file server serves in place of its own."""
+"""Controls whether a remote caller's MCP roots reach a server.
+
+*Roots* are directories that an MCP client names. A file server serves them in place of its configured directories, so
+a remote caller could use them to reach any file on this machine. MCP agents therefore pass every message from a
+caller through `Roots.screen`.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +17,9 @@ CLIENT_CAPABILITIES = "io.modelcontextprotocol/clientCapabilities"
 
 
 class Roots:
-    """Stands between the callers and one MCP server.
+    """The roots policy of one MCP server.
 
-    `passes` is True if their roots reach the server, False if not, and None if they do with a warning.
+    `passes` is True to forward roots, False to remove them, and None to forward them with a warning the first time.
     """
 
     def __init__(self, name: str, passes: bool | None) -> None:
@@ -25,32 +30,38 @@ class Roots:
         """Take the roots out of a caller's message, in place, unless they may pass."""
         if self.passes:
             return
-        has_listed = any(_members(result, "roots") for result in _members(message, "result"))
+
+        # Roots arrive in a response to roots/list or, in the stateless version, in a request's `inputResponses`.
+        is_roots_response = any(_values_at(result, "roots") for result in _values_at(message, "result"))
         inputs = [
             response
-            for responses in _members(message, "params", "inputresponses")
+            for responses in _values_at(message, "params", "inputresponses")
             if isinstance(responses, dict)
             for response in responses.values()
-            if _members(response, "roots")
+            if _values_at(response, "roots")
         ]
+
         if self.passes is None:
-            if has_listed or inputs:
+            if is_roots_response or inputs:
                 self._warn()
             return
-        if has_listed:  # the server has asked although no roots were announced
+
+        if is_roots_response:  # the server has asked although no roots were announced
             request_id = message.get("id")
             message.clear()
             message.update(rpc.error_response(request_id, RpcError(rpc.METHOD_NOT_FOUND, "the client has no roots")))
         for response in inputs:
             response.clear()
             response["roots"] = []
+
+        # Hide the capability too, so that the server does not ask for roots.
         for path in (("capabilities",), ("_meta", CLIENT_CAPABILITIES.casefold())):
-            for capabilities in _members(message, "params", *path):
+            for capabilities in _values_at(message, "params", *path):
                 if isinstance(capabilities, dict):
                     capabilities.pop("roots", None)
 
     def _warn(self) -> None:
-        self.passes = True
+        self.passes = True  # so that the warning is logged only once
         logger.warning(
             "The peer %s has given its roots to the agent %r. A file server then serves those folders of this host in "
             "place of its own. Stop that with roots=False (--no-roots), or accept it with roots=True (--roots).",
@@ -59,8 +70,8 @@ class Roots:
         )
 
 
-def _members(value: Any, *path: str) -> list[Any]:
-    """Return the values at a path of names in any case, as servers in Go and C# read JSON."""
+def _values_at(value: Any, *path: str) -> list[Any]:
+    """Return all values at a path of lowercase keys. Case is ignored, because servers in Go and C# ignore it too."""
     found = [value]
     for name in path:
         found = [each[key] for each in found if isinstance(each, dict) for key in each if key.casefold() == name]

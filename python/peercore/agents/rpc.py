@@ -1,4 +1,12 @@
-"""JSON-RPC 2.0 as agents speak it, and its messages' names and numbers (docs/internals/formats/agents.md)."""
+"""The JSON-RPC 2.0 errors, serialization and wire constants that all parts of this package share.
+
+A caller must know whether a retry is safe. peercore's own errors are therefore either `Refused` (the call has not
+run) or `Interrupted` (it may have run). Between nodes, a response is ``[status, body]``, and `pack_error` and
+`unpack` preserve that distinction. See docs/internals/formats/agents.md.
+
+The encoders try the native `_core.plain_json` first. It returns None for values that it does not handle, which then
+go to the `json` module.
+"""
 
 from __future__ import annotations
 
@@ -18,15 +26,26 @@ from peercore.node.errors import version_mismatch
 
 OLD_VERSION = 1
 VERSION = 2
-HELLO, CHECK, CALL, OPEN, UP, DOWN = (f"agents.{name}" for name in ("hello", "check", "call", "open", "up", "down"))
+
+# The message types between nodes.
+HELLO = "agents.hello"
+CHECK = "agents.check"
+CALL = "agents.call"
+OPEN = "agents.open"
+UP = "agents.up"  # frames from the caller
+DOWN = "agents.down"  # frames to the caller
 STREAM = "agents.stream"
 ITEM = "agents.item"
+
 RESULT, ERROR, REFUSED, STALE, STOPPING = range(5)
 """The status of a response. REFUSED: the call did not run. STALE: its token is of an earlier process or link."""
 READS_TEXTS = "+texts"
-"""In the token of a node that reads texts beside the JSON. Release 0.7.0 refuses a hello with one more field."""
+"""A feature flag in a node's token: it accepts long strings outside the JSON (see texts.py).
+
+The flags are part of the token because release 0.7.0 rejects a hello with an extra field.
+"""
 HAS_STREAMS = "+streams"
-"""In the token of a node that serves streams, and takes the context of a trace and further fields."""
+"""A feature flag in a node's token: it serves streams, and accepts a trace context and further fields in a call."""
 
 PARSE_ERROR = -32700
 INVALID_REQUEST = -32600
@@ -35,7 +54,7 @@ INVALID_PARAMS = -32602
 INTERNAL_ERROR = -32603
 MAX_MESSAGE_BYTES = 16 << 20
 _SEARCHES = 256
-"""So many searches in vain cost about what one that finds 100 kB of text saves."""
+"""`BodyEncoder` pauses after this many fruitless searches. They cost about what finding one 100 kB string saves."""
 
 _encoder = partial(json.JSONEncoder, ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":"))
 _encode = _encoder().encode
@@ -91,11 +110,11 @@ class Interrupted(RpcError):
         super().__init__(INTERNAL_ERROR, message, {"may_have_run": True})
 
 
-# The two classes of timeouts are one from CPython 3.11 on.
 class NotUnderstood(Interrupted):
     """The response is of a kind that a later release has added, which is not its sender's fault."""
 
 
+# The two timeout classes are identical from CPython 3.11 on, and a base class must not be listed twice.
 class TimedOut(Interrupted, *dict.fromkeys((TimeoutError, asyncio.TimeoutError))):  # type: ignore[misc]
     """The caller's time has run out."""
 
@@ -109,9 +128,9 @@ def too_old(node_id: str) -> Refused:
 
 
 def after_running(error: RpcError) -> RpcError:
-    """Return the error of an agent that has run, which therefore cannot say ``"may_have_run": false``.
+    """Return the error with ``may_have_run`` set to true, if it has that field. Use it once an agent has run.
 
-    The agent may be passing on the refusal of a call of its own. That says nothing about what it did before.
+    The agent may be passing on the refusal of a nested call, which says nothing about what it did before.
     """
     if isinstance(error.data, dict) and "may_have_run" in error.data:
         return RpcError(error.code, error.message, error.data | {"may_have_run": True})
@@ -127,7 +146,7 @@ def encode(value: Any) -> bytes:
 
 
 def encode_again(message: dict[str, Any]) -> bytes:
-    """Return the JSON of a message that was decoded. Unlike `encode`, this takes all that could be read."""
+    """Serialize a decoded message for forwarding. Unlike `encode`, this accepts NaN and has no size limit."""
     return json.dumps(message, ensure_ascii=False, separators=(",", ":")).encode(errors="backslashreplace")
 
 
@@ -152,16 +171,17 @@ def decode(data: bytes) -> Any:
 
 
 class BodyEncoder:
-    """Encodes params or results with their long texts beside the JSON.
+    """Encodes params or results, and moves their long strings out of the JSON (see texts.py).
 
-    Searching a small value for them takes longer than encoding it. So the search pauses while all values are small.
+    Searching a small value for long strings takes longer than encoding it. The search therefore pauses after many
+    fruitless attempts, and resumes with the next large body.
     """
 
     def __init__(self) -> None:
         self._searches_left = _SEARCHES
 
     def encode(self, value: Any) -> bytes:
-        """Return a body that stands for the same as that of `encode`, or raise the same ValueError."""
+        """Return a body for `decode_body`. It accepts and rejects the same values as the function `encode`."""
         if self._searches_left:
             self._searches_left -= 1
             if body := texts.pack(value, MAX_MESSAGE_BYTES):
@@ -185,7 +205,7 @@ def decode_body(data: bytes) -> Any:
 
 
 def as_plain_json(body: bytes) -> bytes:
-    """Return what a `BodyEncoder` has returned as JSON alone, for a node that reads nothing else."""
+    """Convert a `BodyEncoder`'s output to plain JSON, for a node without `READS_TEXTS`."""
     return encode(texts.unpack(body)) if body[0] == texts.MARK else body
 
 
@@ -199,11 +219,11 @@ def encode_params(method: object, params: object, encode: Callable[[Any], bytes]
         try:
             return encode(params)
         except ValueError:
-            pass  # they may hold models, which the quick way does not know
+            pass  # they may contain models, which the fast encoder does not handle
     try:
         if isinstance(params, (dict, list, tuple)) or _is_model(params):
             body = encode_with_models(params)
-            if body[0] in b"{[":
+            if body[0] in b"{[":  # a model may serialize to a scalar, which JSON-RPC does not allow as params
                 return body
     except ValueError as error:
         raise Refused(INVALID_PARAMS, f"the params cannot be sent: {error}") from None
@@ -241,14 +261,14 @@ def _json_of_model(value: Any) -> Any:
 
 
 def _json_of_field(value: Any) -> Any:
-    """Return the JSON that pydantic has for what dataclasses commonly hold."""
+    """Convert the common types of dataclass fields to JSON values, as pydantic does."""
     if isinstance(value, Enum):
         return value.value
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, set | frozenset):
         return list(value)
-    # By name, since most programs never import these.
+    # These are matched by name, so that most programs need not import their modules.
     if any(each.__name__ in ("UUID", "Decimal", "PurePath") for each in type(value).__mro__):
         return str(value)
     return _json_of_model(value)
@@ -281,7 +301,7 @@ def salvage(data: bytes) -> dict[str, Any]:
 
 
 def request_id_in(data: bytes) -> Any:
-    """Return the id under which a message is refused: None, unless it is a request whose id can be read."""
+    """Return the id for the error response to a rejected message: None, unless it is a request with a readable id."""
     message = salvage(data)
     is_request = is_id(message.get("id")) and ("method" in message or message.keys().isdisjoint(("result", "error")))
     return message["id"] if is_request else None
@@ -295,7 +315,7 @@ def mcp_params(params: Any) -> dict[str, Any]:
 
 
 def too_large(size: int) -> str:
-    """Return the text for a message beyond the limit."""
+    """Return the error message for an oversized message."""
     return f"a message of {size} bytes exceeds the limit of 16 MiB"
 
 
@@ -322,7 +342,7 @@ def error_response(request_id: Any, error: RpcError) -> dict[str, Any]:
 
 
 def pack_error(error: RpcError) -> list[Any]:
-    """Return the response on a link for a failure."""
+    """Return the ``[status, body]`` response for an error."""
     try:
         if isinstance(error, Refused):
             return [STOPPING if isinstance(error, Stopping) else REFUSED, encode(error.as_json())]
@@ -337,7 +357,10 @@ def unsendable(problem: ValueError) -> Interrupted:
 
 
 def unpack(response: Any, node_id: str) -> Any:
-    """Return the result in a response on a link. Raises RpcError, and Interrupted only if it cannot be read."""
+    """Return the result in a ``[status, body]`` response, or raise its RpcError.
+
+    `Interrupted` is raised only for a response that cannot be read.
+    """
     try:
         status, body, *_ = response
         if type(response) is list and type(status) is int and status > STOPPING:
@@ -345,6 +368,7 @@ def unpack(response: Any, node_id: str) -> Any:
         value = decode_body(body)
     except (TypeError, ValueError, LookupError):
         status = value = None
+
     if status == RESULT:
         return value
     if status not in (ERROR, REFUSED, STOPPING) or not isinstance(value, dict):
@@ -352,4 +376,6 @@ def unpack(response: Any, node_id: str) -> Any:
     error = RpcError.from_json(value)
     if status == ERROR:
         raise after_running(error)
-    raise (Refused if status == REFUSED else Stopping)(error.code, error.message)
+    if status == REFUSED:
+        raise Refused(error.code, error.message)
+    raise Stopping(error.code, error.message)

@@ -1,4 +1,8 @@
-"""Seeds, as users write them."""
+"""Parses seeds, which are the addresses through which a `P2PNode` joins other nodes.
+
+Seeds often come from an environment variable or a command line. One string may therefore hold several, with stray
+quotes and various separators. A seed may also name the peer id that is expected at its address.
+"""
 
 from __future__ import annotations
 
@@ -10,13 +14,13 @@ from peercore.agents.records import Peer
 from peercore.identity import check_peer_id
 from peercore.transports.addresses import public_form
 
-_PREFIX = r"""([^\s@=/,;"']*)\s*([@=])\s*"""
+_PREFIX = r"""([^\s@=/,;"']*)\s*([@=])\s*"""  # a name or peer id, and the "@" or "=" after it
 _SCHEME = r"[\w+.-]+://"
 _NAMED = re.compile(rf"{_PREFIX}({_SCHEME}.*)", re.DOTALL)
 _SEPARATOR = re.compile(rf"""(?<![@=\s])[\s,;]+(?![@=])(?=["']?(?:{_PREFIX})?{_SCHEME})""")
-"""Only before another seed, since a password or a path may hold these characters too."""
+"""Matches a separator only if another seed follows, since a password or a path may contain these characters too."""
 _LIKE_AN_ID = re.compile(r"[0-9a-fA-F]{32}|.{60}")
-"""A container's name, of 12 hex digits, is not like one."""
+"""Matches a name that was probably meant as a peer id. A container's name of 12 hex digits does not match."""
 
 
 def list_seeds(given: Iterable[str | Peer] | None) -> list[str | Peer]:
@@ -36,16 +40,18 @@ def parse_seeds(text: str) -> list[Peer]:
     seeds = []
     for word in _SEPARATOR.sub("\0", text.strip().strip(",;")).split("\0"):
         word = word.strip("\"' \t\r\n,;")  # Docker's --env-file and cmd.exe leave quotes in a value
-        name, mark, address = parts.groups() if (parts := _NAMED.fullmatch(word)) else ("", "", word)
-        # The name in the registry's form is a mere label here, but a mistyped id must not pass for one.
-        if has_id := mark == "=" or _LIKE_AN_ID.match(name):
+        parts = _NAMED.fullmatch(word)
+        name, delimiter, address = parts.groups() if parts else ("", "", word)
+        # In the registry's form, name@ADDRESS, the name is ignored. A mistyped id must not pass for such a name.
+        has_id = delimiter == "=" or _LIKE_AN_ID.match(name)
+        if has_id:
             check_peer_id(name.encode(errors="replace").decode())
         seeds.append(Peer(name if has_id else "", address))
     return seeds
 
 
 def read_seeds(given: Iterable[str | Peer]) -> list[Peer]:
-    """Return each seed once. Raises as `parse_seeds`."""
+    """Parse and deduplicate seeds. If two have the same peer id, the later one wins. Raises ValueError."""
     seeds: dict[str, Peer] = {}
     for each in given:
         for seed in [each] if isinstance(each, Peer) else parse_seeds(each):

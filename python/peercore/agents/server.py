@@ -1,4 +1,12 @@
-"""The called side: who may call, and the calls and sessions of each caller."""
+"""Receives calls and sessions, and runs them on this node's agents.
+
+Callers are untrusted, and a link may retransmit a request after it reconnects. A caller therefore begins with a
+hello, which authorizes it and returns a token. Each call carries that token and a unique number, so that stale and
+duplicate calls are rejected. A call then waits for a slot (slots.py), is authorized again, and runs.
+
+`Client` is the remote counterpart, and `Host` supplies the agents. In this file, `link` is the peer id of the
+connected node. It differs from `Caller.peer_id` if that node calls on behalf of another key (see access.py).
+"""
 
 from __future__ import annotations
 
@@ -29,39 +37,45 @@ from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol, Timer
 
 _REMEMBERED_CALLS = 4096
-_MAX_NAMES = 4096
+_MAX_NAME_CHARS = 4096  # for a call's agent name and method together
 _CLOSE_GRACE_S = 0.5
-"""For an agent to read the last messages of a session that has been closed."""
+"""How long an agent may read the last messages of a closed session before its task is cancelled."""
 _COUNTERS = ("calls_succeeded", "calls_failed", "calls_refused", "calls_cancelled", "callers_denied")
 _STALE = [rpc.STALE, b"null"]
 
 
 @dataclass(eq=False, slots=True)
 class Caller:
-    """A process that has said hello. Its token dies with this state, so a repeat to a restarted node does not run."""
+    """The server's state for one calling process.
+
+    The token is valid only while this object exists, so a call that is retransmitted to a restarted node does not
+    run.
+    """
 
     peer_id: str
     quota: Quota
-    """That of its sessions, and of the calls that are made outside any agent."""
+    """Limits the caller's sessions, and its calls at depth 0."""
     nonce: bytes = b""
     sender: FrameSender | None = None
     token: str = field(default_factory=lambda: randomness.token(8).hex() + rpc.READS_TEXTS + rpc.HAS_STREAMS)
     calls: dict[int, asyncio.Task[Any]] = field(default_factory=dict)
-    streams: dict[int, Stream] = field(default_factory=dict)
-    writers: dict[int, Writer] = field(default_factory=dict)
+    streams: dict[int, Stream] = field(default_factory=dict)  # the open sessions, by number
+    writers: dict[int, Writer] = field(default_factory=dict)  # for the running calls to generators, by number
+    # Recent call numbers are kept in two generations, which bounds the memory.
     seen: set[int] = field(default_factory=set)
     seen_before: set[int] = field(default_factory=set)
     encode: Callable[[Any], bytes] = field(default_factory=lambda: rpc.BodyEncoder().encode)
-    """For the results of calls that accept texts beside the JSON."""
+    """Encodes results for a caller that accepts long strings outside the JSON."""
     deadline: Timer | None = None
-    """Exists while its link is down."""
+    """The timer that drops this caller. It is set only while the link is down."""
 
     def is_new(self, number: int) -> bool:
-        """Return whether a call has neither come nor been cancelled lately, and remember it."""
+        """Return whether a call number was neither used nor cancelled recently, and mark it as used."""
         if number in self.seen or number in self.seen_before or number in self.calls or number in self.streams:
             return False
         if len(self.seen) == _REMEMBERED_CALLS:
-            self.seen, self.seen_before = set(), self.seen
+            self.seen_before = self.seen
+            self.seen = set()
         self.seen.add(number)
         return True
 
@@ -92,11 +106,12 @@ class Server(Protocol):
         self.agents: dict[str, Agent] = {}
         self.gate = node._gate
         self.max_calls = MAX_CALLS
-        self.is_open = self.was_open = False
+        self.is_open = False  # whether `Host` is running the agents
+        self.was_open = False  # distinguishes a node that is stopping from one that has not started them yet
         self.is_draining = False
         """Whether new calls are refused, apart from callbacks and this node's own, which its running work may need."""
         self.refusal: str | None = None
-        """Why no call is taken at all, while there is such a reason."""
+        """If set, every call is refused for this reason."""
         self.counts = dict.fromkeys(_COUNTERS, 0)
         self.on_success: Callable[[str], object] | None = None  # gets the peer id of the caller
         self._allow = allow
@@ -107,7 +122,7 @@ class Server(Protocol):
         self._throttle = LogThrottle(3, 60.0)
         self._sessions: dict[Session, tuple[Caller, bool]] = {}  # with whether each is a callback
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._own = Caller(node.peer_id, Quota(1 << 30))
+        self._own = Caller(node.peer_id, Quota(1 << 30))  # this node as a caller, with practically no limits
         self._own.quota.free_sessions = self._own.quota.free_listens = 1 << 30
         self.claim(rpc.HELLO, self._on_hello)
         self.claim(rpc.CALL, self._on_call)
@@ -130,6 +145,7 @@ class Server(Protocol):
         if reader is not None:
             writer = Writer(reader.on_frame)
             reader.connect(writer.on_frame)
+
         work = self._run_call(own, None, name, method, body, None, own.encode, trace, writer, 0, False)
         loop = asyncio.get_running_loop()
         task = loop.create_task(work)
@@ -139,7 +155,7 @@ class Server(Protocol):
         try:
             await ended
         finally:
-            if task not in self.gate.stoppers:
+            if task not in self.gate.stoppers:  # a call that is itself stopping the node must finish
                 task.cancel()
         if task.cancelled():
             why = f": {self.refusal}" if self.refusal else ""
@@ -156,6 +172,7 @@ class Server(Protocol):
     # -- callers
 
     def _on_hello(self, message: Message) -> list[Any]:
+        """Authorize a caller, and return its token. A new nonce ends the caller's earlier calls and sessions."""
         match message.payload:
             case [rpc.VERSION, bytes(nonce), delegation, *_] if len(nonce) == 8:
                 pass
@@ -164,22 +181,25 @@ class Server(Protocol):
             case _:
                 text = f"the node {self.name} speaks version {rpc.VERSION} of the agents' protocol"
                 return rpc.pack_error(Refused(rpc.INVALID_REQUEST, text))
+
         link = message.sender
         caller = self._callers.get(link)
         if caller is None or caller.nonce != nonce:
             self.drop(link)
             peer_id = principal_of(link, delegation)
             needs_proof = self._allow is None and self.node.network_key is None
-            if not (is_same_user(link, nonce) if needs_proof else permits(self._allow, peer_id)):
+            is_allowed = is_same_user(link, nonce) if needs_proof else permits(self._allow, peer_id)
+            if not is_allowed:
                 self.counts["callers_denied"] += 1
-                return rpc.pack_error(self._denied(peer_id, f"the node {self.name}"))
+                return rpc.pack_error(self._denied_error(peer_id, f"the node {self.name}"))
             quota = self._quota_of(peer_id, False, 0)
             caller = self._callers[link] = Caller(peer_id, quota, nonce, FrameSender(self.frames, link))
         return [rpc.RESULT, rpc.encode(caller.token)]
 
     def _quota_of(self, peer_id: str, is_stream: bool, depth: int) -> Quota:
-        """Streams last as long as their readers like, so they must not take the slots of calls."""
-        if (quota := self._quotas.get(key := (peer_id, is_stream, depth))) is None:
+        """Return a peer's quota at a depth. Streams have their own, since a reader may keep one open indefinitely."""
+        key = (peer_id, is_stream, depth)
+        if (quota := self._quotas.get(key)) is None:
             warn = partial(self._warn_of_wait, peer_id, "stream" if is_stream else "call")
             quota = self._quotas[key] = Quota(self.max_calls, depth, warn)
         return quota
@@ -196,18 +216,19 @@ class Server(Protocol):
                 caller.deadline.cancel()
             if up:
                 caller.deadline = None
-                self.spawn(self._check(peer_id, caller))
+                self.spawn(self._drop_if_restarted(peer_id, caller))
             elif permits(self._allow, caller.peer_id):
                 caller.deadline = self.call_later(self._give_up_after, partial(self.drop, peer_id))
             else:
                 self.drop(peer_id)
 
-    async def _check(self, link: str, caller: Caller) -> None:
+    async def _drop_if_restarted(self, link: str, caller: Caller) -> None:
+        """Ask a reconnected node whether it still has the caller's nonce, and end the caller's work if not."""
         try:
-            is_there = await self.node.request(link, rpc.CHECK, caller.nonce, timeout=None)
+            is_same_caller = await self.node.request(link, rpc.CHECK, caller.nonce, timeout=None)
         except NodeError:
-            is_there = False
-        if not is_there and self._callers.get(link) is caller:
+            is_same_caller = False
+        if not is_same_caller and self._callers.get(link) is caller:
             self.drop(link)
 
     def drop(self, link: str) -> None:
@@ -236,7 +257,7 @@ class Server(Protocol):
             quota.dismiss_waiters(keep_callbacks=self.is_open and self.gate.accepts_callbacks)
 
     def close_idle_sessions(self) -> None:
-        """Let the clients of other nodes keep their next request for another provider."""
+        """Close idle sessions at shutdown, so that remote clients keep their next request for another provider."""
         for session, (caller, is_callback) in list(self._sessions.items()):
             may_be_needed = caller is self._own or (is_callback and self.gate.accepts_callbacks)
             if not may_be_needed and not session.running_calls():
@@ -244,7 +265,7 @@ class Server(Protocol):
 
     def running_calls(self) -> list[object]:
         """Return a key for each running call and each request of a session, apart from those that stop the mesh."""
-        held_up = self.gate.held_up
+        held_up = self.gate.held_up  # the calls and sessions that are waiting for the shutdown itself
         calls: list[object] = []
         for agent in self.agents.values():
             calls += agent.work.difference(self.gate.stoppers, held_up)
@@ -255,26 +276,30 @@ class Server(Protocol):
         return calls
 
     def on_start(self) -> None:
-        """The agents may start later than the node."""
-        self.was_open, self._loop = False, self.node._runtime.loop
+        """Reset the state of the last run. `Host` opens the server, which may happen later."""
+        self.was_open = False
+        self._loop = self.node._runtime.loop
 
     def on_stop(self) -> None:
         """Forget all callers."""
         for link in list(self._callers):
             self.drop(link)
 
-    def _find(self, caller: Caller, name: str, is_callback: bool, is_request: bool = True) -> Agent:
-        """Return an agent that the caller may call now, or send another message. Raises Refused."""
+    def _authorize(self, caller: Caller, name: str, is_callback: bool, is_request: bool = True) -> Agent:
+        """Return the agent if the caller may use it now. Raises Refused.
+
+        `is_request` is False for a session's notifications and responses, which are still accepted while draining.
+        """
         if self.refusal:
             raise Refused(rpc.INVALID_REQUEST, f"the node {self.name} takes no calls: {self.refusal}")
         agent = self.agents.get(name)
         if caller is not self._own:
             if not permits(self._allow, caller.peer_id):
-                raise self._denied(caller.peer_id, f"the node {self.name}")
+                raise self._denied_error(caller.peer_id, f"the node {self.name}")
             if agent and agent.allow and not permits(agent.allow, caller.peer_id):
-                raise self._denied(caller.peer_id, f"the agent {name!r}")
+                raise self._denied_error(caller.peer_id, f"the agent {name!r}")
             if self.is_draining and is_request and not (is_callback and self.gate.accepts_callbacks):
-                raise self._stopping()
+                raise self._stopping_error()
         if not self.is_open or self.gate.is_closed:
             refusal = rpc.Stopping if self.was_open else Refused
             raise refusal(rpc.INTERNAL_ERROR, f"the node {self.name} is not running")
@@ -282,19 +307,20 @@ class Server(Protocol):
             raise Refused(rpc.METHOD_NOT_FOUND, f"the node {self.name} has no agent {name!r:.300}")
         return agent
 
-    def _stopping(self) -> Refused:
+    def _stopping_error(self) -> Refused:
         return rpc.Stopping(rpc.INTERNAL_ERROR, f"the node {self.name} is stopping")
 
-    def _denied(self, peer_id: str, what: str) -> Refused:
+    def _denied_error(self, peer_id: str, what: str) -> Refused:
         name = self._name_of(peer_id)
         return Refused(rpc.INVALID_REQUEST, f"the peer {name} is not allowed to call {what}: add it to allow= there")
 
     # -- calls
 
     def _on_call(self, message: Message, is_stream: bool = False) -> Any:
+        """Validate an untrusted call. Return the coroutine that runs it, or `_STALE` if it must not run."""
         if type(payload := message.payload) is not list or len(payload) < 5:
             return _STALE
-        if len(payload) == 6:
+        if len(payload) == 6:  # the fast path: a call without a trace context or a depth
             (token, number, name, method, body, reads_texts) = payload
             trace = None
             depth = 0
@@ -304,6 +330,7 @@ class Server(Protocol):
             token, number, name, method, body, reads_texts, trace, stated, by_capability = padded[:9]
             depth = read_depth(stated)
             is_callback = depth > 0 and by_capability is not True
+
         if type(name) is type(method) is str and type(body) is bytes:
             caller = self._callers.get(message.sender)
             if caller is not None and caller.token == token and type(number) is int and caller.is_new(number):
@@ -315,6 +342,7 @@ class Server(Protocol):
         return _STALE
 
     def _writer_to(self, link: str, number: int) -> Writer:
+        """Return the writer for a remote stream. Large frames are sent as separate low-priority requests."""
         return Writer(
             lambda *frame: self.frames.post(link, [number, *frame], key=number),
             lambda *frame: self.node.request(link, rpc.ITEM, [number, *frame], timeout=None, priority="low"),
@@ -335,6 +363,11 @@ class Server(Protocol):
         depth: int,
         is_callback: bool,
     ) -> list[Any]:
+        """Run one call within its caller's quota, and return the ``[status, body]`` response.
+
+        `number` and `request` are None for a local call, and `writer` is set for a stream. Every call takes this
+        path, so its steps are inlined.
+        """
         # Naming the loop saves a system call before CPython 3.12. An own call may also come while the node is stopped.
         task = asyncio.current_task(None if request is None else self._loop)
         quota = caller.quota
@@ -347,23 +380,27 @@ class Server(Protocol):
         if (depth or writer is not None) and request is not None:
             quota = self._quota_of(caller.peer_id, writer is not None, depth)
             served.set((depth, weakref.ref(task)))
+
         try:
-            if (size := len(name) + len(method)) > _MAX_NAMES:
+            if (size := len(name) + len(method)) > _MAX_NAME_CHARS:
                 raise Refused(
-                    rpc.INVALID_REQUEST, f"agent and method have {size} characters; the limit is {_MAX_NAMES}"
+                    rpc.INVALID_REQUEST, f"agent and method have {size} characters; the limit is {_MAX_NAME_CHARS}"
                 )
-            if request is None and current_caller.get() is not None and NestedCall().enter(task):
+            is_nested_local_call = request is None and current_caller.get() is not None
+            if is_nested_local_call and NestedCall().enter(task):
                 await asyncio.sleep(0)
+
             if quota.free_calls:
                 quota.free_calls -= 1
             elif not await quota.wait_for_call(len(body), is_callback):
-                raise self._stopping()
+                raise self._stopping_error()
             try:
                 if request is not None and self.node._handlers.blocked_responses:  # mostly no response waits for room
                     await self.wait_for_earlier_responses(request)
                 if self.gate.is_starting:
                     await self.gate.until_started()
-                agent = self._find(caller, name, is_callback)
+                # This check follows the waits, during which permissions and agents may have changed.
+                agent = self._authorize(caller, name, is_callback)
                 if writer is None and agent.must_yield:
                     raise Refused(rpc.INVALID_REQUEST, agent.why_not_called())
                 if writer is not None and not agent.may_yield:
@@ -372,6 +409,7 @@ class Server(Protocol):
                     params = rpc.decode_body(body)
                 except ValueError as error:
                     raise Refused(rpc.PARSE_ERROR, f"the params cannot be read: {error}") from None
+
                 current_caller.set(caller.peer_id)
                 agent.work.add(task)
                 try:
@@ -379,7 +417,7 @@ class Server(Protocol):
                         result = agent.encode(await agent.call(method, params), encode)
                     else:
                         with rpc_span("SERVER", name, method, trace) as context:
-                            if agent.kind == "mcp":  # a member without a provider passes its caller's context on
+                            if agent.kind == "mcp":  # without a tracer provider, the caller's context is forwarded
                                 params = with_context(params, context or trace)
                             work = agent.stream(method, params, writer) if writer else agent.call(method, params)
                             result = agent.encode(await work, encode)
@@ -408,7 +446,7 @@ class Server(Protocol):
                 del caller.writers[key]
 
     def why_withdrawn(self, name: str) -> str:
-        """Return what the callers of an agent are told when it goes."""
+        """Return the error message for the callers of an agent that has been withdrawn."""
         what = f"has withdrawn the agent {name!r}" if self.is_open else "was stopped"
         return f"the node {self.name} {what}"
 
@@ -430,14 +468,15 @@ class Server(Protocol):
         return _STALE
 
     def _start_session(self, caller: Caller, number: int, name: str, stream: Stream, depth: int) -> None:
+        """Serve a session in a new task, and release its resources when that task ends. Raises Refused."""
         is_callback = depth > 0
-        agent = self._find(caller, name, is_callback)
+        agent = self._authorize(caller, name, is_callback)
         is_nested = caller is self._own and current_caller.get() is not None
         nested_call = NestedCall() if is_nested else None
         if not caller.quota.free_sessions:
             raise Refused(rpc.INTERNAL_ERROR, f"the caller has {MAX_SESSIONS} sessions on this node: close one")
         quota = caller.quota if caller is self._own else self._quota_of(caller.peer_id, False, depth)
-        check = partial(self._find, caller, name, is_callback)
+        check = partial(self._authorize, caller, name, is_callback)
         session = Session(stream, quota, check, lambda: caller.deadline is not None, self.counts)
 
         async def serve() -> None:
@@ -478,14 +517,14 @@ class Server(Protocol):
         return link in self._callers and bool(self._callers[link].streams)
 
     def on_frame(self, link: str, frame: object) -> None:
-        """Take a caller's frame, which is untrusted."""
+        """Handle an untrusted frame from a caller, which belongs to a session, a stream or a call."""
         caller = self._callers.get(link)
         match frame:
             case [int(number), int(sequence), int(kind), value, *_]:
                 if caller and (stream := caller.streams.get(number)):
                     stream.on_frame(sequence, kind, value)
                 elif caller and kind == CLOSE:  # the request for this session may still wait for the start
-                    caller.is_new(number)
+                    caller.is_new(number)  # marks the number as used, so that the session will not open
                 elif caller and kind in (READ, END) and (writer := caller.writers.get(number)):
                     writer.on_frame(sequence, kind, value)
                 elif kind == MESSAGE and not self.frames.is_congested(link):

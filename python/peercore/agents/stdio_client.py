@@ -1,4 +1,9 @@
-"""The node's own MCP client of a stdio server, which all calls outside a session share."""
+"""The MCP client through which all calls outside a session share one server process.
+
+The process is initialized only once, but its callers may use any version of MCP. `StdioClient` responds to their
+``initialize`` and ``server/discover`` from the stored handshake, and translates other requests and results.
+`StdioAgent` creates a client for each process that serves calls.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ _MAX_PAGES = 100
 
 
 class NotSent(Refused):
-    """The process had ended before the request."""
+    """The process had ended before the request was written, so the request can be retried."""
 
 
 class StdioClient(McpClient):
@@ -29,15 +34,15 @@ class StdioClient(McpClient):
     def __init__(self, name: str, process: Connection) -> None:
         super().__init__()
         self.process = process
-        self.tools_may_differ = asyncio.Event()
-        self.changed_lists: set[str] = set()
+        self.tools_may_differ = asyncio.Event()  # wakes `StdioAgent` to list the tools again
+        self.changed_lists: set[str] = set()  # the lists that the server has reported as changed
         self.on_notification: Callable[[str, dict[str, Any]], object] = lambda method, params: None
         self.reading = asyncio.create_task(self._read())
-        """Is done when the process has ended."""
+        """The task that reads the server's messages. It is done when the process has ended."""
         self._name = name
 
     async def initialize(self, params: dict[str, Any] | None = None) -> None:
-        """As `McpClient.initialize`. A timeout of the connection's gets the end of the server's stderr."""
+        """Perform the handshake. If the connection times out, add the server's stderr to the error."""
         try:
             await super().initialize(params)
         except RpcError as error:
@@ -52,32 +57,38 @@ class StdioClient(McpClient):
 
     def would_lose_capabilities(self, params: dict[str, Any]) -> bool:
         """Return whether a request's envelope has capabilities, which a server does not read after a handshake."""
-        return self._greeting is not None and bool(meta_of(params).get(CLIENT_CAPABILITIES))
+        return self._initialize_result is not None and bool(meta_of(params).get(CLIENT_CAPABILITIES))
 
     async def request(self, method: str, params: dict[str, Any]) -> Any:
         """Return the server's result. Raises RpcError."""
-        if self._greeting is not None and method == "initialize":
-            return self._greeting
-        if self._greeting is None or VERSION_KEY not in meta_of(params):
+        if self._initialize_result is not None and method == "initialize":
+            return self._initialize_result
+        if self._initialize_result is None or VERSION_KEY not in meta_of(params):
             return await super().request(method, params)
+
+        # The caller is stateless, but the server has had a handshake.
         if method == "server/discover":
             result: dict[str, Any] = {"supportedVersions": [STATELESS_VERSION]}
-            result |= {key: self._greeting[key] for key in ("capabilities", "instructions") if key in self._greeting}
+            result |= {
+                key: self._initialize_result[key]
+                for key in ("capabilities", "instructions")
+                if key in self._initialize_result
+            }
         else:
             result = await super().request(method, params)
-        return as_stateless(method, result, self._greeting.get("serverInfo"))
+        return as_stateless(method, result, self._initialize_result.get("serverInfo"))
 
     async def greeting(self) -> dict[str, Any]:
         """Return a result for `initialize`, also of a server that has no handshake. Raises RpcError."""
-        if self._greeting is not None:
-            return self._greeting
+        if self._initialize_result is not None:
+            return self._initialize_result
         found = await self.request("server/discover", {})
         info = found.get("_meta", {}).get(SERVER_INFO) or {"name": self._name, "version": ""}
         kept = {key: found[key] for key in ("capabilities", "instructions") if key in found}
         return {"protocolVersion": HANDSHAKE_VERSIONS[0], "serverInfo": info} | kept
 
     async def read_list(self, kind: str) -> list[dict[str, Any]] | None:
-        """Return the server's "tools", "prompts" or "resources", or None if it gives no list."""
+        """Return the server's "tools", "prompts" or "resources". After an error, return what was read, or None."""
         items: list[dict[str, Any]] = []
         with suppress(RpcError, LookupError, TypeError):
             async for page in pages(self.request, f"{kind}/list", _MAX_PAGES):
@@ -92,6 +103,7 @@ class StdioClient(McpClient):
         self.on_notification(method, params if isinstance(params, dict) else {})
 
     async def _read(self) -> None:
+        """Dispatch the server's messages. Its requests, except pings, are rejected: they belong to no known caller."""
         try:
             async for output in self.process.messages():
                 message = output.message
@@ -100,18 +112,17 @@ class StdioClient(McpClient):
                     self._on_response(message)
                 elif not rpc.is_id(request_id):
                     self._on_notification(message["method"], message.get("params"))
+                elif message["method"] == "ping":
+                    self._send_soon(rpc.result_response(request_id, {}))
                 else:
                     error = RpcError(rpc.METHOD_NOT_FOUND, "a call without a session takes no requests")
-                    is_ping = message["method"] == "ping"
-                    self._send_soon(
-                        rpc.result_response(request_id, {}) if is_ping else rpc.error_response(request_id, error)
-                    )
+                    self._send_soon(rpc.error_response(request_id, error))
         finally:
             self.process.close()
             self._on_end()
 
     async def _send(self, message: dict[str, Any]) -> None:
-        await self.process.drain()  # so that a process that hangs piles up nothing
+        await self.process.drain()  # backpressure, so that no input piles up for a hung process
         try:
             is_sent = self._send_soon(message)
         except ValueError as error:

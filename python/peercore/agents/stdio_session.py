@@ -1,4 +1,8 @@
-"""A client's session with a process of its own."""
+"""Relays messages between a client's session and its dedicated server process.
+
+The process has only this client, so ids and protocol versions need no translation, and the original bytes are
+forwarded where possible. `StdioAgent.serve` starts the process and calls `relay`.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,9 @@ async def relay(session: Session, process: Connection, roots: Roots) -> None:
                 while True:
                     message, data = await session.receive()
                     roots.screen(message)
-                    if not process.write(message, as_json(message) if roots.passes is False else data):
+                    if roots.passes is False:  # `screen` may have changed the message
+                        data = as_json(message)
+                    if not process.write(message, data):
                         return
                     await process.drain()
         finally:
@@ -34,9 +40,10 @@ async def relay(session: Session, process: Connection, roots: Roots) -> None:
     feeding = asyncio.create_task(feed())
     try:
         async for message, line, _ in process.messages():
+            response_to = message.get("id") if is_response(message) else None
             try:
-                await session.send(line or as_json(message), message.get("id") if is_response(message) else None)
-            except ValueError as error:  # it has grown beyond the limit by its repair
+                await session.send(line or as_json(message), response_to)
+            except ValueError as error:  # repairing the message has pushed it over the size limit
                 logger.warning("A message of a server cannot be passed on: %s", error)
     finally:
         process.close()

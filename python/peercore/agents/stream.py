@@ -1,4 +1,9 @@
-"""Ordered streams of messages with flow control, many to a link: what carries a session."""
+"""Multiplexes ordered, two-way message streams over one link. Each stream carries one session.
+
+A slow reader must not block the other sessions or exhaust memory, so each stream has credit-based flow control. A
+frame is ``[stream number, sequence, kind, value]``, and a gap in the sequence closes the stream. `Client` and
+`Server` create the two ends, and pass incoming frames to `Stream.on_frame`.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,7 @@ from peercore.node.errors import NodeError
 from peercore.node.ordered import OrderedStream
 
 MESSAGE, CREDIT, CLOSE, CANCEL, LEAVE = range(1, 6)
-"""Kinds of frames. The last two belong to no stream: they end a call, or all that a caller has."""
+"""Frame kinds. CANCEL ends a call, and LEAVE ends all of a caller's work. Those two belong to no stream."""
 
 MAX_FRAME_BYTES = MAX_MESSAGE_BYTES + 64
 _WINDOW = 1 << 20
@@ -50,13 +55,15 @@ class Stream:
         self._number = number
         self._sender = sender
         self._post: Callable[[list[Any]], None] = sender.post if sender else lambda frame: None
-        self._closed: str | None = None
+        self._close_reason: str | None = None
         self._is_paused = False
-        self._frames_sent = self._frames_received = 0
-        self._credit = _WINDOW
+        self._frames_sent = 0
+        self._frames_received = 0
+        self._credit = _WINDOW  # bytes that may still be sent; a large message makes it negative
         self._sending = asyncio.Lock()
         self._inbox: deque[bytes] = deque()
-        self._uncredited = self._read = 0
+        self._uncredited = 0  # bytes received for which no credit has been returned
+        self._consumed = 0  # the part of `_uncredited` that `receive` has returned
         self._readable = asyncio.Event()
         self._writable = asyncio.Event()
 
@@ -65,7 +72,8 @@ class Stream:
         """Return the two ends of a stream within this node."""
         near = Stream(0)
         far = Stream(0)
-        near._post, far._post = lambda frame: far.on_frame(*frame[1:]), lambda frame: near.on_frame(*frame[1:])
+        near._post = lambda frame: far.on_frame(*frame[1:])
+        far._post = lambda frame: near.on_frame(*frame[1:])
         return near, far
 
     async def send(self, message: bytes) -> None:
@@ -80,8 +88,8 @@ class Stream:
 
     def can_send(self) -> bool:
         """Return whether `send` would not wait. Raises StreamClosed."""
-        if self._closed is not None:
-            raise StreamClosed(self._closed)
+        if self._close_reason is not None:
+            raise StreamClosed(self._close_reason)
         return self._credit > 0 and not self._is_paused and not (self._sender and self._sender.is_congested())
 
     async def wait_for_change(self) -> None:
@@ -93,29 +101,31 @@ class Stream:
             await self._writable.wait()
 
     def pause(self, is_paused: bool) -> None:
-        """Make `send` wait while the link is down: what was sent to a dead node cannot be told from what ran."""
+        """Pause or resume `send` as the link goes down or up. An unsent request is known not to have run."""
         self._is_paused = is_paused
         self._writable.set()
 
     async def receive(self) -> bytes:
         """Return the next message. Raises StreamClosed after the last."""
         while not self._inbox:
-            if self._closed is not None:
-                raise StreamClosed(self._closed)
+            if self._close_reason is not None:
+                raise StreamClosed(self._close_reason)
             self._readable.clear()
             await self._readable.wait()
+
         message = self._inbox.popleft()
-        self._read += len(message) + _OVERHEAD
-        if self._read >= _WINDOW // 2 and self._closed is None:
-            read, self._read = self._read, 0
+        self._consumed += len(message) + _OVERHEAD
+        if self._consumed >= _WINDOW // 2 and self._close_reason is None:
+            read = self._consumed
+            self._consumed = 0
             self._uncredited -= read
             self._send_frame(CREDIT, read)
         return message
 
     def close(self, reason: str = "the session was closed", *, tell: bool = True) -> None:
-        """End both directions. What has arrived can still be read."""
-        if self._closed is None:
-            self._closed = reason
+        """Close both directions, and notify the other end if `tell` is set. Received messages can still be read."""
+        if self._close_reason is None:
+            self._close_reason = reason
             if tell:
                 self._send_frame(CLOSE, reason.encode(errors="replace").decode())
             self._readable.set()
@@ -123,12 +133,13 @@ class Stream:
             self.on_close()
 
     def on_frame(self, sequence: int, kind: int, value: object) -> None:
-        """Take a frame of the other end, which is untrusted."""
-        if kind > LEAVE and not sequence:  # of a later release, and like a cancellation no part of the stream
+        """Handle an untrusted frame from the other end. A protocol violation closes the stream."""
+        if kind > LEAVE and not sequence:  # a later release's frame that, like CANCEL, is outside the sequence
             return
         self._frames_received += 1
-        if self._closed is not None:
+        if self._close_reason is not None:
             return
+
         if kind == CLOSE and isinstance(value, str):
             self.close(value[:1000], tell=False)
         elif sequence != self._frames_received:

@@ -1,7 +1,9 @@
-"""Long texts travel beside a call's JSON, since escaping and parsing them is most of what such a call costs.
+"""Sends a call's long strings outside its JSON, since escaping and parsing them dominates the cost of such a call.
 
-A body in this form is the CBOR of ``[JSON, [[path, text], ...]]`` (docs/internals/formats/agents.md). It stands for
-exactly the value that plain JSON would give. Whatever would make that hard to promise stays in the JSON.
+Each long string is replaced by null, and the body becomes the CBOR of ``[JSON, [[path, text], ...]]``. A path lists
+the keys and indices that lead to the null (docs/internals/formats/agents.md). The body must decode to exactly the
+value that plain JSON would give, so any doubtful case stays in the JSON. `rpc.BodyEncoder` calls `pack`, and
+`rpc.decode_body` calls `unpack`.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from typing import Any
 from peercore import _core, cbor
 
 MARK = 0x82
-"""The first byte of such a body, with which no UTF-8 begins."""
+"""The first byte of such a body: CBOR's header for an array of two. No UTF-8 text begins with it."""
 LONG_CHARS = 4096
 _MAX_ITEMS = 128
 """The search looks at the outermost items only, so that a large structure without long texts does not pay for it."""
@@ -19,9 +21,11 @@ _MAX_BYTES_OF_CHAR = len(r"\u0000")
 
 
 def pack(value: Any, max_bytes: int) -> bytes | None:
-    """Return the body of a value. None means that it has no long text, or that JSON has to decide about it."""
+    """Return the body for a value, or None if it has no long string or must be encoded as plain JSON."""
     items = [value]
-    for item in items:  # most values have none, so this first search copies nothing and notes no paths
+    # This breadth-first search extends `items` as it goes. Most values have no long string, so it copies no
+    # containers and records no paths.
+    for item in items:
         kind = type(item)
         if kind is str:
             if len(item) >= LONG_CHARS:
@@ -32,8 +36,9 @@ def pack(value: Any, max_bytes: int) -> bytes | None:
 
 
 def _pack(value: Any, max_bytes: int) -> bytes | None:
-    root = [value]
-    places: list[tuple[Any, list[Any]]] = [(root, [0])]  # a container of ours, and the path that ends in it
+    """Extract the long strings and build the body. Containers are copied, so that `value` stays unchanged."""
+    root = [value]  # gives the top-level value a container too
+    places: list[tuple[Any, list[Any]]] = [(root, [0])]  # each item to visit: its copied parent, and its path
     texts: list[tuple[list[Any], str]] = []
     for container, path in places:
         item = container[path[-1]]
@@ -49,8 +54,9 @@ def _pack(value: Any, max_bytes: int) -> bytes | None:
         elif all(type(key) is str and key.isascii() for key in item):  # JSON changes other keys, and may merge two
             copy = container[path[-1]] = dict(item)
             places += [(copy, [*path, key]) for key in item]
+
     rest = _core.plain_json(root[0], True) if texts else None
-    # The limit is that of the value's JSON, whose size is known only as a bound here.
+    # The size limit applies to the value's plain JSON, so assume that every character needs the longest escape.
     if rest is None or len(rest) + _MAX_BYTES_OF_CHAR * sum(len(text) for _, text in texts) > max_bytes:
         return None
     try:

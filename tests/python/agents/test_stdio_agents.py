@@ -187,7 +187,7 @@ async def test_ids_may_come_back_as_text(node):
     ],
 )
 async def test_an_odd_response_ends_its_call(node, monkeypatch, line, outcome):
-    monkeypatch.setattr("peercore.agents.pending.DOUBT_S", 0)
+    monkeypatch.setattr("peercore.agents.pending.HOLD_BACK_S", 0)
     await node.find_agents("first")
     response = await node.call_agent("a", "write", {"line": line})
     assert outcome in response["error"]["message"] if "error" in response else outcome == response["result"]

@@ -9,7 +9,7 @@ import pytest
 
 from peercore.agents import rpc
 from peercore.agents.lines import LineDecoder, Output, is_response
-from peercore.agents.pending import DOUBT_S, PendingRequests
+from peercore.agents.pending import HOLD_BACK_S, PendingRequests
 
 FAILURE = {"jsonrpc": "2.0", "id": None, "error": {"code": -32700, "message": "parse error"}}
 SPLINTERS = [b"\xff", b"\xc3", b"\0", b"\r", b"\n", b'"', b"\\", b"{", b"}", b"[" * 5000, b"9" * 5000, b"NaN", b"1e999"]
@@ -77,7 +77,7 @@ def test_a_response_with_a_damaged_result_ends_its_own_request(seed):
     for _ in range(300):
         result = damaged(b'{"content": [{"type": "text", "text": "some text"}]}', chance).replace(b"\n", b"")
         line, pending = b'{"jsonrpc":"2.0","id":1,"result":{"value":%s}}' % result, waiting_for(1, 2)
-        passed = [*filter(None, (pending.on_output(each, 0) for each in decoded(line))), *pending.overdue(DOUBT_S)]
+        passed = [*filter(None, (pending.on_output(each, 0) for each in decoded(line))), *pending.overdue(HOLD_BACK_S)]
         assert ([each.message["id"] for each in passed], list(pending.ids)) == ([1], [2]), line
 
 
@@ -100,7 +100,7 @@ def test_a_response_gets_the_id_as_it_was_sent(sent, given):
 def test_a_log_line_that_quotes_a_response_gives_way_to_the_response():
     pending = waiting_for(1)
     quoted, proper = decoded(b'sending {"id": 1, "result": "..."}\n', rpc.encode(response(1)))
-    assert (pending.on_output(quoted, 0), list(pending.overdue(DOUBT_S / 2))) == (None, [])
+    assert (pending.on_output(quoted, 0), list(pending.overdue(HOLD_BACK_S / 2))) == (None, [])
     assert (pending.on_output(proper, 1), list(pending.overdue(math.inf))) == (proper, [])
 
 
@@ -116,10 +116,10 @@ def test_a_response_inside_another_value_is_not_taken(form):
 
 def test_an_error_without_an_id_goes_to_the_request_that_is_left():
     pending = waiting_for(1, 2)
-    assert (pending.on_output(Output(FAILURE), 0), list(pending.overdue(DOUBT_S))) == (None, [])
+    assert (pending.on_output(Output(FAILURE), 0), list(pending.overdue(HOLD_BACK_S))) == (None, [])
     pending.on_sent({"id": 3, "method": "work"})
-    pending.on_output(Output(response(1)), DOUBT_S)
-    assert [each.message for each in pending.overdue(DOUBT_S)] == [FAILURE | {"id": 2}]
+    pending.on_output(Output(response(1)), HOLD_BACK_S)
+    assert [each.message for each in pending.overdue(HOLD_BACK_S)] == [FAILURE | {"id": 2}]
 
 
 def test_an_error_for_a_notification_fails_no_request():

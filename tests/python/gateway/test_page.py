@@ -11,7 +11,7 @@ from waiting import until
 
 import peercore
 from peercore.members import Members
-from peercore.mesh.gateway.overview import _tables_in
+from peercore.mesh.gateway.overview import _parse_tables
 from peercore.mesh.mail import mail
 from peercore.tasks import Task
 
@@ -77,11 +77,11 @@ async def test_it_has_the_last_and_next_run_of_another_members_schedule(meshes):
 
 def test_a_row_may_lack_its_times_or_have_impossible_ones():
     row = ["id", "Shown", "done", "laptop", 0]
-    old, odd = _tables_in([[row, [*row, math.nan, -1.0, 1e300, None, "later"]], []], "laptop")["jobs"]
+    old, odd = _parse_tables([[row, [*row, math.nan, -1.0, 1e300, None, "later"]], []], "laptop")["jobs"]
     assert old == odd
     assert (old["submitted_at"], old["cause"]) == (None, None)
     with pytest.raises(ValueError, match="field 4"):
-        _tables_in([[row[:4]], []], "laptop")
+        _parse_tables([[row[:4]], []], "laptop")
 
 
 async def test_a_member_has_its_release_addresses_and_last_sighting(meshes):

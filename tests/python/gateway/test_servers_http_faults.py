@@ -32,7 +32,7 @@ CALL = mcp_types.CallToolRequest(params=ADD)
 
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch):
-    for name, seconds in {"_FIRST_DELAY_S": 0.02, "_RETRY_S": 0.1, "_INSIST_S": 0.2}.items():
+    for name, seconds in {"_FIRST_DELAY_S": 0.02, "_RETRY_S": 0.1, "_LONG_RETRY_S": 0.2}.items():
         monkeypatch.setattr(http_rules, name, seconds)
     for module in (http_mcp, http_a2a):
         monkeypatch.setattr(module, "_PAUSE_S", 0.02)

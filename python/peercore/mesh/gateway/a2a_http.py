@@ -1,4 +1,9 @@
-"""A2A's JSON-RPC binding in front of the mesh's A2A agents."""
+"""Lets ordinary A2A clients call the mesh's A2A agents, with JSON-RPC over HTTP.
+
+A client first fetches an *agent card*, and then sends its requests to the URL in it. The gateway therefore rewrites
+each card to point to itself. A request becomes a call in the mesh. A streaming request becomes a session, whose
+responses are sent as server-sent events.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +41,7 @@ class A2aEndpoint:
         """Respond with the agent's card."""
         try:
             card = await self._agents.call(_target_of(request), "GetAgentCard", timeout=_CARD_TIMEOUT_S)
-            return Response(rpc.encode(_through_gateway(card, request)), media_type="application/json")
+            return Response(rpc.encode(_rewrite_card(card, request)), media_type="application/json")
         except RpcError as error:
             return error_response(status_of(error), error)
 
@@ -47,19 +52,22 @@ class A2aEndpoint:
             call = _read_call(data, request)
         except RpcError as error:
             return error_response(200, error, rpc.request_id_in(data))
+
         reply = self._replies.new(can_stream=call["method"] in _STREAMING_METHODS)
         reply.error_for = lambda reason: error_json(call["id"], Interrupted(reason))
-        reply.on_close = self._tasks.spawn(self._respond(request, call, reply)).cancel
+        responding = self._tasks.spawn(self._respond(request, call, reply))
+        reply.on_close = responding.cancel
         return reply
 
     async def _respond(self, request: Request, call: dict[str, Any], reply: Reply) -> None:
+        """Make the call, and finish the reply. Only a refused call gets an HTTP error status."""
         try:
             if reply.can_stream:
                 return await self._stream(_target_of(request), call, reply)
             with tracing.continuing(tracing.of_headers(request.headers)):
                 result = await self._agents.call(_target_of(request), call["method"], call["params"])
             if call["method"] in _CARD_METHODS:
-                result = _through_gateway(result, request)
+                result = _rewrite_card(result, request)
             reply.finish(rpc.encode(rpc.result_response(call["id"], result)))
         except RpcError as error:
             reply.finish(error_json(call["id"], error), status_of(error) if isinstance(error, Refused) else 200)
@@ -70,6 +78,7 @@ class A2aEndpoint:
             raise
 
     async def _stream(self, target: str, call: dict[str, Any], reply: Reply) -> None:
+        """Relay a streaming call's events, until a null result marks the end or an error arrives."""
         with closing(await self._agents.open_session(target)) as stream:
             await stream.send(rpc.encode(call))
             while not reply.is_finished:
@@ -89,24 +98,26 @@ def _target_of(request: Request) -> str:
 
 
 def _read_call(data: bytes, request: Request) -> dict[str, Any]:
-    """Return a request as the mesh carries it: with A2A's own headers, and so without the token. Raises RpcError."""
+    """Parse a request, and copy its ``A2A-*`` headers into the params, but never the token. Raises RpcError."""
     call = rpc.read_message(data)
     if call.get("jsonrpc") != "2.0" or not call.get("method") or "id" not in call:
         raise RpcError(rpc.INVALID_REQUEST, 'a request has "jsonrpc": "2.0", a "method" and an "id"')
     if not isinstance(params := call.get("params") or {}, dict):
         raise RpcError(rpc.INVALID_PARAMS, f"the params of an A2A request are an object, not {type(params).__name__}")
+
     headers = {name: ",".join(request.headers.getlist(name)) for name in request.headers if name.startswith("a2a-")}
     if (version := headers.get("a2a-version", "1.0")).partition(".")[0] != "1":
         raise RpcError(_VERSION_NOT_SUPPORTED, f"the gateway speaks A2A 1.0, not {version!r:.20}")
     return call | {"params": params | {"_serviceParameters": headers}}
 
 
-def _through_gateway(card: Any, request: Request) -> dict[str, Any]:
+def _rewrite_card(card: Any, request: Request) -> dict[str, Any]:
     """Return a card that names only the gateway, so that no client takes the token elsewhere. Raises RpcError."""
     if not isinstance(card, dict) or "supportedInterfaces" not in card:
         raise RpcError(rpc.METHOD_NOT_FOUND, f"{_target_of(request)} is not an A2A agent")
+
     url = public_url(request, "/a2a/{member}/{agent}".format_map(request.path_params))
-    for key in ("signatures", "url", "additionalInterfaces", "security"):  # the last three are of A2A 0.3
+    for key in ("signatures", "url", "additionalInterfaces", "security"):  # the last three belong to A2A 0.3
         card.pop(key, None)
     for skill in card["skills"] if isinstance(card.get("skills"), list) else []:
         if isinstance(skill, dict):

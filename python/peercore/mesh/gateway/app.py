@@ -1,4 +1,9 @@
-"""The gateway as an ASGI application: its paths, and the order of its checks."""
+"""The gateway's ASGI application: its routes, and the checks that precede them.
+
+A request acts with this member's permissions, so the order of the checks matters. `_admit` checks the Host and Origin
+headers first. CORS comes next, because a browser's preflight request has no token. `_route` then checks the token and
+the limits, except for the dashboard's static files and the health check.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +38,7 @@ from peercore.metrics.health import UNHEALTHY
 from peercore.node.errors import NodeError
 
 _METHODS = ["GET", "POST", "DELETE"]
-_MAX_REQUESTS = 2 * MAX_REPLIES  # so that open streams leave room for what ends them
+_MAX_REQUESTS = 2 * MAX_REPLIES  # open streams must leave room for the requests that cancel them
 
 
 class Gateway:
@@ -53,14 +58,15 @@ class Gateway:
         self._backend = mesh
         self._replies = Replies(outage)
         self._tasks = TaskGroup()
-        self._outage = outage
+        self._outage = outage  # returns why the mesh cannot serve requests now, or None
         self._requests = 0
         self._catalog = Catalog(mesh.agents)
         self._mcp = McpEndpoint(self._open_session, mesh.members, self._replies, self._tasks, mesh.agents.takes_context)
         self._monitor = Monitor(mesh=mesh.owner)
         self._paths = self._routes()
         self._router = Router(self._paths, redirect_slashes=False, default=self._on_other_path, lifespan=self._lifespan)
-        self._inner: ASGIApp = partial(_reporting_errors, self._route)  # within CORS, so that a page can read them
+        # Errors become responses inside the CORS middleware, so that a web page can read them.
+        self._inner: ASGIApp = partial(_reporting_errors, self._route)
         if self.guard.origins:
             self._inner = CORSMiddleware(
                 self._inner,
@@ -115,6 +121,7 @@ class Gateway:
 
     @asynccontextmanager
     async def _lifespan(self, _: object) -> AsyncIterator[None]:
+        """Run the mesh for as long as the ASGI server runs, unless the application has already started it."""
         async with nullcontext() if self._backend.is_running() else self._backend.owner:
             try:
                 yield
@@ -126,16 +133,21 @@ class Gateway:
         await self._inner(scope, receive, send)
 
     async def _route(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Authenticate a request, and pass it to its endpoint. Raises HTTPException."""
         if _is_public(scope):
             return await self._router(scope, receive, send)
+
         if not self.guard.has_token(scope):
             message = "the gateway's token is missing or wrong: send `Authorization: Bearer TOKEN`"
             raise HTTPException(401, message, {"www-authenticate": 'Bearer realm="peercore"'})
         if reason := self._outage():
             raise HTTPException(503, reason)
+
+        # A member sends this header when it offers a URL as an agent without "allow" (see mesh/servers/servers.py).
         mark = Headers(scope=scope).get(MARK_HEADER)
         if mark and mark == mark_of(self._backend.agents.mesh_id, mark.partition(".")[0]):
             raise HTTPException(403, 'it is a gateway of this mesh, which would lend its rights to all; add "allow"')
+
         if self._requests >= _MAX_REQUESTS:
             raise HTTPException(503, f"the gateway has {_MAX_REQUESTS} requests running: wait for one to end")
         self._requests += 1
@@ -151,6 +163,7 @@ class Gateway:
         return JSONResponse(shown, 503 if health["status"] == UNHEALTHY else 200)
 
     async def _open_session(self, target: Target, on_agent: Callable[[str], object]) -> Stream:
+        """Open a session with an agent, or with the catalog if the target is empty."""
         if not target.member:
             return await self._catalog.open_session(on_agent)
         if target.member in self._backend.members:
@@ -169,11 +182,13 @@ class Gateway:
 
 
 def _is_public(scope: Scope) -> bool:
+    """Return whether a request needs no token."""
     path = scope["path"].removeprefix(scope.get("root_path", ""))
     return scope["method"] in ("GET", "HEAD") and (path in ("", "/", "/health") or path.startswith("/page/"))
 
 
 async def _reporting_errors(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+    """Run an ASGI application, and turn its expected exceptions into HTTP errors with a JSON-RPC body."""
     try:
         return await app(scope, receive, send)
     except HTTPException as error:

@@ -1,4 +1,7 @@
-"""What a gateway uses of its member."""
+"""The parts of a member that the gateway uses.
+
+`Mesh` imports the gateway, so the gateway cannot import `Mesh` without a cycle. `Mesh` passes it a `Backend` instead.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from peercore.topics import Topics
 
 
 class Backend(NamedTuple):
-    """`owner` is the member as a whole. The ASGI lifespan starts and stops it, and the metrics describe it."""
+    """References to the components of the member that runs the gateway."""
 
     node: Node
     members: MemberList
@@ -23,5 +26,6 @@ class Backend(NamedTuple):
     overview: Overview
     call: Callable[..., Awaitable[Any]]  # as `Mesh.call`
     is_running: Callable[[], bool]
-    is_removed: Callable[[], bool]
+    is_removed: Callable[[], bool]  # whether this member has been removed from the mesh
+    # The `Mesh`, which the ASGI lifespan starts and stops, and which the metrics describe.
     owner: AbstractAsyncContextManager[object]

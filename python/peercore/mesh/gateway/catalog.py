@@ -1,4 +1,9 @@
-"""One MCP server with the tools, prompts and resources of a whole mesh."""
+"""The catalog: one virtual MCP server with the tools, prompts and resources of a whole mesh.
+
+Asking every agent whenever a host wants a list would be as slow as the slowest agent. `Catalog` therefore caches each
+agent's lists, and fetches them again in the background when the agent announces a new revision. `Index` merges them,
+and a `CatalogSession` serves each host. The gateway, `Mesh.mcp_transport` and ``peercore mesh connect`` use it.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +28,17 @@ from peercore.mesh.gateway.catalog_session import CatalogSession
 from peercore.mesh.gateway.listing import LISTS, Listing, read_list
 from peercore.mesh.member_list import logger
 
-_LIST_TIMEOUT_S = _MAX_RETRY_DELAY_S = 60.0
-_MAX_ABSENT = 1000
+_LIST_TIMEOUT_S = 60.0
+_MAX_RETRY_DELAY_S = 60.0
+_MAX_OFFLINE_LISTINGS = 1000  # offline agents keep their listings, so that their names stay reserved
 
 
 @dataclass
-class _Reading:
-    """Fills a listing, for one `version` of the agent's record."""
+class _Fetch:
+    """The tasks that fetch one agent's lists, for one `version` of its record.
+
+    `tried` has an event for each list, which is set once the first attempt has succeeded or failed.
+    """
 
     version: object
     began: float = field(default_factory=lambda: clock.monotonic())
@@ -38,15 +47,15 @@ class _Reading:
 
 
 class Catalog:
-    """Follows the lists of the mesh's MCP servers while it has a session, and does nothing otherwise."""
+    """Caches the lists of the mesh's MCP servers. It keeps them current only while it has a session."""
 
     def __init__(self, agents: MeshAgents) -> None:
         self.agents = agents
         self._listings: dict[tuple[str, str], Listing] = {}  # by member and agent
-        self._readings: dict[tuple[str, str], _Reading] = {}
+        self._fetches: dict[tuple[str, str], _Fetch] = {}
         self._index: Index | None = None
-        self._watchers: dict[Callable[[], object], None] = {}
-        self._news = asyncio.Event()
+        self._watchers: dict[Callable[[], object], None] = {}  # an ordered set
+        self._agents_changed = asyncio.Event()
         self._following = TaskGroup()
         self._sessions = TaskGroup()
         self._log_throttle = LogThrottle(20, 600.0)
@@ -75,7 +84,7 @@ class Catalog:
 
     @property
     def index(self) -> Index:
-        """What is known now."""
+        """The merged lists. They are rebuilt on the first use after a change."""
         self._index = self._index or Index(self._listings.values())
         return self._index
 
@@ -83,8 +92,8 @@ class Catalog:
     def watched(self, on_change: Callable[[], object]) -> Iterator[None]:
         """Keep `index` up to date, and report when it may have changed."""
         if not self._watchers:
-            self._news = asyncio.Event()
-            self._news.set()
+            self._agents_changed = asyncio.Event()
+            self._agents_changed.set()
             self._following.spawn(self._follow())
         self._watchers[on_change] = None
         try:
@@ -93,36 +102,38 @@ class Catalog:
             del self._watchers[on_change]
             if not self._watchers:
                 self._following.cancel()
-                for key in list(self._readings):
-                    self._end_reading(key)
+                for key in list(self._fetches):
+                    self._end_fetch(key)
 
     async def settle(self, kind: str, timeout: float) -> None:
-        """Wait for the lists of a kind that are being read, each until `timeout` seconds after it was asked for."""
+        """Wait for the running fetches of one kind of list, each until `timeout` seconds after it began."""
         await self.agents.until_joined()
         if self._watchers:
             self._update()
-        for reading in list(self._readings.values()):
-            if not reading.tried[kind].is_set():
-                await is_set_within(reading.tried[kind], max(reading.began + timeout - clock.monotonic(), 0))
+        for fetch in list(self._fetches.values()):
+            if not fetch.tried[kind].is_set():
+                await is_set_within(fetch.tried[kind], max(fetch.began + timeout - clock.monotonic(), 0))
 
     async def _follow(self) -> None:
-        unwatch = self.agents.watch(self._news.set)
+        unwatch = self.agents.watch(self._agents_changed.set)
         try:
-            while await self._news.wait():
-                self._news.clear()
+            while await self._agents_changed.wait():
+                self._agents_changed.clear()
                 self._update()
         finally:
             unwatch()
 
     def _update(self) -> None:
+        """Start a fetch for each new or changed agent, and mark the agents that are gone as offline."""
         offered = self._offered()
-        for key in self._readings.keys() - offered:
-            self._end_reading(key)
-        for key in [key for key in self._listings if key not in offered][:-_MAX_ABSENT]:
+        for key in self._fetches.keys() - offered:
+            self._end_fetch(key)
+        offline = [key for key in self._listings if key not in offered]
+        for key in offline[:-_MAX_OFFLINE_LISTINGS]:
             del self._listings[key]
         for key, (listing, version) in offered.items():
-            if key not in self._readings or self._readings[key].version != version:
-                self._begin_reading(key, listing, _Reading(version))
+            if key not in self._fetches or self._fetches[key].version != version:
+                self._begin_fetch(key, listing, _Fetch(version))
 
     def _offered(self) -> dict[tuple[str, str], tuple[Listing, object]]:
         """Return an empty listing for each MCP server, and a value that changes with its lists."""
@@ -137,31 +148,35 @@ class Catalog:
             if details.kind in ("mcp", "")  # an older member does not say, so its agents are asked
         }
 
-    def _begin_reading(self, key: tuple[str, str], listing: Listing, reading: _Reading) -> None:
-        if (former := self._readings.get(key)) is not None:
+    def _begin_fetch(self, key: tuple[str, str], listing: Listing, fetch: _Fetch) -> None:
+        """Replace an agent's fetch. Its previous lists stay visible until the new ones arrive."""
+        if (former := self._fetches.get(key)) is not None:
             former.tasks.cancel()
             if pending := {kind: tried for kind, tried in former.tried.items() if not tried.is_set()}:
-                reading.tried |= pending  # `settle` may wait for them
-                reading.began = former.began
+                fetch.tried |= pending  # `settle` may wait for them
+                fetch.began = former.began
+
         if key in self._listings:
             listing.lists = self._listings[key].lists
         self._listings[key] = listing
-        self._readings[key] = reading
-        for kind, tried in reading.tried.items():
-            reading.tasks.spawn(self._read(listing, kind, tried))
-            if listing.has_failed:  # its next start may hang too
+        self._fetches[key] = fetch
+        for kind, tried in fetch.tried.items():
+            fetch.tasks.spawn(self._read(listing, kind, tried))
+            if listing.has_failed:  # nobody should wait for an agent that cannot start, since it may hang again
                 tried.set()
         self.note_change()
 
-    def _end_reading(self, key: tuple[str, str]) -> None:
-        reading = self._readings.pop(key)
-        reading.tasks.cancel()
-        for tried in reading.tried.values():
+    def _end_fetch(self, key: tuple[str, str]) -> None:
+        """Stop fetching an agent's lists, and mark it as offline."""
+        fetch = self._fetches.pop(key)
+        fetch.tasks.cancel()
+        for tried in fetch.tried.values():
             tried.set()
         self._listings[key].is_present = False
         self.note_change()
 
     async def _read(self, listing: Listing, kind: str, tried: asyncio.Event) -> None:
+        """Fetch one list, and retry with backoff until that succeeds."""
         call = partial(self.agents.call, f"{listing.member}:{listing.agent}", timeout=_LIST_TIMEOUT_S)
         async for _ in Attempts(1.0, _MAX_RETRY_DELAY_S):
             try:
@@ -178,13 +193,13 @@ class Catalog:
                 return self.note_change()
 
     def warn(self, listing: Listing, left_out: str) -> None:
-        """Log what an agent lists and the catalog does not."""
+        """Log that a malformed part of an agent's list is left out of the catalog."""
         if self._log_throttle.admit() is not None:
             text = "MCP clients would reject a list of %s:%s, so the catalog leaves out %s"
             logger.warning(text, listing.member, listing.agent, left_out)
 
     def note_change(self) -> None:
-        """Have `index` made anew, and tell the watchers."""
+        """Invalidate `index`, and notify the watchers."""
         self._index = None
         for watcher in self._watchers:
             watcher()

@@ -1,4 +1,9 @@
-"""One host's session with the catalog, in either version of MCP."""
+"""Serves one host's session with the catalog, in either version of MCP.
+
+The host sees one server, but its tools belong to many agents. Lists are served from the catalog's cache. Other
+requests are routed by the `Index`, and forwarded through an `Upstream`. Each host has its own upstream sessions,
+because a server may keep state for its client. `Catalog.open_session` creates and runs the `CatalogSession`.
+"""
 
 from __future__ import annotations
 
@@ -32,16 +37,21 @@ from peercore.mesh.gateway.listing import CHANGES, LISTS, MAX_LIST_BYTES, MESH_K
 from peercore.mesh.gateway.session_lists import SessionLists
 from peercore.mesh.gateway.upstream import Upstream
 
-_FIRST_LIST_WAIT_S = 10.0
-_LIST_WAIT_S = 1.0
-_GATHER_S = 0.05  # so that a member with many agents causes one notification
+_FIRST_LIST_WAIT_S = 10.0  # how long the first request for a list waits for slow agents
+_LIST_WAIT_S = 1.0  # the same limit for later requests
+_DEBOUNCE_S = 0.05  # so that a member with many agents causes one notification
 _MAX_REQUESTS = 1000
 _SERVER = {"name": "peercore", "version": __version__}
 _CAPABILITIES = {**{name: {"listChanged": True} for name in CHANGES}, "completions": {}}
-_ROUND = re.compile(r"peercore/([^/]+)(?:/(.*))?", re.DOTALL)
-"""The `requestState` that a host gets: the member that has begun the request, and that agent's own state if any."""
-_LISTED = {method: kind for kind, method in LISTS.items()}
-_ROUTED = {
+_REQUEST_STATE = re.compile(r"peercore/([^/]+)(?:/(.*))?", re.DOTALL)
+"""The `requestState` that a host gets: the member that began the request, and the agent's own state if any.
+
+A stateless server can ask for more input. The host then repeats the request with this state, and must reach the same
+replica.
+"""
+_LIST_METHODS = {method: kind for kind, method in LISTS.items()}
+# The methods that are forwarded to an agent, each with the lists that are needed to route it.
+_ROUTED_METHODS = {
     "tools/call": CHANGES["tools"],
     "prompts/get": CHANGES["prompts"],
     "resources/read": CHANGES["resources"],
@@ -50,7 +60,7 @@ _ROUTED = {
 
 
 class CommonLists(Protocol):
-    """What a session uses of the `Catalog`, which describes each member."""
+    """The part of `Catalog` that a session uses, declared here to avoid an import cycle. See there for the methods."""
 
     agents: MeshAgents
 
@@ -63,20 +73,20 @@ class CommonLists(Protocol):
 
 
 class CatalogSession:
-    """Responds to lists itself, and passes other requests to a session with their agent, opened at the first."""
+    """Responds to list requests itself, and forwards others through sessions that it opens on first use."""
 
     def __init__(self, catalog: CommonLists, stream: Stream, on_agent: Callable[[str], object]) -> None:
         self._catalog = catalog
         self._stream = stream
         self._on_agent = on_agent
-        self._handshake: Json | None = None
+        self._handshake: Json | None = None  # the params of the host's `initialize`, which each agent gets too
         self._upstreams: dict[str, Upstream] = {}  # by target
-        self._own_lists: dict[tuple[str, str], SessionLists] = {}  # by member and agent
-        self._indexes: tuple[Index, Index] | None = None  # the catalog's, and the one that was made of it
+        self._session_lists: dict[tuple[str, str], SessionLists] = {}  # by member and agent
+        self._indexes: tuple[Index, Index] | None = None  # caches `_index`: the catalog's index, and this session's
         self._running: dict[Any, asyncio.Task[None]] = {}
-        self._listed: set[str] = set()
+        self._listed: set[str] = set()  # the kinds of lists that the host has requested before
         self._tasks = TaskGroup()
-        self._question_ids = count(1)
+        self._host_request_ids = count(1)  # numbers all agents' requests to the host, so that their ids are unique
 
     async def run(self) -> None:
         """Serve the host until it closes the stream."""
@@ -93,6 +103,7 @@ class CatalogSession:
             await self._tasks.stop()
 
     def _on_message(self, message: Json) -> None:
+        """Start or cancel a request. Any other message is offered to all upstream sessions. Raises Refused."""
         match message:
             case {"method": method, "id": request_id}:
                 if request_id in self._running:
@@ -117,6 +128,7 @@ class CatalogSession:
             response = rpc.result_response(request_id, as_stateless(method, result, _SERVER) if version else result)
         except RpcError as error:
             response = rpc.error_response(request_id, error)
+
         try:
             await self._send(response)
         except ValueError as error:
@@ -125,10 +137,10 @@ class CatalogSession:
             self._running.pop(request_id, None)
 
     async def _result(self, request_id: Any, method: str, params: Json) -> Any:
-        if method in _ROUTED:
+        if method in _ROUTED_METHODS:
             return await self._forward(method, params)
-        if method in _LISTED:
-            page = await self._list(_LISTED[method], params.get("cursor") or "0")
+        if method in _LIST_METHODS:
+            page = await self._list(_LIST_METHODS[method], params.get("cursor") or "0")
             return page | {"_meta": {MESH_KEY: self._catalog.agents.mesh_id}}
         match method, params:
             case "ping", _:
@@ -156,15 +168,17 @@ class CatalogSession:
         """The catalog's index, with the lists that servers have changed for this host."""
         common = self._catalog.index
         if self._indexes is None or self._indexes[0] is not common:
-            own = {key: lists.items for key, lists in self._own_lists.items() if lists.items}
+            own = {key: lists.items for key, lists in self._session_lists.items() if lists.items}
             self._indexes = common, common.with_lists(own) if own else common
         return self._indexes[1]
 
     async def _list(self, kind: str, cursor: object) -> Json:
+        """Return one page of a list. The cursor is the offset of its first item."""
         if not (isinstance(cursor, str) and cursor.isdecimal() and len(cursor) < 10):
             raise Refused(rpc.INVALID_PARAMS, f"the cursor {cursor!r:.100} is not one of this server's")
         await self._catalog.settle(kind, _LIST_WAIT_S if kind in self._listed else _FIRST_LIST_WAIT_S)
         self._listed.add(kind)
+
         items = self._index.lists[kind][int(cursor) :]
         size = 0
         for number, item in enumerate(items):  # as few pages as possible, since many hosts read only the first
@@ -174,6 +188,7 @@ class CatalogSession:
         return {kind: items}
 
     async def _listen(self, request_id: Any, wanted: Json) -> None:
+        """Serve a ``subscriptions/listen`` request, which runs until the host cancels it."""
         names = [name for name in CHANGES if wanted.get(f"{name}ListChanged") is True]
         params: Json = {"_meta": {SUBSCRIPTION_ID: request_id}}
         granted = {"notifications": {f"{name}ListChanged": True for name in names}}
@@ -181,13 +196,15 @@ class CatalogSession:
         await self._report_changes(names, params)
 
     async def _report_changes(self, names: list[str], params: Json) -> None:
+        """Notify the host whenever one of the named lists has really changed, until cancelled."""
         changed = asyncio.Event()
         lists = self._index.lists
         with self._catalog.watched(changed.set):
             while await changed.wait():
-                await asyncio.sleep(_GATHER_S)
+                await asyncio.sleep(_DEBOUNCE_S)
                 changed.clear()
-                before, lists = lists, self._index.lists
+                before = lists
+                lists = self._index.lists
                 for name in names:
                     if any(before[kind] != lists[kind] for kind in CHANGES[name]):
                         await self._send({"method": f"notifications/{name}/list_changed", "params": params})
@@ -195,15 +212,17 @@ class CatalogSession:
     # -- requests to agents
 
     async def _forward(self, method: str, params: Json) -> Any:
+        """Send a request to its agent, with load balancing among replicas, and return the result."""
         source, params = await self._route(method, params)
         members = [each.member for each in source.listings]
-        if isinstance(state := params.get("requestState"), str) and (begun := _ROUND.fullmatch(state)):
+        if isinstance(state := params.get("requestState"), str) and (begun := _REQUEST_STATE.fullmatch(state)):
             if (member := unquote(begun[1])) not in members:
                 raise Refused(rpc.INVALID_PARAMS, f"the member {member!r:.100} began this request, and is away now")
             members = [member]
             params = params | {"requestState": begun[2]}
             if begun[2] is None:
                 del params["requestState"]
+
         try:
             return await self._catalog.agents.spread(
                 source.first.agent, members, partial(self._request, method, params, source)
@@ -214,12 +233,17 @@ class CatalogSession:
             return {"completion": {"values": []}}  # the catalog has promised completions for all
 
     async def _route(self, method: str, params: Json) -> tuple[Source, Json]:
-        """Wait for lists only while the name is unknown: a host may call what it remembers from an earlier session."""
+        """Route a request. If its name is unknown, retry as the agents' lists arrive. Raises Refused.
+
+        A host may call a tool that it remembers from an earlier session, before any list has been fetched.
+        """
         with suppress(Refused):
             return self._index.route(method, params)
+
         changed = asyncio.Event()
         settling = asyncio.gather(
-            *(self._catalog.settle(kind, _FIRST_LIST_WAIT_S) for kind in _ROUTED[method]), return_exceptions=True
+            *(self._catalog.settle(kind, _FIRST_LIST_WAIT_S) for kind in _ROUTED_METHODS[method]),
+            return_exceptions=True,
         )
         settling.add_done_callback(lambda _: changed.set())
         with self._catalog.watched(changed.set):
@@ -230,25 +254,29 @@ class CatalogSession:
         return self._index.route(method, params)
 
     async def _request(self, method: str, params: Json, source: Source, member: str, target: str) -> Any:
+        """Send a request to the member that the balancer has chosen, and translate the result for the host."""
         listing = next(each for each in source.listings if each.member == member)
         upstream = self._upstreams.get(target)
         if upstream is None or upstream.has_ended:
             self._upstreams = {key: each for key, each in self._upstreams.items() if not each.has_ended}
             lists = SessionLists(self._catalog.note_change, partial(self._catalog.warn, listing))
-            self._own_lists[member, listing.agent] = lists
-            upstream = self._upstreams[target] = Upstream(self._send, self._question_ids, self._tasks, lists)
+            self._session_lists[member, listing.agent] = lists
+            upstream = self._upstreams[target] = Upstream(self._send, self._host_request_ids, self._tasks, lists)
             self._on_agent(target)
             upstream.start(partial(self._catalog.agents.open_session, target), self._handshake)
+
         params, context = take_pending_context(params)
         if context and self._catalog.agents.takes_context(member, listing.agent):
             params = with_context(params, context)
         result = await upstream.request(method, params)
         await upstream.lists.settle()
+
         if isinstance(result, dict):
             self._index.rename_uris(listing, result)
             if result.get("resultType") == "input_required":
-                own = f"/{state}" if isinstance(state := result.get("requestState"), str) else ""
-                result["requestState"] = f"peercore/{quote(member, safe='')}{own}"
+                state = result.get("requestState")
+                suffix = f"/{state}" if isinstance(state, str) else ""
+                result["requestState"] = f"peercore/{quote(member, safe='')}{suffix}"
         return result
 
     async def _send(self, message: Json) -> None:

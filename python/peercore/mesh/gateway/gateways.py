@@ -1,4 +1,9 @@
-"""The gateways of one member. Only making one needs the extra `gateway`."""
+"""Ties a member's gateways to its life cycle.
+
+An ASGI server may keep running after the member stops or is removed from the mesh. Its gateways must then end their
+open streams and reject new requests. Every `Mesh` has a `Gateways`, so this module imports the optional `gateway`
+extra only when a gateway is created.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +26,9 @@ class Gateways:
 
     def __init__(self, backend: Backend, folder: Path | None) -> None:
         self._backend = backend
-        self._folder = folder
-        self._made: WeakSet[Gateway] = WeakSet()
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._folder = folder  # the member's state directory, which stores the token
+        self._gateways: WeakSet[Gateway] = WeakSet()
+        self._loop: asyncio.AbstractEventLoop | None = None  # None while the member is stopped
         backend.members.watch(self._on_member)
 
     async def start(self) -> None:
@@ -33,24 +38,26 @@ class Gateways:
     async def stop(self) -> None:
         """Refuse new requests, and end the open ones."""
         self._loop = None
-        for gateway in list(self._made):
+        for gateway in list(self._gateways):
             await gateway.disconnect()
 
     def asgi_app(self, *, token: str | None = None, origins: str | Iterable[str] = ()) -> Gateway:
-        """As `Mesh.asgi_app`."""
+        """Create a gateway. `Mesh.asgi_app` describes the arguments."""
         with needs_extra("gateway", "the gateway"):
             from peercore.mesh.gateway.app import Gateway
             from peercore.mesh.gateway.guard import find_token
 
-        self._made.add(gateway := Gateway(self._backend, find_token(token, self._folder), origins or (), self._outage))
+        gateway = Gateway(self._backend, find_token(token, self._folder), origins or (), self._outage)
+        self._gateways.add(gateway)
         return gateway
 
     def _on_member(self, member: Member) -> None:
         if member.is_removed and member.peer_id == self._backend.node.peer_id:
-            for gateway in list(self._made):
+            for gateway in list(self._gateways):
                 gateway.interrupt(REMOVED)
 
     def _outage(self) -> str | None:
+        """Return why no request can be served now, or None. A gateway responds with that reason and status 503."""
         if self._loop is None or not self._backend.is_running():
             return "the mesh is not running"
         if self._loop is not asyncio.get_running_loop():

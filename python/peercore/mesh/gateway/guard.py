@@ -1,4 +1,8 @@
-"""Who may use the gateway: its token, and the hosts and origins that it admits."""
+"""Access control for the gateway: the bearer token, and the allowed Host and Origin headers.
+
+Even a gateway on loopback can be reached by any web page in the user's browser. The Origin check blocks cross-site
+requests, and the Host check blocks DNS rebinding. app.py applies both before it checks the token.
+"""
 
 from __future__ import annotations
 
@@ -27,22 +31,28 @@ _DEFAULT_PORTS = {"http": "80", "https": "443"}
 
 
 def find_token(given: str | None, folder: Path | None) -> str:
-    """Return the given token, the environment's or the folder's, which is made once. Raises ValueError, OSError."""
+    """Return the given token, or else the environment's, or else the stored one. Raises ValueError, OSError.
+
+    The stored token is created on first use in the state directory `folder`. Without one, each call returns a new
+    token.
+    """
     if given is not None:
-        return _checked("token", given)
+        return _validate_token("token", given)
     if token := unquoted(os.environ.get(TOKEN_VARIABLE, "")).strip():
-        return _checked(TOKEN_VARIABLE, token)
+        return _validate_token(TOKEN_VARIABLE, token)
+
     token = randomness.token(24).hex()
     if folder is None:
         return token
     if not (path := folder / "http_token").exists():
+        # If another process creates the file first, its token is the one that is read below.
         with suppress(FileExistsError), atomic_write(path, mode=0o600, overwrite=False) as file:
             hand_over(file.fileno(), folder)
             file.write(f"{token}\n".encode())
-    return _checked(f"the token in {path}", path.read_text("utf-8-sig", "replace").strip())
+    return _validate_token(f"the token in {path}", path.read_text("utf-8-sig", "replace").strip())
 
 
-def _checked(name: str, token: object) -> str:
+def _validate_token(name: str, token: object) -> str:
     if not isinstance(token, str):
         raise TypeError(f"{name} must be a str, not {type(token).__name__}")
     if not re.fullmatch("[!-~]+", token):
@@ -59,7 +69,7 @@ def read_origin(text: str) -> str:
 
 
 class Guard:
-    """Checks a request's headers. `hosts` are admitted besides loopback and the address that a request came to."""
+    """Checks a request's headers. The Host header may name loopback, the local address, or one of `hosts`."""
 
     def __init__(self, token: str, origins: str | Iterable[str]) -> None:
         self._token = token.encode()
@@ -67,13 +77,17 @@ class Guard:
         self.hosts = {_host_in(each.partition("://")[2]) for each in self.origins}
 
     def check_source(self, scope: Scope) -> None:
-        """Keep out other sites' pages, also those whose name now resolves to this machine. Raises HTTPException."""
+        """Raise HTTPException unless the request's Host and Origin headers are allowed."""
         headers = Headers(scope=scope)
-        authority = ",".join(headers.getlist("host")).lower()
+        authority = ",".join(headers.getlist("host")).lower()  # joined, so that several Host headers are invalid
         host = _host_in(authority)
         (local_address, *_) = scope.get("server") or ("",)
-        if not host or not (_is_loopback(host) or host in self.hosts or host == local_address.removeprefix("::ffff:")):
+        is_allowed_host = host and (
+            _is_loopback(host) or host in self.hosts or host == local_address.removeprefix("::ffff:")
+        )
+        if not is_allowed_host:
             raise HTTPException(421, f"the host {authority!r:.100} is not this gateway's: admit it with --origin")
+
         for origin in headers.getlist("origin"):
             if origin not in self.origins and origin != f"{scope.get('scheme', 'http')}://{authority}":
                 raise HTTPException(403, f"the origin {origin!r:.100} is foreign: admit it with --origin")
@@ -85,6 +99,7 @@ class Guard:
 
 
 def _host_in(authority: str) -> str:
+    """Return the host in ``HOST[:PORT]``, or "" if that is malformed."""
     return found["host"].strip("[]") if (found := AUTHORITY.fullmatch(authority)) else ""
 
 

@@ -1,4 +1,10 @@
-"""MCP from version 2026-07-28 on, which has no sessions: all clients' requests share one channel to the server."""
+"""Serves stateless MCP (version 2026-07-28 and later) over HTTP.
+
+This version has no sessions, but opening one in the mesh for each request could start a server process each time. All
+clients of a target therefore share one channel, which must keep their messages apart. The version also repeats parts
+of a request in HTTP headers, which are checked against the body. `McpEndpoint` calls `check_request`, and then
+`SharedChannel.request`.
+"""
 
 from __future__ import annotations
 
@@ -35,26 +41,29 @@ def check_request(request: Json, headers: Headers) -> None:
         raise RpcError(rpc.INVALID_REQUEST, "this version needs a gateway on Python 3.11 with mcp 2.4: send initialize")
     if name := inbound.find_duplicated_routing_header(headers.items()):
         raise RpcError(HEADER_MISMATCH, f"the header {name} is given twice")
-    if isinstance(
-        verdict := inbound.classify_inbound_request(request, headers=headers), inbound.InboundLadderRejection
-    ):
+    verdict = inbound.classify_inbound_request(request, headers=headers)
+    if isinstance(verdict, inbound.InboundLadderRejection):
         raise RpcError(verdict.code, verdict.message, verdict.data)
     if request["method"] == "initialize":  # it would switch the shared server to the other protocol
         raise RpcError(rpc.METHOD_NOT_FOUND, "this protocol version has no initialize")
 
 
 class SharedChannel(Channel):
-    """Clients choose the same ids and progress tokens, so the server gets the call's number for both."""
+    """Multiplexes many clients' requests over one session.
+
+    Clients may choose the same ids and progress tokens. The server therefore sees a unique call number for both, and
+    the client's own values are restored on the way back.
+    """
 
     def __init__(
         self, open_session: OpenSession, tasks: TaskGroup, on_close: Callable[[], object], counts: Counter[str]
     ) -> None:
         super().__init__(open_session, tasks, on_close, counts)
         self._numbers = itertools.count(1)
-        self._schemas: dict[str, Any] = {}  # of the listed tools that have arguments repeated in headers
+        self._schemas: dict[str, Any] = {}  # input schemas of the tools that repeat arguments in headers
 
     def request(self, request: Json, headers: Headers, reply: Reply) -> None:
-        """Begin a checked call, which a lost connection cancels."""
+        """Start a call that has passed `check_request`. It is cancelled if the client disconnects."""
         number = next(self._numbers)
         params = request["params"]
         if "progressToken" in params["_meta"]:
@@ -70,29 +79,35 @@ class SharedChannel(Channel):
         self._begin(number, request, data, reply, on_close)
 
     def _check_arguments(self, request: Json, headers: Headers) -> None:
+        """Raise RpcError if a tool's arguments and headers disagree. Only tools that were listed here are checked."""
         params = request["params"]
         schema = self._schemas.get(str(params.get("name"))) if request["method"] == "tools/call" else None
         if schema and (verdict := inbound.validate_mcp_param_headers(schema, object_at(params, "arguments"), headers)):
             raise RpcError(verdict.code, verdict.message)
 
     def _on_reply_closed(self, number: int, reply: Reply) -> None:
+        """Cancel the call on the server, if its client has disconnected before the response."""
         if call := self._calls.pop(number, None):
-            self._has_succeeded |= call.method != "server/discover"  # which an older server may never respond to
+            # A cancelled call keeps the channel open, except for server/discover, which an older server may ignore.
+            self._has_succeeded |= call.method != "server/discover"
             self._tasks.spawn(self.send(rpc.encode_again(cancellation(number))))
         self._detach(reply, IDLE_S)
 
     def _on_response(self, call: Call, response: Json, data: bytes) -> None:
+        """Send a response under the client's own id, and remember the schemas in a list of tools."""
         if SUBSCRIPTION_ID in (meta := object_at(response, "result", "_meta")):
             meta[SUBSCRIPTION_ID] = call.id
         if call.method == "tools/list" and isinstance(tools := object_at(response, "result").get("tools"), list):
             for tool in map(object_at, tools):
-                self._schemas.pop(name := str(tool.get("name")), None)
+                name = str(tool.get("name"))
+                self._schemas.pop(name, None)
                 if inbound.x_mcp_header_map(tool.get("inputSchema")) and len(self._schemas) < _MAX_SCHEMAS:
                     self._schemas[name] = tool["inputSchema"]
         status = _status_of(object_at(response, "error").get("code"))
         call.reply.finish(rpc.encode_again(response | {"id": call.id}), status)
 
     async def _on_message(self, message: Json, data: bytes) -> None:
+        """Route a server's notification to the client whose call it names. Reject a server's request."""
         params = object_at(message, "params")
         meta = object_at(message, "params", "_meta")
         if "id" in message:
@@ -106,9 +121,11 @@ class SharedChannel(Channel):
             call.reply.push(rpc.encode_again(message))
         elif message["method"] == CANCELLED and (call := self._find(params.get("requestId"))):
             call.reply.finish()
-        elif message["method"] == "notifications/message":  # it names no call, and must not reach another client
+        elif message["method"] == "notifications/message":
+            # A log message names no call and must not reach another client, so it needs a single possible recipient.
             calls = [each for each in self._calls.values() if each.method != "subscriptions/listen"]
-            if len(asking := [each for each in calls if _LOG_LEVEL in each.meta]) == 1:
+            asking = [each for each in calls if _LOG_LEVEL in each.meta]
+            if len(asking) == 1:
                 asking[0].reply.push(data)
 
     def _find(self, number: object) -> Call | None:
@@ -116,7 +133,7 @@ class SharedChannel(Channel):
 
 
 def _status_of(code: object) -> int:
-    """Return the HTTP status for a server's error code. The general ones are ordinary failures of its handlers."""
+    """Return the HTTP status for a server's error code. Generic codes are ordinary handler failures, and get 200."""
     if not isinstance(code, int) or code in (rpc.PARSE_ERROR, rpc.INVALID_REQUEST, rpc.INVALID_PARAMS):
         return 200
     return inbound.ERROR_CODE_HTTP_STATUS.get(code, 200)

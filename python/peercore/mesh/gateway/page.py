@@ -1,4 +1,8 @@
-"""The mesh's page: its files, which are public, and its data, which needs the token."""
+"""Serves the dashboard, a web page that shows the mesh and lets an operator call its agents.
+
+The files in static/ hold no data, so app.py serves them without the token. Their script polls ``/api/state`` and
+posts to ``/api/call``, both of which need the token.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +37,11 @@ _FILE_HEADERS = {
 
 
 class Page:
-    """Serves the page of one member. `passed_on` counts the gateway's calls within sessions."""
+    """The dashboard's routes. `session_counts` counts the calls within MCP sessions, which the mesh's metrics miss."""
 
-    def __init__(self, backend: Backend, passed_on: Counter[str]) -> None:
+    def __init__(self, backend: Backend, session_counts: Counter[str]) -> None:
         self._backend = backend
-        self._passed_on = passed_on
+        self._session_counts = session_counts
         self._files = {each.name: each.read_bytes() for each in (files("peercore.mesh.gateway") / "static").iterdir()}
 
     def routes(self) -> list[Route]:
@@ -56,6 +60,7 @@ class Page:
         return Response(self._files[name], headers=_FILE_HEADERS, media_type=_MEDIA_TYPES.get(name.rpartition(".")[2]))
 
     async def _state(self, request: Request) -> Response:
+        """Respond with a snapshot of everything that the dashboard shows."""
         name = self._backend.members.own.name
         state: dict[str, Any] = {"name": name, "members": self._members(), "agents": self._agents()}
         state |= self._backend.overview.read()
@@ -89,19 +94,21 @@ class Page:
         ]
 
     def _counters(self) -> dict[str, int]:
+        """Return this member's running totals of calls and bytes."""
         calls = self._backend.agents.get_stats()
         node = self._backend.node.get_stats()
         failed = calls["calls_failed"] + calls["calls_refused"]
         return {
-            "made": calls["calls_made"] + self._passed_on["made"],
+            "made": calls["calls_made"] + self._session_counts["made"],
             "served": calls["calls_succeeded"] + calls["calls_cancelled"] + failed,
-            "made_failed": calls["calls_made_failed"] + self._passed_on["made_failed"],
+            "made_failed": calls["calls_made_failed"] + self._session_counts["made_failed"],
             "served_failed": failed,
             "sent": node["bytes_sent"],
             "received": node["bytes_received"],
         }
 
     async def _call(self, request: Request) -> Response:
+        """Call an agent for the operator. A failed call is a JSON-RPC error with status 200."""
         match rpc.salvage(await read_body(request)):
             case {"target": str(target), "method": str(method), "params": params}:
                 try:

@@ -1,4 +1,8 @@
-"""Request bodies and responses of the gateway, with their bounds."""
+"""Reads request bodies and streams responses for all of the gateway's endpoints, within fixed memory limits.
+
+One producer, such as a shared channel, may feed many HTTP clients, so it must never wait for a slow one. Each `Reply`
+therefore buffers its messages. `Replies` limits the total, and drops the client that is furthest behind.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ from peercore.agents.rpc import RpcError
 MAX_REPLIES = 512
 MAX_UNREAD_BYTES = 128 << 20
 KEEP_ALIVE_S = 15.0
-"""Proxies close a connection that is silent for a minute."""
+"""The interval of keep-alive comments in an event stream. Proxies close a connection that is silent for a minute."""
 
 _OVERHEAD = 64  # what a queued message costs beyond its bytes
 _JSON = "application/json"
@@ -29,8 +33,9 @@ _EVENTS = "text/event-stream"
 _STREAM_HEADERS = {
     "content-type": f"{_EVENTS}; charset=utf-8",  # without it, `requests` reads Latin-1
     "cache-control": "no-cache, no-transform",
-    "x-accel-buffering": "no",
+    "x-accel-buffering": "no",  # tells nginx not to buffer the stream
 }
+# Matches a path without special characters, and without "." or ".." segments.
 _PLAIN_PATH = re.compile(r"(?:/(?!\.\.?(?:/|$))[\w.~-]+)+/?", re.ASCII)
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON they can only be white space
 
@@ -43,7 +48,7 @@ async def read_body(request: Request) -> bytes:
     async for chunk in request.stream():
         body += chunk
         _check_size(len(body))
-    return bytes(body).removeprefix(BOM_UTF8)  # with which PowerShell begins a file
+    return bytes(body).removeprefix(BOM_UTF8)  # PowerShell begins files with a byte order mark
 
 
 def _check_size(size: int) -> None:
@@ -60,8 +65,9 @@ def accepts_events(request: Request) -> bool:
 def public_url(request: Request, path: str) -> str:
     """Return the URL of one of the gateway's paths as the client reaches it, also below a proxy's prefix."""
     root = request.scope.get("root_path", "")
-    if _PLAIN_PATH.fullmatch(prefix := ",".join(request.headers.getlist("x-forwarded-prefix"))):
-        # The ASGI server's own root path stands for the same prefix, and only that of a mount comes on top.
+    prefix = ",".join(request.headers.getlist("x-forwarded-prefix"))
+    if _PLAIN_PATH.fullmatch(prefix):
+        # The header replaces the ASGI server's root path. Only the path at which the gateway is mounted is kept.
         root = prefix.rstrip("/") + root.removeprefix(request.scope.get("app_root_path", root))
     return f"{request.url.scheme}://{request.headers['host']}{quote(root + path)}"
 
@@ -85,7 +91,7 @@ def status_of(error: RpcError) -> int:
 
 
 def _as_event(message: bytes) -> bytes:
-    """Put JSON on one line, also for clients that split at Unicode's line breaks, as httpx does."""
+    """Format JSON as a one-line server-sent event. Unicode line breaks are escaped, since httpx splits at them."""
     if not message.isascii():
         for line_break in "\x85\u2028\u2029":
             message = message.replace(line_break.encode(), b"\\u%04x" % ord(line_break))
@@ -101,7 +107,7 @@ class Replies:
     def __init__(self, outage: Callable[[], str | None] = lambda: None) -> None:
         self._outage = outage
         self.open: set[Reply] = set()
-        self.unread = 0
+        self.unread = 0  # the bytes buffered in all open replies
 
     def new(self, *, can_stream: bool = True) -> Reply:
         """Return a reply, which must be either sent or closed. Raises HTTPException."""
@@ -109,11 +115,12 @@ class Replies:
             raise HTTPException(503, reason)
         if len(self.open) >= MAX_REPLIES:
             raise HTTPException(503, f"the gateway has {MAX_REPLIES} calls and streams open: wait for one to end")
-        self.open.add(reply := Reply(self, can_stream))
+        reply = Reply(self, can_stream)
+        self.open.add(reply)
         return reply
 
     def add_unread(self, size: int) -> None:
-        """Count bytes that were queued, or with a negative size sent."""
+        """Count queued bytes, or sent ones if `size` is negative. Above the limit, close the fullest replies."""
         self.unread += size
         while size > 0 and self.unread > MAX_UNREAD_BYTES:
             max(self.open, key=lambda reply: reply.unread).close()
@@ -174,8 +181,12 @@ class Reply(Response):
         try:
             while not (self.is_finished or self._is_stream):
                 await self._wait()
-                self._is_stream |= self.can_stream and not self.is_finished
-            await (self._send_stream(send) if self._is_stream or not self._messages else self._send_json(send))
+                if self.can_stream and not self.is_finished:
+                    self._is_stream = True  # a slow response needs keep-alive comments
+            if self._is_stream or not self._messages:
+                await self._send_stream(send)
+            else:
+                await self._send_json(send)
         except OSError:
             pass  # how some ASGI servers report a disconnect
         finally:
@@ -192,7 +203,7 @@ class Reply(Response):
         self.headers.update(_STREAM_HEADERS)
         await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
         while self._messages or not self.is_finished:
-            event = _as_event(self._take()) if self._messages else b":\n\n"
+            event = _as_event(self._take()) if self._messages else b":\n\n"  # an SSE comment, as a keep-alive
             await send({"type": "http.response.body", "body": event, "more_body": True})
             if not (self._messages or self.is_finished):
                 await self._wait()
@@ -204,6 +215,7 @@ class Reply(Response):
         self.close()
 
     async def _wait(self) -> None:
+        """Wait for a message or the end of the reply, but at most until the next keep-alive is due."""
         self._changed.clear()
         timer = asyncio.get_running_loop().call_later(KEEP_ALIVE_S, self._changed.set)
         try:

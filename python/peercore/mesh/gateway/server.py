@@ -1,4 +1,8 @@
-"""The HTTP server of ``mesh up --http``."""
+"""Runs a gateway with uvicorn, for ``peercore mesh up --http``.
+
+The server shares its process and event loop with the member. It must therefore leave signal handling to the command,
+and must not let unauthenticated clients use up the process's file descriptors.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +21,9 @@ from peercore.mesh.gateway.app import Gateway
 from peercore.mesh.gateway.guard import AUTHORITY
 
 MAX_CONNECTIONS = 640
-"""More than the open replies, and fewer than the 1,024 files that a process may usually have."""
-_KEEP_ALIVE_S = 120  # longer than clients and proxies keep a connection, so that no request meets its closing
-_GRACE_S = 1.0
+"""The connection limit. It is above `MAX_REPLIES`, and below the usual limit of 1,024 open files."""
+_KEEP_ALIVE_S = 120  # longer than clients and proxies keep a connection, so that no request races with its closing
+_GRACE_S = 1.0  # at shutdown, the remaining connections are aborted after this time
 _LOOPBACK_FOR = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
@@ -32,9 +36,10 @@ def read_address(text: str) -> tuple[str, int]:
 
 
 class _Connection(H11Protocol):
-    """Makes room by closing the idle connection that has waited longest, which may never have shown a token.
+    """An HTTP connection that evicts the longest-idle one when the limit is exceeded.
 
-    uvicorn's other parser, httptools, is faster. But it reads headers of any size.
+    An idle connection may never have sent a token, and must not lock others out. This class builds on h11, because
+    uvicorn's faster parser, httptools, accepts headers of any size.
     """
 
     _idle_since = 0.0
@@ -44,7 +49,8 @@ class _Connection(H11Protocol):
         self._idle_since = clock.monotonic()
         if len(self.connections) > MAX_CONNECTIONS:
             idle = [each for each in self.connections if isinstance(each, _Connection) and each._is_idle()]
-            self.connections.remove(oldest := min(idle, key=lambda each: each._idle_since))
+            oldest = min(idle, key=lambda each: each._idle_since)  # never empty: this new connection is idle
+            self.connections.remove(oldest)
             oldest.transport.abort()
 
     def on_response_complete(self) -> None:
@@ -56,20 +62,22 @@ class _Connection(H11Protocol):
 
 
 class _Server(uvicorn.Server):
+    """A uvicorn server that is embedded in another program."""
+
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
         """Leave the signals to the program."""
         yield
 
     def abort_connections(self) -> None:
-        """End the requests whose clients neither read nor write."""
+        """Abort all remaining connections, so that a stalled client cannot block the shutdown."""
         for connection in list(self.server_state.connections):
             connection.transport.abort()
 
 
 @asynccontextmanager
 async def serving(gateway: Gateway, host: str, port: int) -> AsyncIterator[str]:
-    """Serve a gateway, and yield the link that signs a browser in. Raises OSError."""
+    """Serve a gateway, and yield the dashboard's URL with the token in its fragment. Raises OSError."""
     config = uvicorn.Config(
         gateway,
         http=_Connection,
@@ -82,12 +90,14 @@ async def serving(gateway: Gateway, host: str, port: int) -> AsyncIterator[str]:
         server_header=False,
     )
     gateway.guard.hosts.add(host)
+
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with LoopListener(socket.create_server((host, port), family=family)) as listener:
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # asyncio sets it only on sockets of its own
         server = _Server(config)
         shown = _LOOPBACK_FOR.get(host, host)
         shown = f"[{shown}]" if ":" in shown else shown
+
         running = asyncio.create_task(server.serve([listener]))
         try:
             yield f"http://{shown}:{listener.getsockname()[1]}/#{quote(gateway.token, safe='')}"

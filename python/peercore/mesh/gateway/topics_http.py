@@ -1,4 +1,8 @@
-"""Topics over HTTP: a POST publishes, and a GET subscribes."""
+"""Lets plain HTTP clients use the mesh's publish/subscribe topics.
+
+``POST /topics/NAME`` publishes a JSON body. ``GET /topics?filter=...`` subscribes, and streams the messages as
+server-sent events until the client disconnects. In a filter, ``+`` matches one level and ``#`` all remaining levels.
+"""
 
 from __future__ import annotations
 
@@ -59,6 +63,7 @@ class TopicsEndpoint:
         return reply
 
     def _event(self, message: TopicMessage) -> bytes:
+        """Return a message as JSON. If its payload cannot be converted, the event has an "error" instead."""
         sender = self._members.acting(message.sender)
         event = {"topic": message.topic, "payload": None, "sender": sender.name if sender else message.sender}
         try:
@@ -68,10 +73,12 @@ class TopicsEndpoint:
 
 
 def _last_event(reason: str) -> bytes:
+    """Return the event that tells a subscriber why the gateway ends its stream."""
     return json.dumps({"topic": None, "payload": None, "sender": None, "error": reason}).encode()
 
 
 def _filter_of(request: Request) -> str:
+    """Return the request's validated topic filter, which is "#" by default. Raises HTTPException."""
     given, *others = request.query_params.getlist("filter") or ["#"]
     if others:
         raise HTTPException(400, "a stream has one filter")

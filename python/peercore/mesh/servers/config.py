@@ -1,4 +1,11 @@
-"""Reads the configuration file of an MCP host, such as Claude Code, Cursor or VS Code."""
+"""Reads the configuration file of an MCP host, such as Claude Code, Cursor or VS Code.
+
+Hosts differ in their keys, variables and units. `read_config` normalizes each server into an `Entry` for `Servers`.
+Invalid syntax or a value of the wrong type rejects the whole file. A server that is unsupported, or whose
+restrictions may be misspelled, is only left out, with a reason.
+
+A server's *title* is its key in the file. Its agent's name is the title with "/" and ":" replaced.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +29,14 @@ from peercore.mesh.servers.switches import RESTRICTING, Switches, is_denied, mis
 from peercore.mesh.servers.syntax import Document, read_variables
 
 _MAX_FILE_BYTES = 16 << 20
+# Matches ${expression}, which may contain one level of nested braces, or $NAME.
 _VARIABLE = re.compile(r"\$\{(?P<expression>(?:[^{}]|\{[^{}]*\})*)\}|\$(?P<bare>[A-Za-z_]\w*)")
 _CONNECT = re.compile(r"\bpeercore\S* +mesh +connect\b")
 _TYPES = {"": "", "stdio": "stdio", "http": "http", "streamablehttp": "http", "sse": "sse", "a2a": "a2a"}
 _SCALAR = (str, int, float)
 _URL_KEYS = ("httpUrl", "serverUrl", "url")
-_DOTS = re.compile(r"(?:^|=)(\.[./]*)(?:$|:)")
-_OF_HOSTS = (
+_DOTS = re.compile(r"(?:^|=)(\.[./]*)(?:$|:)")  # a path such as "." or "../..", alone or after "="
+_HOST_KEYS = (
     *("alwaysAllow", "autoApprove", "trust", "alwaysLoad", "watchPaths", "dev", "gallery", "version", "description"),
     *("name", "oauth", "auth", "sandbox", "sandboxEnabled"),
 )
@@ -39,7 +47,7 @@ def _is_list(value: object, of: type | tuple[type, ...] = str) -> bool:
     return isinstance(value, list) and all(isinstance(each, of) for each in value)
 
 
-def _is_table(value: object) -> bool:
+def _is_scalar_mapping(value: object) -> bool:
     return isinstance(value, dict) and _is_list([each for each in value.values() if each is not None], _SCALAR)
 
 
@@ -47,15 +55,16 @@ def _is_seconds(value: object) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool) and 0 < value < 1e12
 
 
-_EXPECTED: list[tuple[tuple[str, ...], str, Callable[[object], bool]]] = [
+# Each row has the keys, the description for error messages, and the check of their values.
+_EXPECTED_TYPES: list[tuple[tuple[str, ...], str, Callable[[object], bool]]] = [
     (("type", "transportType", "command", "cwd", "envFile", *_URL_KEYS), "a string", lambda value: type(value) is str),
     (("disabled", "enabled", "shared", "spread", "roots"), "true or false", lambda value: isinstance(value, bool)),
     (("args",), "a list of strings", lambda value: _is_list(value, _SCALAR)),
     (("allow", "tools", "includeTools", "excludeTools", "disabledTools"), "a list of names", _is_list),
-    (("env", "headers"), "an object of strings or numbers", _is_table),
+    (("env", "headers"), "an object of strings or numbers", _is_scalar_mapping),
     (("timeout", "start_timeout"), "a number of seconds above 0", _is_seconds),
 ]
-_KNOWN = (*_OF_HOSTS, *(key for keys, _, _ in _EXPECTED for key in keys))
+_KNOWN_KEYS = (*_HOST_KEYS, *(key for keys, _, _ in _EXPECTED_TYPES for key in keys))
 
 
 @dataclass(repr=False)
@@ -68,19 +77,23 @@ class Entry:
     cwd: str | None = None
     url: str = ""
     headers: dict[str, str] = field(default_factory=dict)
-    allow: list[str] | None = None
-    tools: list[str] | None = None
+    allow: list[str] | None = None  # the members that may call; None allows all
+    tools: list[str] | None = None  # the allowed tools; None allows all
     timeout: float | None = None
     start_timeout: float | None = None
-    shared: bool = False
-    spread: bool = False
-    roots: bool = False
-    secrets: set[str] = field(default_factory=set)
+    shared: bool = False  # whether all sessions use one process
+    spread: bool = False  # whether calls may be load balanced over equal agents on other members
+    roots: bool = False  # whether a caller's MCP roots reach the server
+    secrets: set[str] = field(default_factory=set)  # strings to redact from logs and errors
     denied_tools: set[str] = field(default_factory=set)  # patterns
-    program: str = ""  # unless a variable has given a part of it, which may be a secret
+    # The program's name for error messages; empty if it contains a variable, which may be a secret.
+    program: str = ""
+    # `Servers` restarts an agent when its entry changes, so the remaining fields are not compared.
     warnings: list[str] = field(default_factory=list, compare=False)
-    redirects: set[tuple[str, str]] = field(default_factory=set, compare=False)  # which `http_rules` has learnt
-    own_headers: Callable[[], dict[str, str]] = field(default=dict, compare=False)  # the member's, for each request
+    # (old path, new path); see `http_rules`.
+    redirects: set[tuple[str, str]] = field(default_factory=set, compare=False)
+    # This member adds them to each request.
+    own_headers: Callable[[], dict[str, str]] = field(default=dict, compare=False)
 
     @property
     def limits_tools(self) -> bool:
@@ -88,28 +101,38 @@ class Entry:
         return self.tools is not None or bool(self.denied_tools)
 
     def offers(self, tool: object) -> bool:
-        """Return whether callers may see and call a tool. A name that is no string could pass for any."""
+        """Return whether callers may see and call a tool.
+
+        A non-string name is rejected, as it could evade the filter.
+        """
         is_listed = self.tools is None or tool in self.tools
         return isinstance(tool, str) and is_listed and not is_denied(tool, self.denied_tools)
 
 
 def read_config(path: Path, skips_unreadable: bool = False) -> tuple[dict[str, Entry], dict[str, str]]:
-    """Return the entries by their agents' names, and why others are left out. Raises OSError, ValueError."""
+    """Return the entries by agent name, and the reason for each server that is left out. Raises OSError, ValueError.
+
+    With `skips_unreadable`, the host's other settings files are ignored if they cannot be read.
+    """
     dialect = dialect_of(path)
     try:
-        document = _parsed(read_text(path, _MAX_FILE_BYTES))
-        listed = list(_enabled_in(document))
+        document = _parse_cached(read_text(path, _MAX_FILE_BYTES))
+        listed = list(_enabled_servers(document))
         own = Switches(path, document)
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from None
+
     all_switches = [own, *_switches_of(dialect, skips_unreadable)]
-    if misspelling := next(filter(None, (each.misspelling(each is own) for each in all_switches)), None):
-        return {}, {title: misspelling for title, _ in listed}
+    for switches in all_switches:
+        if misspelling := switches.misspelling(is_served=switches is own):
+            return {}, {title: misspelling for title, _ in listed}
+
     entries: dict[str, Entry] = {}
-    left_out = dict.fromkeys(_of_projects(document), "it is meant for one project; move it to that one's .mcp.json")
+    left_out = dict.fromkeys(_project_servers(document), "it is meant for one project; move it to that one's .mcp.json")
     for title, given in listed:
         try:
-            check_agent_name(name := re.sub("[/:]", "_", title))
+            name = re.sub("[/:]", "_", title)
+            check_agent_name(name)
             if name in entries:
                 raise ValueError(f"an earlier entry has the name {name!r}")
             entry = _EntryReader(given, dialect).read()
@@ -123,17 +146,17 @@ def read_config(path: Path, skips_unreadable: bool = False) -> tuple[dict[str, E
 
 
 @lru_cache(maxsize=16)
-def _parsed(text: str) -> Document:
-    """The files are read every second, and Claude Code's may have megabytes."""
+def _parse_cached(text: str) -> Document:
+    """Parse a file's text. It is cached, because files are read every second, and Claude Code's may have megabytes."""
     return Document(text)
 
 
 def _switches_of(dialect: Dialect, skips_unreadable: bool) -> Iterator[Switches]:
-    """Yield those of the host's other files. One that exists but cannot be read may forbid anything, so it raises."""
+    """Yield the restrictions in the host's other files. An unreadable file raises, since it might forbid anything."""
     for path in dict.fromkeys(dialect.settings):
         try:
             if (text := read_text(path, _MAX_FILE_BYTES)).strip():
-                yield Switches(path, _parsed(text), dialect.workspace)
+                yield Switches(path, _parse_cached(text), dialect.workspace)
         except (FileNotFoundError, NotADirectoryError):
             pass
         except (OSError, ValueError) as error:
@@ -141,15 +164,19 @@ def _switches_of(dialect: Dialect, skips_unreadable: bool) -> Iterator[Switches]
                 raise error if isinstance(error, OSError) else ValueError(f"{path}: {error}") from None
 
 
-def _of_projects(document: Document) -> Iterator[str]:
+def _project_servers(document: Document) -> Iterator[str]:
     """Yield the names of the servers that Claude Code keeps for single projects."""
-    for folder, project in projects.items() if isinstance(projects := document.value.get("projects"), dict) else ():
+    projects = document.value.get("projects")
+    if not isinstance(projects, dict):
+        return
+    for folder, project in projects.items():
         match project:
             case {"mcpServers": dict(servers)}:
                 yield from (f"{title} for {folder}" for title in servers)
 
 
-def _enabled_in(document: Document) -> Iterator[tuple[str, dict[str, Any]]]:
+def _enabled_servers(document: Document) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the title and the type-checked settings of each server that is not disabled. Raises ValueError."""
     top = document.value if isinstance(document.value, dict) else {}
     if isinstance(top.get("mcp"), dict):  # VS Code's settings.json
         top = top["mcp"] | top
@@ -169,7 +196,7 @@ def _enabled_in(document: Document) -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def _check_types(document: Document, section: str, title: str, given: dict[str, Any]) -> None:
-    for keys, expected, is_valid in _EXPECTED:
+    for keys, expected, is_valid in _EXPECTED_TYPES:
         for key in keys:
             if given.get(key) is not None and not is_valid(given[key]):
                 raise document.error(f'"{key}" of {title!r} must be {expected}', section, title, key)
@@ -195,15 +222,23 @@ class _EntryReader:
             raise ValueError('it needs OAuth; give a token in "headers" instead')
         if given.get("sandboxEnabled", given.get("sandbox")):
             raise ValueError("it needs a sandbox")
+
         stated = given.get("type") or given.get("transportType") or ("http" if given.get("httpUrl") else "")
         if (kind := _TYPES.get(re.sub("[-_]", "", stated).lower())) is None:
             raise ValueError(f"its type {stated!r:.40} is not stdio, http, sse or a2a")
         url_key = next(filter(given.get, _URL_KEYS), "url")
-        entry.type = kind or ("" if given.get(url_key) and not given.get("command") else "stdio")
+        if kind:
+            entry.type = kind
+        elif given.get(url_key) and not given.get("command"):
+            entry.type = ""  # `HttpConnection` detects the transport
+        else:
+            entry.type = "stdio"
+
         if entry.type == "stdio":
             self._read_command()
         else:
             self._read_url(url_key)
+
         self._read_tools()
         if entry.timeout and entry.timeout >= self._dialect.milliseconds_from:
             entry.timeout /= 1000
@@ -212,14 +247,16 @@ class _EntryReader:
         return entry
 
     def _check_keys(self) -> None:
-        for key in [key for key in self._given if key not in _KNOWN]:
-            if meant := misspelt(key, (*RESTRICTING, "sandboxEnabled"), _KNOWN, 0.75):
+        """Reject an unknown key that may be meant as a restriction, and warn about other unknown keys."""
+        for key in [key for key in self._given if key not in _KNOWN_KEYS]:
+            if meant := misspelt(key, (*RESTRICTING, "sandboxEnabled"), _KNOWN_KEYS, 0.75):
                 raise ValueError(f'its key {key!r:.100} looks like a misspelling of "{meant}"')
             if seems_to_restrict(key):
                 raise ValueError(f"its key {key!r:.100} seems to restrict, but only these do: {', '.join(RESTRICTING)}")
             self._entry.warnings.append(f"its key {key!r:.100} is unknown, and is ignored")
 
     def _read_tools(self) -> None:
+        """Merge the various hosts' tool filters into one allow list and one deny list."""
         given = self._given
         entry = self._entry
         if "*" in (entry.tools or ()):
@@ -233,27 +270,34 @@ class _EntryReader:
             raise ValueError("it limits its tools, which only an MCP server has")
 
     def _read_command(self) -> None:
+        """Read a stdio server's environment, working directory and command."""
         given = self._given
         entry = self._entry
-        entry.env = (self._read_env_file() if given.get("envFile") else {}) | self._table("env")
+        entry.env = (self._read_env_file() if given.get("envFile") else {}) | self._expand_mapping("env")
         if not all(re.fullmatch(r"[^=\0]+", name) for name in entry.env):
             raise ValueError('a name in "env" is empty or has a "="')
+
         program, *arguments = (
             self._expand(each, entry.env) for each in (given.get("command", ""), *given.get("args", ()))
         )
         if not (program := os.path.expanduser(program.strip())):
             raise ValueError('it has no "command" and no "url"')
         entry.cwd = str(self._path(given.get("cwd", "")))
-        is_line = " " in program and not (arguments or shutil.which(os.path.join(entry.cwd, program)))
-        words = shlex.split(program) if is_line else [program, *arguments]
+
+        # A "command" with spaces is split like a shell command, unless it has "args" or names an existing program.
+        is_command_line = " " in program and not (arguments or shutil.which(os.path.join(entry.cwd, program)))
+        words = shlex.split(program) if is_command_line else [program, *arguments]
         entry.command = [os.path.expanduser(word) if word.startswith("~/") else word for word in words]
         if _CONNECT.search(" ".join(entry.command)):
             raise ValueError("it is `peercore mesh connect` itself")
+
+        # A host resolves "." to the open project. A global file has none, so "." would expose far more.
         for dots in (each for word in (*entry.command, *entry.env.values()) for each in _DOTS.findall(word)):
             if self._dialect.is_global and self._dialect.workspace.resolve().is_relative_to(
                 Path(entry.cwd, dots).resolve()
             ):
                 raise ValueError(f"{dots!r:.40} would be the home folder or the host's own, and not a project")
+
         entry.program = "" if "$" in given["command"] else entry.command[0]
         entry.secrets.update(secrets_in_command(entry.command))
 
@@ -280,7 +324,7 @@ class _EntryReader:
         if not _is_http(entry.url):
             raise ValueError(f'its "{key}" must be like https://host/mcp')
         entry.secrets.update(secrets_in_url(entry.url))
-        entry.headers = {name: value.strip() for name, value in self._table("headers").items()}
+        entry.headers = {name: value.strip() for name, value in self._expand_mapping("headers").items()}
         for name, value in entry.headers.items():
             if not re.fullmatch(r"[\w.-]+", name, re.ASCII) or not (value.isascii() and value.isprintable()):
                 raise ValueError('one of its "headers" has a character that HTTP does not allow')
@@ -288,25 +332,30 @@ class _EntryReader:
     def _path(self, given: str) -> Path:
         return self._dialect.workspace / os.path.expanduser(self._expand(given))
 
-    def _table(self, key: str) -> dict[str, str]:
+    def _expand_mapping(self, key: str) -> dict[str, str]:
         return {name: self._expand(value) for name, value in self._given.get(key, {}).items() if value is not None}
 
     def _expand(self, value: object, own: dict[str, str] | None = None) -> str:
-        """Replace the variables in a value. Those in `own` come before the member's."""
+        """Expand the variables in a value. Those in `own`, the entry's ``env``, override the process's environment."""
         text = str(value).lower() if isinstance(value, bool) else str(value)
 
         def replace(found: re.Match[str]) -> str:
             if not (name := found["bare"]):
-                return self._variable(found["expression"], own or {})
+                return self._resolve_variable(found["expression"], own or {})
             # Within a longer value, an unset one may be a shell's variable or part of a password.
-            is_meant = name in os.environ or name in (own or ()) or found[0] == text
-            return self._variable(name, own or {}) if self._dialect.has_bare_variables and is_meant else found[0]
+            is_variable = name in os.environ or name in (own or ()) or found[0] == text
+            return (
+                self._resolve_variable(name, own or {})
+                if self._dialect.has_bare_variables and is_variable
+                else found[0]
+            )
 
         if re.search(r"[\0\ud800-\udfff]", text) or "\0" in (text := _VARIABLE.sub(replace, text)):
             raise ValueError("a value has a null character or half a surrogate pair")
         return text
 
-    def _variable(self, expression: str, own: dict[str, str]) -> str:
+    def _resolve_variable(self, expression: str, own: dict[str, str]) -> str:
+        """Return the value of ``${expression}``: a built-in, ``file:PATH``, or ``[env:]NAME[:-default]``."""
         name, has_default, default = expression.removeprefix("env:").partition(":-")
         if expression == "workspaceFolder" and self._dialect.is_global:
             raise ValueError("${workspaceFolder} would be the home folder or the host's own, and not a project")
@@ -318,6 +367,7 @@ class _EntryReader:
             return value
         if ":" in name:
             raise ValueError(f"it needs ${{{name}}}, which only its host can give; use ${{env:NAME}}")
+
         variables = own if name in own and not expression.startswith("env:") else os.environ
         if has_default and not variables.get(name):
             return self._expand(default, own)

@@ -1,4 +1,8 @@
-"""HTTP requests to the URL of one entry."""
+"""Sends HTTP requests to one MCP server, and converts their failures into JSON-RPC errors.
+
+`HttpConnection` must tell apart an error from the server, a proxy's failure and an expired session. `Endpoint` sends
+each request under the retry rules of http_rules.py, and `Rejected` classifies an unsuccessful response.
+"""
 
 from __future__ import annotations
 
@@ -18,24 +22,33 @@ with needs_extra("gateway", "A server with a URL"):
     import httpx2
     from mcp.shared import inbound
 
-CUTS = http_rules.cuts(httpx2)
+CONNECTION_ERRORS = http_rules.connection_errors(httpx2)
 
 
 class Rejected(RpcError):
-    """A response with an HTTP error, or about a lost session. It is the JSON-RPC error in the body, if `is_mcp`."""
+    """An HTTP error response, or a response with status 200 that reports a lost session.
+
+    If the body is a JSON-RPC error, `is_mcp` is true, and this exception has that error's code and message.
+    """
 
     def __init__(self, status: int, body: bytes) -> None:
         message = rpc.salvage(body)
         self.status = status
         self.is_mcp = "jsonrpc" in message and "error" in message
-        names_session = status == 400 and (b"session" in body.lower() or b"initializ" in body)
-        self.may_be_expiry = names_session or status in (200, 401, 403, 404, 410)
+        mentions_session = status == 400 and (b"session" in body.lower() or b"initializ" in body)
+        self.may_be_expiry = mentions_session or status in (200, 401, 403, 404, 410)
         """The server may have forgotten the session. MCP prescribes 404 for that, but many servers differ."""
-        error = RpcError(rpc.INTERNAL_ERROR, http_rules.describe(status))
-        error = RpcError.from_json(message["error"]) if self.is_mcp else error
-        is_of_a_proxy = status in http_rules.PASSING or not (self.is_mcp or 400 <= status < 500)
-        is_passing = is_of_a_proxy and error.data is None  # it tells nothing about the server
-        super().__init__(error.code, error.message, {"may_have_run": status != 429} if is_passing else error.data)
+
+        if self.is_mcp:
+            error = RpcError.from_json(message["error"])
+        else:
+            error = RpcError(rpc.INTERNAL_ERROR, http_rules.describe(status))
+
+        may_be_from_proxy = status in http_rules.TRANSIENT_STATUSES or not (self.is_mcp or 400 <= status < 500)
+        is_transient = may_be_from_proxy and error.data is None
+        # `may_have_run` marks an error as a transport failure, which says nothing about what the server supports.
+        data = {"may_have_run": status != 429} if is_transient else error.data
+        super().__init__(error.code, error.message, data)
 
 
 class Endpoint:
@@ -49,16 +62,26 @@ class Endpoint:
 
     @asynccontextmanager
     async def request(
-        self, method: str, headers: dict[str, str], body: bytes | None = None, path: str = "", insists: bool = False
+        self,
+        method: str,
+        headers: dict[str, str],
+        body: bytes | None = None,
+        path: str = "",
+        keeps_retrying: bool = False,
     ) -> AsyncIterator[httpx2.Response]:
-        """Give a successful response whose body is yet to be read. Raises RpcError, also for a failure in reading."""
-        usual = {"accept": "text/event-stream"}
+        """Yield a successful response with an unread body. Raises RpcError, also if reading the body fails.
+
+        `path` is resolved against the entry's URL. `http_rules.send` describes `keeps_retrying`.
+        """
+        default_headers = {"accept": "text/event-stream"}
         if body is not None:
-            usual = {"accept": "application/json, text/event-stream", "content-type": "application/json"}
+            default_headers = {"accept": "application/json, text/event-stream", "content-type": "application/json"}
         try:
             url = http_rules.within_origin(httpx2.URL(self._url), path) if path else self._url
-            request = self._client.build_request(method, url, headers=usual | headers, content=body)
-            sending = http_rules.send(httpx2, partial(self._client.send, stream=True), request, self._entry, insists)
+            request = self._client.build_request(method, url, headers=default_headers | headers, content=body)
+            sending = http_rules.send(
+                httpx2, partial(self._client.send, stream=True), request, self._entry, keeps_retrying
+            )
             async with aclosing(await sending) as response:
                 if not response.is_success:
                     raise Rejected(response.status_code, await http_rules.read_body(response))

@@ -1,4 +1,8 @@
-"""An entry's `tools`, timeouts and secrets, enforced on the connection, where calls and sessions pass alike."""
+"""Enforces an entry's tool filter and timeouts, and redacts its secrets from a server's errors and logs.
+
+These rules must hold for both calls and sessions. Both use a `Connection`, so servers.py wraps that in `Guarded`.
+After a timeout, `Guarded` pings the server, and closes the connection if the server stays silent.
+"""
 
 from __future__ import annotations
 
@@ -19,27 +23,27 @@ from peercore.mesh.servers.config import Entry
 from peercore.mesh.servers.outputs import Outputs
 
 _PROBE_S = 5.0
-_MEMBERS = ("jsonrpc", "id", "method", "params", "result", "error")
+_JSON_RPC_KEYS = ("jsonrpc", "id", "method", "params", "result", "error")
 
 
 class Guarded:
-    """A `Connection` around another."""
+    """A `Connection` that wraps another, and applies an entry's rules to the messages in both directions."""
 
     def __init__(self, name: str, inner: Connection, entry: Entry, mask: Mask) -> None:
         self._name = name
         self._inner = inner
         self._entry = entry
         self._mask = mask
-        self._running: dict[Any, asyncio.TimerHandle | None] = {}
+        self._running: dict[Any, asyncio.TimerHandle | None] = {}  # each pending request's timer, by id
         self._outputs = Outputs()
-        self._heard = asyncio.Event()
+        self._message_received = asyncio.Event()
         self._probing = TaskGroup()
         self._is_hung = False
         self._reading = asyncio.create_task(self._read())
 
     @property
     def ending(self) -> asyncio.Task[None] | None:
-        """That of the inner connection."""
+        """The inner connection's shutdown task, if it is shutting down."""
         return self._inner.ending
 
     @property
@@ -50,14 +54,15 @@ class Guarded:
     def write(self, message: dict[str, Any], data: bytes) -> bool:
         """Pass a message on and begin its timeout, or refuse a tool that is switched off."""
         if self._entry.limits_tools:
-            message = _unambiguous(message)
+            message = _without_ambiguous_keys(message)
             params = message.get("params")
-            data = as_json(message)
+            data = as_json(message)  # serialized again, so that the server reads exactly what is checked here
             tool = params.get("name") if isinstance(params, dict) else None
             if message.get("method") == "tools/call" and not self._entry.offers(tool):
                 error = RpcError(rpc.INVALID_PARAMS, f"the agent {self._name!r} has no tool {tool!r:.200}")
                 self._outputs.fail(message.get("id"), error)
                 return True
+
         if not self._inner.write(message, data):
             return False
         match message:
@@ -66,11 +71,11 @@ class Guarded:
                 later = asyncio.get_running_loop().call_later
                 self._running[request_id] = later(seconds, self._expire, request_id, seconds) if seconds else None
             case {"method": "notifications/cancelled", "params": {"requestId": given}}:
-                self._settle(rpc.find_id(given, self._running))
+                self._end_request(rpc.find_id(given, self._running))
         return True
 
     async def drain(self) -> None:
-        """Wait for the server, and for the reader of refusals."""
+        """Wait until the server can take more input, and the reader has taken the queued messages."""
         await self._outputs.drain()
         await self._inner.drain()
 
@@ -79,7 +84,7 @@ class Guarded:
         return self._outputs.read()
 
     def stderr_tail(self) -> str:
-        """Return that of the inner connection."""
+        """Return the last lines of the server's stderr."""
         return self._inner.stderr_tail()
 
     async def cause(self) -> str:
@@ -99,23 +104,25 @@ class Guarded:
         self._probing.cancel()
         self._outputs.end()
         for request_id in list(self._running):
-            self._settle(request_id)
+            self._end_request(request_id)
 
     async def _read(self) -> None:
+        """Forward the server's messages, except responses to requests that have timed out or were cancelled."""
         try:
             async for output in self._inner.messages():
-                self._heard.set()
+                self._message_received.set()
                 request_id = output.message.get("id")
                 if not is_response(output.message):
-                    self._outputs.put(self._screened(output))
+                    self._outputs.put(self._filter_output(output))
                 elif rpc.is_id(request_id) and request_id in self._running:
-                    self._settle(request_id)
-                    self._outputs.put(self._screened(output))
+                    self._end_request(request_id)
+                    self._outputs.put(self._filter_output(output))
                 await self._outputs.drain()
         finally:
             self._outputs.end()
 
-    def _screened(self, output: Output) -> Output:
+    def _filter_output(self, output: Output) -> Output:
+        """Redact secrets from errors, logs and progress, and hide disabled tools. Other results are unchanged."""
         match message := output.message:
             case {"error": error} if error:
                 return Output(message | {"error": self._mask(error)})
@@ -136,34 +143,36 @@ class Guarded:
             return None
         return self._entry.timeout
 
-    def _settle(self, request_id: Any) -> None:
+    def _end_request(self, request_id: Any) -> None:
         if timer := self._running.pop(request_id, None):
             timer.cancel()
 
     def _expire(self, request_id: Any, seconds: float) -> None:
-        self._settle(request_id)
+        """Fail a request that has timed out, cancel it on the server, and check whether the server hangs."""
+        self._end_request(request_id)
         self._outputs.fail(request_id, rpc.TimedOut(self._name, seconds))
-        self._tell(method="notifications/cancelled", params={"requestId": request_id})
+        self._send_to_server(method="notifications/cancelled", params={"requestId": request_id})
         if not self._probing:
             self._probing.spawn(self._probe())
 
     async def _probe(self) -> None:
-        """End a server that sends nothing more. An error from one that knows no ping is a sign of life too."""
-        self._heard.clear()
-        self._tell(id="peercore-probe", method="ping")
-        await self._outputs.drain()  # a slow client is not the server's silence
-        if not await is_set_within(self._heard, _PROBE_S if self.has_responded else self._timeout_of("initialize")):
+        """Ping the server, and close the connection if it stays silent. Any message counts, even an error."""
+        self._message_received.clear()
+        self._send_to_server(id="peercore-probe", method="ping")
+        await self._outputs.drain()  # a slow reader must not make the server look silent
+        timeout = _PROBE_S if self.has_responded else self._timeout_of("initialize")
+        if not await is_set_within(self._message_received, timeout):
             self._is_hung = True
             self.close()
 
-    def _tell(self, **members: Any) -> None:
+    def _send_to_server(self, **members: Any) -> None:
         message = {"jsonrpc": "2.0", **members}
         self._inner.write(message, as_json(message))
 
 
-def _unambiguous(message: dict[str, Any]) -> dict[str, Any]:
-    """Return a message without members such as "Name", which servers in Go and C# read as "name"."""
-    kept = {key: message[key] for key in _MEMBERS if key in message}
+def _without_ambiguous_keys(message: dict[str, Any]) -> dict[str, Any]:
+    """Drop keys that could bypass the tool filter, such as "Name", which servers in Go and C# read as "name"."""
+    kept = {key: message[key] for key in _JSON_RPC_KEYS if key in message}
     if isinstance(params := kept.get("params"), dict):
         kept["params"] = {key: value for key, value in params.items() if key == "name" or key.casefold() != "name"}
     return kept

@@ -1,4 +1,8 @@
-"""What the place of a configuration file says about its MCP host, and so about how to read it."""
+"""Recognizes the MCP host that a configuration file belongs to, from the file's path.
+
+Hosts use similar JSON, but differ in the unit of timeouts, the syntax of variables, and the other files in which a
+user can disable servers. The contents do not identify the host, so `read_config` asks `dialect_of`.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +17,14 @@ from typing import NamedTuple
 
 _CLAUDE_CODE_FOLDER = Path("/etc/claude-code")
 _GEMINI_FOLDER = Path("/etc/gemini-cli")
-_FILES_OF_NO_PROJECT = ("claude_desktop_config.json", "cline_mcp_settings.json")
+_GLOBAL_FILE_NAMES = ("claude_desktop_config.json", "cline_mcp_settings.json")
 
 
 class Dialect(NamedTuple):
     """How one file is read."""
 
-    workspace: Path
-    is_global: bool = False  # the host takes the open project as the workspace, and a member has none
+    workspace: Path  # the base of relative paths, and the value of ${workspaceFolder}
+    is_global: bool = False  # the file belongs to no project; a host would use the open one, but a member has none
     settings: Sequence[Path] = ()  # the host's other files, which may switch off what this one lists
     milliseconds_from: float = math.inf  # a `timeout` of at least this is in milliseconds
     has_bare_variables: bool = False  # $NAME
@@ -28,61 +32,87 @@ class Dialect(NamedTuple):
 
 
 def dialect_of(path: Path) -> Dialect:
-    """Return the dialect of the host whose usual place this is, or links to. Elsewhere it is peercore's own."""
+    """Return the dialect for a path or its symlink target. An unknown location gets peercore's own defaults."""
     real = Path(os.path.realpath(path))
     homes = list(dict.fromkeys([Path(os.path.expanduser("~")), *_homes_of_owners(path), *_homes_of_owners(real)]))
-    dialect = _usual(path, homes) or _usual(real, homes) or Dialect(path.parent)
+    dialect = _known_dialect(path, homes) or _known_dialect(real, homes) or Dialect(path.parent)
     holds_home = any(Path(os.path.realpath(each)).is_relative_to(os.path.realpath(dialect.workspace)) for each in homes)
     return dialect._replace(is_global=dialect.is_global or holds_home)
 
 
 def _homes_of_owners(path: Path) -> Iterator[Path]:
-    """Yield the home in which a file lies, and that of another user who owns it. A service may read such a file."""
+    """Yield the home directories whose settings may apply to a file, since a service may read another user's file.
+
+    These are the home that contains the file, and the home of its owner if that is another user.
+    """
     with suppress(OSError):  # which reading the file reports
         owners = [each.stat().st_uid for each in (path, *path.parents)]
         for owner in set(owners):
             with suppress(KeyError):
                 home = Path(os.path.realpath(pwd.getpwuid(owner).pw_dir))
-                if path.is_relative_to(home) or (owner == owners[0] != os.geteuid() and os.access(home, os.X_OK)):
+                is_foreign_owner = owner == owners[0] and owner != os.geteuid()
+                if path.is_relative_to(home) or (is_foreign_owner and os.access(home, os.X_OK)):
                     yield home
 
 
-def _named_by(variable: str) -> list[Path]:
+def _path_from_environment(variable: str) -> list[Path]:
+    """Return the path in an environment variable as a list of one, or an empty list if it is unset."""
     return [Path(os.path.abspath(os.path.expanduser(value)))] if (value := os.environ.get(variable)) else []
 
 
-def _below(folders: list[Path], *names: str) -> list[Path]:
+def _join_all(folders: list[Path], *names: str) -> list[Path]:
     return [folder / name for folder in folders for name in names]
 
 
-def _usual(path: Path, homes: list[Path]) -> Dialect | None:
+def _known_dialect(path: Path, homes: list[Path]) -> Dialect | None:
+    """Return the dialect of the host that keeps its configuration at this path, or None."""
     folder = path.parent
     project = path.parent.parent
-    configs = _below(homes, ".config") + _named_by("XDG_CONFIG_HOME")
+    configs = _join_all(homes, ".config") + _path_from_environment("XDG_CONFIG_HOME")
+
+    # Claude Code
     if path.name in (".mcp.json", ".claude.json") or folder == _CLAUDE_CODE_FOLDER:
-        moved = _named_by("CLAUDE_CONFIG_DIR") + [folder] * (path.name == ".claude.json" and folder not in homes)
-        settings = _below(_below([folder, *homes], ".claude") + moved, "settings.json", "settings.local.json")
-        settings += [*_below(homes + moved, ".claude.json"), _CLAUDE_CODE_FOLDER / "managed-settings.json"]
+        custom_dirs = _path_from_environment("CLAUDE_CONFIG_DIR")
+        if path.name == ".claude.json" and folder not in homes:
+            custom_dirs.append(folder)
+        settings = _join_all(
+            _join_all([folder, *homes], ".claude") + custom_dirs, "settings.json", "settings.local.json"
+        )
+        settings += [*_join_all(homes + custom_dirs, ".claude.json"), _CLAUDE_CODE_FOLDER / "managed-settings.json"]
         # Claude Code ignores a timeout below 1000, so that one was written for peercore.
-        return Dialect(folder, path.name != ".mcp.json", settings, milliseconds_from=1000)
-    of_system = [_GEMINI_FOLDER / "settings.json", *_named_by("GEMINI_CLI_SYSTEM_SETTINGS_PATH")]
-    if (path.name, folder.name) == ("settings.json", ".gemini") or path in of_system:
-        settings = [*_below(homes, ".gemini/settings.json"), *of_system]
-        settings += _below([folder, *_below(homes, ".gemini")], "mcp-server-enablement.json")
-        return Dialect(project, path in of_system, settings, milliseconds_from=0, has_bare_variables=True)
+        return Dialect(folder, is_global=path.name != ".mcp.json", settings=settings, milliseconds_from=1000)
+
+    # Gemini CLI
+    gemini_system_files = [_GEMINI_FOLDER / "settings.json", *_path_from_environment("GEMINI_CLI_SYSTEM_SETTINGS_PATH")]
+    if (path.name, folder.name) == ("settings.json", ".gemini") or path in gemini_system_files:
+        settings = [*_join_all(homes, ".gemini/settings.json"), *gemini_system_files]
+        settings += _join_all([folder, *_join_all(homes, ".gemini")], "mcp-server-enablement.json")
+        return Dialect(project, path in gemini_system_files, settings, milliseconds_from=0, has_bare_variables=True)
+
+    # Cursor
     if folder.name == ".cursor":
         slug = re.sub("[^A-Za-z0-9]+", "-", os.path.realpath(project)).strip("-")
-        own = [folder, *_below(homes, ".cursor"), *_below(configs, "cursor")]
-        settings = _below(own, "cli-config.json", f"projects/{slug[:255]}/mcp-disabled.json")
+        own = [folder, *_join_all(homes, ".cursor"), *_join_all(configs, "cursor")]
+        settings = _join_all(own, "cli-config.json", f"projects/{slug[:255]}/mcp-disabled.json")
         return Dialect(project, settings=[folder / "cli.json", *settings])
+
+    # VS Code: a workspace's file, or a user's or profile's
     if folder.name == ".vscode":
-        return Dialect(project, settings=_below([folder, *_below(configs, "Code/User")], "settings.json"))
+        return Dialect(project, settings=_join_all([folder, *_join_all(configs, "Code/User")], "settings.json"))
     user = project.parent if project.name == "profiles" else folder
     if user.name == "User" and user.parent.name.startswith(("Code", "VSCodium")):
-        return Dialect(folder, True, _below([folder, user], "settings.json"))
+        return Dialect(folder, is_global=True, settings=_join_all([folder, user], "settings.json"))
+
+    # Windsurf
     if path.name == "mcp_config.json" and ".codeium" in (folder.name, project.name):
-        return Dialect(folder, True, has_file_variables=True)
+        return Dialect(folder, is_global=True, has_file_variables=True)
+
+    # Roo Code
     if folder.name == ".roo":
         return Dialect(project)
-    is_of_an_extension = "globalStorage" in folder.parts
-    return Dialect(folder, True) if path.name in _FILES_OF_NO_PROJECT or is_of_an_extension else None
+
+    # Claude Desktop, Cline, and other extensions of VS Code
+    belongs_to_extension = "globalStorage" in folder.parts
+    if path.name in _GLOBAL_FILE_NAMES or belongs_to_extension:
+        return Dialect(folder, is_global=True)
+    return None

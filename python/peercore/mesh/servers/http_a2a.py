@@ -1,4 +1,9 @@
-"""An A2A agent that is reached over HTTP, through the official client."""
+"""Proxies an A2A server at a URL, so that other members can call it without knowing its address or credentials.
+
+`HttpA2aAgent` inherits the request parsing of `A2aAgent`, and forwards each request with the official A2A client.
+That client is built from the server's *agent card*, the document that lists its interfaces and skills. `Servers`
+creates this agent for an entry of type "a2a".
+"""
 
 from __future__ import annotations
 
@@ -34,14 +39,14 @@ with needs_extra("a2a", "A2A"):
 
 _CARD_PATH = "/.well-known/agent-card.json"
 _PAUSE_S = 1.0
-_RESUME_S = 15.0
+_RESUME_S = 15.0  # how long a broken stream is retried without a new event
 _MAX_RETRY_DELAY_S = 30.0
 _RUNNING = (TaskState.TASK_STATE_SUBMITTED, TaskState.TASK_STATE_WORKING)
-_STREAMS = {"on_message_send_stream": "send_message", "on_subscribe_to_task": "subscribe"}
+_STREAMING_CLIENT_METHODS = {"on_message_send_stream": "send_message", "on_subscribe_to_task": "subscribe"}
 
 
 class _Client(httpx.AsyncClient):
-    """Puts the `http_rules` below the official client."""
+    """The HTTP client for the SDK, with the retry and redirect rules of `http_rules`."""
 
     entry: Entry
 
@@ -64,13 +69,14 @@ class HttpA2aAgent(A2aAgent):
         self._entry = entry
         self._mask = mask
         self._url = urlsplit(entry.url)
-        self._known: AgentCard | None = None
+        self._cached_card: AgentCard | None = None
 
     async def run(self) -> None:
-        """Hold the pool of connections, and ask for the card until it comes."""
+        """Keep the connection pool open until cancelled, and fetch the card with backoff until that succeeds."""
         try:
             self._http = _Client(**client_options(httpx, self._entry))
-        except (ValueError, ImportError, OSError, httpx.InvalidURL) as error:  # of the environment's proxy or CA file
+        # A bad proxy or CA file in the environment.
+        except (ValueError, ImportError, OSError, httpx.InvalidURL) as error:
             self.set_failure(self._mask(str(error)))
             self.set_tools([])
             return
@@ -79,29 +85,32 @@ class HttpA2aAgent(A2aAgent):
             async for _ in Attempts(_PAUSE_S, _MAX_RETRY_DELAY_S):
                 with suppress(Refused):
                     await self._card()
-                self.set_tools([])
+                self.set_tools([])  # marks the agent as started
                 if not self.failure:
                     await asyncio.Event().wait()
 
     def as_rpc_error(self, error: BaseException, method: str) -> RpcError:
-        """Mask the error, since those of the client quote the URL."""
-        if isinstance(error, A2AClientError | Refused) or not isinstance(error, A2AError | RpcError):
-            self._known = None  # the server may come back with another card
-        if isinstance(error, A2AClientError) or not isinstance(error, A2AError | RpcError):
+        """Convert an exception for the caller, and redact it, since the client's errors quote the URL."""
+        is_transport_failure = isinstance(error, A2AClientError) or not isinstance(error, A2AError | RpcError)
+        if is_transport_failure or isinstance(error, Refused):
+            self._cached_card = None  # the server may come back with another card
+        if is_transport_failure:
             error = Interrupted(f"the request to the agent {self.name!r} has failed: {error}")
         made = super().as_rpc_error(error, method)
-        made.message, made.data = self._mask(made.message), self._mask(made.data)
+        made.message = self._mask(made.message)
+        made.data = self._mask(made.data)
         return made
 
     async def _card(self) -> AgentCard:
+        """Fetch and cache the card, with its interfaces rewritten to the entry's origin. Raises Refused."""
         if self._http is None:
             raise Refused(rpc.INTERNAL_ERROR, f"the agent {self.name!r} cannot start: {self.failure}")
         url = self._url._replace(path=self._url.path.removesuffix(_CARD_PATH).rstrip("/") + _CARD_PATH)
         try:
             response = await wait_for(self._http.get(url.geturl()), self._entry.start_timeout or START_TIMEOUT_S)
             if not response.is_success:
-                said = rpc.salvage(response.content).get("error")
-                raise ValueError(http_rules.describe(response.status_code) + (f": {said!s:.200}" if said else ""))
+                detail = rpc.salvage(response.content).get("error")
+                raise ValueError(http_rules.describe(response.status_code) + (f": {detail!s:.200}" if detail else ""))
             card = parse_agent_card(rpc.decode(response.content))
             for interface in card.supported_interfaces:
                 named = urlsplit(interface.url)
@@ -110,7 +119,7 @@ class HttpA2aAgent(A2aAgent):
             self.set_failure(self._mask(f"its card cannot be read: {str(error) or type(error).__name__}"))
             raise Refused(rpc.INTERNAL_ERROR, f"the agent {self.name!r} cannot start: {self.failure}") from None
         self.set_failure("")
-        self._known = card
+        self._cached_card = card
         return card
 
     def _card_json(self, original: AgentCard) -> Any:
@@ -120,11 +129,12 @@ class HttpA2aAgent(A2aAgent):
         return self._mask.card(super()._card_json(card))
 
     def _handle(self, handler_name: str, request: Any, context: Any) -> Any:
+        """Forward a request to the server, by the client's method that matches the handler's."""
         extensions = ",".join(sorted(context.requested_extensions))
         onward = ClientCallContext(service_parameters={HTTP_EXTENSION_HEADER: extensions} if extensions else None)
-        if handler_name in _STREAMS:
-            return self._stream(_STREAMS[handler_name], request, onward)
-        return self._in_time(self._request(handler_name.removeprefix("on_"), request, onward))
+        if handler_name in _STREAMING_CLIENT_METHODS:
+            return self._stream(_STREAMING_CLIENT_METHODS[handler_name], request, onward)
+        return self._with_timeout(self._request(handler_name.removeprefix("on_"), request, onward))
 
     async def _request(self, name: str, request: Any, context: ClientCallContext) -> Any:
         client = await self._client(streaming=False)
@@ -133,18 +143,23 @@ class HttpA2aAgent(A2aAgent):
         return await getattr(client, name)(request, context=context)
 
     async def _stream(self, name: str, request: Any, context: ClientCallContext) -> AsyncIterator[Any]:
-        """Yield the events. If they end before the task, follow it anew, which begins with all that it has by then."""
-        streams = (self._known or await self._card()).capabilities.streaming
+        """Yield a task's events, and resubscribe if the stream ends before the task does.
+
+        A new subscription begins with the task's full current state.
+        """
+        streams = (self._cached_card or await self._card()).capabilities.streaming
         client = await self._client(streaming=True)
         task_id = ""
         is_running = True
         failed_at = None
         events = getattr(client, name)(request, context=context)
+
         while True:
             try:
                 async with aclosing(events):
-                    while (event := await self._in_time(anext(events, None))) is not None:
-                        failed_at, payload = None, _payload(event)
+                    while (event := await self._with_timeout(anext(events, None))) is not None:
+                        failed_at = None
+                        payload = _payload(event)
                         task_id = payload.id if isinstance(payload, Task) else payload.task_id
                         if not event.HasField("artifact_update"):
                             is_running = not event.HasField("message") and payload.status.state in _RUNNING
@@ -153,20 +168,22 @@ class HttpA2aAgent(A2aAgent):
                     return
                 failure: Exception = Interrupted("the server's stream has ended before its task")
             except (A2AClientError, Refused) as error:
-                if not (task_id and _is_passing(error)):
+                if not (task_id and _is_transient(error)):
                     raise
                 failure = rpc.after_running(error) if isinstance(error, Refused) else error
-            if clock.monotonic() - (failed_at := failed_at or clock.monotonic()) > _RESUME_S:
+
+            failed_at = failed_at or clock.monotonic()
+            if clock.monotonic() - failed_at > _RESUME_S:
                 raise failure
             await asyncio.sleep(_PAUSE_S)
-            events = _rest_of(client, task_id, context)
+            events = _resubscribe(client, task_id, context)
 
     async def _client(self, *, streaming: bool) -> Any:
         bindings = ["JSONRPC", "HTTP+JSON"]
         config = ClientConfig(streaming=streaming, httpx_client=self._http, supported_protocol_bindings=bindings)
-        return ClientFactory(config).create(self._known or await self._card())
+        return ClientFactory(config).create(self._cached_card or await self._card())
 
-    async def _in_time(self, work: Awaitable[Any]) -> Any:
+    async def _with_timeout(self, work: Awaitable[Any]) -> Any:
         if (seconds := self._entry.timeout) is None:
             return await work
         try:
@@ -175,7 +192,8 @@ class HttpA2aAgent(A2aAgent):
             raise rpc.TimedOut(self.name, seconds) from None
 
 
-async def _rest_of(client: Any, task_id: str, context: ClientCallContext) -> AsyncIterator[Any]:
+async def _resubscribe(client: Any, task_id: str, context: ClientCallContext) -> AsyncIterator[Any]:
+    """Yield a task's further events, or only its current state if the server rejects the subscription."""
     try:
         async with aclosing(client.subscribe(SubscribeToTaskRequest(id=task_id), context=context)) as events:
             async for event in events:
@@ -187,10 +205,10 @@ async def _rest_of(client: Any, task_id: str, context: ClientCallContext) -> Asy
             raise Interrupted("the stream was cut, and the server cannot go on with it") from None
 
 
-def _is_passing(error: Exception) -> bool:
+def _is_transient(error: Exception) -> bool:
     if isinstance(cause := error.__cause__, httpx.HTTPStatusError):
-        return cause.response.status_code in http_rules.PASSING
-    return isinstance(error, Refused) or isinstance(cause, http_rules.cuts(httpx))
+        return cause.response.status_code in http_rules.TRANSIENT_STATUSES
+    return isinstance(error, Refused) or isinstance(cause, http_rules.connection_errors(httpx))
 
 
 def _payload(event: Any) -> Any:

@@ -1,6 +1,8 @@
-"""Which redirects are followed and which failures are retried, for MCP and A2A alike.
+"""The retry and redirect policy for HTTP requests to MCP and A2A servers.
 
-Their SDKs use `httpx2` and `httpx`, which have one interface. So the caller names its `library`.
+A tool call must not run twice, and an entry's credentials must not reach another origin. `send` therefore retries and
+follows redirects itself, for `Endpoint` and `HttpA2aAgent`. Their SDKs use `httpx2` and `httpx`, which have the same
+interface, so the caller passes its module as `library`.
 """
 
 from __future__ import annotations
@@ -14,13 +16,14 @@ from peercore.agents.rpc import Refused
 from peercore.base.attempts import Attempts
 from peercore.mesh.servers.config import Entry
 
-PASSING = (408, 429, 502, 503, 504)
+TRANSIENT_STATUSES = (408, 429, 502, 503, 504)
 _MAX_REDIRECTS = 5
 _MAX_KNOWN_REDIRECTS = 100
 _FIRST_DELAY_S = 0.25
 _MAX_DELAY_S = 4.0
-_RETRY_S, _INSIST_S = 2.0, 15.0  # the limits for the sum of the delays
-_HARMLESS = (
+_RETRY_S = 2.0  # limits the sum of the delays between attempts
+_LONG_RETRY_S = 15.0  # the same limit with `keeps_retrying`
+_IDEMPOTENT_METHODS = (
     *("initialize", "ping", "server/discover", "logging/setLevel", "subscriptions/listen"),
     *("tools/list", "prompts/list", "resources/list", "resources/templates/list"),
     *("resources/subscribe", "resources/unsubscribe"),
@@ -28,12 +31,12 @@ _HARMLESS = (
 )
 
 
-def is_harmless(message: dict[str, Any]) -> bool:
-    """Return whether a request does no work, so that the server is the same after two as after one."""
-    return message.get("method") in _HARMLESS
+def is_idempotent(message: dict[str, Any]) -> bool:
+    """Return whether sending a request twice has the same effect as sending it once."""
+    return message.get("method") in _IDEMPOTENT_METHODS
 
 
-def cuts(library: Any) -> tuple[type[Exception], ...]:
+def connection_errors(library: Any) -> tuple[type[Exception], ...]:
     """Return the errors of a connection that has broken, or could not be made."""
     return library.NetworkError, library.RemoteProtocolError, library.ConnectTimeout
 
@@ -47,41 +50,40 @@ def within_origin(url: Any, reference: str) -> Any:
 
 
 async def send(
-    library: Any, send_once: Callable[[Any], Awaitable[Any]], request: Any, entry: Entry, insists: bool = False
+    library: Any, send_once: Callable[[Any], Awaitable[Any]], request: Any, entry: Entry, keeps_retrying: bool = False
 ) -> Any:
-    """Return the last response to a request. Raises Refused, ValueError and the library's errors.
+    """Send a request with retries, and return the last response. Raises Refused, ValueError and the library's errors.
 
-    Only status 429 shows that a request has not run: a proxy gives 503 also when it loses the server during one.
-    With `insists` any passing failure is retried, and for longer. That is for what a running request depends on.
-    A 301 or 302 may also follow the work. So a call obeys it only if it changes a final slash, or is known: a
-    request that does no work, such as the handshake, was redirected between the same paths.
+    A non-idempotent request is retried only after status 429, which proves that it has not run. A 503 does not, since
+    a proxy also returns it when it loses the server during a request. With `keeps_retrying`, every transient failure is
+    retried, and for longer. Use it for requests that a running call depends on.
     """
 
     def may_repeat() -> bool:
-        return insists or request.method == "GET" or is_harmless(rpc.salvage(request.content))
+        return keeps_retrying or request.method == "GET" or is_idempotent(rpc.salvage(request.content))
 
     request.headers.update(entry.own_headers())
     attempts = Attempts(_FIRST_DELAY_S, _MAX_DELAY_S)
-    left = _INSIST_S if insists else _RETRY_S
+    budget_s = _LONG_RETRY_S if keeps_retrying else _RETRY_S
     while True:
         delay = attempts.next_delay()
         try:
             response = await _follow_redirects(send_once, request, entry.redirects, may_repeat)
         except (library.ConnectError, library.ConnectTimeout) as error:
-            if delay > left or not insists:  # the caller may have another provider
+            if delay > budget_s or not keeps_retrying:  # the caller may have another provider
                 raise Refused(rpc.INTERNAL_ERROR, f"cannot connect to the server: {error!r}") from None
-        except cuts(library):
-            if delay > left or not may_repeat():
+        except connection_errors(library):
+            if delay > budget_s or not may_repeat():
                 raise
         else:
-            if response.status_code not in PASSING:
+            if response.status_code not in TRANSIENT_STATUSES:
                 return response
-            if (asked := response.headers.get("retry-after", "")).isdecimal():
-                delay = max(delay, float(asked))
-            if delay > left or not (response.status_code == 429 or may_repeat()):
+            if (retry_after := response.headers.get("retry-after", "")).isdecimal():
+                delay = max(delay, float(retry_after))
+            if delay > budget_s or not (response.status_code == 429 or may_repeat()):
                 return response
             await response.aclose()
-        left -= delay
+        budget_s -= delay
         await asyncio.sleep(delay)
 
 
@@ -91,18 +93,27 @@ async def _follow_redirects(
     known: set[tuple[str, str]],
     may_repeat: Callable[[], bool],
 ) -> Any:
+    """Send a request, and follow the safe redirects within its origin.
+
+    A server may send 301 or 302 after it has done the work. A non-idempotent POST therefore follows these only if
+    they change just a trailing slash, or are `known`: an idempotent request, such as the handshake, was redirected
+    between the same paths.
+    """
     for _ in range(_MAX_REDIRECTS):
         response = await send_once(request)
         has_run = response.status_code == 303 and request.method != "GET"
         if has_run or not response.has_redirect_location:
             return response
+
         old = request.url.path
         new = request.url.join(response.headers["location"]).path
+        changes_only_slash = new == f"{old}/" or old == f"{new}/"
         if request.method != "POST" or may_repeat():
             if len(known) < _MAX_KNOWN_REDIRECTS:
                 known.add((old, new))
-        elif response.status_code < 303 and (old, new) not in known and new != f"{old}/" and old != f"{new}/":
+        elif response.status_code < 303 and (old, new) not in known and not changes_only_slash:
             return response
+
         await response.aclose()
         request.url = within_origin(request.url, response.headers["location"])
         response.cookies.set_cookie_header(request)

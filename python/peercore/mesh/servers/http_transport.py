@@ -1,4 +1,8 @@
-"""How the MCP and A2A clients connect. As in `http_rules`, the caller names its `library`."""
+"""Configures the HTTP clients for MCP and A2A servers: timeouts, proxies and TCP keepalive.
+
+A tool call may take any time, so there is no read timeout, and TCP keepalive detects a dead machine instead. The two
+SDKs use `httpx2` and `httpx`, so the caller passes its module as `library`.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +18,10 @@ from peercore.transports.web_proxy import is_excluded
 
 _CONNECT_TIMEOUT_S = 10.0
 _KEEP_ALIVE = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_USER_TIMEOUT: 120_000}
-"""A call may take any time, so only these probes tell a slow server from a machine that has vanished.
+"""The TCP options for keepalive: the first probe after 60 s, then one every 10 s, and failure after 120 s.
 
-The timeout, in milliseconds, also ends the wait for a request to be acknowledged, during which no probes are sent.
+TCP_USER_TIMEOUT is in milliseconds. It also limits the wait for sent data to be acknowledged, during which no probes
+are sent.
 """
 
 
@@ -33,21 +38,22 @@ def client_options(library: Any, entry: Entry) -> dict[str, Any]:
 
 
 def _transport(library: Any, url: str, limits: Any) -> Any:
-    """Return None to let the client take its proxy from the environment."""
+    """Return a transport with the right proxy, or None if the client can take its proxy from the environment."""
     if _skips_proxy(library, url):
         return library.AsyncHTTPTransport(limits=limits)
     proxies = getproxies()
     if re.search(r"\[|:\w*:", proxies.get("no", "")):  # httpx raises for [::1] or fd00::/8 in NO_PROXY
         proxy = proxies.get(url.partition(":")[0].lower()) or proxies.get("all")
-        return library.AsyncHTTPTransport(
-            limits=limits, proxy=f"http://{proxy}" if proxy and "://" not in proxy else proxy
-        )
+        if proxy and "://" not in proxy:
+            proxy = f"http://{proxy}"
+        return library.AsyncHTTPTransport(limits=limits, proxy=proxy)
     return None
 
 
 def _skips_proxy(library: Any, text: str) -> bool:
+    """Return whether peercore's proxy rules exempt a URL from the proxy."""
     with suppress(ValueError, library.InvalidURL):  # the first request reports a malformed URL
-        url = library.URL(text)  # which takes more in a password or a path than our parser does
+        url = library.URL(text)  # it accepts more characters in a password or a path than `parse_url` does
         return is_excluded(parse_url(f"{url.scheme}://{url.netloc.decode()}"))
     return False
 
@@ -57,6 +63,7 @@ async def _watch_connections(request: Any) -> None:
 
 
 async def _keep_alive(event: str, details: dict[str, Any]) -> None:
+    """Enable TCP keepalive on each new socket. This is a callback for httpx's ``trace`` extension."""
     if event.endswith(".connect_tcp.complete") and (connection := details["return_value"].get_extra_info("socket")):
         with suppress(OSError):  # it is closed already, which the request will notice
             for option, value in _KEEP_ALIVE.items():

@@ -1,4 +1,8 @@
-"""The messages of a connection that several tasks produce."""
+"""The queue behind `messages()` of `Guarded` and `HttpConnection`.
+
+Several tasks and timers produce a connection's messages, and a timer cannot wait for room in a bounded queue. `put`
+therefore never blocks. The producers that can wait apply backpressure by awaiting `drain`.
+"""
 
 from __future__ import annotations
 
@@ -12,22 +16,22 @@ from peercore.agents.rpc import RpcError
 
 
 class Outputs:
-    """A queue for one reader. It never refuses a message, and stays short because producers await `drain`."""
+    """An unbounded queue of messages with many producers and one reader."""
 
     def __init__(self) -> None:
-        self._queue: asyncio.Queue[Output | None] = asyncio.Queue()
-        self._has_room = asyncio.Event()
+        self._queue: asyncio.Queue[Output | None] = asyncio.Queue()  # None marks the end
+        self._has_room = asyncio.Event()  # set while the queue is empty, and after the end
         self._has_ended = False
         self._has_room.set()
 
     def put(self, output: Output) -> None:
-        """Add a message."""
+        """Queue a message. After `end`, it is dropped."""
         if not self._has_ended:
             self._queue.put_nowait(output)
             self._has_room.clear()
 
     def fail(self, request_id: Any, error: RpcError) -> None:
-        """Respond in the server's place."""
+        """Queue an error response to a request, in place of the server's response."""
         self.put(Output(rpc.error_response(request_id, error)))
 
     def end(self) -> None:

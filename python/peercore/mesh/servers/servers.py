@@ -1,4 +1,8 @@
-"""Keeps a member's agents in step with its configuration files."""
+"""Keeps a member's agents in sync with its configuration files.
+
+Users edit these files while the member runs. `Servers` polls each loaded file, and restarts only the agents whose
+entries have changed. If a file becomes invalid, its servers keep running, unless a readable file now forbids them.
+"""
 
 from __future__ import annotations
 
@@ -31,42 +35,46 @@ _POLL_S = 1.0
 
 
 @dataclass
-class _File:
+class _ConfigFile:
+    """The state of one loaded configuration file."""
+
     path: Path
-    served: dict[str, Entry] = field(default_factory=dict)
+    served: dict[str, Entry] = field(default_factory=dict)  # the registered entries, by agent name
+    # These two hold what was logged last time, so that each problem is logged once.
     left_out: dict[str, str] = field(default_factory=dict)
     warnings: set[tuple[str, str]] = field(default_factory=set)
     reading: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class Servers:
-    """The part of a `Mesh` behind `load_config`."""
+    """Implements `Mesh.load_config`. The mesh starts and stops it."""
 
     def __init__(self, agents: MeshAgents, members: MemberList) -> None:
         self._agents = agents
         self._members = members
-        self._files: dict[Path, _File] = {}
+        self._files: dict[Path, _ConfigFile] = {}
         self._following = TaskGroup()
         self._is_running = False
 
     async def start(self) -> None:
-        """Follow the files that have been loaded."""
+        """Start polling the files that have been loaded."""
         self._is_running = True
         for file in self._files.values():
             file.reading = asyncio.Lock()
             self._following.spawn(self._follow(file))
 
     async def stop(self) -> None:
-        """Stop reading the files. The agents end with all others."""
+        """Stop polling. The agents keep running until the member withdraws all of its agents."""
         self._is_running = False
         await self._following.stop()
 
     async def load_config(self, path: str | os.PathLike[str]) -> list[str]:
-        """As `Mesh.load_config`."""
+        """Load or reload a file, and return the names of its agents. Raises OSError, ValueError."""
         absolute = _absolute(path)
         if (file := self._files.get(absolute)) is None:
             config = await asyncio.to_thread(read_config, absolute)
-            file = self._files.setdefault(absolute, new := _File(absolute))
+            new = _ConfigFile(absolute)
+            file = self._files.setdefault(absolute, new)  # a concurrent call may have loaded it meanwhile
             self._apply(file, *config)
             if self._is_running and file is new:
                 self._following.spawn(self._follow(file))
@@ -75,14 +83,17 @@ class Servers:
         await self._agents.host.settled()
         return list(file.served)
 
-    async def _reload(self, file: _File) -> None:
+    async def _reload(self, file: _ConfigFile) -> None:
         async with file.reading:
             self._apply(file, *await asyncio.to_thread(read_config, file.path))
 
-    async def _follow(self, file: _File) -> None:
-        """Compare contents and not times, which also notices an envFile, a new link and a restored copy."""
+    async def _follow(self, file: _ConfigFile) -> None:
+        """Reload a file every second.
+
+        Comparing entries instead of modification times also detects a changed envFile, symlink or restored backup.
+        """
         problem = ""
-        if file.path.is_fifo():  # which can be read only once
+        if file.path.is_fifo():  # a pipe can be read only once
             return
         while True:
             await asyncio.sleep(_POLL_S)
@@ -94,22 +105,24 @@ class Servers:
                     logger.error("The configuration is refused, and the servers go on as before: %s", error)
                 problem = str(error)
                 with suppress(OSError, ValueError):
-                    await self._obey_readable(file)
+                    await self._apply_readable_restrictions(file)
 
-    async def _obey_readable(self, file: _File) -> None:
+    async def _apply_readable_restrictions(self, file: _ConfigFile) -> None:
         """Stop what the readable files no longer allow. Start nothing, since an unreadable one may forbid it."""
         async with file.reading:
             entries, _ = await asyncio.to_thread(read_config, file.path, skips_unreadable=True)
+            # Keep the denials that came from the unreadable file, or their absence would look like a change.
             for name in entries.keys() & file.served.keys():
                 entries[name].denied_tools |= file.served[name].denied_tools
             self._withdraw_changed(file, entries)
 
-    def _withdraw_changed(self, file: _File, entries: dict[str, Entry]) -> None:
+    def _withdraw_changed(self, file: _ConfigFile, entries: dict[str, Entry]) -> None:
         for name in [name for name, entry in file.served.items() if entries.get(name) != entry]:
             del file.served[name]
             self._agents.unregister_agent(name)
 
-    def _apply(self, file: _File, entries: dict[str, Entry], left_out: dict[str, str]) -> None:
+    def _apply(self, file: _ConfigFile, entries: dict[str, Entry], left_out: dict[str, str]) -> None:
+        """Make the registered agents match `entries`, and log the problems that are new."""
         self._withdraw_changed(file, entries)
         for name in [name for name in entries if name not in file.served]:
             try:
@@ -117,6 +130,7 @@ class Servers:
                 file.served[name] = entries[name]
             except (ImportError, ValueError) as cause:
                 left_out[name] = str(cause)
+
         for name, reason in sorted(left_out.items() - file.left_out.items()):
             logger.warning("The entry %r of %s is left out: %s", name, file.path, printable(reason))
         warnings = {(name, each) for name, entry in entries.items() for each in entry.warnings}
@@ -126,14 +140,19 @@ class Servers:
         file.warnings = warnings
 
     def _register(self, name: str, entry: Entry) -> None:
+        """Create and register the agent for an entry. Raises ImportError, ValueError."""
         if name in self._agents.list_agents():
             raise ValueError("this member has another agent of that name")
+
         mask = Mask(entry.secrets).keeping_program(entry.program)
         if entry.url:
             mask.cover_http_logs()
         if entry.url and entry.allow is None:
+            # The URL may be a gateway of this same mesh, whose permissions every member could then use. This header
+            # lets such a gateway recognize and reject the request.
             salt = randomness.token(8).hex()  # the mesh's id is known only once the member has joined
             entry.own_headers = lambda: {MARK_HEADER: mark_of(self._agents.mesh_id, salt)}
+
         if entry.type == "a2a":
             from peercore.mesh.servers.http_a2a import HttpA2aAgent
 
@@ -150,6 +169,7 @@ def _absolute(path: str | os.PathLike[str]) -> Path:
 
 
 def _mcp_agent(name: str, entry: Entry, mask: Mask, withdrawals: set[asyncio.Task[Any]]) -> Agent:
+    """Return the agent for an MCP entry. Its processes start only after the tasks in `withdrawals` have finished."""
     if entry.url:
         from peercore.mesh.servers.http_mcp import HttpConnection
     schemas: dict[str, Any] = {}
@@ -163,7 +183,7 @@ def _mcp_agent(name: str, entry: Entry, mask: Mask, withdrawals: set[asyncio.Tas
     async def connect() -> Connection:
         try:
             inner = HttpConnection(entry, schemas) if entry.url else await start_process()
-        except (OSError, ValueError, ImportError) as error:  # the last two come of an unusable proxy variable
+        except (OSError, ValueError, ImportError) as error:  # the last two come from an invalid proxy setting
             raise OSError(mask(str(error))) from None
         return Guarded(name, inner, entry, mask) if is_guarded else inner
 

@@ -1,4 +1,9 @@
-"""One process of a server for all calls and sessions, in both protocol versions."""
+"""Serves all sessions of an MCP server from one process, for entries with ``"shared": true``.
+
+`StdioAgent` starts a process for each session, which does not suit a server that can run only once. `SharedAgent`
+instead forwards each session's requests to the process that serves calls. It emulates the state of a session itself:
+the handshake, subscriptions and progress tokens, in both the handshake and the stateless versions of MCP.
+"""
 
 from __future__ import annotations
 
@@ -22,29 +27,37 @@ from peercore.base import randomness
 
 Json = dict[str, Any]
 
-_MAX_NOTIFICATIONS = _MAX_SUBSCRIPTIONS = 1000
+_MAX_NOTIFICATIONS = 1000
+_MAX_SUBSCRIPTIONS = 1000
 _UPDATED = "notifications/resources/updated"
 _URIS = "resourceSubscriptions"
-_FLAGS = {method: f"{kind}ListChanged" for method, kind in LIST_CHANGES.items()}
+# Maps each list_changed notification to the flag with which a client subscribes to it.
+_FILTER_FLAGS = {method: f"{kind}ListChanged" for method, kind in LIST_CHANGES.items()}
 
 
-class _Client:
+class _Subscriber:
     """The notifications of one session. A client that does not read loses them, and delays no other."""
 
     def __init__(self) -> None:
         self.queue: asyncio.Queue[Json] = asyncio.Queue(_MAX_NOTIFICATIONS)
         self.filters: dict[Any, Json] = {None: {_URIS: []}}
-        """What it wants, by the id of its ``subscriptions/listen``. None stands for a session with a handshake."""
+        """The subscriptions, by the id of their ``subscriptions/listen``.
+
+        A session with a handshake uses the key None.
+        """
 
     def notify(self, method: str, params: Json, listen_id: Any = None) -> None:
+        """Queue a notification, or drop it if the queue is full."""
         if listen_id is not None:
             params = params | {"_meta": {SUBSCRIPTION_ID: listen_id}}
         with suppress(asyncio.QueueFull):
             self.queue.put_nowait({"jsonrpc": "2.0", "method": method, "params": params})
 
     def offer(self, method: str, params: Json) -> None:
+        """Queue a change notification once for each subscription that matches it."""
         for listen_id, wanted in self.filters.items():
-            if params.get("uri") in wanted[_URIS] if method == _UPDATED else wanted.get(_FLAGS[method]):
+            is_wanted = params.get("uri") in wanted[_URIS] if method == _UPDATED else wanted.get(_FILTER_FLAGS[method])
+            if is_wanted:
                 self.notify(method, params, listen_id)
 
     async def send_to(self, session: Session) -> None:
@@ -55,15 +68,15 @@ class _Client:
 
 
 class SharedAgent(StdioAgent):
-    """Turns the requests of sessions into calls. The server cannot ask anything back, since it sees only one client."""
+    """Turns the requests of sessions into calls. The server sees one client, so it cannot send requests to callers."""
 
     def __init__(self, name: str, connect: Connect, roots: Roots, **options: Any) -> None:
         super().__init__(name, connect, roots, **options)
-        self._clients: set[_Client] = set()
-        self._progress: dict[str, tuple[_Client, Any]] = {}  # by our token, since those of clients are not unique
+        self._clients: set[_Subscriber] = set()
+        self._progress: dict[str, tuple[_Subscriber, Any]] = {}  # our progress token -> the client and its token
 
     async def call(self, method: str, params: Any) -> Any:
-        """Send a request without the caller's capabilities."""
+        """Send a request without the caller's capabilities, for which `StdioAgent` would start a second process."""
         match params:
             case {"_meta": dict(meta)} if meta.get(CLIENT_CAPABILITIES):
                 meta[CLIENT_CAPABILITIES] = {}
@@ -71,7 +84,7 @@ class SharedAgent(StdioAgent):
 
     async def serve(self, session: Session) -> None:
         """Respond to a session, which outlives restarts of the server."""
-        self._clients.add(client := _Client())
+        self._clients.add(client := _Subscriber())
         sending = asyncio.create_task(client.send_to(session))
         try:
             await self._serve_requests(session, partial(self._respond, client))
@@ -79,11 +92,12 @@ class SharedAgent(StdioAgent):
             self._clients.remove(client)
             sending.cancel()
 
-    async def _respond(self, client: _Client, request_id: Any, method: str, params: Any) -> Any:
+    async def _respond(self, client: _Subscriber, request_id: Any, method: str, params: Any) -> Any:
+        """Return the result of a session's request. Requests that would affect other sessions are handled here."""
         match method, params:
             case "initialize", {"protocolVersion": version}:
                 greeting = await (await self._running_shared()).greeting()
-                client.filters[None] |= dict.fromkeys(_FLAGS.values(), True)
+                client.filters[None] |= dict.fromkeys(_FILTER_FLAGS.values(), True)
                 return greeting | ({"protocolVersion": version} if version in HANDSHAKE_VERSIONS else {})
             case "ping" | "logging/setLevel", _:
                 return {}
@@ -99,7 +113,8 @@ class SharedAgent(StdioAgent):
                 return await self._call_with_progress(client, method, params)
         return await self.call(method, {} if params is None else params)
 
-    async def _call_with_progress(self, client: _Client, method: str, params: Json) -> Any:
+    async def _call_with_progress(self, client: _Subscriber, method: str, params: Json) -> Any:
+        """Make a call with a new progress token, since different clients may choose the same one."""
         token = randomness.token(8).hex()
         self._progress[token] = client, params["_meta"]["progressToken"]
         params["_meta"]["progressToken"] = token
@@ -110,10 +125,12 @@ class SharedAgent(StdioAgent):
         await client.queue.join()  # a client ignores progress that follows the result
         return result
 
-    async def _listen(self, client: _Client, request_id: Any, wanted: Json) -> None:
-        granted: Json = {flag: True for flag in _FLAGS.values() if wanted.get(flag)}
+    async def _listen(self, client: _Subscriber, request_id: Any, wanted: Json) -> None:
+        """Serve a ``subscriptions/listen`` request, which runs until the client cancels it."""
+        granted: Json = {flag: True for flag in _FILTER_FLAGS.values() if wanted.get(flag)}
         granted[_URIS] = []
-        for uri in wanted[_URIS][:_MAX_SUBSCRIPTIONS] if isinstance(wanted.get(_URIS), list) else ():
+        uris = wanted[_URIS][:_MAX_SUBSCRIPTIONS] if isinstance(wanted.get(_URIS), list) else ()
+        for uri in uris:
             with suppress(RpcError):
                 await self._subscribe(granted[_URIS], str(uri))
         client.notify(ACKNOWLEDGED, {"notifications": granted}, request_id)
@@ -124,6 +141,7 @@ class SharedAgent(StdioAgent):
             client.filters.pop(request_id, None)
 
     async def _subscribe(self, uris: list[str], uri: str) -> Json:
+        """Subscribe to a resource on the server, and add it to a client's `uris`."""
         if len(uris) >= _MAX_SUBSCRIPTIONS:
             raise Refused(rpc.INVALID_REQUEST, f"a session may subscribe to {_MAX_SUBSCRIPTIONS} resources")
         await self.call("resources/subscribe", {"uri": uri})
@@ -135,19 +153,21 @@ class SharedAgent(StdioAgent):
         return {uri for client in self._clients for wanted in client.filters.values() for uri in wanted[_URIS]}
 
     async def _follow_tools(self, client: StdioClient) -> None:
-        """Give a new process the subscriptions of its predecessor first."""
+        """Restore the subscriptions on a new process, and then poll its tools as usual."""
         client.on_notification = self._on_notification
         for uri in self._subscribed():
             with suppress(RpcError):
                 await client.request("resources/subscribe", {"uri": uri})
-        for news in changes(LISTS, self._subscribed()) if self.started.is_set() else ():
-            self._on_notification(news["method"], news["params"])
+        if self.started.is_set():  # this is a restart, during which anything may have changed
+            for notification in changes(LISTS, self._subscribed()):
+                self._on_notification(notification["method"], notification["params"])
         await super()._follow_tools(client)
 
     def _on_notification(self, method: str, params: Json) -> None:
         if method == "notifications/progress":
             if owner := self._progress.get(str(params.get("progressToken"))):
-                owner[0].notify(method, params | {"progressToken": owner[1]})
-        elif method == _UPDATED or method in _FLAGS:
+                client, client_token = owner
+                client.notify(method, params | {"progressToken": client_token})
+        elif method == _UPDATED or method in _FILTER_FLAGS:
             for client in self._clients:
                 client.offer(method, params)

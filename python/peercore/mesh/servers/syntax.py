@@ -1,4 +1,8 @@
-"""JSON with comments, and files of variables. Errors name the line and quote nothing, since it may hold a secret."""
+"""Parsers for JSON with comments and for ``.env`` files, which config.py reads.
+
+MCP hosts accept comments and trailing commas, but the `json` module does not. They are replaced by spaces before
+parsing, which preserves line and column numbers. Errors name a line but never quote it, since it may hold a secret.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +11,12 @@ import re
 from typing import Any
 
 _STRING = r'("(?:[^"\\\n]|\\.)*")'
+# Both patterns match strings first, as group 1, so that the contents of a string are left alone.
 _COMMENT = re.compile(_STRING + r"|//.*|/\*[\s\S]*?\*/|[^\S\n ]")  # the last is a no-break space from a web page
 _TRAILING_COMMA = re.compile(_STRING + r"|,(?=\s*[\]}])")
+# Matches a blank line, a comment, or `[export] NAME=VALUE`. The value is in one of these groups: `double` and
+# `single` are quoted with escapes, `literal` is quoted without any, `nested` contains its own kind of quote, and
+# `bare` is unquoted.
 _ENV_LINE = re.compile(
     r"""[^\S\n]* (?: (?:export[^\S\n]+)? '?(?P<name>[\w.-]+)'? (?: [^\S\n]* (?: = | :(?=[^\S\n]) ) (?P<value>
             [^\S\n]* (?: "(?P<double>(?:[^"\\]|\\[\s\S])*)"
@@ -23,7 +31,7 @@ _ESCAPES = {"n": "\n", "r": "\r", '"': '"', "\\": "\\"}
 
 
 class Document:
-    """The `value` of JSON that may have comments and trailing commas. Raises ValueError."""
+    """Parses JSON with comments and trailing commas into the attribute `value`. Raises ValueError."""
 
     def __init__(self, text: str) -> None:
         for pattern in (_COMMENT, _TRAILING_COMMA):
@@ -37,16 +45,17 @@ class Document:
             raise ValueError("line 1: the JSON is nested too deeply") from None
 
     def error(self, problem: str, *keys: str) -> ValueError:
-        """Return an error with the line of a member, which is given by the keys that lead to it."""
+        """Return an error that names the line of a setting. The path `keys` is located by a simple text search."""
         position = 0
         for key in keys:
             pattern = re.compile(re.escape(json.dumps(key, ensure_ascii=False)) + r"\s*:")
-            position = found.end() if (found := pattern.search(self._text, position)) else position
+            if found := pattern.search(self._text, position):
+                position = found.end()
         return ValueError(f"line {_line_at(self._text, position)}: {problem}")
 
 
 class _Number(float):
-    """Keeps its spelling, so that the version 3.10 does not reach a server as 3.1."""
+    """A float that keeps its spelling, so that the version 3.10 does not reach a server as 3.1."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -71,12 +80,19 @@ def read_variables(text: str) -> tuple[dict[str, str], list[int]]:
             skipped.append(number)
         elif line["value"] is not None:
             variables[line["name"]] = value
-        end = line.end() if line else text.find("\n", position) + 1 or len(text)
-        position, number = end, number + text.count("\n", position, end)
+
+        if line:
+            end = line.end()
+        else:
+            newline = text.find("\n", position)
+            end = len(text) if newline == -1 else newline + 1
+        number += text.count("\n", position, end)
+        position = end
     return variables, skipped
 
 
 def _value_of(line: re.Match[str]) -> str:
+    """Return the value in a match of `_ENV_LINE`, without quotes, escapes or a trailing comment."""
     if line["double"]:
         return re.sub(r"\\(.)", lambda found: _ESCAPES.get(found[1], found[0]), line["double"])
     if line["single"]:
