@@ -6,6 +6,7 @@ import pytest
 from waiting import SAFETY_S, until
 
 from peercore.mesh.spaces.state import unheard
+from peercore.mesh.spaces.tools import Tools
 
 pytestmark = pytest.mark.integration
 
@@ -82,3 +83,15 @@ async def test_the_kept_keys_are_bounded_and_a_loss_is_reported(meshes, caplog):
     await until(lambda: len(heard) == 255)
     assert "misses 5 changes" in caplog.text
     assert budget == unheard.Budget()
+
+
+async def test_a_command_leaves_the_changes_for_the_first_handlers(meshes):
+    ben, _ = await returned(meshes, lambda space: space.map("m").update(set=1))
+    space_of_command = await ben._spaces.open_for_command("plan", None)
+    await Tools(space_of_command).set("note", 1)
+    await space_of_command.sync()
+
+    space = await ben.space("plan")
+    heard = listen(space)
+    await space.sync()
+    assert ("m", "set", 1, "ann") in heard

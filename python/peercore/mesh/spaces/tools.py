@@ -65,7 +65,7 @@ class Tools:
     NAMES = ("get", "set", "delete", "list", "append", "read")
 
     def __init__(self, space: Space) -> None:
-        self._open = partial(space._spaces.open, space.name, members=space.members)
+        self._open = partial(space._spaces.open_for_command, space.name, members=space.members)
 
     async def get(self, key: str, map: str = DEFAULT_MAP) -> Json:
         """Read the value of a key in a shared map. `found` is false if there is none."""
