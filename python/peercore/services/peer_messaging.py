@@ -120,6 +120,7 @@ def _pool(service: Any, peer_id: str) -> PooledConnectionManager:
             for removed in pool._pools.keys() - service.peers.keys():
                 pool.unregister_peer(removed)
         # No retries and no circuit breaker here: the caller says how often to try.
-        timeouts = {"connect_timeout": _TIMEOUT_S, "total_timeout": _TIMEOUT_S}
-        pool.register_peer(peer_id, url, max_retries=1, failure_threshold=_NEVER, **timeouts)
+        pool.register_peer(
+            peer_id, url, max_retries=1, failure_threshold=_NEVER, connect_timeout=_TIMEOUT_S, total_timeout=_TIMEOUT_S
+        )
     return pool
