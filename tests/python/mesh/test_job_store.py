@@ -329,7 +329,7 @@ async def test_one_member_takes_over_and_the_old_owner_is_fenced(shared):
     assert not await a.save(settled("x"))
     assert (await b.get(["x"]))["x"].status == "waiting"
     shared.living.add("a")
-    a._start_upkeep()
+    a._start_maintenance()
     await until(lambda: old.jobs == {"x": "lost", "y": "lost"})
 
 
@@ -644,7 +644,7 @@ async def test_round_trips(shared, postgres_server, monkeypatch, is_pooled, for_
         await asyncio.gather(*calls)
         return (line.turns - before) / 2
 
-    monkeypatch.setattr(JobStore, "_start_upkeep", lambda self: None)
+    monkeypatch.setattr(JobStore, "_start_maintenance", lambda self: None)
     monkeypatch.setattr("peercore.postgres.session._STALL_S", 60)
     with pgbouncer(postgres_server, "transaction") if is_pooled else contextlib.nullcontext(postgres_server) as server:
         async with proxy_to(f"tcp://127.0.0.1:{server.port}") as line:

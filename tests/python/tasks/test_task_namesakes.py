@@ -69,7 +69,7 @@ async def test_a_worker_warns_once_that_it_runs_a_namesake(team, caplog):
 
 
 def test_a_subclass_of_the_same_name_stands_in_without_a_warning(caplog):
-    classes.report_stand_in(type("Delete", (define("drafts"),), {"__module__": "worker"}), "drafts")
+    classes.warn_if_origin_differs(type("Delete", (define("drafts"),), {"__module__": "worker"}), "drafts")
     assert not caplog.text
 
 

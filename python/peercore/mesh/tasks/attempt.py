@@ -1,4 +1,13 @@
-"""One run of a task on a worker."""
+"""Runs one attempt of a job on a worker, and reports its progress and its outcome.
+
+Task code may raise anything, call ``sys.exit()``, exceed its timeout or ignore cancellation. The submitter must still
+get exactly one outcome, so the first call of `Attempt.end` wins, even while the code is still running.
+
+A failure that the worker's shutdown has caused must not use up a retry. Failures are therefore reported after a short
+delay. If a shutdown begins in that time, the attempt is reported as "returned", and the submitter queues the job again.
+
+`Worker` creates an `Attempt` for each "run" request, and awaits `Attempt.run` in a new asyncio task.
+"""
 
 from __future__ import annotations
 
@@ -10,24 +19,24 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.base import tracing
 from peercore.base.reused_threads import Lease, ReusedThreads
+from peercore.mesh.tasks.attempt_input import AttemptInput
 from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
 from peercore.mesh.tasks.retry_advice import RetryAdvice, advice_for
 from peercore.mesh.tasks.room import Demand
-from peercore.mesh.tasks.run import Run
 from peercore.mesh.tasks.values import Unfit
 from peercore.mesh.tasks.wire import Key, Session, encode_error, encode_exception, read_error
 
 if TYPE_CHECKING:
     from peercore.mesh.tasks.children import Children
 
-_PROGRESS_S = 0.05
-_DOUBT_S = 0.25
-"""How long a failure is kept back. A signal to all processes may end a task's child before the worker stops."""
+_PROGRESS_INTERVAL_S = 0.05
+_FAILURE_REPORT_DELAY_S = 0.25
+"""A signal to all processes may kill a task's subprocess just before the worker itself begins to shut down."""
 
 
 class EndedInChild(Exception):
-    """Has the status, the outcome and the retry advice of an attempt that is not done."""
+    """An attempt in a child process did not succeed. The arguments are its status, outcome and retry advice."""
 
 
 class Attempt:
@@ -59,7 +68,7 @@ class Attempt:
     ) -> None:
         self.key = key
         self.demand = demand
-        self.watchers = {session.peer_id: session}
+        self.watchers = {session.peer_id: session}  # the submitters that get reports; a takeover adds one
         self.status = "running"
         self.outcome = b""
         self._loop = loop
@@ -68,11 +77,13 @@ class Attempt:
         self._span: Any = None
         self.ended_at = float("inf")
         self._task: BaseTask | None = None
-        self._interrupt: Callable[[], object] | None = None
+        self._interrupt: Callable[[], object] | None = None  # stops the task's code, unless that runs in a thread
         self._progress: float | None = None
-        self._is_reporting = self._has_thread_failed = self._is_stopping = False
-        self._doubt: asyncio.TimerHandle | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._is_progress_scheduled = False
+        self._has_thread_failed = False  # a thread's exception cannot come from a signal, or stop the event loop
+        self._is_stopping = False
+        self._delayed_failure: asyncio.TimerHandle | None = None  # set while a failure waits to be reported
+        self._timeout_timer: asyncio.TimerHandle | None = None
 
     async def run(self, work: Callable[[], Awaitable[bytes]]) -> None:
         """Return when the task's code has ended, whatever it raises. `work` returns the encoded result.
@@ -87,7 +98,8 @@ class Attempt:
             if self.status == "running":
                 self.end("done", await work())
             else:
-                self._note_cause(self.status, self.outcome)
+                # The attempt was aborted before its asyncio task started.
+                self._record_error(self.status, self.outcome)
         except EndedInChild as ending:
             self.end(*ending.args)
         except Unfit as error:
@@ -95,6 +107,7 @@ class Attempt:
         except asyncio.CancelledError as error:
             cancellation = encode_exception(error)
         except BaseException as error:  # a task's sys.exit() must not end the worker
+            # Outside its own asyncio task, this coroutine is being closed, for example by the garbage collector.
             is_closing = asyncio.current_task(self._loop) is not runner
             if is_closing or (not self._has_thread_failed and is_from_signal(error)):
                 raise
@@ -112,42 +125,46 @@ class Attempt:
         self._span = None
 
     def end(self, status: str, outcome: bytes = b"", advice: RetryAdvice = None) -> None:
-        """Report the outcome, unless there is one already."""
+        """Set the outcome and report it, unless the attempt has ended already. A failure is reported after a delay."""
         if self.status == "running":
-            self.status, self.outcome, self.ended_at = status, outcome, self._loop.time()
+            self.status = status
+            self.outcome = outcome
+            self.ended_at = self._loop.time()
             if status != "done":
                 self.retry_advice = advice
-                self._note_cause(status, outcome)
+                self._record_error(status, outcome)
             if self._task is not None:
                 self._task.cancelled = status != "done"
             if status != "failed":
                 self.report(*self.watchers.values())
             elif self._is_stopping:
-                self.conclude("returned")
+                self._report_now("returned")
             else:
-                self._doubt = self._loop.call_later(_DOUBT_S, self.conclude, status, outcome)
+                self._delayed_failure = self._loop.call_later(
+                    _FAILURE_REPORT_DELAY_S, self._report_now, status, outcome
+                )
 
-    def conclude(self, status: str, outcome: bytes = b"") -> None:
-        """Report an outcome in place of one that has not been reported."""
-        if self._doubt:
-            self._doubt.cancel()
+    def _report_now(self, status: str, outcome: bytes = b"") -> None:
+        """Report this outcome at once. It replaces a failure whose report is still delayed."""
+        if self._delayed_failure:
+            self._delayed_failure.cancel()
         self.status = status
         self.outcome = outcome
-        self._doubt = None
+        self._delayed_failure = None
         self.report(*self.watchers.values())
 
     def on_worker_stopping(self) -> None:
         """Hand the job back if the attempt fails from now on, or has just failed. The stop may be the cause."""
         self._is_stopping = True
-        if self._doubt:
-            self.conclude("returned")
+        if self._delayed_failure:
+            self._report_now("returned")
 
     def fail_if_exiting(self, error: BaseException | None = None) -> None:
         """Fail at once if this attempt's code is ending the worker. See `exit_of`."""
         if self.status == "running" and not self._has_thread_failed and (error := exit_of(self, error)):
             self.ended_at = self._loop.time()
-            self.conclude("failed", encode_exception(error))
-            self._note_cause(self.status, self.outcome)
+            self._report_now("failed", encode_exception(error))
+            self._record_error(self.status, self.outcome)
 
     def abort(self, status: str = "returned", outcome: bytes = b"") -> None:
         """End the attempt now if it runs, and ask its code to stop."""
@@ -158,7 +175,9 @@ class Attempt:
 
     def report(self, *sessions: Session) -> None:
         """Send the status, the progress, the outcome and any retry advice."""
-        for session in () if self._doubt else sessions:
+        if self._delayed_failure:
+            return
+        for session in sessions:
             item: tuple[object, ...] = ("report", self.key, self.status, self._progress, self.outcome)
             if self.retry_advice is not None and session.accepts_extra_fields:
                 item += (self.retry_advice,)
@@ -167,7 +186,8 @@ class Attempt:
     async def process(self, task: BaseTask, threads: ReusedThreads) -> Any:
         """Return the result of a task that runs in this process."""
         self._start_timer()
-        self._task, task._on_progress = task, self._set_progress
+        self._task = task
+        task._on_progress = self._set_progress
         if inspect.iscoroutinefunction(task.process):
             result = task.process()
         else:
@@ -176,13 +196,15 @@ class Attempt:
                     result = await thread.call(task.process)
                 finally:
                     self._has_thread_failed = thread.has_raised
-        if inspect.isawaitable(result):  # also from an async def behind a plain decorator
+        if inspect.isawaitable(result):  # also from an async def behind a synchronous decorator
             runner = asyncio.current_task(self._loop)
             self._interrupt = runner.cancel if runner else None
             return await result
         return result
 
-    async def process_in_child(self, children: Children, thread: Lease, run: Run, trace: str) -> bytes:
+    async def process_in_child(
+        self, children: Children, thread: Lease, attempt_input: AttemptInput, trace: str
+    ) -> bytes:
         """Return the encoded result of a task that runs in a child process. Raises `EndedInChild`."""
         child = children.take()
         status = "done"
@@ -193,8 +215,8 @@ class Attempt:
                 status, outcome = await thread.call(child.prepare)
             if status == "done":
                 self._start_timer()  # only now, or a slow import would use up the time of every attempt
-                status, outcome = await thread.call(child.run, run, trace, self._set_progress)
-            if child.is_spent:
+                status, outcome = await thread.call(child.run, attempt_input, trace, self._set_progress)
+            if child.is_exiting:
                 self._stop_timer()
                 # A failure is reported only after the exit, so that its leftovers cannot overlap with the retry.
                 if status == "done":
@@ -210,33 +232,36 @@ class Attempt:
             raise EndedInChild(status, outcome, child.retry_advice)
         return outcome
 
-    def _note_cause(self, status: str, outcome: bytes) -> None:
-        kind, text, trace = read_error(outcome) if outcome else ("CancelledError", "", "")
-        tracing.fail(self._span, kind)  # now, since a plain task may never return
+    def _record_error(self, status: str, outcome: bytes) -> None:
+        """Record in the tracing span why the attempt did not succeed, and log it if it is a failure."""
+        error_type, text, traceback_text = read_error(outcome) if outcome else ("CancelledError", "", "")
+        tracing.fail(self._span, error_type)  # now, since a synchronous task may never return
         if status == "failed":
-            self._on_failure(self, kind, text, trace)
+            self._on_failure(self, error_type, text, traceback_text)
 
     def _stop_timer(self) -> None:
-        if self._timer:
-            self._timer.cancel()
+        if self._timeout_timer:
+            self._timeout_timer.cancel()
 
     def _start_timer(self) -> None:
         if self._timeout is not None:
-            self._timer = self._loop.call_later(self._timeout, self._time_out, self._timeout)
+            self._timeout_timer = self._loop.call_later(self._timeout, self._time_out, self._timeout)
 
     def _time_out(self, timeout: float) -> None:
         self.abort("failed", encode_error("TimeoutError", f"the attempt took more than {timeout:g} s"))
 
     def _set_progress(self, fraction: float) -> None:
+        """Receive a value from `Task.progress`. This may be called from any thread."""
         self._progress = fraction
-        if not self._is_reporting:
-            self._is_reporting = True
-            with suppress(RuntimeError):  # a thread may outlast the loop
+        if not self._is_progress_scheduled:
+            self._is_progress_scheduled = True
+            with suppress(RuntimeError):  # a thread may outlive the loop
                 self._loop.call_soon_threadsafe(self._report_progress, None)
 
     def _report_progress(self, reported: float | None) -> None:
-        self._is_reporting = False
+        """Report the progress if it differs from `reported`, and check again later. This limits the report rate."""
+        self._is_progress_scheduled = False
         if self.status == "running" and (fraction := self._progress) != reported:
-            self._is_reporting = True
+            self._is_progress_scheduled = True
             self.report(*self.watchers.values())
-            self._loop.call_later(_PROGRESS_S, self._report_progress, fraction)
+            self._loop.call_later(_PROGRESS_INTERVAL_S, self._report_progress, fraction)

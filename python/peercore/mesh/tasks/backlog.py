@@ -1,4 +1,10 @@
-"""The jobs that could start now, and which of them a worker gets. It reads no clock and sends nothing."""
+"""The submitter's priority queue of jobs that are ready to start.
+
+Not every job suits every worker, and scanning all jobs for each offer would be slow. Jobs with the same requirements
+therefore share a `Lane`, and each lane has a heap. `Backlog.choose` looks only at the first job of each lane.
+
+The `Dispatcher` owns the backlog. This module reads no clock and sends nothing.
+"""
 
 from __future__ import annotations
 
@@ -12,10 +18,17 @@ from peercore.mesh.tasks.room import Claim, Demand, Room
 from peercore.mesh.tasks.values import Shape
 
 _FIRST_CLAIM_PERIOD_S = 10.0
+_CLAIM_FRACTION = 0.25
+
+_Heap = list[tuple[float, int, int]]
+"""The `refusal_rank`, priority and `number` of each job in a lane. The lowest entry starts first."""
 
 
 class Lane(NamedTuple):
-    """Jobs that are alike to a worker: if the first does not fit, none does."""
+    """The requirements that a group of jobs shares. If a worker cannot take the first job, it can take none.
+
+    `JobState` describes the fields.
+    """
 
     demand: Demand
     allowed: frozenset[str] | None
@@ -32,24 +45,28 @@ class Lane(NamedTuple):
 
 def lane_of(job: JobState) -> Lane:
     """Return the lane in which a job would wait now."""
-    return Lane(job.demand(), job.allowed, job.shape, bool(job.turn), job.foreign_author, job.avoided)
+    return Lane(job.demand(), job.allowed, job.shape, bool(job.refusal_rank), job.foreign_author, job.avoided)
 
 
 class Choice(NamedTuple):
-    """The response to an offer. `has_more` says that other jobs suit the worker, and `size` counts bytes."""
+    """The jobs that were chosen in response to an offer."""
 
     jobs: list[JobState]
-    has_more: bool
-    claim: Claim
-    size: int
+    has_more: bool  # other queued jobs suit the worker too
+    claim: Claim  # what the worker should keep free for a job that did not fit
+    size: int  # the total bytes of the jobs' fields and inputs
 
 
 class Backlog:
-    """A heap for each lane, in order of priority and submission. Refused jobs take turns, since some may never run."""
+    """A heap for each non-empty lane, in order of priority and submission.
+
+    Deletion is lazy: `_jobs` says which jobs are queued, and `_head` discards the stale entries of a heap. Jobs that a
+    worker has rejected are ordered by `refusal_rank` first, so that one that can never run does not block the others.
+    """
 
     def __init__(self) -> None:
-        self.lanes: dict[Lane, list[tuple[float, int, int]]] = {}
-        self._jobs: dict[int, tuple[JobState, list[tuple[float, int, int]], Lane]] = {}
+        self.lanes: dict[Lane, _Heap] = {}
+        self._jobs: dict[int, tuple[JobState, _Heap, Lane]] = {}  # by the job's number
 
     def __len__(self) -> int:
         return len(self._jobs)
@@ -59,26 +76,37 @@ class Backlog:
 
     def add(self, job: JobState) -> tuple[Lane, bool]:
         """Queue a job. Return its lane, and whether that was empty."""
-        heap = self.lanes.setdefault(lane := lane_of(job), [])
-        heapq.heappush(heap, (job.turn, job.spec.priority, job.number))
+        lane = lane_of(job)
+        heap = self.lanes.setdefault(lane, [])
+        heapq.heappush(heap, (job.refusal_rank, job.spec.priority, job.number))
         self._jobs[job.number] = job, heap, lane
         return lane, len(heap) == 1
 
     def discard(self, job: JobState) -> bool:
         """Take a job out, and return whether it was queued. Its entry in the heap is skipped later."""
         if entry := self._jobs.pop(job.number, None):
-            self._head(entry[2])
+            _, _, lane = entry
+            self._head(lane)  # deletes the lane if it is empty now
         return entry is not None
 
     def jobs_in(self, lanes: list[Lane]) -> list[JobState]:
         """Return the jobs that wait in these lanes."""
-        entries = ((self._jobs.get(number), lane) for lane in lanes for *_, number in self.lanes[lane])
-        return list(dict.fromkeys(entry[0] for entry, lane in entries if entry and entry[2] == lane))
+        found: dict[JobState, None] = {}  # a job that was queued again may have two entries in a heap
+        for lane in lanes:
+            for _, _, number in self.lanes[lane]:
+                if number in self._jobs:
+                    job, _, current_lane = self._jobs[number]
+                    if current_lane == lane:
+                        found[job] = None
+        return list(found)
 
     def choose(
         self, suits: Callable[[Lane], bool], room: Room, limit: int, now: float, max_size: float = math.inf
     ) -> Choice:
-        """Take out the first jobs, at most `limit`, that a worker may get and that fit into its free `room`."""
+        """Remove and return the most urgent jobs that suit a worker and fit into `room`, which this call reduces.
+
+        It stops after `limit` jobs, or once their size has reached `max_size` bytes.
+        """
         suitable = list(filter(suits, self.lanes))
         heads = [(head, lane) for lane in suitable if (head := self._head(lane))]
         heapq.heapify(heads)
@@ -92,33 +120,43 @@ class Backlog:
             if room.fits(demand):
                 room.take(demand)
                 jobs.append(self._jobs.pop(number)[0])
-                job.blocked_since, size = None, size + job.size()
+                job.blocked_since = None
+                size += job.size()
                 if head := self._head(lane):
                     heapq.heappush(heads, (head, lane))
             elif not claim and room.slots.get(demand.route, 0) >= 1:
+                # A slot is free, but the job needs more of a label, or the whole worker.
                 # A label that is used up needs no claim yet, and one would take the other submitters' turns.
-                short = [label for label, need in demand.needs if 0 < room.amounts.get(label, 0) < need]
-                if (demand.is_alone or short) and _may_claim(job, now):
-                    claim = demand.is_alone or short
+                scarce_labels = [label for label, need in demand.needs if 0 < room.amounts.get(label, 0) < need]
+                if (demand.is_alone or scarce_labels) and _may_claim(job, now):
+                    claim = demand.is_alone or scarce_labels
                     room.withhold(claim)
         return Choice(jobs, any(lane in self.lanes for lane in suitable), claim, size)
 
     def _head(self, lane: Lane) -> tuple[int, int] | None:
+        """Return the priority and number of a lane's first job. Delete the lane and return None if it is empty."""
         heap = self.lanes.get(lane)
         while heap:
-            if (entry := self._jobs.get(heap[0][2])) and entry[1] is heap:
-                return heap[0][1:]
+            _, priority, number = heap[0]
+            if entry := self._jobs.get(number):
+                _, current_heap, _ = entry
+                if current_heap is heap:
+                    return priority, number
             heapq.heappop(heap)
         self.lanes.pop(lane, None)
         return None
 
 
 def _may_claim(job: JobState, now: float) -> bool:
-    """Return whether room is kept free for a job: in the first quarter of periods that double.
+    """Return whether a worker should now keep capacity free for a job that does not fit.
 
-    Without claims, small jobs would starve it. With a lasting one, it would stop them all behind one endless task.
+    Without claims, small jobs would starve the job. A permanent claim would block them all behind one endless task. The
+    job's waiting time is therefore divided into periods of 10 s, 20 s, 40 s and so on, and it claims during the first
+    quarter of each.
     """
     if job.blocked_since is None:
         job.blocked_since = now
+    # A period begins whenever the argument reaches a power of two. The mantissa then grows from 0.5 to 1.
     mantissa, _ = math.frexp(1 + (now - job.blocked_since) / _FIRST_CLAIM_PERIOD_S)
-    return 2 * mantissa - 1 < 0.25
+    elapsed_fraction = 2 * mantissa - 1
+    return elapsed_fraction < _CLAIM_FRACTION

@@ -1,4 +1,8 @@
-"""What submitters and workers use of a task."""
+"""The base class of `Task`, with everything that submitters and workers use.
+
+`Task` declares its `mesh` attribute as a `Mesh`, and `Mesh` imports this package. The package uses `BaseTask` instead,
+which avoids a circular dependency.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ is_child_importing = False
 
 
 class _Pause:
-    """Lets other tasks run if it is awaited. Unlike a coroutine, it need not be."""
+    """The result of `progress`. Awaiting it yields to the event loop. Unlike a coroutine, it may be discarded."""
 
     def __await__(self) -> Generator[None, None, None]:
         yield
@@ -30,7 +34,7 @@ class BaseTask:
     _on_progress: Callable[[float], None] | None = None
 
     def process(self) -> Any:
-        """Do the work on a worker, and return the result. The override may be async; a plain one runs in a thread.
+        """Do the work on a worker, and return the result. An override that is not async runs in a thread.
 
         Raise `peercore.errors.RetryLater` to run again later without using up a retry, or `peercore.errors.DoNotRetry`
         to fail the job at once.
@@ -40,15 +44,15 @@ class BaseTask:
     def success(self, result: Any) -> Any:
         """Receive the result on the submitter. The mesh calls this method at least once for a job that is done.
 
-        The override may be async or plain. A plain one runs on the event loop. If it raises
+        The override may be async or synchronous. A synchronous one runs on the event loop. If it raises
         `peercore.errors.RetryLater`, it runs again after that delay. Any other exception is only logged.
         """
 
     def failure(self, error: Any) -> Any:
-        """Receive the `TaskFailed` of a job that has failed for good or was cancelled. It runs like `success`."""
+        """Receive the `TaskFailed` of a job that has failed permanently or was cancelled. It runs like `success`."""
 
     def progress(self, fraction: float) -> Awaitable[None]:
-        """Report how much is done, from 0 to 1. A plain `process` calls it without `await`."""
+        """Report how much is done, from 0 to 1. A synchronous `process` calls it without `await`."""
         fraction = read_number("progress", fraction, 0, 1)
         if self._on_progress is not None:
             self._on_progress(fraction)
@@ -56,7 +60,7 @@ class BaseTask:
 
 
 def route_of(kind: str) -> str:
-    """Return the name under which the tasks of a class travel."""
+    """Return the route for a class name. Workers announce routes, and requests name them."""
     return f"{kind}.process"
 
 

@@ -1,12 +1,16 @@
-"""Whether a worker that has vanished with an attempt has died. Only such deaths count against a job.
+"""Detects poison jobs, which crash the workers that run them.
+
+A job whose worker disappears is queued again without using up a retry, so a poison job could crash workers forever. But
+workers also disappear in deployments and partitions, which must not count against the job. The submitter therefore
+opens a *case* for each lost attempt, and this module decides it once there is evidence:
 
 Verdict   Evidence
 --------  --------
 died      this member saw the run alive, and then saw its process end without leaving, or silent for `SILENCE_S`
-died      the worker's next run reports that its folder shows an unclean end of that run
-innocent  the worker left, was removed, is back in the same run, or reports no unclean end; or no evidence comes
+died      the worker's next run reports that this run did not shut down gracefully (see `exits.RunMarker`)
+innocent  the worker left, was removed, is back in the same run, or reports no crash; or no evidence comes
 
-The job does not wait for the verdict.
+The job is queued again while its case is open. After two deaths it runs alone on a worker, and a third one fails it.
 """
 
 from __future__ import annotations
@@ -25,14 +29,16 @@ SILENCE_S = 300.0
 
 
 class _Case(NamedTuple):
+    """A lost attempt whose worker may have crashed."""
+
     job: JobState
     placement: Placement
-    entry: Entry | None  # if this member has seen the worker alive
+    entry: Entry | None  # the worker's membership entry, if this member has seen it alive
     since: float
 
 
-class Blame:
-    """Keeps `JobState.deaths` and `JobState.open_cases`, and calls `on_verdict` when it has changed them."""
+class CrashDetector:
+    """Updates `JobState.deaths` and `JobState.suspected_crashes`, and calls `on_verdict` when it closes a case."""
 
     def __init__(self, host: Host, on_verdict: Callable[[JobState], None]) -> None:
         self._host = host
@@ -40,13 +46,13 @@ class Blame:
         self._on_verdict = on_verdict
         self._cases: dict[str, list[_Case]] = {}  # by the worker's peer id
         self._seen_alive = WeakSet(each for each in self._membership.all() if each.is_living)
-        self.stop = self._membership.watch(self._on_entry)
+        self.stop = self._membership.watch(self._on_entry)  # calling it unsubscribes
 
     def open_case(self, job: JobState, placement: Placement) -> None:
         """Begin to look for evidence on a lost attempt."""
         entry = self._membership.get(placement.peer_id)
         case = _Case(job, placement, entry if entry in self._seen_alive else None, clock.monotonic())
-        job.open_cases += 1
+        job.suspected_crashes += 1
         if (has_died := self._judge(case)) is None:
             self._cases.setdefault(placement.peer_id, []).append(case)
         else:
@@ -67,6 +73,7 @@ class Blame:
         self._decide(entry.peer_id, self._judge)
 
     def _decide(self, peer_id: str, judge: Callable[[_Case], bool | None]) -> None:
+        """Close those of a worker's cases for which `judge` returns a verdict, and keep the others."""
         for case in self._cases.pop(peer_id, ()):
             if (has_died := judge(case)) is None:
                 self._cases.setdefault(peer_id, []).append(case)
@@ -74,20 +81,23 @@ class Blame:
                 self._close(case, has_died)
 
     def _judge(self, case: _Case) -> bool | None:
+        """Return whether the worker has died, or None if it is too early to tell."""
         _, placement, entry, since = case
         # To a removed member all workers seem to die.
         if case.job.is_final or self._host.is_removed() or self._host.members.is_removed(placement.peer_id):
             return False
-        is_late = clock.monotonic() - since > SILENCE_S
+        has_timed_out = clock.monotonic() - since > SILENCE_S
+        # The entry is evidence only while it describes the run that had the attempt.
         if entry and not entry.is_living and read_section(entry.sections.get(SECTION))[0] == placement.run:
             if entry.status == "left":
                 return False
-            if entry.is_gone or is_late:
+            # `is_gone` means that the process is known to have ended, and is not merely unreachable.
+            if entry.is_gone or has_timed_out:
                 return True
-        return False if is_late else None
+        return False if has_timed_out else None
 
     def _close(self, case: _Case, has_died: bool) -> None:
-        case.job.open_cases -= 1
+        case.job.suspected_crashes -= 1
         if has_died:
             case.job.deaths = [*case.job.deaths, case.placement.attempt]
         self._on_verdict(case.job)

@@ -1,13 +1,16 @@
-"""A child process of a worker, which runs the attempts of one class, one after the other.
+"""The program of a worker's child process, for classes that are served with ``processes=True``.
 
-Over a socket, the worker first sends the class's `Place`, its own arguments and any Django settings module. Then it
-sends a `Run` with a trace's context for each attempt. The child responds to each message with a status and an outcome.
-During an attempt it may send "running" with a progress.
+A separate process can use another core, can be killed on a timeout, and can crash without harming the worker.
+children.py starts it, and `main` runs the attempts of one class, one at a time. The worker itself calls only
+`locate_class`, `send` and `receive`. The two processes exchange length-prefixed CBOR lists over a socket:
 
-The response to an attempt also says whether the child exits, and ends with the retry advice.
+1. The worker sends the `ClassLocation`, its ``sys.argv`` and any Django settings module. The child imports the class,
+   and responds with a status and an outcome.
+2. For each attempt, the worker sends an `AttemptInput` and a tracing context. The child may send "running" with a
+   progress. It then sends the status, the outcome, whether it is exiting, and the retry advice.
 
-The child exits if a failed attempt has left anything running. Cancelling would not do: it stops no thread, and it
-breaks the clients that later attempts share.
+The child exits if a failed attempt has left anything running. Cancellation would not be enough: it stops no thread, and
+it breaks the clients that later attempts share.
 """
 
 from __future__ import annotations
@@ -34,51 +37,52 @@ from typing import Any, NamedTuple, NoReturn
 from peercore import cbor
 from peercore.base import clock, tracing
 from peercore.mesh.tasks import base_task, django_setup
+from peercore.mesh.tasks.attempt_input import AttemptInput
 from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.retry_advice import RetryAdvice, advice_for
-from peercore.mesh.tasks.run import Run
 from peercore.mesh.tasks.values import Unfit, encode_result
 from peercore.mesh.tasks.wire import encode_error, encode_exception
 
 IGNORED = signal.SIGTERM, signal.SIGINT
-"""A service manager or a terminal sends them to all processes at once, and then the worker grants its grace period."""
+"""A service manager or a terminal signals all processes at once. A child keeps running, to use its grace period."""
 _MAIN = "__mp_main__"  # multiprocessing's name for it, which some programs know
-_PROGRESS_S = 0.05
+_PROGRESS_INTERVAL_S = 0.05
 _PROGRESS_STEP = 0.001
 
 
-class Place(NamedTuple):
-    """Where a class is found. `script` is the file of a main module that was not run with ``-m``."""
+class ClassLocation(NamedTuple):
+    """Where a child imports a class from. `script` is the file of a main module that was not run with ``-m``."""
 
     module: str
     name: str
     script: bytes | None
 
 
-def place_of(cls: type) -> Place:
+def locate_class(cls: type) -> ClassLocation:
     """Return where a child finds a class. Raises TypeError if it would not."""
     module = sys.modules.get(cls.__module__)
-    place = Place(getattr(getattr(module, "__spec__", None), "name", cls.__module__), cls.__qualname__, None)
-    found: object = reduce(lambda each, name: getattr(each, name, None), place.name.split("."), module)
+    import_name = getattr(getattr(module, "__spec__", None), "name", cls.__module__)
+    location = ClassLocation(module=import_name, name=cls.__qualname__, script=None)
+    found: object = reduce(lambda each, name: getattr(each, name, None), location.name.split("."), module)
     if found is not cls:
         cause = "it is not defined at the top level of its module"
     elif cls.__module__ not in ("__main__", _MAIN):  # a `serve` at the top of a script runs in each child too
-        if any(finder.find_spec(place.module.partition(".")[0], None) for finder in sys.meta_path):
-            return place
-        cause = f"its module {place.module!r} is not on sys.path"
+        if any(finder.find_spec(location.module.partition(".")[0], None) for finder in sys.meta_path):
+            return location
+        cause = f"its module {location.module!r} is not on sys.path"
     elif not os.path.isfile(script := getattr(module, "__file__", "")):
         cause = "it was not defined in a file"
     elif not (guarded := _guarded_in(script)):
         cause = f'{script} would run again in each child, unless it starts under `if __name__ == "__main__":`'
-    elif any(isinstance(each, ast.ClassDef) and each.name == place.name.partition(".")[0] for each in guarded):
+    elif any(isinstance(each, ast.ClassDef) and each.name == location.name.partition(".")[0] for each in guarded):
         cause = 'it is defined under `if __name__ == "__main__":`'
     else:
-        return place._replace(script=os.fsencode(script)) if place.module in ("__main__", _MAIN) else place
+        return location._replace(script=os.fsencode(script)) if location.module in ("__main__", _MAIN) else location
     raise TypeError(f"with processes=True a child process has to import {cls.__name__}, but {cause}")
 
 
 def _guarded_in(script: str) -> list[ast.stmt]:
-    """Return the statements that depend on the module's name."""
+    """Return a script's statements under ``if __name__ == "__main__":``, or under a similar test."""
     with open(script, "rb") as file:
         branches = [each for each in ast.parse(file.read()).body if isinstance(each, ast.If)]
     return [each for branch in branches if "__name__" in ast.unparse(branch.test) for each in branch.body]
@@ -91,12 +95,13 @@ def send(connection: socket.socket, *message: object) -> None:
 
 
 def receive(connection: socket.socket) -> Any:
-    """Return the next message. Raises OSError, also at the end."""
-    return cbor.decode(_read(connection, int.from_bytes(_read(connection, 4), "big")))
+    """Return the next message. Raises OSError, also if the other process has closed the socket."""
+    return cbor.decode(_read_exactly(connection, int.from_bytes(_read_exactly(connection, 4), "big")))
 
 
-def _read(connection: socket.socket, size: int) -> bytearray:
-    rest = memoryview(data := bytearray(size))
+def _read_exactly(connection: socket.socket, size: int) -> bytearray:
+    data = bytearray(size)
+    rest = memoryview(data)
     while rest:
         if not (count := connection.recv_into(rest)):
             raise ConnectionError("the other process has closed the connection")
@@ -105,7 +110,7 @@ def _read(connection: socket.socket, size: int) -> bytearray:
 
 
 def main(descriptor: int) -> None:
-    """Serve the worker until it closes the socket, or this process is spent."""
+    """Run attempts until the worker closes the socket, or a failed attempt leaves something running."""
     connection = socket.socket(fileno=descriptor)
     connection.setblocking(True)
     connection.set_inheritable(False)
@@ -117,36 +122,38 @@ def main(descriptor: int) -> None:
     os.register_at_fork(after_in_child=partial(_after_fork, connection))
     with suppress(OSError):
         # After an upgrade on disk, the running worker may be of a release that sends no settings.
-        place, arguments, *django_settings = receive(connection)
+        location, arguments, *django_settings = receive(connection)
         sys.argv = [os.fsdecode(each) for each in arguments]
         try:
-            cls = _load(Place(*place), *django_settings)
+            cls = _load(ClassLocation(*location), *django_settings)
         except BaseException as error:
             traceback.print_exc()
             # The file may have changed under this worker, and another worker may have a good one.
             return send(connection, "refused", encode_error("Unfit", f"a child cannot import the class: {error!r}"))
         send(connection, "done", b"")
-        asyncio.set_event_loop(loop := asyncio.new_event_loop())  # one for all attempts, which may share clients
-        is_spent = False
-        while not is_spent:
-            run, trace = receive(connection)
+
+        loop = asyncio.new_event_loop()  # one for all attempts, which may share clients
+        asyncio.set_event_loop(loop)
+        is_exiting = False
+        while not is_exiting:
+            input_fields, trace = receive(connection)
             _discard_unread_output()
             loop = _replace_if_closed(loop)
             # An executor's thread does not show whose work it does, so it always counts as new.
             earlier = {each for each in _activities(loop) if each not in _threads_queues}
             with tracing.continuing(trace if tracing.provider() else ""):
-                status, outcome, advice = _attempt(cls, Run(*run), _Progress(connection), loop)
+                status, outcome, advice = _attempt(cls, AttemptInput(*input_fields), _Progress(connection), loop)
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):
                     stream.flush()
-            is_spent = status == "failed" and _has_leftovers(loop, earlier)
-            send(connection, status, outcome, is_spent, advice)
+            is_exiting = status == "failed" and _has_leftovers(loop, earlier)
+            send(connection, status, outcome, is_exiting, advice)
         if cancelled := [each for each in asyncio.all_tasks(loop) if each.cancel()]:
             loop.run_until_complete(asyncio.wait(cancelled))
 
 
 def _replace_if_closed(loop: asyncio.AbstractEventLoop) -> asyncio.AbstractEventLoop:
-    """Much plain code closes or unsets its thread's loop when it is done, which would fail all later attempts."""
+    """Return an open loop. Synchronous code often closes or unsets its loop, which would fail all later attempts."""
     loop = asyncio.new_event_loop() if loop.is_closed() else loop
     with suppress(RuntimeError):
         if not asyncio.get_event_loop().is_closed():
@@ -156,8 +163,9 @@ def _replace_if_closed(loop: asyncio.AbstractEventLoop) -> asyncio.AbstractEvent
 
 
 def _has_leftovers(loop: asyncio.AbstractEventLoop, earlier: set[object]) -> bool:
+    """Return whether there is a pending alarm, a subprocess, or an activity that is not among the `earlier` ones."""
     has_alarm = any(signal.getitimer(signal.ITIMER_REAL))
-    return has_alarm or not _activities(loop) <= earlier or _has_programs()
+    return has_alarm or not _activities(loop) <= earlier or _has_subprocesses()
 
 
 def _activities(loop: asyncio.AbstractEventLoop) -> set[object]:
@@ -166,7 +174,7 @@ def _activities(loop: asyncio.AbstractEventLoop) -> set[object]:
     return {*threading.enumerate(), *asyncio.all_tasks(loop), *(each for each in callbacks if not each.cancelled())}
 
 
-def _has_programs() -> bool:
+def _has_subprocesses() -> bool:
     with suppress(ChildProcessError):
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
         return True
@@ -179,41 +187,50 @@ def _has_programs() -> bool:
 
 
 def _discard_unread_output() -> None:
-    """A worker outlasts the reader of its output, such as journald, and then a `print` must not fail every task."""
+    """Redirect stdout and stderr to /dev/null if their reader, such as journald, has gone.
+
+    Otherwise `print` would fail every later task.
+    """
     outputs = select.poll()
     for descriptor in (1, 2):
         outputs.register(descriptor, 0)
     for descriptor, events in outputs.poll(0):
         if events & (select.POLLHUP | select.POLLERR):
-            with open(os.devnull, "wb") as nowhere:
-                os.dup2(nowhere.fileno(), descriptor)
+            with open(os.devnull, "wb") as devnull:
+                os.dup2(devnull.fileno(), descriptor)
 
 
 def _after_fork(connection: socket.socket) -> None:
-    """A fork must not hide this process's end from the worker, and its own parent must be able to end it."""
+    """Reset a process that a task has forked.
+
+    Its copy of the socket would hide this process's exit from the worker, and the task must be able to terminate it.
+    """
     connection.close()
     for number in IGNORED:
         signal.signal(number, signal.SIG_DFL)
 
 
-def _load(place: Place, django_settings: str | None = None) -> type[BaseTask]:
+def _load(location: ClassLocation, django_settings: str | None = None) -> type[BaseTask]:
+    """Import the task's class. A script runs under another module name, so that its main block is skipped."""
     base_task.is_child_importing = True
     if django_settings:
         django_setup.set_up(django_settings)
-    if place.script is None:
-        module = importlib.import_module(place.module)
+    if location.script is None:
+        module = importlib.import_module(location.module)
     else:
         module = sys.modules[_MAIN] = sys.modules["__main__"] = ModuleType(_MAIN)
-        module.__file__ = os.fsdecode(place.script)
-        with open(place.script, "rb") as file:
+        module.__file__ = os.fsdecode(location.script)
+        with open(location.script, "rb") as file:
             exec(compile(file.read(), module.__file__, "exec", dont_inherit=True), vars(module))
     base_task.is_child_importing = False
-    cls: Any = reduce(getattr, place.name.split("."), module)
+    cls: Any = reduce(getattr, location.name.split("."), module)
     cls.mesh = _NoMesh()
     return cls  # type: ignore[no-any-return]
 
 
 class _NoMesh:
+    """Replaces `Task.mesh` in a child, so that using it raises an error that explains the cause."""
+
     def __get__(self, task: object, cls: type) -> NoReturn:
         raise RuntimeError(
             f"{cls.__name__} has no self.mesh, because processes=True runs it in a child process and the mesh runs in "
@@ -222,7 +239,7 @@ class _NoMesh:
 
 
 class _Progress:
-    """Reports for one attempt. A task may call it in a tight loop, from its own threads, and after its end."""
+    """Sends an attempt's progress. A task may call it in a tight loop, from its own threads, and after its end."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
@@ -233,9 +250,10 @@ class _Progress:
         self._is_open = True
 
     def __call__(self, fraction: float) -> None:
-        if abs(fraction - self._sent) >= _PROGRESS_STEP or clock.monotonic() > self._sent_at + _PROGRESS_S:
-            self._sent, self._sent_at = fraction, clock.monotonic()
-            if os.getpid() == self._pid:
+        if abs(fraction - self._sent) >= _PROGRESS_STEP or clock.monotonic() > self._sent_at + _PROGRESS_INTERVAL_S:
+            self._sent = fraction
+            self._sent_at = clock.monotonic()
+            if os.getpid() == self._pid:  # a fork has closed the socket
                 with self._lock:
                     if self._is_open:
                         send(self._connection, "running", fraction)
@@ -246,14 +264,15 @@ class _Progress:
 
 
 def _attempt(
-    cls: type[BaseTask], run: Run, progress: _Progress, loop: asyncio.AbstractEventLoop
+    cls: type[BaseTask], attempt_input: AttemptInput, progress: _Progress, loop: asyncio.AbstractEventLoop
 ) -> tuple[str, bytes, RetryAdvice]:
+    """Run the task, and return the status, the outcome and the retry advice."""
     try:
-        task = run.build(cls)
+        task = attempt_input.build(cls)
         task._on_progress = progress
         if inspect.isawaitable(result := task.process()):
             result = loop.run_until_complete(result)
-        return "done", encode_result(cls, result, run.may_convert), None
+        return "done", encode_result(cls, result, attempt_input.may_convert), None
     except Unfit as error:
         return "refused", encode_error("Unfit", str(error)), None
     except BaseException as error:

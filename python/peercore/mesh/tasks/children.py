@@ -1,8 +1,11 @@
-"""A worker's pool of child processes for one class.
+"""A worker's pool of child processes for one class that is served with ``processes=True``.
 
-Each child leads a process group, so that its end is also that of the programs which a task has started. It holds the
-reading end of a *lifeline*, a pipe that is never written. When the worker's end of that pipe closes, for whatever
-reason, the kernel sends SIGKILL to the group. No code of the child has to run for that.
+`Attempt` takes a `Child` from the pool, calls its blocking methods in a thread, and gives it back. child.py is the
+program at the other end, and describes the messages.
+
+Neither a child nor its subprocesses may outlive the worker, even if the worker is killed. Each child therefore leads a
+process group, and holds the read end of a *lifeline*, a pipe that is never written. When the worker's end closes, for
+whatever reason, the kernel sends SIGKILL to the group. No code of the child has to run for that.
 """
 
 from __future__ import annotations
@@ -21,50 +24,59 @@ from peercore.base.fork import reset_after_fork
 from peercore.base.open_files import restore_limit_of
 from peercore.base.waiting import poll_until
 from peercore.mesh.tasks import child, django_setup
+from peercore.mesh.tasks.attempt_input import AttemptInput
 from peercore.mesh.tasks.retry_advice import RetryAdvice
-from peercore.mesh.tasks.run import Run
 from peercore.mesh.tasks.wire import encode_error
 
 _PROGRAM = "import sys; sys.path[:] = sys.argv[2:]; from peercore.mesh.tasks.child import main; main(int(sys.argv[1]))"
-_IMPORT_S = 600.0
-_EXIT_S = 2.0
+_IMPORT_TIMEOUT_S = 600.0
+_EXIT_TIMEOUT_S = 2.0
 
 
 class Child:
-    """One process. `prepare` and `run` block, and return a status and an outcome. Making one raises OSError."""
+    """One child process. `prepare` and `run` block, and return a status and an outcome.
 
-    def __init__(self, place: child.Place, max_tasks: int | None) -> None:
-        self._place = place
+    The constructor starts the process, and may raise OSError.
+    """
+
+    def __init__(self, location: child.ClassLocation, max_tasks: int | None) -> None:
+        self._location = location
         self.is_ready = False
         self._is_killed = False
-        self.is_spent = False
+        self.is_exiting = False
         """Whether it is exiting, because it has run `max_tasks` attempts or a failed one has left something running."""
         self.retry_advice: RetryAdvice = None
         """What the exception of its last attempt says about a retry."""
         self._max_tasks = max_tasks
         self._attempts = 0
-        with ExitStack() as theirs, ExitStack() as ours:
-            self._connection, far = socket.socketpair()
-            ours.enter_context(self._connection)
-            theirs.enter_context(far)
-            held, lifeline = os.pipe()
-            theirs.callback(os.close, held)
-            ours.callback(os.close, lifeline)
+        # `temporary` is always unwound after the start. `kept` is unwound here only if the start fails.
+        with ExitStack() as temporary, ExitStack() as kept:
+            self._connection, child_socket = socket.socketpair()
+            kept.enter_context(self._connection)
+            temporary.enter_context(child_socket)
+            lifeline_reader, lifeline = os.pipe()
+            temporary.callback(os.close, lifeline_reader)
+            kept.callback(os.close, lifeline)
             # The child inherits the mask, so the signals cannot end it while it starts.
-            former = signal.pthread_sigmask(signal.SIG_BLOCK, child.IGNORED)
-            theirs.callback(signal.pthread_sigmask, signal.SIG_SETMASK, former)
+            previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, child.IGNORED)
+            temporary.callback(signal.pthread_sigmask, signal.SIG_SETMASK, previous_mask)
             options = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # as multiprocessing does
-            command = [sys.executable, *options, "-c", _PROGRAM, str(far.fileno()), *map(str, sys.path)]
+            command = [sys.executable, *options, "-c", _PROGRAM, str(child_socket.fileno()), *map(str, sys.path)]
             self._process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, pass_fds=(far.fileno(), held), start_new_session=True
+                command,
+                stdin=subprocess.DEVNULL,
+                pass_fds=(child_socket.fileno(), lifeline_reader),
+                start_new_session=True,
             )
             restore_limit_of(self._process.pid)
-            fcntl.fcntl(held, fcntl.F_SETOWN, -self._process.pid)
-            fcntl.fcntl(held, fcntl.F_SETSIG, signal.SIGKILL)
-            fcntl.fcntl(held, fcntl.F_SETFL, os.O_ASYNC)
-            self._ends = ours.pop_all()
+            # Arm the lifeline: an event on the pipe signals the group (a negative pid), with SIGKILL instead of SIGIO.
+            fcntl.fcntl(lifeline_reader, fcntl.F_SETOWN, -self._process.pid)
+            fcntl.fcntl(lifeline_reader, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(lifeline_reader, fcntl.F_SETFL, os.O_ASYNC)
+            self._descriptors = kept.pop_all()
         self._connection.setblocking(True)
-        reset_after_fork(self, lambda own: own._ends.close())  # or a fork of the worker would keep the child alive
+        # A fork of the worker would otherwise hold the lifeline open.
+        reset_after_fork(self, lambda own: own._descriptors.close())
 
     @property
     def is_alive(self) -> bool:
@@ -72,9 +84,9 @@ class Child:
         return not self._is_killed and self._process.poll() is None
 
     def prepare(self) -> tuple[str, bytes]:
-        """Have the class imported."""
-        self._connection.settimeout(_IMPORT_S)
-        request: list[Any] = [self._place, [os.fsencode(each) for each in sys.argv]]
+        """Tell the child to import the task's class. The status is "done" if that succeeded."""
+        self._connection.settimeout(_IMPORT_TIMEOUT_S)
+        request: list[Any] = [self._location, [os.fsencode(each) for each in sys.argv]]
         if settings := django_setup.settings_module():
             request.append(settings)
         status, outcome = self._exchange(request, lambda _: None)
@@ -83,13 +95,13 @@ class Child:
             self.is_ready = True
         return status, outcome
 
-    def run(self, run: Run, trace: str, on_progress: Callable[[float], None]) -> tuple[str, bytes]:
+    def run(self, attempt_input: AttemptInput, trace: str, on_progress: Callable[[float], None]) -> tuple[str, bytes]:
         """Run an attempt."""
         self.retry_advice = None
-        response = self._exchange([run, trace], on_progress)
+        response = self._exchange([attempt_input, trace], on_progress)
         self._attempts += 1
         if self._attempts == self._max_tasks:
-            self.is_spent = True
+            self.is_exiting = True
             self.ask_to_exit()
         return response
 
@@ -100,7 +112,7 @@ class Child:
     def let_exit(self) -> None:
         """Give a process that is exiting a moment for that, and then kill it. This blocks."""
         with suppress(subprocess.TimeoutExpired):
-            self._process.wait(_EXIT_S)
+            self._process.wait(_EXIT_TIMEOUT_S)
         self.kill()
 
     def kill(self) -> None:
@@ -116,25 +128,27 @@ class Child:
         """Kill the process, and wait for its end."""
         self.kill()
         self._process.wait()
-        self._ends.close()
+        self._descriptors.close()
 
     def _exchange(self, request: list[Any], on_progress: Callable[[float], None]) -> tuple[str, bytes]:
+        """Send a request, and wait for its status and outcome. If the child dies, the outcome is `ProcessDied`."""
         try:
             child.send(self._connection, *request)
             while (response := child.receive(self._connection))[0] == "running":
                 on_progress(response[1])
+            # The response to `prepare` has no details.
             status, outcome, *details = response
             if details:
-                self.is_spent = details.pop(0)
+                self.is_exiting = details.pop(0)
             if details:
                 self.retry_advice = details.pop(0)
             return status, outcome
         except TimeoutError:
-            cause = f"has not imported {self._place.module} within {_IMPORT_S:g} s"
+            cause = f"has not imported {self._location.module} within {_IMPORT_TIMEOUT_S:g} s"
         except (OSError, ValueError):
             with suppress(subprocess.TimeoutExpired):
-                self._process.wait(_EXIT_S)
-            cause = _cause_of(self._process.returncode)
+                self._process.wait(_EXIT_TIMEOUT_S)
+            cause = _describe_exit(self._process.returncode)
         self.close()
         return "failed", encode_error("ProcessDied", f"the task's process {cause}")
 
@@ -142,8 +156,8 @@ class Child:
 class Children:
     """Starts a child when an attempt finds none idle. The worker's slots limit their number."""
 
-    def __init__(self, place: child.Place, max_tasks: int | None) -> None:
-        self._place = place
+    def __init__(self, location: child.ClassLocation, max_tasks: int | None) -> None:
+        self._location = location
         self._is_open = True
         self._max_tasks = max_tasks
         self._idle: list[Child] = []
@@ -153,8 +167,8 @@ class Children:
         while self._idle:
             if (found := self._idle.pop()).is_alive:
                 return found
-            found.close()  # its death, such as for lack of memory, is not this attempt's
-        return Child(self._place, self._max_tasks)
+            found.close()  # it died while idle, perhaps for lack of memory, which must not fail this attempt
+        return Child(self._location, self._max_tasks)
 
     def give_back(self, used: Child) -> None:
         """Keep a child for the next attempt, or end it."""
@@ -165,17 +179,19 @@ class Children:
 
     async def close(self) -> None:
         """End the idle children now, and the others when they are given back."""
-        idle, self._idle, self._is_open = self._idle, [], False
+        self._is_open = False
+        idle = self._idle
+        self._idle = []
         try:
             for each in idle:
                 each.ask_to_exit()
-            await poll_until(lambda: not any(each.is_alive for each in idle), _EXIT_S)
+            await poll_until(lambda: not any(each.is_alive for each in idle), _EXIT_TIMEOUT_S)
         finally:
             for each in idle:
                 each.close()
 
 
-def _cause_of(code: int | None) -> str:
+def _describe_exit(code: int | None) -> str:
     if code is None:
         return "has closed its connection to the worker"
     if code >= 0:

@@ -1,4 +1,11 @@
-"""The task classes of this process. A job names its class, and notes the module only to choose among namesakes."""
+"""The registry of the task classes that this process has defined.
+
+A stored job has only the name of its class. After a restart or a takeover, the submitter needs the class itself, to run
+the hook and to decode the result. Every subclass of `Task` therefore registers here.
+
+Two modules may define classes of the same name (*namesakes*), and a class may move between deployments. A job therefore
+also records its class's *origin*, which is the module. The origin only breaks ties and triggers warnings.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +20,7 @@ from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.base_task import BaseTask
 
 CLASSES: dict[str, dict[str, type[BaseTask]]] = {}
-"""By name and origin, with the latest last. The classes of stored jobs are found here, never what a worker runs."""
+"""The classes by name and then by origin, the newest last. A worker ignores this, and runs what `serve` was given."""
 _MAX_LOGGED = 1024
 _logged: set[str] = set()
 _log_throttle = LogThrottle(30, 60.0)
@@ -32,11 +39,12 @@ def origin_of(cls: type) -> str:
 
 @lru_cache(maxsize=256)
 def _origin(module: str, qualified_name: str) -> str:
-    return ".".join([_import_name(module), *qualified_name.rpartition("<locals>.")[2].split(".")[:-1]])
+    outer_classes = qualified_name.rpartition("<locals>.")[2].split(".")[:-1]
+    return ".".join([_import_name(module), *outer_classes])
 
 
 def _import_name(module: str) -> str:
-    """A script has the name under which another process would import it."""
+    """Return the name under which another process would import a module. It differs only for the main script."""
     if module not in ("__main__", "__mp_main__"):
         return module
     script = sys.modules.get(module)
@@ -45,7 +53,7 @@ def _import_name(module: str) -> str:
 
 
 def find(kind: str, origin: str | None) -> type[BaseTask] | None:
-    """Return the class of a stored job, or None while this process cannot tell it. 0.8.0 has noted no origin."""
+    """Return the class of a stored job, or None if it is undefined or ambiguous. Jobs of 0.8.0 have no origin."""
     namesakes = CLASSES.get(kind, {})
     if not namesakes or origin in namesakes:
         return namesakes.get(origin or "")
@@ -62,23 +70,33 @@ def find(kind: str, origin: str | None) -> type[BaseTask] | None:
 
 def check_replacement(served: type[BaseTask], cls: type[BaseTask]) -> None:
     """Raise ValueError unless `cls` may be served in place of a class of the same name."""
-    old, new = (f"{origin_of(each)}.{each.__name__}" for each in (served, cls))
+    old = f"{origin_of(served)}.{served.__name__}"
+    new = f"{origin_of(cls)}.{cls.__name__}"
     if _import_name(served.__module__) != _import_name(cls.__module__):
         raise ValueError(f"cannot serve both {old} and {new}, because jobs find their class by its name: rename one")
-    if old != new or (cls is not served and "<locals>" in cls.__qualname__):  # a factory's second class is no reload
+    is_from_factory = cls is not served and "<locals>" in cls.__qualname__  # and so not from a reload
+    if old != new or is_from_factory:
         _log_once(logging.WARNING, f"This member now serves {new} in place of {old}, another class of that name")
 
 
-def report_stand_in(served: type[BaseTask], origin: object) -> None:
-    """Warn that a worker runs the jobs of another module's class. It cannot tell a namesake from a moved class."""
+def warn_if_origin_differs(served: type[BaseTask], origin: object) -> None:
+    """Warn if a job's `origin` differs from that of the class that this worker serves under the same name.
+
+    The job runs anyway, because the class may only have moved. A subclass with its base's name causes no warning.
+    """
+    if not isinstance(origin, str) or origin == origin_of(served):
+        return
     kind = served.__name__
-    if isinstance(origin, str) and origin not in (origin_of(each) for each in served.__mro__ if each.__name__ == kind):
+    if origin not in (origin_of(each) for each in served.__mro__ if each.__name__ == kind):
         text = f"This worker runs {origin_of(served)}.{kind} for the jobs of {origin[:200]}.{kind}"
         _log_once(logging.WARNING, f"{text}: rename one of them, unless they are the same task")
 
 
 def _log_once(level: int, text: str) -> None:
-    """Peers choose the origins, so the rate and the memory are bounded. A line that is left out may come later."""
+    """Log each distinct message once. A message that is throttled now may be logged by a later call.
+
+    Messages contain origins that peers have sent, so both the rate and the memory are bounded.
+    """
     if text not in _logged and _log_throttle.admit() is not None:
         if len(_logged) >= _MAX_LOGGED:
             _logged.clear()

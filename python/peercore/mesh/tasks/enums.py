@@ -1,9 +1,15 @@
-"""Enums that are also texts or numbers. They travel as those, and the receiver restores them by its annotation."""
+"""Restores enums such as `IntEnum` and `StrEnum` in a task's decoded fields and result.
+
+CBOR encodes such a member as an ordinary number or string, so it bypasses typed.py and arrives without its type.
+values.py calls `restore_enums`, which compiles the field's annotation into a cached *restorer* function. A restorer
+converts the values at the positions where the annotation names an enum. It never validates: a value that does not match
+stays as it is.
+"""
 
 from __future__ import annotations
 
 import typing
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from enum import EnumMeta
 from functools import lru_cache, partial
@@ -28,24 +34,32 @@ def _restorer_of(cls: type, name: str) -> Callable[[Any], Any]:
 
 
 def _restorer(annotation: Any, known: dict[int, _Composite]) -> Callable[[Any], Any]:
-    """Read an annotation once, and not for each item: a large value would block the event loop for seconds."""
+    """Compile an annotation into a restorer.
+
+    Inspecting the annotation again for each item of a large value would block the event loop for seconds.
+    """
     if isinstance(annotation, EnumMeta):
-        return partial(_member, annotation)
-    if not _names_enum(annotation):
+        return partial(_to_member, annotation)
+    if not _contains_enum(annotation):
         return _unchanged
     return (known.get(id(annotation)) or _Composite(annotation, known)).restore
 
 
 class _Composite:
-    """A container, a union or a wrapper. It may contain itself, so `known` has those that were begun."""
+    """The restorer for a container, a union or a wrapper such as `Annotated`.
+
+    An annotation may be recursive, so each instance registers in `known`, by the annotation's id, before it compiles
+    its parts.
+    """
 
     def __init__(self, annotation: Any, known: dict[int, _Composite]) -> None:
-        known[id(annotation)], self._annotation = self, annotation  # kept, so that no other gets its id
+        known[id(annotation)] = self
+        self._annotation = annotation  # keeps it alive, so that its id is not reused
         kind = typing.get_origin(annotation) or annotation
         inner = typing.get_args(annotation)
         kind = kind if isinstance(kind, type) else object
         self._alternatives = [_restorer(each, known) for each in _alternatives(annotation)]
-        self._inner = [_restorer(each, known) for each in inner]
+        self._arguments = [_restorer(each, known) for each in inner]
         self._fields = {name: _restorer(each, known) for name, each in _fields(kind).items()}
         self._is_mapping = issubclass(kind, Mapping)
         self._is_collection = issubclass(kind, Iterable) and not self._is_mapping
@@ -55,18 +69,24 @@ class _Composite:
         for alternative in self._alternatives:
             value = alternative(value)
         if self._is_mapping and type(value) is dict:
-            of_keys, of_values, *_ = *self._inner, _unchanged, _unchanged
-            return {of_keys(key): self._fields.get(key, of_values)(each) for key, each in value.items()}
+            # A TypedDict has `_fields` instead of type arguments.
+            restore_key, restore_value, *_ = *self._arguments, _unchanged, _unchanged
+            return {restore_key(key): self._fields.get(key, restore_value)(each) for key, each in value.items()}
         if self._is_collection and type(value) in (list, tuple, set, frozenset):
-            places = (self._inner or self._fields.values()) if self._is_by_position else self._inner[:1] * len(value)
-            if len(places) == len(value):
-                return type(value)(restore(each) for restore, each in zip(places, value, strict=True))
+            restorers: Collection[Callable[[Any], Any]]
+            if self._is_by_position:  # tuple[A, B], or a NamedTuple
+                restorers = self._arguments or self._fields.values()
+            else:
+                restorers = self._arguments[:1] * len(value)
+            if len(restorers) == len(value):
+                return type(value)(restore(each) for restore, each in zip(restorers, value, strict=True))
         return value
 
 
-def _names_enum(annotation: Any) -> bool:
+def _contains_enum(annotation: Any) -> bool:
+    """Return whether an enum occurs anywhere in an annotation."""
     parts = [annotation]
-    for part in parts:
+    for part in parts:  # a breadth-first search, during which the list grows
         inner = _alternatives(part) or [*typing.get_args(part), *_fields(part).values()]
         parts += [each for each in inner if each not in parts]
     return any(isinstance(part, EnumMeta) for part in parts)
@@ -76,7 +96,8 @@ def _unchanged(value: Any) -> Any:
     return value
 
 
-def _member(kind: Any, value: Any) -> Any:
+def _to_member(kind: Any, value: Any) -> Any:
+    """Return the member of the enum `kind` that equals `value`, or else `value` itself."""
     if issubclass(kind, type(value)):
         with suppress(Exception):  # its `_missing_` may raise anything, or put a default in place of an unknown value
             if (member := kind(value)) == value:

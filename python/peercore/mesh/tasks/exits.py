@@ -1,4 +1,11 @@
-"""How a process has ended: what its folder shows afterwards, and whose ``sys.exit()`` it was."""
+"""Finds out why a process is exiting or has exited, so that only the responsible job is blamed.
+
+- When task code calls ``sys.exit()`` in an asyncio task that it has started, the whole event loop stops. `exit_of`
+  tells an attempt or a hook whether its own code did that.
+- Ctrl-C and signal handlers raise the same exceptions in whatever code happens to run. `is_from_signal` recognizes
+  them.
+- A crash runs no code at all. `RunMarker` leaves a file from which the worker's next run learns of it (see blame.py).
+"""
 
 from __future__ import annotations
 
@@ -29,16 +36,19 @@ def exit_of(actor: object, error: BaseException | None = None) -> BaseException 
     error = error or sys.exc_info()[1]
     if not isinstance(error, SystemExit | KeyboardInterrupt) or is_from_signal(error):
         return None
-    if _ACTOR_ID not in vars(error):  # all attempts ask, and the search may go through the whole heap
+    # Cache the result on the exception, because all attempts ask, and the search may scan the whole heap.
+    if _ACTOR_ID not in vars(error):
         vars(error)[_ACTOR_ID] = id(_actor_of(error))
     return error if vars(error)[_ACTOR_ID] == id(actor) else None
 
 
 def _actor_of(error: BaseException) -> object:
+    """Return the value of `ACTOR` in the callback or asyncio task that raised `error`, or None."""
     for frame, _ in traceback.walk_tb(error.__traceback__):
         if isinstance(handle := frame.f_locals.get("self"), asyncio.Handle):
             return handle._context.get(ACTOR)  # type: ignore[attr-defined]
-    # The frames of uvloop show no handle. No list has the tasks that are done, and before 3.12 none tells its context.
+    # uvloop's frames show no handle, so ask the garbage collector. asyncio does not list finished tasks, and
+    # `Task.get_context` needs Python 3.12.
     tasks = [each for each in gc.get_objects() if issubclass(type(each), asyncio.Task) and each._exception is error]
     return next((each.get(ACTOR) for each in gc.get_referents(*tasks) if isinstance(each, Context)), None)
 
@@ -54,17 +64,18 @@ def is_from_signal(error: BaseException) -> bool:
         for value in last.tb_frame.f_locals.values():
             if any(each is interrupted for each in (value if type(value) is tuple else [value])):
                 return True
+    # The default SIGINT handler has no frame. It shows as a KeyboardInterrupt that no `raise` statement has raised.
     is_by_statement = last.tb_frame.f_code.co_code[last.tb_lasti] == dis.opmap["RAISE_VARARGS"]
     return isinstance(error, KeyboardInterrupt) and not is_by_statement
 
 
-class RunMark:
-    """An empty file that stays in a worker's folder unless its run ends in good order. It needs no room on the disk.
+class RunMarker:
+    """An empty marker file that exists during a worker's run, and remains after a crash. It needs no disk space.
 
     Attributes
     ----------
     crashed
-        The last runs whose files were found.
+        The ids of the latest earlier runs that have left their files behind.
     """
 
     def __init__(self, folder: Path | None, run: bytes) -> None:
@@ -72,7 +83,8 @@ class RunMark:
         self._path = folder and folder / f"{run.hex()}{_SUFFIX}"
         if folder and self._path:
             with suppress(OSError):  # then there is no evidence, and no job is blamed
-                found = sorted(folder.glob("[0-9a-f]" * 2 * len(run) + _SUFFIX), key=lambda each: each.stat().st_mtime)
+                pattern = "[0-9a-f]" * 2 * len(run) + _SUFFIX
+                found = sorted(folder.glob(pattern), key=lambda each: each.stat().st_mtime)
                 self.crashed = sorted(bytes.fromhex(each.stem) for each in found[-MAX_CRASHES:])
                 for each in found[:-MAX_CRASHES]:
                     each.unlink()
@@ -80,7 +92,7 @@ class RunMark:
                     pass
 
     def remove(self) -> None:
-        """Note that the run has ended in good order."""
+        """Delete the file at the end of a graceful shutdown."""
         if self._path:
             with suppress(OSError):
                 self._path.unlink()

@@ -1,4 +1,8 @@
-"""Logs a worker's failed attempts. The store keeps only a job's last error, so the others appear nowhere else."""
+"""Logs a worker's failed attempts.
+
+The store keeps only a job's last error, so the errors before a retry would appear nowhere else. `Worker` passes
+`FailureLog.write` to each `Attempt`. The log is rate-limited, since a broken task may fail for a whole backlog.
+"""
 
 from __future__ import annotations
 

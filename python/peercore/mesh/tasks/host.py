@@ -1,4 +1,4 @@
-"""What tasks use of the member on which they run."""
+"""The parts of a `Mesh` that this package needs. `Mesh` passes them in, which avoids a circular import."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from peercore.node.node import Node
 
 
 class Host(NamedTuple):
-    """`task_mesh` is only handed to the user's code, as ``Task.mesh``."""
+    """The member on which a submitter or a worker runs."""
 
     node: Node
     members: MemberList
     is_running: Callable[[], bool]  # true once all parts of the member have started
-    is_removed: Callable[[], bool]
-    task_mesh: object
+    is_removed: Callable[[], bool]  # true while this member is removed from the mesh
+    task_mesh: object  # the `Mesh` itself, which is only passed on to user code as `Task.mesh`

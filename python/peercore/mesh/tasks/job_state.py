@@ -1,8 +1,11 @@
-"""A job in its submitter's memory, and what the store keeps of it.
+"""A job in its submitter's memory, and its conversion to and from the store's `Record`.
+
+`Spec` is the immutable part of a job, and `JobState` adds everything that changes. The `Submitter` makes these
+transitions, and the user's `Job` handle reads them:
 
 State    Shown by                       Next
 -------  -----------------------------  ----
-waiting  `status` "waiting"             running, or ended by a cancellation or an input that is of no use
+waiting  `status` "waiting"             running, or ended by a cancellation or a failed input
 running  "running", with a `placement`  ended, or waiting after a lost or postponed attempt, or before a retry
 ended    a `status` in `FINAL`          final, once the store has the outcome
 final    `is_final`                     none: a repetition is a new `JobState`, with a new `generation`
@@ -34,18 +37,19 @@ from peercore.mesh.tasks.wire import Key, read_error
 
 FINAL = ("done", "failed", "cancelled")
 DEATHS_UNTIL_ALONE = 2
+"""After this many worker crashes, a job runs alone on its worker. One more crash is then its fault, and fails it."""
 DEFAULT_RETRY_DELAY_S = 0.25
 _MAX_BACKOFF_S = 300.0
 _VERSION = 1
 _LARGE_BYTES = 100_000
 _SPEC_FIELDS = 7
 """How many fields of a `Spec` are in the `spec` column. 0.7.0 rejects a longer list, so the rest are in `extra`."""
-_HOOK = 0
-"""Stands in `JobState.deaths` for a repeated start of the hook that has come to no end."""
+_HOOK_RESTART = 0
+"""An entry of `JobState.deaths` that counts an unfinished restart of the hook. Real attempts are numbered from 1."""
 
 
 class Spec(NamedTuple):
-    """What never changes of a job."""
+    """A job's serialized task and the options of `Tasks.submit`. The fields are in stored order, so only append."""
 
     fields: bytes
     priority: int = 5
@@ -54,8 +58,8 @@ class Spec(NamedTuple):
     needs: dict[str, float] | None = None
     after: Sequence[str] = ()
     has_hooks: bool = False
-    signature: list[Any] | None = None  # its author's
-    trace: str | None = None
+    signature: list[Any] | None = None  # see authors.py
+    trace: str | None = None  # the tracing context of the submission
     has_worker_list: bool | None = None  # `where` was a list, so a function must not replace `allowed`
     origin: str | None = None  # the module of its class
     retry_delay: float | None = None  # None stands for the default
@@ -66,11 +70,12 @@ class Spec(NamedTuple):
         return DEFAULT_RETRY_DELAY_S if self.retry_delay is None else self.retry_delay
 
     def encode(self) -> bytes:
-        """Return it as it is stored."""
-        return (encode_items if len(self.fields) > _LARGE_BYTES else cbor.encode)([_VERSION, *self[:_SPEC_FIELDS]])
+        """Return the value of the `spec` column."""
+        encode = encode_items if len(self.fields) > _LARGE_BYTES else cbor.encode
+        return encode([_VERSION, *self[:_SPEC_FIELDS]])
 
     def encode_extra(self) -> bytes | None:
-        """Return the fields that `encode` leaves out, or None if all of them are None."""
+        """Return the value of the `extra` column: the remaining fields, or None if all of them are None."""
         extra = self[_SPEC_FIELDS : -1 if self[-1] is None else None]  # most jobs do not set the last field
         return None if extra.count(None) == len(extra) else cbor.encode(extra)
 
@@ -109,40 +114,41 @@ class StoredState(NamedTuple):
 
 
 class JobState:
-    """One job. The class holds the defaults, so that a waiting job is small."""
+    """One job. The defaults are class attributes, so that a waiting job takes little memory."""
 
     # These are stored.
     status = "waiting"
     outcome: bytes | None = None
-    attempt = 0  # the highest so far
-    worker: str | None = None
+    attempt = 0  # the highest attempt number so far
+    worker: str | None = None  # the name of the latest attempt's worker
     progress: float | None = None
-    failures = 0
+    failures = 0  # how many retries are used up
     last_failed = 0  # the last attempt that failed or was postponed, so that a duplicate report has no effect
     deaths: Sequence[int] = ()  # the attempts whose workers have died
-    delay = due_at = 0.0
-    allowed: frozenset[str] | None = None  # the names or ids of those who may work
+    delay = 0.0  # the length of the current delay or backoff, in seconds
+    due_at = 0.0  # when that delay ends, in Unix time
+    allowed: frozenset[str] | None = None  # the names or peer ids of the eligible workers; None allows all
     placement: Placement | None = None
 
     # These last for one run of the submitter.
-    number = 0  # in order of submission, or of the last `RetryLater`
+    number = 0  # its position in the queue; it gets a new one when it is adopted, and after a `RetryLater`
     is_final = False  # the outcome is on disk
     cls: type[BaseTask] | None = None  # if it was submitted in this run
     shape = Shape()
-    turn = 0.0  # its place among the jobs that were refused for their typed values, which say nothing about others
+    refusal_rank = 0.0  # orders the jobs whose typed values a worker has rejected; 0 for all others
     foreign_author: str | None = None  # a peer id or `authors.UNKNOWN`, if the job was taken over
-    failed_on: Sequence[str] = ()  # the workers' peer ids, or a name from the store; the latest comes last
+    failed_on: Sequence[str] = ()  # where it has failed, the latest last: peer ids, or a name from the store
     last_failure = (-math.inf, -math.inf)  # when that attempt was placed and reported, by the loop's clock
-    avoided: frozenset[str] = frozenset()  # those of them that do not get the job for now
+    avoided: frozenset[str] = frozenset()  # the workers that do not get the retry for now (see retries.py)
     avoids_until: float | None = None  # set when the retry is due
-    open_cases = 0  # lost attempts whose workers may have died
+    suspected_crashes = 0  # lost attempts whose workers may have died
     where: Callable[[Member], object] | None = None
     inputs: Sequence[JobState] = ()
-    missing_inputs = 0
-    timer: asyncio.TimerHandle | None = None
-    since = 0.0  # when it began to wait or to run
-    blocked_since: float | None = None
-    started_at: float | None = None  # of the latest attempt, in Unix time
+    missing_inputs = 0  # how many inputs are not done; the job is queued only at 0
+    timer: asyncio.TimerHandle | None = None  # queues the job when its delay ends
+    since = 0.0  # when it began to wait or to run, by the loop's clock
+    blocked_since: float | None = None  # when it first needed a claim (see backlog.py)
+    started_at: float | None = None  # when the latest attempt was placed, in Unix time
 
     def __init__(self, job_id: str, kind: str, spec: Spec) -> None:
         self.id = job_id
@@ -169,7 +175,7 @@ class JobState:
         return job
 
     def load(self, record: Record) -> None:
-        """Take what can change from a record."""
+        """Overwrite the stored, mutable attributes with those of a record."""
         self.status = record.status
         self.outcome = record.outcome
         self.attempt = record.attempt
@@ -203,8 +209,10 @@ class JobState:
         self.failed_on = (*(each for each in self.failed_on if each != peer_id), peer_id)
 
     def record(self, *, has_spec: bool = False, is_settled: bool = False) -> Record:
-        """Return what the store keeps. A change needs no spec."""
-        state = StoredState(
+        """Return the job as a row for the store. Only an insert needs `has_spec`, since the spec never changes."""
+        # This runs several times per job. Calling a class with keywords builds a dict, which `__new__` avoids.
+        state = StoredState.__new__(
+            StoredState,
             generation=self.generation,
             failures=self.failures,
             last_failed=self.last_failed,
@@ -214,7 +222,8 @@ class JobState:
             allowed=None if self.allowed is None else sorted(self.allowed),
             placement=self.placement,
         )
-        return Record(
+        return Record.__new__(
+            Record,
             id=self.id,
             kind=self.kind + TYPED if self.shape.is_typed else self.kind,
             spec=self.spec.encode() if has_spec else b"",
@@ -230,26 +239,33 @@ class JobState:
 
     @property
     def hook_restarts(self) -> int:
-        """How many starts of its hook, apart from the first, have come to no end."""
-        return self.deaths.count(_HOOK)
+        """How many starts of the job's hook, apart from the first, have not finished (see hooks.py)."""
+        return self.deaths.count(_HOOK_RESTART)
 
     @hook_restarts.setter
     def hook_restarts(self, count: int) -> None:
-        self.deaths = [*(each for each in self.deaths if each != _HOOK), *[_HOOK] * count]
+        attempts = [each for each in self.deaths if each != _HOOK_RESTART]
+        self.deaths = attempts + [_HOOK_RESTART] * count
 
     def summary(self, why_waiting: str = "") -> list[Any]:
-        """Return what every member may know: its row of the page. That of a final job is made as it ends."""
-        row = [self.id, self.kind, self.status, self.worker or "", round(100 * (self.progress or 0))]
+        """Return the job's row for the dashboard. Every member may read it, so it has no fields or error messages.
+
+        For a final job, call this as the job ends, because the current time is reported as its end.
+        """
+        worker = self.worker or ""
+        percent = round(100 * (self.progress or 0))
+        ended_at = clock.wall() if self.is_final else None
         cause = why_waiting
         if self.status == "failed":
             with suppress(ValueError):  # an input's outcome comes from the store unchecked
                 cause = read_error(self.outcome or b"")[0]
-        return [*row, self.submitted_at, self.started_at, clock.wall() if self.is_final else None, cause]
+        return [self.id, self.kind, self.status, worker, percent, self.submitted_at, self.started_at, ended_at, cause]
 
     def demand(self) -> Demand:
-        """Return what its next attempt takes of a worker."""
+        """Return the capacity that the job's next attempt occupies on a worker."""
         needs = read_needs(self.spec.needs) if self.spec.needs else ()
-        return _demand(self.kind, needs, len(self.deaths) + self.open_cases >= DEATHS_UNTIL_ALONE)
+        is_alone = len(self.deaths) + self.suspected_crashes >= DEATHS_UNTIL_ALONE
+        return _demand(self.kind, needs, is_alone)
 
     def size(self) -> int:
         """Return the bytes of its fields and inputs."""
@@ -257,12 +273,13 @@ class JobState:
         return size + sum(len(each.outcome or b"") for each in self.inputs) if self.inputs else size
 
     def key(self) -> Key:
-        """Return the name of its current attempt."""
+        """Return the key that identifies the job's current attempt."""
         return self.id, self.generation, self.placement.attempt if self.placement else self.attempt
 
     def postpone(self, delay: float) -> None:
         """Let it start no sooner than in `delay` seconds."""
-        self.delay, self.due_at = delay, clock.wall() + delay
+        self.delay = delay
+        self.due_at = clock.wall() + delay
 
     def remaining_delay(self) -> float:
         """Return the seconds until it may start. A clock that was set back adds no more than the delay itself."""
@@ -285,7 +302,8 @@ class JobState:
 
     def notify(self) -> None:
         """Call the listeners once: the job is final, or the submitter stops or is removed."""
-        listeners, self.listeners = self.listeners, []
+        listeners = self.listeners
+        self.listeners = []
         for listener in listeners:
             listener(self)
 
@@ -299,7 +317,8 @@ class JobState:
 
     def error(self) -> TaskFailed:
         """Return the error of a job that has failed or was cancelled."""
-        return (TaskCancelled if self.status == "cancelled" else TaskFailed)(*read_error(self.outcome or b""))
+        error_class = TaskCancelled if self.status == "cancelled" else TaskFailed
+        return error_class(*read_error(self.outcome or b""))
 
 
 @lru_cache(maxsize=256)
@@ -308,7 +327,7 @@ def _demand(kind: str, needs: tuple[tuple[str, float], ...], is_alone: bool) -> 
 
 
 def describe(record: Record) -> dict[str, Any]:
-    """Return a stored job's fields and options, and its `result` or `error`. Raises ValueError."""
+    """Return what the command line shows of a job: fields, options, and `result` or `error`. Raises ValueError."""
     job = JobState.read(record)
     details: dict[str, Any] = {
         "fields": plain_fields(job.spec.fields),

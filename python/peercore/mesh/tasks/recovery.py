@@ -1,15 +1,22 @@
-"""Jobs that come from the store: those of an earlier run, and those of other members that share it.
+"""Resumes stored jobs after a restart or a takeover, and tracks the jobs that other members own.
 
-State       The job is in              It leaves when
-----------  -------------------------  --------------
-adopted     `_adopted`                 all parts of the mesh have started
-roll call   a call of `_resume`        every worker has listed its attempts, or `_ROLL_CALL_S` is over
-connecting  a call of `_connect`       its inputs are read; from then on it is like a fresh job
-stranded    `placed`, with no session  its worker returns or is known to be gone, or `_ROLL_CALL_S` is over
-foreign     `Submitter.foreign`        the store shows it final or lacks it, it is adopted, or nobody refers to it
+A job that the store hands to this member (an *adopted* job) cannot simply be queued. A worker may still be running it
+or hold its result, even if the store says "waiting". All workers are therefore first asked to list their attempts,
+which is the *roll call*.
 
-A stored job that is final skips all of these, and only has its hook run. One that is to be repeated is not final: it
-is foreign, even to its owner, until the store hands the request over.
+A `Job` handle or an ``after=`` may also refer to another member's job in a shared store. Such a *foreign* job is
+*followed*: its row is polled. It keeps the same `JobState` when it changes owner, so that handles stay valid.
+
+State      The job is in                It leaves when
+---------  ---------------------------  --------------
+adopted    `_adopted`                   all parts of the mesh have started
+roll call  a call of `_resume`          every worker has listed its attempts, or `_ROLL_CALL_S` is over
+loading    a call of `_load_inputs`     its inputs are read; from then on it is like a new job
+stranded   `placed`, with no session    its worker returns or is known to be gone, or `_ROLL_CALL_S` is over
+foreign    `Submitter.foreign`          the store shows it final or lacks it, it is adopted, or nobody refers to it
+
+A stored job that is final skips all of these, and only has its hook run. One with a pending "repeat" request is not
+final: it is foreign, even to its owner, until the store hands the request over.
 """
 
 from __future__ import annotations
@@ -41,7 +48,7 @@ _MISSING_POLLS = 75
 
 
 class Recovery:
-    """The store's `Owner`."""
+    """Implements the store's `Owner` callbacks for a `Submitter`, and looks jobs up for `Tasks`."""
 
     def __init__(self, submitter: Submitter, host: Host, wire: Wire) -> None:
         self._submitter = submitter
@@ -50,8 +57,10 @@ class Recovery:
         self._store = submitter.store
         self._dispatcher = submitter.dispatcher
         self._foreign = submitter.foreign
-        self._awaited: dict[str, JobState] = {}  # keeps those in `_foreign` alive whose `where` the adoption needs
-        self._adopted: dict[JobState, int] = {}  # with their numbers, which change if they are lost and adopted again
+        # `_foreign` has weak references. This keeps the jobs whose `where` function is needed if they are adopted.
+        self._awaited: dict[str, JobState] = {}
+        # Each job's `number` at its adoption. If it differs later, the job was lost and adopted again in between.
+        self._adopted: dict[JobState, int] = {}
         self._final: WeakValueDictionary[tuple[str, bytes], JobState] = WeakValueDictionary()  # by id and state
         self._polling: asyncio.Task[None] | None = None
 
@@ -66,7 +75,7 @@ class Recovery:
         return peer_id in self._host.members and self._host.members[peer_id].is_living
 
     def adopt(self, records: list[Record]) -> None:
-        """Go on with stored jobs, and do what is requested of them."""
+        """Resume stored jobs that this member owns, and carry out their "cancel" and "repeat" requests."""
         for record in records:
             try:
                 if _is_to_repeat(record):
@@ -86,7 +95,7 @@ class Recovery:
             self._submitter.await_repetitions(repeated)
 
     def lose(self, ids: Collection[str]) -> None:
-        """Only watch the jobs that another member has taken over, or that this one has given up."""
+        """Stop scheduling jobs that this member no longer owns, and follow them as foreign jobs."""
         for job_id in ids:
             if job := self._submitter.jobs.pop(job_id, None):
                 self._submitter.release(job)
@@ -106,13 +115,17 @@ class Recovery:
         return found | {each.id: self.state_of(each) for each in records.values()}
 
     async def latest(self, jobs: list[JobState]) -> list[JobState]:
-        """Return the jobs, with the new run in place of each that has been repeated since its end. Raises OSError."""
+        """Return the jobs, with each one that has been repeated replaced by its new generation. Raises OSError."""
         found = await self.find([each.id for each in jobs if each.is_final])
-        pairs = ((each, found.get(each.id, each)) for each in jobs)
-        return [old if new.is_final and new.generation == old.generation else new for old, new in pairs]
+        latest = []
+        for old in jobs:
+            new = found.get(old.id, old)
+            is_unchanged = new.is_final and new.generation == old.generation
+            latest.append(old if is_unchanged else new)
+        return latest
 
     def state_of(self, record: Record) -> JobState:
-        """Return the object that follows a stored job."""
+        """Return the `JobState` for a record. An existing object is reused, so that all handles see the same state."""
         own = self._submitter.jobs.get(record.id)
         if own and not (own.is_final and _is_to_repeat(record)):
             return own
@@ -120,32 +133,41 @@ class Recovery:
         record = _as_followed(record)
         if known or record.status not in FINAL:
             return known or self._follow(JobState.read(record))
-        if (job := self._final.get(key := (record.id, record.state))) is None:  # many jobs may have it as an input
+        # Many jobs may have this one as an input, and should share one copy of its result.
+        key = (record.id, record.state)
+        job = self._final.get(key)
+        if job is None:
             job = self._final[key] = JobState.read(record)
         return job
 
     def resubmitted(self, record: Record, where: Callable[[Member], object] | None) -> JobState:
-        """Return the stored job whose id was submitted again, with this `where`."""
+        """Return the stored job whose id was submitted again, and restore its `where` function if that was lost."""
         job = self.state_of(record)
-        if where and not job.where and job.allowed is not None and not job.spec.has_worker_list:
+        had_where_function = job.allowed is not None and not job.spec.has_worker_list
+        if where and had_where_function and not job.where:
             self._submitter.select(job, where)  # a restart has lost the function
             if job.id in self._foreign and (record.is_taken or record.owner == self._host.node.peer_id):
                 self._awaited[job.id] = job
         return job
 
     def _repeat(self, record: Record) -> None:
+        """Start a new generation of a final job. Do nothing if it has been restarted already."""
         old = JobState.read(record)
         if self._submitter.jobs.get(old.id, old).is_final:
             fresh = JobState(old.id, old.kind, old.spec)
             job = self._unfollow(old.id) or fresh
             job.load(fresh.record())
-            job.spec, job.allowed, job.shape = old.spec, old.allowed, old.shape
+            job.spec = old.spec
+            job.allowed = old.allowed
+            job.shape = old.shape
             self._take(job, record)
             self._submitter.save(job)
 
     def _take(self, job: JobState, record: Record) -> None:
-        job.foreign_author = authors.unless_own(self._host, job.spec.signature, record.is_taken)
-        job.inputs, job.missing_inputs = (), 1  # so that nothing queues it before `_resume` does
+        """Give a stored job to the submitter. Run its hook if it is final, and otherwise leave it to `_resume`."""
+        job.foreign_author = authors.foreign_author(self._host, job.spec.signature, record.is_taken)
+        job.inputs = ()
+        job.missing_inputs = 1  # so that nothing queues it before `_resume` does
         self._submitter.own(job)
         if job.where:
             self._submitter.select(job, job.where)
@@ -165,22 +187,28 @@ class Recovery:
     async def _resume(self) -> None:
         """Queue adopted jobs once the workers have listed what they hold, since the store may not know of that."""
         await poll_until(self._host.is_running)
-        jobs, self._adopted = self._adopted, {}
+        jobs = self._adopted
+        self._adopted = {}
         clock = self._wire.loop.time
-        self._dispatcher.call_roll()  # earlier lists did not meet these jobs
+        self._dispatcher.call_roll()  # earlier lists were not compared with these jobs
         deadline = clock() + _ROLL_CALL_S
         await asyncio.sleep(_POLL_S)
         await poll_until(self._have_workers_reported, _ROLL_CALL_S, _POLL_S)
         with suppress(NodeClosed):
-            steps: WeakValueDictionary[str, JobState] = WeakValueDictionary()  # so that each input is read once
+            inputs: WeakValueDictionary[str, JobState] = WeakValueDictionary()  # so that each input is read once
             for job, number in jobs.items():
-                await self._connect(job, number, steps)
+                await self._load_inputs(job, number, inputs)
+        # A job that is stored as running on an absent worker waits until that worker returns or is given up.
         while jobs := {job: number for job, number in jobs.items() if job.number == number and self._is_stranded(job)}:
             for job in jobs:
-                self._check_absent_worker(job, is_late=clock() > deadline)
+                self._check_absent_worker(job, has_timed_out=clock() > deadline)
             await asyncio.sleep(_POLL_S)
 
     def _have_workers_reported(self) -> bool:
+        """Return whether the roll call is complete.
+
+        A worker without an address seems dead until it dials this member, so it is waited for too.
+        """
         silent = (each for each in Members.of(self._host.node).all() if each.status == "dead" and not each.is_gone)
         may_yet_dial = any(SECTION in each.sections and not each.addresses for each in silent)
         return not may_yet_dial and all(each.is_ready for each in self._dispatcher.workers.values())
@@ -188,22 +216,24 @@ class Recovery:
     def _is_stranded(self, job: JobState) -> bool:
         return job.placement is not None and job.placement.peer_id not in self._dispatcher.workers
 
-    def _check_absent_worker(self, job: JobState, is_late: bool) -> None:
+    def _check_absent_worker(self, job: JobState, has_timed_out: bool) -> None:
+        """Count a stranded job's attempt as lost if its worker is not expected to return."""
         if job.placement and self._submitter.is_open:
             entry = Members.of(self._host.node).get(job.placement.peer_id)
             is_removed = self._host.is_removed() or self._host.members.is_removed(job.placement.peer_id)
-            if is_removed or is_late or (entry and entry.is_gone):
+            if is_removed or has_timed_out or (entry and entry.is_gone):
                 self._submitter.on_lost(job, may_have_died=True)
 
-    async def _connect(self, job: JobState, number: int, read: WeakValueDictionary[str, JobState]) -> None:
+    async def _load_inputs(self, job: JobState, number: int, read: WeakValueDictionary[str, JobState]) -> None:
+        """Load a job's inputs, retrying during an outage, and let the job wait for them. `read` caches inputs."""
         while job in self._submitter.unfinished:
             try:
-                steps = {each: step for each in job.spec.after if (step := read.get(each))}
-                steps |= await self.find([each for each in job.spec.after if each not in steps])
-                read.update(steps)
+                inputs = {each: cached for each in job.spec.after if (cached := read.get(each))}
+                inputs |= await self.find([each for each in job.spec.after if each not in inputs])
+                read.update(inputs)
                 if job.number != number:  # it was adopted again, and a later `_resume` has it
                     return
-                job.inputs = [steps[each] for each in job.spec.after]
+                job.inputs = [inputs[each] for each in job.spec.after]
             except NodeClosed:
                 raise
             except OSError:
@@ -227,18 +257,21 @@ class Recovery:
         return job
 
     async def _poll(self) -> None:
+        """Refresh the foreign jobs from the store for as long as there are any."""
         misses: dict[str, int] = {}
         while self._foreign:
             await asyncio.sleep(_POLL_S)
             with suppress(OSError, NodeClosed):
-                records = await self._store.get(ids := list(self._foreign))
+                ids = list(self._foreign)
+                records = await self._store.get(ids)
                 for record in records.values():
                     self._update(record)
                 misses = {each: misses.get(each, 0) + 1 for each in ids if each not in records}
                 for job_id in [each for each, count in misses.items() if count >= _MISSING_POLLS]:
-                    self._give_up(job_id)
+                    self._fail_missing(job_id)
 
-    def _give_up(self, job_id: str) -> None:
+    def _fail_missing(self, job_id: str) -> None:
+        """Fail a foreign job whose row has disappeared, in memory only, so that its waiters do not hang."""
         if job := self._unfollow(job_id):
             job.outcome = encode_error("LookupError", f"the store has lost the job {job_id!r}")
             job.status = "failed"
@@ -259,4 +292,5 @@ def _is_to_repeat(record: Record) -> bool:
 
 
 def _as_followed(record: Record) -> Record:
+    """Return a record as handles should see it: a job with a pending "repeat" request is waiting."""
     return record._replace(status="waiting", outcome=None, progress=None) if _is_to_repeat(record) else record

@@ -1,10 +1,15 @@
-"""Keeps a retry from the workers on which its job has failed. It reads no clock and sends nothing.
+"""Steers a retry away from the workers on which its job has failed.
 
-A retry waits `_AVOID_S` for another worker. But a broken worker fails a whole backlog at once, and the others need
-longer than that to work it off. So while they are taking such retries, only one overdue retry goes back, as a trial.
+A broken worker fails quickly and so always has room. It would otherwise use up all retries of a job. A retry therefore
+waits up to `_AVOID_S` for another worker, if there is one. Then it is *released*, and any worker may get it. There are
+two exceptions:
 
-A worker that has since completed another job of the class is not broken. The retry still prefers the others, but waits
-only `_PREFER_OTHERS_S` for them.
+- A broken worker fails a whole backlog at once, and the others need longer than that to process it. While they are
+  taking such retries, only one overdue retry of the lane is released, as a *trial*. The rest follow if it succeeds on
+  an avoided worker.
+- A worker that has since completed another job of the class is not broken. It is avoided only for `_PREFER_OTHERS_S`.
+
+The `Dispatcher` calls this module, which reads no clock and sends nothing. `JobState.count_failure` sets the backoff.
 """
 
 from __future__ import annotations
@@ -25,6 +30,8 @@ _MAX_LANES = 64
 
 @dataclass
 class _Trial:
+    """A retry that was released to test whether the avoided workers have recovered."""
+
     job: JobState
     expires_at: float
     has_gone_back: bool = False  # its latest attempt is on a worker that its lane avoids
@@ -39,12 +46,12 @@ class Retries:
         self._backlog = backlog
         self._workers = workers
         self._has_worker = has_worker
-        self._waiting: dict[JobState, None] = {}
-        self._moved_at: dict[Lane, float] = {}
+        self._waiting: dict[JobState, None] = {}  # the queued retries that avoid a worker
+        self._last_placed_at: dict[Lane, float] = {}  # when another worker last took a retry from each lane
         self._trials: dict[Lane, _Trial] = {}
 
     def choose_avoided(self, job: JobState, now: float) -> None:
-        """Call this before a retry is queued."""
+        """Set the workers that a retry avoids. Call this before the job is queued, because it changes the lane."""
         job.avoids_until = job.avoids_until or now + _AVOID_S
         job.avoided = frozenset(job.failed_on)
         if len(self._backlog.lanes) >= _MAX_LANES and lane_of(job) not in self._backlog.lanes:
@@ -58,7 +65,7 @@ class Retries:
         """Note that the worker with this name and id has got a retry."""
         assert job.avoided.isdisjoint(names), "a retry keeps away from the workers that it avoids"
         if job.avoided:
-            self._moved_at[lane_of(job)] = now
+            self._last_placed_at[lane_of(job)] = now
         for lane, trial in self._trials.items():
             if trial.job is job:
                 trial.has_gone_back = not lane.avoided.isdisjoint(names)
@@ -66,7 +73,7 @@ class Retries:
     def find_released(self, now: float) -> list[JobState]:
         """Return the queued retries that may now go to more workers. They are to be queued anew."""
         self._waiting = {job: None for job in self._waiting if job.avoided and job in self._backlog}
-        self._moved_at = {lane: at for lane, at in self._moved_at.items() if now < at + _AVOID_S}
+        self._last_placed_at = {lane: at for lane, at in self._last_placed_at.items() if now < at + _AVOID_S}
         self._trials = {lane: trial for lane, trial in self._trials.items() if now < trial.expires_at}
         has_worker = cache(self._has_worker)
         workers = {name: worker for worker in self._workers.values() for name in worker.names}
@@ -84,9 +91,10 @@ class Retries:
         return released
 
     def _has_waited_enough(self, job: JobState, lane: Lane, now: float) -> bool:
+        """Return whether to release a retry. This may make it the trial of its lane."""
         if now < (job.avoids_until or 0):
             return False
-        if lane not in self._moved_at:
+        if lane not in self._last_placed_at:
             return True
         if trial := self._trials.get(lane):
             return trial.has_gone_back and trial.job.status == "done"

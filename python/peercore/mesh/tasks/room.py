@@ -1,4 +1,9 @@
-"""What a worker has free, and what a task takes of it."""
+"""Capacity accounting: what a worker has free (`Room`), and what an attempt occupies (`Demand`).
+
+A worker limits its load in two ways. Each served class has ``concurrency`` slots, and numeric labels such as ``{"gpu":
+2}`` are resources that jobs reserve with ``needs=``. The submitter uses this arithmetic to choose jobs for an offer,
+and the worker uses it again to check them. The functions below validate the options that select workers.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +15,7 @@ _MAX_AMOUNT = 2**63
 _ROUNDING = 1e-9  # so that ten tasks of 0.1 fit into 1
 
 Claim = bool | list[str]
-"""What is kept free for a task that does not fit yet: nothing, the whole worker, or some labels."""
+"""What a worker keeps free for a job that does not fit yet: nothing (False), everything (True), or these labels."""
 
 
 class Demand(NamedTuple):
@@ -46,7 +51,7 @@ class Room:
             self.slots.clear()
 
     def withhold(self, claim: Claim) -> None:
-        """Subtract what is claimed."""
+        """Remove the claimed capacity, so that other jobs cannot use it."""
         if claim is True:
             self.slots.clear()
         elif claim:
@@ -54,7 +59,7 @@ class Room:
 
 
 def amounts_in(labels: Mapping[Any, Any]) -> dict[str, float]:
-    """Return those of the labels that are amounts. True counts as 1."""
+    """Return the labels whose values are non-negative numbers. True counts as 1."""
     return {
         label: value
         for label, value in labels.items()
@@ -63,7 +68,7 @@ def amounts_in(labels: Mapping[Any, Any]) -> dict[str, float]:
 
 
 def read_needs(needs: object) -> tuple[tuple[str, float], ...]:
-    """Return a dict of needs as a `Demand` has them. Raises TypeError or ValueError."""
+    """Validate ``needs=``, and return it as sorted, hashable pairs. Raises TypeError or ValueError."""
     if needs is None or needs == {}:
         return ()
     if not isinstance(needs, Mapping):
@@ -75,7 +80,8 @@ def read_needs(needs: object) -> tuple[tuple[str, float], ...]:
 
 def read_names(option: str, given: Any) -> frozenset[str]:
     """Return one member's name or id, or several, as a set. Raises TypeError."""
-    names = list(given) if isinstance(given, Iterable) and not isinstance(given, str | Mapping) else [given]
+    is_collection = isinstance(given, Iterable) and not isinstance(given, str | Mapping)
+    names = list(given) if is_collection else [given]
     if not all(isinstance(name, str) for name in names):
         raise TypeError(f"{option} must be members' names or a plain function, not {given!r:.100}")
     return frozenset(names)

@@ -1,4 +1,6 @@
-"""Which workers a submitter asks for offers, so that a job costs no more because there are many of them.
+"""Decides how many workers the `Dispatcher` asks for offers.
+
+Asking every worker for every job would make jobs more expensive as the mesh grows.
 
 Each new job asks one more worker, beginning with the idle and the near ones. If jobs remain once those have responded,
 or if they are slow, the search grows fourfold. So a job that keeps waiting has soon asked every worker that suits it.
@@ -46,12 +48,13 @@ class Search:
                 self._grow()
 
     def stop_waiting(self) -> None:
-        """Wait no longer for those who were asked."""
+        """Cancel the timer, and ignore the outstanding responses."""
         self._awaited.clear()
         if self._timer:
             self._timer.cancel()
             self._timer = None
 
     def _grow(self) -> None:
+        """Ask enough further workers to multiply the total by `_GROWTH`."""
         self.stop_waiting()
         self.ask_more((_GROWTH - 1) * self._asked)

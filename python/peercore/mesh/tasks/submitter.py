@@ -1,4 +1,8 @@
-"""The life of a member's jobs, from their submission to their hooks.
+"""The state machine of the jobs that this member owns, from their submission to their hooks.
+
+A job must end with exactly one outcome, although workers crash, reports arrive late, and this member may restart. The
+`Submitter` makes every such decision, and reveals an outcome only once it is on disk. New jobs come from `Tasks` and
+stored ones from `Recovery`. The `Dispatcher` talks to the workers, and calls `place` and the `on_...` methods.
 
 State    The job is in                         It leaves when
 -------  ------------------------------------  --------------
@@ -32,7 +36,7 @@ from peercore.base import clock, randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.tasks import authors
-from peercore.mesh.tasks.blame import Blame
+from peercore.mesh.tasks.blame import CrashDetector
 from peercore.mesh.tasks.dispatcher import Dispatcher
 from peercore.mesh.tasks.hooks import Hooks
 from peercore.mesh.tasks.host import Host
@@ -45,15 +49,17 @@ from peercore.node.errors import NodeClosed
 from peercore.node.protocol import Timer
 
 _ROUND_S = 0.25
+"""The interval at which non-critical changes, such as progress and placements, are written to the store."""
 _ROUNDS_PER_CHECK = 4
-_VERDICT_S = 4.0
-"""How long a job waits for evidence that would fail it. The membership needs three seconds to be sure of an end."""
+_CRASH_VERDICT_WAIT_S = 4.0
+"""How long a job is delayed if one more confirmed crash would fail it. Confirming a crash takes three seconds."""
+_INPUT_HEADER_BYTES = 5  # the CBOR header of each input, at most
 _SUMMARIES_KEPT = 15
 _where_errors = LogThrottle(3, 60.0)
 
 
 class Submitter:
-    """One run of a member as a submitter.
+    """Owns a member's jobs from one start of the mesh to its stop.
 
     Attributes
     ----------
@@ -74,23 +80,24 @@ class Submitter:
         self._counters = counters
         self.jobs: dict[str, JobState] = {}
         self.unfinished: set[JobState] = set()
-        # Jobs hash by address. Wherever they are iterated, a dict stands for the set, so that a run can be replayed.
+        # Jobs hash by address. Dicts serve as ordered sets wherever jobs are iterated, so that simulations replay.
         self.placed: dict[str, dict[JobState, None]] = {}
         self.foreign: WeakValueDictionary[str, JobState] = WeakValueDictionary()
         self.last_ended: deque[list[Any]] = deque(maxlen=_SUMMARIES_KEPT)
-        self._selective: dict[JobState, None] = {}  # those with a function as `where`
+        self._jobs_with_where: dict[JobState, None] = {}  # those with a function as `where`
         self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
         self.hooks = Hooks(host, self._owns, self._save_hook_count, self._on_settled, store.folder is not None)
-        self.blame = Blame(host, self._on_verdict)
+        self.blame = CrashDetector(host, self._on_verdict)
         self._numbers = itertools.count(1)
         self._rounds = itertools.count(1)
         prefix = randomness.token(8).hex()
         self.new_ids = (f"{prefix}{each:08x}" for each in itertools.count())  # ascending ids are cheaper to index
         self._timer: Timer | None = None
-        self._losses = LogThrottle(10, 60.0)
+        self._loss_log_throttle = LogThrottle(10, 60.0)
         self.is_open = True
         self.dispatcher = Dispatcher(self, wire, host.members)
-        self._was_removed, self._unwatch = host.is_removed(), host.members.watch(self._on_member)
+        self._was_removed = host.is_removed()
+        self._unwatch = host.members.watch(self._on_member)
 
     async def stop(self) -> None:
         """Store what is known, and wake all who wait for a job."""
@@ -117,7 +124,7 @@ class Submitter:
             logger.warning("This ephemeral member stops, and drops %s. %s", " and ".join(dropped), remedy)
 
     def _on_member(self, member: Member) -> None:
-        """End the waits at this member's removal. The jobs stay, for another member or a later admission."""
+        """Wake all waiters when this member is removed from the mesh or readmitted. The jobs stay in the store."""
         if member.peer_id == self._host.node.peer_id and member.is_removed != self._was_removed:
             self._was_removed = member.is_removed
             self.dispatcher.refresh_all()
@@ -151,7 +158,9 @@ class Submitter:
         if job.id not in self.jobs:
             if (seen := self.foreign.get(job.id)) and seen.generation == job.generation:
                 # A `get` has overtaken the response to the commit, and its handle has to follow the same object.
-                seen.inputs, seen.cls, seen.where = job.inputs, job.cls, job.where
+                seen.inputs = job.inputs
+                seen.cls = job.cls
+                seen.where = job.where
                 job = self.foreign.pop(job.id)
             self.own(job)
             if job.where:
@@ -161,7 +170,9 @@ class Submitter:
     def own(self, job: JobState) -> None:
         """Make a stored job one of `jobs`."""
         assert job.id not in self.jobs or self.jobs[job.id].is_final, "only a final job gives its id to another"
-        self.jobs[job.id], job.number, job.since = job, next(self._numbers), self._wire.loop.time()
+        self.jobs[job.id] = job
+        job.number = next(self._numbers)
+        job.since = self._wire.loop.time()
         if not job.is_final:
             self.unfinished.add(job)
         if job.placement:
@@ -174,31 +185,33 @@ class Submitter:
         self._unqueue(job)
         self._unplace(job)
         self.unfinished.discard(job)
-        self._selective.pop(job, None)
+        self._jobs_with_where.pop(job, None)
         self._unsaved.pop(job, None)
 
     def select(self, job: JobState, where: Callable[[Member], object]) -> None:
-        """Let a function decide from now on who may work on a job. For a foreign job, that begins with its adoption."""
+        """Set the function that selects a job's workers. For a foreign job, it takes effect on adoption."""
         job.where = where
         if job in self.unfinished:
-            self._selective[job] = None
-            self._allow(job, accepted_by(where, *self._host.members.values()))
+            self._jobs_with_where[job] = None
+            self._set_allowed(job, accepted_by(where, *self._host.members.values()))
 
     def reconsider(self, member: Member) -> None:
-        """Ask each `where` about a worker that is new or has changed."""
+        """Evaluate the jobs' `where` functions for a worker that is new or has changed."""
+        # Many jobs share a function, so each function is called once, and equal sets of workers share one object.
         verdicts: dict[int, frozenset[str]] = {}
         updated = cache(lambda allowed, verdict: allowed - {member.peer_id} | verdict)
-        for job in self._selective:
+        for job in self._jobs_with_where:
             if job.where and id(job.where) not in verdicts:
                 verdicts[id(job.where)] = accepted_by(job.where, member)
-            self._allow(job, updated(job.allowed, verdicts[id(job.where)]))
+            self._set_allowed(job, updated(job.allowed, verdicts[id(job.where)]))
 
-    def _allow(self, job: JobState, allowed: frozenset[str]) -> None:
+    def _set_allowed(self, job: JobState, allowed: frozenset[str]) -> None:
         if allowed != job.allowed:
             job.allowed = allowed
             self._change_lane(job)
 
     def _change_lane(self, job: JobState) -> None:
+        """Requeue a job whose requirements have changed, if it is queued, and save it in the next round."""
         self._unsaved[job] = None
         if self.dispatcher.backlog.discard(job):
             self.dispatcher.enqueue(job)
@@ -212,37 +225,44 @@ class Submitter:
             self._schedule(job)
             return
         listener = partial(self._on_input, job, job.number)
-        for step in job.inputs:
-            if step.is_final:
-                listener(step)
+        for dependency in job.inputs:
+            if dependency.is_final:
+                listener(dependency)
             else:
-                step.listeners.append(listener)
+                dependency.listeners.append(listener)
 
     def await_repetitions(self, ids: set[str]) -> None:
-        """Let the waiting jobs that have the old results of these wait for the new ones."""
+        """Make waiting jobs wait again for those of their inputs that are being repeated, whose ids are `ids`."""
         for job in self.jobs.values():
-            for index, old in enumerate(job.inputs if job.status == "waiting" else ()):
+            if job.status != "waiting":
+                continue
+            for index, old in enumerate(job.inputs):
                 if old.is_final and old.id in ids and (new := self.jobs.get(old.id)) and not new.is_final:
                     self._unqueue(job)
                     job.inputs = [*job.inputs[:index], new, *job.inputs[index + 1 :]]
                     job.missing_inputs += 1
                     new.listeners.append(partial(self._on_input, job, job.number))
 
-    def _on_input(self, job: JobState, number: int, step: JobState) -> None:
+    def _on_input(self, job: JobState, number: int, dependency: JobState) -> None:
+        """Handle a notification from one of a job's inputs. `number` is the job's number when it began to wait."""
         if not self.is_open or job.number != number:  # it was lost and taken over again
             return
-        if not step.is_final:  # only the waits were ended
-            step.listeners.append(partial(self._on_input, job, number))
-        elif step.status == "done":
+        if not dependency.is_final:  # `_on_member` has woken all waiters
+            dependency.listeners.append(partial(self._on_input, job, number))
+        elif dependency.status == "done":
             job.missing_inputs -= 1
             self._schedule(job)
         else:
-            self.finish(job, "failed", step.outcome or b"")
+            self.finish(job, "failed", dependency.outcome or b"")
 
     def _schedule(self, job: JobState) -> None:
+        """Queue a waiting job whose inputs are done, either now or when its delay ends."""
         if job.status != "waiting" or job.missing_inputs or job not in self.unfinished:
             return
-        if job.inputs and (size := sum(len(each.outcome or b"") + 5 for each in job.inputs)) > MAX_INPUTS_BYTES:
+        size = 0
+        for dependency in job.inputs:
+            size += len(dependency.outcome or b"") + _INPUT_HEADER_BYTES
+        if size > MAX_INPUTS_BYTES:
             text = f"the inputs take {size} bytes, and the limit is {MAX_INPUTS_BYTES}"
             self.finish(job, "failed", encode_error("ValueError", text))
         elif (delay := job.remaining_delay()) > 0:
@@ -271,7 +291,8 @@ class Submitter:
         job.worker = name
         job.placement = placement
         job.delay = 0.0
-        job.attempt, job.started_at = max(job.attempt, placement.attempt), clock.wall()
+        job.attempt = max(job.attempt, placement.attempt)
+        job.started_at = clock.wall()
         self.placed.setdefault(placement.peer_id, {})[job] = None
         self._unsaved[job] = None
 
@@ -291,7 +312,8 @@ class Submitter:
         async def drop() -> None:
             with suppress(OSError, NodeClosed):
                 records = await self.store.get([key[0] for key in keys])
-                self.store.take([each.id for each in records.values() if each.owner == NOBODY])  # it can end those
+                # This member can finish an unowned job, since it reaches the worker that holds its attempt.
+                self.store.take([each.id for each in records.values() if each.owner == NOBODY])
                 for key in keys:
                     if key[0] not in records or records[key[0]].status in FINAL:
                         self.dispatcher.send(peer_id, "drop", key)
@@ -300,8 +322,10 @@ class Submitter:
             self._wire.spawn(drop())
 
     def _adopt_attempt(self, job: JobState, worker: Member, run: bytes, key: Key, is_done: bool) -> bool:
+        """Make an attempt that a worker has listed the job's current one. Return False if it should be dropped."""
         _, generation, attempt = key
-        if job.status in FINAL or generation != job.generation or attempt <= job.last_failed:
+        is_stale = generation != job.generation or attempt <= job.last_failed
+        if job.status in FINAL or is_stale:
             return False
         if (placement := Placement(worker.peer_id, run, attempt)) == job.placement:
             return True
@@ -322,7 +346,7 @@ class Submitter:
     def on_report(
         self, peer_id: str, key: Key, progress: float | None, status: str, outcome: bytes, advice: RetryAdvice
     ) -> None:
-        """Take a worker's word on an attempt, if that is the job's current one."""
+        """Apply a worker's report of progress or of an outcome. Reports of any but the current attempt are ignored."""
         job = self.jobs.get(key[0])
         if not job or not job.placement or job.placement.peer_id != peer_id or job.key() != key:
             return
@@ -338,6 +362,7 @@ class Submitter:
             job.attempt -= 1
             self.on_lost(job, may_have_died=False)
         else:
+            # The job runs again: the task raised `RetryLater`, it failed with retries left, or the worker returned it.
             if isinstance(advice, float):
                 job.postpone(advice)
                 job.last_failed = key[2]
@@ -354,7 +379,7 @@ class Submitter:
             job.number = next(self._numbers)
 
     def on_lost(self, job: JobState, *, may_have_died: bool) -> None:
-        """Let a job wait again."""
+        """Requeue a job whose attempt gave no final outcome. `may_have_died` says that the worker may have crashed."""
         placement = job.placement
         self._unplace(job)
         job.status = "waiting"
@@ -363,18 +388,19 @@ class Submitter:
         if placement and may_have_died:
             self._log_loss(job)
             self.blame.open_case(job, placement)
-            if job.open_cases and len(job.deaths) + job.open_cases > DEATHS_UNTIL_ALONE:
-                job.postpone(_VERDICT_S)
+            if job.suspected_crashes and len(job.deaths) + job.suspected_crashes > DEATHS_UNTIL_ALONE:
+                job.postpone(_CRASH_VERDICT_WAIT_S)
         self._schedule(job)
 
     def _log_loss(self, job: JobState) -> None:
-        """Workers log the attempts that fail there, but none can log its own death."""
-        if (skipped := self._losses.admit()) is not None:
+        """Log a lost attempt. Workers log the attempts that fail, but cannot log their own death."""
+        if (skipped := self._loss_log_throttle.admit()) is not None:
             cause = f"the worker {job.worker} has stopped, died or been cut off"
             more = f" ({skipped} such lines were left out)" if skipped else ""
             logger.warning("The job %r of the task %s has lost an attempt: %s%s", job.id, job.kind, cause, more)
 
     def _on_verdict(self, job: JobState) -> None:
+        """Fail a job that has crashed too many workers. Otherwise update its lane, which says if it runs alone."""
         if len(job.deaths) > DEATHS_UNTIL_ALONE:
             text = f"{len(job.deaths)} workers died with this task, and the last of them ran nothing else"
             if job in self.unfinished:
@@ -386,13 +412,16 @@ class Submitter:
     def _unplace(self, job: JobState) -> None:
         if job.placement:
             self._count_time(job, "run_ms")
-            (jobs := self.placed[job.placement.peer_id]).pop(job, None)
+            jobs = self.placed[job.placement.peer_id]
+            jobs.pop(job, None)
             if not jobs:
                 del self.placed[job.placement.peer_id]
             job.placement = None
 
     def _count_time(self, job: JobState, counter: str) -> None:
-        since, job.since = job.since, self._wire.loop.time()
+        """Add the milliseconds since the job's last transition to a counter, and restart the measurement."""
+        since = job.since
+        job.since = self._wire.loop.time()
         self._counters[counter] += int(job.since * 1000) - int(since * 1000)
 
     def _drop_when_saved(self, job: JobState, peer_id: str, key: Key) -> None:
@@ -404,10 +433,14 @@ class Submitter:
 
         self.save(job).add_done_callback(drop)
 
-    # -- the end
+    # -- outcomes
 
     def cancel(self, job: JobState) -> None:
-        """End a job as cancelled, unless it has ended. A result for which the store has no room gives way too."""
+        """End a job as cancelled, unless it has ended.
+
+        A job whose result cannot be stored because the disk is full can still be cancelled. While a result is being
+        written, this method therefore keeps checking how the write ends.
+        """
         outcome = encode_error("TaskCancelled", f"the job {job.id!r} was cancelled")
         if job.status != "done":
             self.finish(job, "cancelled", outcome)
@@ -432,6 +465,7 @@ class Submitter:
             self.save(job).add_done_callback(partial(self._on_finished, job, placement, key))
 
     def _on_finished(self, job: JobState, placement: Placement | None, key: Key, saved: asyncio.Future[bool]) -> None:
+        """Publish a job's outcome after its write, unless the job was taken over or the store was closed."""
         if saved.result():
             assert job not in self.unfinished, "a stored outcome stands"
             job.is_final = True
@@ -457,7 +491,8 @@ class Submitter:
     def _save_hook_count(self, job: JobState) -> asyncio.Future[bool]:
         if self.jobs.get(job.id) is job:
             return self.save(job)
-        (saved := self._wire.loop.create_future()).set_result(False)  # it was lost or repeated
+        saved = self._wire.loop.create_future()
+        saved.set_result(False)  # it was lost or repeated
         return saved
 
     def _on_settled(self, job: JobState) -> None:
@@ -478,6 +513,7 @@ class Submitter:
             self.save(job)
 
     def _round(self) -> None:
+        """Do the periodic work. The timer stops when no job is unfinished, and `own` starts it again."""
         self.save_changes()
         assert len(self.dispatcher.backlog) <= len(self.unfinished) <= len(self.jobs), "a released job is in no queue"
         if next(self._rounds) % _ROUNDS_PER_CHECK == 0:

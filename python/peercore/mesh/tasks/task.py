@@ -1,6 +1,8 @@
 """The class from which users derive their tasks.
 
-A task may use the whole `Mesh`, so this module lies above it. The parts of the mesh know only `BaseTask`.
+A worker rebuilds a task from its class name and its fields. `Task` therefore turns each subclass into a dataclass,
+checks that the fields are enough to rebuild it, and registers it in classes.py. The methods are in `BaseTask`, which
+the rest of this package uses because it does not depend on `Mesh`.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ class Task(BaseTask):
     inputs
         In `process`, the results of the jobs that were given as ``after=``, in their order.
     cancelled
-        Whether the attempt should end. A plain `process` has to check this attribute. An async `process` is cancelled.
+        Whether the attempt should end. A synchronous `process` has to check this. An async one is cancelled.
 
     Examples
     --------
@@ -77,11 +79,14 @@ class Task(BaseTask):
         inherited = {each.name for base in cls.__mro__[1:] if is_dataclass(base) for each in dataclasses.fields(base)}
         if taken := (own_annotations(cls).keys() | inherited) & reserved:
             raise TypeError(f"{cls.__name__} cannot have a field {min(taken)!r}, because Task uses that name")
+
+        # `dataclass` deletes the `field()` objects that have no default from the class. They are put back, because a
+        # subclass with its own @dataclass decorator is processed a second time, and needs the default factories.
         declared = {name: each for name, each in vars(cls).items() if isinstance(each, dataclasses.Field)}
         if "__dataclass_fields__" not in vars(cls):
             dataclasses.dataclass(kw_only=kw_only)(cls)
         for name in declared.keys() - vars(cls).keys():
-            setattr(cls, name, declared[name])  # an explicit @dataclass comes next, and needs the default factories
+            setattr(cls, name, declared[name])
         _check_arguments(cls)
         classes.register(cls)
 

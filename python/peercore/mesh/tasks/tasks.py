@@ -1,4 +1,12 @@
-"""`Mesh.tasks`, and the jobs that it returns."""
+"""The public API of the task queue: `Tasks`, which is ``mesh.tasks``, and the `Job` handle.
+
+These classes validate arguments and delegate to the `Submitter`, the `Worker` and the `Scheduler`. Those three are
+created anew at each start of the mesh. Served classes, schedules and `Job` handles survive a restart, so a handle looks
+its job up again when it finds a new submitter.
+
+Only a job's owner may change it. To cancel or repeat another member's job, a handle writes a *request* to the shared
+store, and waits for its effect.
+"""
 
 from __future__ import annotations
 
@@ -20,15 +28,15 @@ from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, Member, logger
 from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
-from peercore.mesh.tasks.heir import Heir
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import DEFAULT_RETRY_DELAY_S, FINAL, JobState, Spec
+from peercore.mesh.tasks.orphaned_jobs import OrphanedJobs
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
-from peercore.mesh.tasks.run import job_span
 from peercore.mesh.tasks.schedules.schedule import Schedule
 from peercore.mesh.tasks.schedules.scheduler import Scheduler
 from peercore.mesh.tasks.schedules.timing import read_timing
+from peercore.mesh.tasks.spans import job_span
 from peercore.mesh.tasks.store import JobStore, Record
 from peercore.mesh.tasks.submitter import Submitter
 from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
@@ -49,7 +57,7 @@ _FIRST_POLL_S = 0.002
 _OWNER_POLL_S = 0.1
 _OWNER_TIMEOUT_S = 30.0
 _CANCEL_AGAIN_S = 1.0
-"""A failover may lose a request to cancel, and a takeover may lose the owner's own cancellation."""
+"""How often `Job.cancel` tries again. A failover may lose its request, and a takeover its local cancellation."""
 
 
 class JobOptions(TypedDict, total=False):
@@ -102,7 +110,7 @@ class Job(Generic[Result]):
         Raises
         ------
         TaskFailed, TaskCancelled
-            The job has failed for good, or was cancelled.
+            The job has failed permanently, or was cancelled.
         TimeoutError
             The job has not ended within `timeout` seconds. It goes on.
         NodeClosed
@@ -133,22 +141,24 @@ class Job(Generic[Result]):
             The job is another member's, and the request could not be stored.
         """
         self._tasks._check_loop()
-        own = None
+        cancelled_here = None  # the state that this member has cancelled as the job's owner
         was_running = False
         has_asked = False
         while not (state := await self._current()).is_final:
             self._tasks._check_not_removed()
             was_running |= state.status == "running"
             if self._submitter.jobs.get(self.id) is not state:
+                # Another member owns the job. Once one request is stored, a failure to repeat it is not an error.
                 with suppress(OSError) if has_asked else nullcontext():
                     await self._submitter.store.request(self.id, "cancel")
-                own = None
+                cancelled_here = None
                 has_asked = True
-            elif own is not state or state.status not in FINAL:
-                self._submitter.cancel(own := state)
+            elif cancelled_here is not state or state.status not in FINAL:
+                cancelled_here = state
+                self._submitter.cancel(state)
             with suppress(asyncio.TimeoutError):
                 await wait_for(self._wait(), _CANCEL_AGAIN_S)
-        if was_running and not own:
+        if was_running and not cancelled_here:
             self._submitter.dispatcher.call_roll()  # if its owner is gone, nobody else stops the attempt
         return self.status == "cancelled"
 
@@ -171,7 +181,8 @@ class Job(Generic[Result]):
         """
         where = self._state.where
         again = await self._tasks._repeat(self.id)
-        self._submitter, self._state = again._submitter, again._state
+        self._submitter = again._submitter
+        self._state = again._state
         if where:  # the store cannot keep a function
             self._submitter.select(self._state, where)
 
@@ -179,7 +190,8 @@ class Job(Generic[Result]):
         """Return the job's state, which is a new object after each start of the mesh."""
         if not self._state.is_final and self._tasks._running() is not self._submitter:
             again = await self._tasks.get(self.id)
-            self._submitter, self._state = again._submitter, again._state
+            self._submitter = again._submitter
+            self._state = again._state
         return self._state
 
     async def _wait(self) -> None:
@@ -205,7 +217,7 @@ class Tasks:
     Use it as ``mesh.tasks``, on the mesh's event loop. docs/mesh/tasks.md shows how.
     """
 
-    _recovery: Recovery  # that of `_submitter`
+    _recovery: Recovery  # set by `start`, together with `_submitter`
 
     def __init__(self, mesh: Host, store: JobStore) -> None:
         self._host = mesh
@@ -236,13 +248,17 @@ class Tasks:
             await self._store.open(self._host.members.mesh_id, self._host.node.peer_id, recovery)
             submitter.dispatcher.start()
             if self._store.is_shared:
-                self._wire.spawn(Heir(submitter, self._host, recovery.knows).run())
+                self._wire.spawn(OrphanedJobs(submitter, self._host, recovery.knows).run())
             stack.push_async_callback(self._stop_worker)
             stack.push_async_callback(self._stop_scheduler)
             self._scheduler = Scheduler(submitter, recovery, self._host, self._wire)
             self._scheduler.start(self._schedules.values())
             self._is_stopping = False
-            self._submitter, self._recovery, self._worker, self._exit = submitter, recovery, None, stack.pop_all()
+            self._submitter = submitter
+            self._recovery = recovery
+            self._worker = None
+            # The start has succeeded, so leave the cleanup to `stop`, which runs it in reverse order.
+            self._exit = stack.pop_all()
         if self._services:
             self._announce()
 
@@ -270,6 +286,7 @@ class Tasks:
             self._worker = None
 
     def _handlers(self) -> HandlerKind:
+        """Return the running hooks, for which a graceful shutdown waits."""
         assert self._submitter is not None
         return self._submitter.hooks.handlers()
 
@@ -323,16 +340,16 @@ class Tasks:
             classes.check_replacement(served.cls, cls)
         concurrency = min(check_int("concurrency", concurrency), _MAX_CONCURRENCY)
         grace = check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
-        place = None
+        location = None
         if read_flag("processes", processes):
-            from peercore.mesh.tasks.child import place_of
+            from peercore.mesh.tasks.child import locate_class
 
-            place = place_of(cls)
+            location = locate_class(cls)
         if max_tasks_per_child is not None:
             check_int("max_tasks_per_child", max_tasks_per_child)
-            if place is None:
+            if location is None:
                 raise ValueError("max_tasks_per_child requires processes=True")
-        service = Service(cls, concurrency, self._read_allow(allow), grace, place, max_tasks_per_child)
+        service = Service(cls, concurrency, self._read_allow(allow), grace, location, max_tasks_per_child)
         self._services[route_of(cls.__name__)] = service
         if self._submitter and self._submitter.is_open:
             self._announce()
@@ -538,19 +555,21 @@ class Tasks:
         if "id" in options:
             raise TypeError("map takes no id=, since each task is a job of its own")
         source = iter(tasks)
+        # An iterator, as for `after` or `where`, would be exhausted by the first job.
         options = {name: list(each) if isinstance(each, Iterator) else each for name, each in options.items()}
-        ahead: deque[asyncio.Task[Job]] = deque()
+        submissions: deque[asyncio.Task[Job]] = deque()
         try:
             while True:
-                for task in islice(source, window - len(ahead)):
+                for task in islice(source, window - len(submissions)):
                     # The fields are read at once, since the source may refill a list for its next task.
-                    ahead.append(start_eagerly(self.submit(task, **options)))
-                if not ahead:
+                    submissions.append(start_eagerly(self.submit(task, **options)))
+                if not submissions:
                     return
-                yield await (await asyncio.shield(ahead[0])).result()
-                self._store.forget(ahead.popleft().result().id)
+                # Shielded, so that a cancelled iteration still gets the job that `_abandon` has to cancel.
+                yield await (await asyncio.shield(submissions[0])).result()
+                self._store.forget(submissions.popleft().result().id)
         finally:
-            for submission in ahead:
+            for submission in submissions:
                 submission.add_done_callback(self._abandon)
 
     def get_stats(self) -> dict[str, int]:
@@ -563,7 +582,7 @@ class Tasks:
         return {**gauges, **self._counters, "invalid": self._wire.invalid}
 
     def overview(self, limit: int) -> list[list[Any]]:
-        """Return the rows for the mesh's page: the jobs that have ended last, then running and waiting ones.
+        """Return the rows for the dashboard: the jobs that have ended last, then running and waiting ones.
 
         :meta private:
         """
@@ -579,6 +598,7 @@ class Tasks:
         return self._scheduler.overview() if self._scheduler else []
 
     def _running(self) -> Submitter:
+        """Return the current submitter. Raises if the mesh is stopped, or if this is not its event loop."""
         self._check_loop()
         return self._open_submitter()
 
@@ -597,6 +617,7 @@ class Tasks:
             logger.warning(message, ignored.kind, ignored.id, stored.kind)
 
     def _abandon(self, submission: asyncio.Task[Job]) -> None:
+        """Cancel a job that `map` has submitted, and whose result will not be read."""
         if submission.cancelled() or submission.exception() or self._host.is_removed():
             return
         if (job := submission.result())._submitter.is_open:
@@ -604,6 +625,7 @@ class Tasks:
             job._submitter.store.forget(job.id)
 
     def _announce(self) -> None:
+        """Publish the served classes to the mesh, and create the worker on first use."""
         submitter = self._open_submitter()
         if self._wire.loop.is_running():  # between two runs of the loop, its thread may call `serve`
             self._check_loop()
@@ -615,6 +637,7 @@ class Tasks:
         submitter.dispatcher.refresh(self._host.node.peer_id)
 
     def _read_allow(self, allow: Any) -> Callable[[str, str], object] | None:
+        """Convert ``allow=`` to a predicate of a peer id and a name. This member itself is always allowed."""
         own_id = self._host.node.peer_id
         if allow is None:
             return None
@@ -624,7 +647,10 @@ class Tasks:
         return lambda peer_id, name: name in names or peer_id in names
 
     async def _repeat(self, job_id: str) -> Job:
-        """Go through a request also for a job of this member, so that nothing starts if the store takes no write."""
+        """Restart a final job, and return a new handle.
+
+        Even this member's own job goes through a stored request, so that nothing starts while the store is unwritable.
+        """
         self._running()
         self._check_not_removed()
         if (record := (await self._store.get([job_id])).get(job_id)) is None:
@@ -639,16 +665,19 @@ class Tasks:
         return await self.get(job_id)
 
     async def _request_repetition(self, record: Record) -> None:
-        """Only a new generation shows that the owner has acted, since a failover may lose the request."""
-        old = JobState.read(record).generation
-        give_up = self._wire.loop.time() + _OWNER_TIMEOUT_S
+        """Store a "repeat" request, and poll until the owner has acted on it.
+
+        A request may also disappear in a database failover, so only a new generation counts as success.
+        """
+        old_generation = JobState.read(record).generation
+        deadline = self._wire.loop.time() + _OWNER_TIMEOUT_S
         for polls in count():
             self._check_not_removed()
             if record.request != "repeat":
-                if JobState.read(record).generation != old:
+                if JobState.read(record).generation != old_generation:
                     return
                 await self._store.request(record.id, "repeat")
-            if self._wire.loop.time() > give_up:
+            if self._wire.loop.time() > deadline:
                 raise TimeoutError(f"the job {record.id!r} starts again when a member has its class and can store it")
             if record.owner == self._host.node.peer_id:
                 self._store.hurry()
@@ -658,10 +687,12 @@ class Tasks:
             record = latest
 
     async def _read_input(self, job: Job) -> JobState:
+        """Validate one item of ``after=``, and return its state. The handle may come from another `Mesh`."""
         if not isinstance(job, Job):
             raise TypeError(f"after takes jobs, not {job!r:.100}")
         try:
-            return await (job if job._tasks is self else await self.get(job.id))._current()
+            handle = job if job._tasks is self else await self.get(job.id)
+            return await handle._current()
         except KeyError:
             raise ValueError(f"after takes jobs from this member's store, which has no job {job.id!r}") from None
 
@@ -679,7 +710,9 @@ def _new_job(
     """Check the options that `submit` and `schedule` share, and return a job that is not stored yet."""
     cls = type(task)
     fields, shape = encode_fields(task)
-    spec = Spec(
+    # This runs for every job. Calling the class with keywords would build a dict, which `__new__` avoids.
+    spec = Spec.__new__(
+        Spec,
         fields=fields,
         priority=check_int("priority", priority, minimum=0),
         retries=check_int("retries", retries, minimum=0),

@@ -1,6 +1,12 @@
-"""Values that CBOR cannot hold, such as dataclasses. They travel as plain data, and an annotation rebuilds them.
+"""Converts *typed values*, which CBOR cannot encode, to plain data and back. Examples are dataclasses and UUIDs.
 
-pydantic is imported only for such a value.
+Nothing is pickled, and no type names are sent. `to_plain` reduces a value to dicts, lists and scalars, and `from_plain`
+has pydantic rebuild it from the receiver's own annotation of the field or result. The sender tries that round trip
+first, so that a value that would arrive changed is rejected at once.
+
+values.py calls this module when CBOR rejects a value, and pydantic is imported only then. Below, a *model* is a
+pydantic model, and `where` is the path to a value for error messages. `TaskOf` and `AsyncTaskOf` only serve to infer a
+job's result type.
 """
 
 from __future__ import annotations
@@ -30,8 +36,8 @@ if TYPE_CHECKING:
 else:
     Result = typing.TypeVar("Result", covariant=True)
 
-_AS_TEXT = UUID, Decimal, PurePath
-_AS_THEY_ARE = type(None), bool, int, float, str, bytes, bytearray, memoryview
+_SENT_AS_STRING = UUID, Decimal, PurePath
+_CBOR_SCALARS = type(None), bool, int, float, str, bytes, bytearray, memoryview
 _NO_ANNOTATION = object()
 RESULT = "return"
 """Stands for the result where a field's name is expected. No field can have this name."""
@@ -60,20 +66,20 @@ class Misfit(TypeError):
 
 
 class Converted(NamedTuple):
-    """A typed value on its way. `unset` leads to the fields of its models that merely have their defaults."""
+    """A typed value as plain data. `unset` records which fields of its models were not given (see `_unset_in`)."""
 
     plain: Any
     unset: Any = None
 
 
 class UnorderedList(list[Any]):
-    """The items of a set."""
+    """The items of a set whose converted items may not be hashable. The type shows that their order is arbitrary."""
 
 
 def may_return_typed(cls: Any) -> bool:
     """Return whether a task's annotation of its result names a type that has to be converted."""
     try:
-        return _names_converted(annotation_of(cls, RESULT))
+        return _needs_conversion(annotation_of(cls, RESULT))
     except Exception:  # it may name what only type checkers import
         return False
 
@@ -132,11 +138,13 @@ def _title(cls: type, name: str) -> str:
 
 
 def _reason(error: Exception) -> str:
-    """pydantic's own text would repeat the value, which may be large or secret."""
+    """Return a one-line cause. pydantic's own message would repeat the value, which may be large or secret."""
     if not callable(details := getattr(error, "errors", None)):
         return str(error).partition("\n")[0]
     first = details()[0]
-    return ": ".join([*filter(None, [".".join(map(str, first["loc"]))]), first["msg"]])
+    path = ".".join(map(str, first["loc"]))
+    message: str = first["msg"]
+    return f"{path}: {message}" if path else message
 
 
 # -- annotations
@@ -144,6 +152,7 @@ def _reason(error: Exception) -> str:
 
 @lru_cache(maxsize=1024)
 def _adapter(cls: Any, name: str) -> Any:
+    """Return the pydantic `TypeAdapter` for a field or the result, or None if that has no annotation."""
     if (annotation := annotation_of(cls, name)) is _NO_ANNOTATION:
         return None
     with needs_extra("typed", "it"):
@@ -152,29 +161,33 @@ def _adapter(cls: Any, name: str) -> Any:
 
 
 def annotation_of(cls: Any, name: str) -> Any:
-    """Evaluate this one annotation, since another may name something that only type checkers import."""
+    """Return the evaluated annotation of a field or the result, or `_NO_ANNOTATION`.
+
+    The class's other annotations are not evaluated, since they may name something that only type checkers import.
+    """
     if name == RESULT:
         owner = inspect.unwrap(cls.process)
     else:
         owner = next((each for each in cls.__mro__ if name in own_annotations(each)), object)
     if name not in (annotations := own_annotations(owner)):
         return _NO_ANNOTATION
-    # The module goes first, because `date: date = None` also makes an attribute of the class.
+    # The module's names take precedence, because `date: date = None` also makes an attribute of the class.
     names = {key: each for base in cls.__mro__[::-1] for key, each in vars(base).items() if inspect.isclass(each)}
     names |= getattr(owner, "__globals__", None) or vars(sys.modules[owner.__module__])
     alone = SimpleNamespace(__annotations__={name: annotations[name]})
     return typing.get_type_hints(alone, names, include_extras=True)[name]
 
 
-def _names_converted(annotation: Any) -> bool:
+def _needs_conversion(annotation: Any) -> bool:
+    """Return whether an annotation contains a type that CBOR cannot encode."""
     if (origin := typing.get_origin(annotation)) is not None:
         inner = typing.get_args(annotation)[: 1 if origin is typing.Annotated else None]
-        return any(map(_names_converted, (origin, *inner)))
-    # An aware datetime needs no conversion, nor does an enum that is also a number or a text.
-    if not isinstance(annotation, type) or issubclass(annotation, (*_AS_THEY_ARE, datetime.datetime)):
+        return any(map(_needs_conversion, (origin, *inner)))
+    # An aware datetime needs no conversion, nor does an enum that is also a number or a string.
+    if not isinstance(annotation, type) or issubclass(annotation, (*_CBOR_SCALARS, datetime.datetime)):
         return False
     is_class = dataclasses.is_dataclass(annotation) or hasattr(annotation, "model_fields_set")
-    return is_class or issubclass(annotation, (*_AS_TEXT, Enum, datetime.date))
+    return is_class or issubclass(annotation, (*_SENT_AS_STRING, Enum, datetime.date))
 
 
 def _rebuild(adapter: Any, plain: Any) -> Any:
@@ -196,11 +209,12 @@ def _attributes(value: Any) -> dict[str, Any] | None:
 
 
 def _plain(value: Any, where: str, is_in_class: bool = False) -> Any:
+    """Convert a value recursively. Within a dataclass, model or enum (`is_in_class`), more types are accepted."""
     if isinstance(value, Enum):
         return _plain(value.value, where, True)
-    if isinstance(value, _AS_THEY_ARE) or (isinstance(value, datetime.datetime) and value.utcoffset() is not None):
+    if isinstance(value, _CBOR_SCALARS) or (isinstance(value, datetime.datetime) and value.utcoffset() is not None):
         return value
-    if isinstance(value, _AS_TEXT):
+    if isinstance(value, _SENT_AS_STRING):
         return str(value)
     if isinstance(value, datetime.date | datetime.time):
         return value.isoformat()
@@ -208,9 +222,8 @@ def _plain(value: Any, where: str, is_in_class: bool = False) -> Any:
         return [_plain(each, where, is_in_class) for each in value]
     if isinstance(value, set | frozenset):
         items = [_plain(each, where, is_in_class) for each in value]
-        return (
-            set(items) if all(isinstance(each, str | int | float | bytes) for each in items) else UnorderedList(items)
-        )
+        are_scalars = all(isinstance(each, str | int | float | bytes) for each in items)
+        return set(items) if are_scalars else UnorderedList(items)
     if isinstance(value, dict):
         plain = {_plain_key(key, where): _plain(each, where, is_in_class) for key, each in value.items()}
         if len(plain) < len(value):
@@ -220,7 +233,7 @@ def _plain(value: Any, where: str, is_in_class: bool = False) -> Any:
         return _plain(value.model_dump(by_alias=False, round_trip=True, warnings=False), where, True)
     if (attributes := _attributes(value)) is not None:
         return {key: _plain(each, f"{where}.{key}", True) for key, each in attributes.items()}
-    # pydantic would use an iterator up, and write stars for a secret.
+    # pydantic would exhaust an iterator, and replace a secret with asterisks.
     if is_in_class and not (isinstance(value, Iterator) or hasattr(value, "get_secret_value")):
         with suppress(Exception):  # what models commonly hold, such as a URL or a timedelta
             from pydantic import TypeAdapter
@@ -238,6 +251,7 @@ def _plain_key(key: Any, where: str) -> Any:
 
 
 def _parts(value: Any) -> Mapping[Any, Any] | None:
+    """Return a container's children by index, key or attribute name, or None for any other value."""
     if isinstance(value, list | tuple):
         return dict(enumerate(value))
     if _is_model(value):
@@ -246,49 +260,62 @@ def _parts(value: Any) -> Mapping[Any, Any] | None:
 
 
 def _first_difference(sent: Any, rebuilt: Any, where: str) -> str | None:
-    """As ``==``, but NaN equals NaN, a class needs no ``__eq__``, and a Decimal must not become an int."""
-    ours = _parts(sent)
-    theirs = _parts(rebuilt)
+    """Describe the first difference that the round trip has made, or return None.
+
+    Unlike with ``==``, NaN equals NaN, a class needs no ``__eq__``, and a Decimal must not become an int.
+    """
+    sent_parts = _parts(sent)
+    rebuilt_parts = _parts(rebuilt)
     if isinstance(sent, dict | list):
         has_same_type = isinstance(rebuilt, dict if isinstance(sent, dict) else list)
     else:
-        has_same_type = type(sent) is type(rebuilt) or (isinstance(sent, _AS_THEY_ARE) and not isinstance(sent, Enum))
+        has_same_type = type(sent) is type(rebuilt) or (isinstance(sent, _CBOR_SCALARS) and not isinstance(sent, Enum))
     if not has_same_type:
         return f"{where} is of type {type(sent).__name__}, and would arrive as {type(rebuilt).__name__}"
-    if ours is None or theirs is None or ours.keys() != theirs.keys():
+    if sent_parts is None or rebuilt_parts is None or sent_parts.keys() != rebuilt_parts.keys():
         is_same = sent == rebuilt or (sent != sent and rebuilt != rebuilt)
         return None if is_same else f"{where} would not arrive equal"
-    differences = (_first_difference(each, theirs[key], f"{where}[{key!r:.40}]") for key, each in ours.items())
+    differences = (
+        _first_difference(each, rebuilt_parts[key], f"{where}[{key!r:.40}]") for key, each in sent_parts.items()
+    )
     return next(filter(None, differences), None)
 
 
-def _steps(value: Any) -> Iterable[tuple[Any, Any]]:
+def _children(value: Any) -> Iterable[tuple[Any, Any]]:
     """Return the parts by name in a class, and by position elsewhere, since a dict's keys may be typed values."""
     return enumerate(value.values()) if isinstance(value, dict) else (_parts(value) or {}).items()
 
 
 def _unset_in(value: Any) -> dict[Any, Any]:
-    """A model knows which fields it was given. A task that applies it as a patch depends on that."""
-    unset: dict[Any, Any] = {step: inner for step, each in _steps(value) if (inner := _unset_in(each))}
+    """Return a tree of the model fields that only have their defaults.
+
+    A task that applies a model as a patch needs to know which fields were given. The tree's keys are those of
+    `_children`. At a model, the key None holds the names of the unset fields.
+    """
+    unset: dict[Any, Any] = {step: inner for step, each in _children(value) if (inner := _unset_in(each))}
     if _is_model(value) and (names := type(value).model_fields.keys() - value.model_fields_set):
         unset[None] = names
     return unset
 
 
 def _restore_unset(value: Any, unset: Any) -> None:
+    """Mark the fields in a tree from `_unset_in` as unset again. The tree comes from a peer, and is untrusted."""
     if unset and isinstance(unset, dict):
         if _is_model(value) and isinstance(names := unset.get(None), set):
             value.model_fields_set.difference_update(names)
-        for step, each in _steps(value):
+        for step, each in _children(value):
             _restore_unset(each, unset.get(step))
 
 
 def _first_unknown(received: Any, kept: Any, where: str) -> str | None:
+    """Return the path of the first item in `received` that is missing from `kept`, or None."""
     if not isinstance(received, dict | list) or type(kept) is not type(received):
         return None
     known = _parts(kept) or {}
     for key, each in (_parts(received) or {}).items():
-        place = f"{where}[{key!r:.40}]"
-        if lost := _first_unknown(each, known[key], place) if key in known else place:
+        path = f"{where}[{key!r:.40}]"
+        if key not in known:
+            return path
+        if lost := _first_unknown(each, known[key], path):
             return lost
     return None

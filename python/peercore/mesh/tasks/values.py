@@ -1,4 +1,11 @@
-"""How a task's fields and its result become bytes, and what the other side makes of those."""
+"""Serializes a task's fields and its result, and rebuilds them on the other side.
+
+Most values are encoded directly as CBOR, with the order of dict keys preserved. If that fails, typed.py converts the
+field or result to plain data, and a CBOR tag tells the receiver to rebuild it from its annotation.
+
+The submitter calls `encode_fields` and `decode_result`, and the worker calls `build_task` and `encode_result`. The two
+may have different versions of the class. `Unfit` reports such a mismatch, and makes the job wait instead of fail.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +23,14 @@ from peercore.mesh.tasks.enums import restore_enums
 from peercore.mesh.tasks.typed import Converted
 from peercore.mesh.tasks.wire import MAX_FIELDS_BYTES, MAX_RESULT_BYTES
 
+# CBOR's major types, as the high three bits of an item's first byte (RFC 8949, section 3.1).
 _BYTES = 0x40
 _ARRAY = 0x80
 _MAP = 0xA0
 _TAG = 0xC0
 _TYPED_TAG = 0x7063
-_MARK = bytes([_TAG | 25]) + _TYPED_TAG.to_bytes(2, "big")
-"""Stands before a field or a result that `typed` has converted. `peercore.cbor` refuses it, and so does 0.7.0."""
+_TYPED_PREFIX = bytes([_TAG | 25]) + _TYPED_TAG.to_bytes(2, "big")  # 25 announces a 16-bit number
+"""Precedes a field or a result that `typed` has converted. `peercore.cbor` rejects it, and so does 0.7.0."""
 
 
 class Unfit(Exception):
@@ -30,10 +38,10 @@ class Unfit(Exception):
 
 
 class Shape(NamedTuple):
-    """What decides whether a worker can take a job. `is_typed` says that a field is, or that the result may be."""
+    """The properties of a job's fields that decide whether a worker's version of the class can accept them."""
 
-    names: tuple[str, ...] = ()
-    is_typed: bool = False
+    names: tuple[str, ...] = ()  # the field names
+    is_typed: bool = False  # a field is a typed value, or the result may be one
 
 
 def _read_converted(content: object) -> Converted:
@@ -47,18 +55,21 @@ _TAGS: dict[int, Callable[[Any], Any]] = {_TYPED_TAG: _read_converted}
 
 
 def encode_fields(task: Any) -> tuple[bytes, Shape]:
-    """Return the arguments from which the task is built again. Raises TypeError or ValueError."""
-    shape = _shape_of_class(cls := task.__class__)
+    """Return a task's serialized constructor arguments, and their shape. Raises TypeError or ValueError."""
+    cls = task.__class__
+    shape = _shape_of_class(cls)
     fields = {name: getattr(task, name) for name in shape.names}
     try:
         encoded = encode_cbor_in_order(fields)
     except (TypeError, ValueError):
         encoded = b""
     if not encoded:
+        # Encode the fields one by one, so that only those that need it are converted.
         parts = [cbor.encode(name) + _encode(cls, name, value) for name, value in fields.items()]
         encoded = b"".join([_head(_MAP, len(parts)), *parts])
-        shape = shape_of(encoded, True)  # which also finds a value that is too deep by one level
-    return _within("the task's fields", encoded, MAX_FIELDS_BYTES), shape
+        # This decodes the map, and so also rejects a value that exceeds the nesting limit only inside of it.
+        shape = shape_of(encoded, is_typed=True)
+    return _check_size("the task's fields", encoded, MAX_FIELDS_BYTES), shape
 
 
 def shape_of(fields: bytes, is_typed: bool) -> Shape:
@@ -93,9 +104,9 @@ def build_task(cls: type[BaseTask], fields: bytes) -> BaseTask:
 
 
 def encode_result(cls: type[BaseTask], result: Any, may_convert: bool) -> bytes:
-    """Return the outcome of a job that is done. Raises TypeError or ValueError."""
+    """Serialize a result. `may_convert` says whether the submitter reads typed values. Raises as `encode_fields`."""
     encoded = _encode(cls, typed.RESULT, result) if may_convert else encode_cbor_in_order(result)
-    return _within("the result", encoded, MAX_RESULT_BYTES)
+    return _check_size("the result", encoded, MAX_RESULT_BYTES)
 
 
 def decode_result(outcome: bytes, cls: type[BaseTask] | None = None) -> Any:
@@ -103,13 +114,13 @@ def decode_result(outcome: bytes, cls: type[BaseTask] | None = None) -> Any:
     if not is_typed(outcome):
         result = cbor.decode(outcome)
         return restore_enums(cls, typed.RESULT, result) if cls else result
-    converted = _read_converted(cbor.decode(outcome[len(_MARK) :]))
+    converted = _read_converted(cbor.decode(outcome[len(_TYPED_PREFIX) :]))
     return typed.from_plain(cls, typed.RESULT, converted) if cls else converted.plain
 
 
 def is_typed(outcome: bytes) -> bool:
     """Return whether a result was converted."""
-    return outcome.startswith(_MARK)
+    return outcome.startswith(_TYPED_PREFIX)
 
 
 def as_plain(outcome: bytes) -> bytes:
@@ -131,14 +142,15 @@ def _shape_of_class(cls: Any) -> Shape:
 
 
 def _encode(cls: type[BaseTask], name: str, value: Any) -> bytes:
+    """Encode one field or the result: directly if possible, and otherwise as a tagged typed value."""
     try:
         return encode_cbor_in_order(value)
     except (TypeError, ValueError) as error:
-        kind = type(error)  # a program may catch just the one that `peercore.cbor` raises
+        error_class = type(error)  # a program may catch just the one that `peercore.cbor` raises
     try:
-        return _MARK + encode_cbor_in_order(typed.to_plain(cls, name, value))
+        return _TYPED_PREFIX + encode_cbor_in_order(typed.to_plain(cls, name, value))
     except (TypeError, ValueError) as error:
-        raise kind(str(error)) from error.__cause__
+        raise error_class(str(error)) from error.__cause__
 
 
 def _decode_map(fields: bytes) -> dict[str, Any]:
@@ -147,12 +159,13 @@ def _decode_map(fields: bytes) -> dict[str, Any]:
     return values
 
 
-def _within(what: str, encoded: bytes, limit: int) -> bytes:
+def _check_size(what: str, encoded: bytes, limit: int) -> bytes:
     if len(encoded) > limit:
         raise ValueError(f"{what} would take {len(encoded)} bytes, and the limit is {limit}")
     return encoded
 
 
 def _head(major: int, count: int) -> bytes:
+    """Return the CBOR header of a byte string, array or map of `count` elements."""
     number = cbor.encode(count)  # a head differs from a number only in its high bits
     return b"%c%b" % (major | number[0], number[1:])

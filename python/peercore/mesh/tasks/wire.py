@@ -1,4 +1,13 @@
-"""Sessions between a submitter and a worker: batches of items, numbered so that a loss is noticed."""
+"""The transport between submitters and workers, and the encodings that both sides share.
+
+The two sides exchange *items*, which are lists that begin with a name such as "run" or "report". A `Session` batches
+items into *frames*, and the member's one `Wire` sends those over an ordered stream.
+
+Frames can be lost when a link breaks, and are never retransmitted. Instead, they are numbered within a session, which a
+random *token* identifies. After a gap, the submitter opens a new session, in which the worker lists its attempts.
+
+Received data is untrusted. Readers raise ValueError if it is malformed, and skip what a later release has appended.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +28,9 @@ from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
 
 SECTION = MESSAGE_TYPE = "peercore.tasks.1"
+"""Names both the section of the membership record in which a worker announces itself, and the stream of frames."""
 SUBMITTER_SECTION = "jobs"
+"""The section that marks a member as a submitter, so that the dashboard asks it for its jobs."""
 TO_WORKER = 0
 TO_SUBMITTER = 1
 RESET = -1
@@ -29,7 +40,7 @@ MAX_RESULT_BYTES = 16 << 20
 MAX_INPUTS_BYTES = 56 << 20
 _MAX_FRAME_BYTES = 60 << 20
 _BATCH_BYTES = 60_000
-_ITEM_BYTES = 100
+_ITEM_BYTES = 100  # an estimate of an item's size without its payload
 _MAX_ERROR_CHARACTERS = 16_000
 _MAX_TRACEBACK_PART_CHARACTERS = 2000
 _RUN_FIELD_TYPES = (str, dict, bool, bytes, list)
@@ -80,11 +91,11 @@ class RunRequest(NamedTuple):
 
 
 _KNOWN_RUN_FIELDS = len(RunRequest._fields)
-_REQUIRED_RUN_FIELDS = _KNOWN_RUN_FIELDS - len(RunRequest._field_defaults)
+_REQUIRED_RUN_FIELDS = RunRequest._fields.index("signature")
 
 
 class Wire(Protocol):
-    """Carries the frames of both roles, also between those of this member.
+    """Sends and receives a member's frames. Those between its own submitter and worker bypass the network.
 
     Attributes
     ----------
@@ -136,7 +147,7 @@ class Wire(Protocol):
 
 
 class Session:
-    """One end of a session. The items of one turn of the loop share a frame."""
+    """One end of a session. Items that are sent in the same iteration of the event loop share a frame."""
 
     accepts_extra_fields: bool  # the peer skips the fields that it does not know, which 0.7.0 refuses
 
@@ -146,7 +157,8 @@ class Session:
         self._direction = direction
         self.token = token
         self._items: deque[tuple[Sequence[Any], int]] = deque()
-        self._sent = self._received = 0
+        self._frames_sent = 0
+        self._frames_received = 0
         self.is_open = True
 
     def send(self, *item: Any, size: int = 0) -> None:
@@ -163,11 +175,11 @@ class Session:
 
     def is_next(self, number: int) -> bool:
         """Count a received frame, and return whether none before it is missing."""
-        self._received += 1
-        return number == self._received - 1
+        self._frames_received += 1
+        return number == self._frames_received - 1
 
     def flush(self) -> None:
-        """Send what is queued, as fast as the peer takes it."""
+        """Send the queued items. Under backpressure, the rest follows when the stream has drained."""
         while self._items and self._wire.running:
             if self._wire.stream.is_congested(self.peer_id):
                 self._wire.spawn(self._wire.stream.drain(self.peer_id)).add_done_callback(lambda _: self.flush())
@@ -178,8 +190,8 @@ class Session:
                 item, size = self._items.popleft()
                 batch.append(item)
                 total += size
-            self._wire.post(self.peer_id, self._direction, self.token, self._sent, batch)
-            self._sent += 1
+            self._wire.post(self.peer_id, self._direction, self.token, self._frames_sent, batch)
+            self._frames_sent += 1
 
     def close(self) -> None:
         """Send nothing more."""
@@ -188,7 +200,7 @@ class Session:
 
 
 def check_unknown(item: Any, known: Collection[str]) -> None:
-    """Raise ValueError for an item that could not be read, unless it is of a later release's kind."""
+    """Handle an item that matched no pattern. Raise ValueError, unless its name may be from a later release."""
     match item:
         case [str(name), *_] if name not in known:
             return
@@ -196,7 +208,7 @@ def check_unknown(item: Any, known: Collection[str]) -> None:
 
 
 def read_section(section: Any) -> tuple[bytes | None, list[str]]:
-    """Return the run and the routes in a worker's section."""
+    """Return the run and the routes that a worker announces, or ``(None, [])`` if the section is absent or invalid."""
     match section:
         case [bytes(run), list(routes), *_] if len(run) == 8:
             return run, [each for each in routes if isinstance(each, str)]
@@ -206,16 +218,16 @@ def read_section(section: Any) -> tuple[bytes | None, list[str]]:
 def read_key(key: Any) -> Key:
     """Return a received key. Raises ValueError."""
     match key:
-        # The items of each job use no class patterns, which are slow.
+        # This runs for every job, so it avoids class patterns such as `str(job_id)`, which are slow.
         case [job_id, generation, attempt, *_] if type(job_id) is str and type(generation) is type(attempt) is int:
             if len(job_id) <= 200 and 0 <= generation < 2**32 and 0 < attempt < 2**62:
                 return job_id, generation, attempt
     raise ValueError("expected a job's id, its generation and an attempt's number")
 
 
-def encode_error(kind: str, text: str, trace: str = "") -> bytes:
-    """Return the outcome of a failure."""
-    parts = kind, text[:_MAX_ERROR_CHARACTERS], trace[-_MAX_ERROR_CHARACTERS:]
+def encode_error(kind: str, text: str, traceback_text: str = "") -> bytes:
+    """Serialize a failure's type, message and traceback. Long strings are truncated, and surrogates escaped."""
+    parts = kind, text[:_MAX_ERROR_CHARACTERS], traceback_text[-_MAX_ERROR_CHARACTERS:]
     return cbor.encode([each.encode(errors="backslashreplace").decode() for each in parts])
 
 
@@ -234,6 +246,6 @@ def encode_exception(error: BaseException) -> bytes:
 def read_error(outcome: bytes) -> tuple[str, str, str]:
     """Return the type, text and traceback of a failure. Raises ValueError."""
     match cbor.decode(outcome):
-        case [str(kind), str(text), str(trace), *_]:
-            return kind, text, trace
+        case [str(kind), str(text), str(traceback_text), *_]:
+            return kind, text, traceback_text
     raise ValueError("expected an error's type, text and traceback")

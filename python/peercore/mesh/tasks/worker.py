@@ -1,4 +1,8 @@
-"""The worker: it offers its room to one submitter at a time, and keeps each outcome until that is stored.
+"""The worker's side of the protocol: it shares its capacity among submitters, and runs their jobs.
+
+If all submitters were offered the same free slots, most of their jobs would be rejected. The worker therefore makes an
+offer to one submitter at a time, which then has the *turn*. Because a submitter may crash before it has stored an
+outcome, the worker keeps each outcome until it is told to "drop" it. `Tasks` creates the worker once a class is served.
 
 Submitter  Shown by                 It leaves when
 ---------  -----------------------  --------------
@@ -16,7 +20,7 @@ running  `working` and `_held`     its code ends, its time is up, it is dropped 
 ending   `working`, maybe `_held`  its code ends; until then it takes up its room
 kept     `_held`                   it is dropped, its submitter is removed, or `KEEP_S` has passed
 
-Attempts belong to a scope and not to a session, so that a submitter finds them again after its restart.
+Attempts belong to a `_Scope` and not to a session, so that they are found again after a restart or a takeover.
 """
 
 from __future__ import annotations
@@ -37,12 +41,13 @@ from peercore.members import Members
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.tasks import authors, classes
 from peercore.mesh.tasks.attempt import Attempt
+from peercore.mesh.tasks.attempt_input import AttemptInput
 from peercore.mesh.tasks.base_task import BaseTask, kind_of
-from peercore.mesh.tasks.exits import RunMark
+from peercore.mesh.tasks.exits import RunMarker
 from peercore.mesh.tasks.failure_log import FailureLog
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in
-from peercore.mesh.tasks.run import Run, job_span
+from peercore.mesh.tasks.spans import job_span
 from peercore.mesh.tasks.store.table import KEEP_S
 from peercore.mesh.tasks.values import Unfit, encode_result
 from peercore.mesh.tasks.wire import (
@@ -59,19 +64,24 @@ from peercore.mesh.tasks.wire import (
 )
 
 if TYPE_CHECKING:  # few workers need them
-    from peercore.mesh.tasks.child import Place
+    from peercore.mesh.tasks.child import ClassLocation
     from peercore.mesh.tasks.children import Children
 
-_ITEMS = ("hello", "want", "run", "pass", "watch", "drop", "ping")
-_OFFER_S = 0.25
+_KNOWN_ITEMS = ("hello", "want", "run", "pass", "watch", "drop", "ping")
+_OFFER_TIMEOUT_S = 0.25
 """How long, beyond two round trips, the others wait for a submitter that does not respond to an offer."""
 _LAST_REPORTS_S = 2.0
+"""How long a shutdown waits for aborted code to end, and for submitters to confirm the last outcomes."""
 _PAUSE_S = 1.0
 """How long 0.7.0 gets no offer for a class after a job that did not fit the class. It would send that job again."""
 _POLL_S = 0.01
 _EXPIRY_ROUND_S = 600.0
 _MAX_KEPT_BYTES = 64 << 20
+"""A submitter gets no more offers while its unconfirmed outcomes take more memory than this."""
 _KEPT_OVERHEAD_BYTES = 2048
+
+_Scope = tuple[str, str]
+"""Who may access an attempt: ``("member", peer id)``, or ``("shared", secret)`` for all members that share a store."""
 
 
 class Service(NamedTuple):
@@ -79,9 +89,9 @@ class Service(NamedTuple):
 
     cls: type[BaseTask]
     concurrency: int
-    allows: Callable[[str, str], object] | None  # of a peer id and its name
+    allows: Callable[[str, str], object] | None  # takes a peer id and a name; None allows all members
     grace: float
-    place: Place | None  # with processes=True
+    location: ClassLocation | None  # with processes=True
     max_tasks_per_child: int | None
 
 
@@ -89,16 +99,16 @@ class _Client(Session):
     """The session with a submitter."""
 
     member: Member
-    scope: tuple[str, str]
+    scope: _Scope
     paused_until: dict[str, float]  # by route
     room: Room | None = None  # computed once for all items of a frame
     wants = False  # it has jobs for this worker
-    has_offer = False  # and has yet to respond
-    has_seen_room = False  # so another offer would be of no use
+    has_offer = False  # it has not yet responded to an offer
+    has_seen_room = False  # the capacity has not changed since it was last considered for an offer
 
 
 class Worker:
-    """One run of a member as a worker."""
+    """Runs the served classes for all submitters, until the mesh stops."""
 
     def __init__(self, host: Host, wire: Wire, services: dict[str, Service], folder: Path | None) -> None:
         self._host = host
@@ -107,25 +117,26 @@ class Worker:
         self._run = randomness.token(8)
         self._context = contextvars.copy_context()
         self._revision = 0  # counts the calls of `serve`, after which a refusal may no longer hold
-        self._mark = RunMark(folder, self._run)
+        self._run_marker = RunMarker(folder, self._run)
         self._clients: dict[str, _Client] = {}
         self._claims: dict[_Client, Claim] = {}  # only the oldest holds, or two would block each other
-        self._held: dict[tuple[tuple[str, str], Key], Attempt] = {}
-        self._charges: dict[Attempt, tuple[str, int]] = {}
-        self._kept_bytes: Counter[str] = Counter()
+        self._held: dict[tuple[_Scope, Key], Attempt] = {}
+        self._charges: dict[Attempt, tuple[str, int]] = {}  # each kept outcome's submitter and size
+        self._kept_bytes: Counter[str] = Counter()  # the sum of those sizes, by the submitter's peer id
         self.working: dict[Attempt, asyncio.Task[None]] = {}
-        self._demands: Counter[Demand] = Counter()
+        self._demands: Counter[Demand] = Counter()  # the capacity that the attempts in `working` occupy
         self._children: dict[str, tuple[Service, Children]] = {}  # by route
         self._threads = defaultdict[str, ReusedThreads](partial(ReusedThreads, "peercore-task"))  # by route
         self._log_failure = FailureLog().write
         self._turn: tuple[_Client, asyncio.TimerHandle] | None = None
-        self._is_stopping = self._has_new_room = False
+        self._is_stopping = False
+        self._has_new_room = False  # a call of `_offer_new_room` is scheduled
         self._unwatch = host.members.watch(self._on_member)
         wire.receivers[TO_WORKER] = self._on_frame
         wire.spawn(self._expire_outcomes())
 
     def announce(self) -> None:
-        """Tell the mesh what is served."""
+        """Publish the served routes, and close the process pools of services that `serve` has replaced."""
         self._revision += 1
         for route in [route for route, (service, _) in self._children.items() if service is not self._services[route]]:
             self._wire.spawn(self._children.pop(route)[1].close())
@@ -144,6 +155,7 @@ class Worker:
         """Let the attempts finish within their grace periods, and hand back the rest."""
 
         def others() -> list[Attempt]:
+            """Return the working attempts, except those that are stopping the mesh and so wait for this method."""
             return [attempt for attempt, task in self.working.items() if task not in self._host.node._gate.stoppers]
 
         def end_grace(attempt: Attempt) -> None:
@@ -167,17 +179,19 @@ class Worker:
                 self._close(client)
             for threads in self._threads.values():
                 threads.end_idle()
-            self._mark.remove()
+            self._run_marker.remove()
             self._unwatch()
             del self._wire.receivers[TO_WORKER]
             await asyncio.gather(*(children.close() for _, children in self._children.values()))
 
     def _awaits_confirmation(self) -> bool:
+        """Return whether a connected submitter has yet to drop an attempt."""
         return any(each.is_open for attempt in self._held.values() for each in attempt.watchers.values())
 
     # -- sessions
 
     def _on_member(self, member: Member) -> None:
+        """Handle a membership change: a submitter was removed, has died, or has come back."""
         client = self._clients.get(member.peer_id)
         if member.peer_id == self._host.node.peer_id:
             self._on_own_change(member)
@@ -188,7 +202,8 @@ class Worker:
             self._close(client)
             self._offer()
         elif not client and member.is_living and any(member.peer_id in each.watchers for each in self._held.values()):
-            self._wire.post(member.peer_id, TO_SUBMITTER, b"", RESET, [])  # it may have no other reason to ask
+            # Prompt it to open a session and collect its attempts. It may have no other reason to do so.
+            self._wire.post(member.peer_id, TO_SUBMITTER, b"", RESET, [])
 
     def _on_own_change(self, own: Member) -> None:
         if not own.is_removed:
@@ -199,7 +214,7 @@ class Worker:
             self._drop(scope, key)
 
     def _on_frame(self, peer_id: str, token: bytes, number: int, items: list[Any]) -> None:
-        if number == 0 and items and not self._greet(peer_id, token, items.pop(0)):
+        if number == 0 and items and not self._on_hello(peer_id, token, items.pop(0)):
             return
         client = self._clients.get(peer_id)
         if client is None or client.token != token or not client.is_next(number):
@@ -211,7 +226,11 @@ class Worker:
         if not self._has_new_room:
             self._offer()
 
-    def _greet(self, peer_id: str, token: bytes, hello: Any) -> bool:
+    def _on_hello(self, peer_id: str, token: bytes, hello: Any) -> bool:
+        """Open a session, and list the attempts of its scope.
+
+        Return False if the "hello" is meant for another run of this worker, or its sender may not act as a member.
+        """
         match hello:
             case ["hello", bytes(run), str(shared), *more] if len(shared) <= 200:
                 if run != self._run or (member := self._host.members.acting(peer_id)) is None:
@@ -228,7 +247,10 @@ class Worker:
         for (scope, key), attempt in self._held.items():
             if scope == client.scope:
                 client.send("held", key, attempt.status == "done")
-        client.send("ready", *((self._mark.crashed,) if client.accepts_extra_fields else ()))
+        if client.accepts_extra_fields:
+            client.send("ready", self._run_marker.crashed)
+        else:
+            client.send("ready")
         return True
 
     def _close(self, client: _Client) -> None:
@@ -237,6 +259,7 @@ class Worker:
         self._end_turn(client, False)
 
     def _on_item(self, client: _Client, item: Any) -> None:
+        """Handle one item from a submitter, which is untrusted. Raises ValueError if the item is malformed."""
         match item:
             case ["run", *values]:
                 self._start(client, RunRequest.from_wire(values))
@@ -258,11 +281,12 @@ class Worker:
                     client.send("ping", denied, self._revision)
                 client.ping()
             case _:
-                check_unknown(item, _ITEMS)
+                check_unknown(item, _KNOWN_ITEMS)
 
     # -- offers
 
     def _room_for(self, client: _Client) -> Room:
+        """Return the free capacity, with slots only for the routes that this submitter may use."""
         if self._is_stopping or self._host.is_removed() or self._kept_bytes[client.member.peer_id] > _MAX_KEPT_BYTES:
             return Room({}, {})
         room = Room({}, amounts_in(self._host.members.own.labels))
@@ -287,6 +311,7 @@ class Worker:
             return False
 
     def _offer(self) -> None:
+        """Make an offer to one of the waiting submitters, unless another one has the turn."""
         if self._turn:
             return
         if not self._host.is_running() and not self._is_stopping:  # a task may use the mesh at once
@@ -294,7 +319,7 @@ class Worker:
             return
         claimant = next(iter(self._claims), None)
         waiting = [each for each in self._clients.values() if each.wants and not (each.has_offer or each.has_seen_room)]
-        # In a rotation, a submitter's turns for one class would use up those for another.
+        # Random order, because with round robin a submitter's turns for one class would use up those for another.
         randomness.source.shuffle(waiting)
         for client in waiting:
             room = self._room_for(client)
@@ -310,7 +335,7 @@ class Worker:
         client.has_offer = True
         client.send("offer", room.slots, room.amounts, room.is_idle)
         client.flush()
-        timeout = _OFFER_S + 2 * (client.member.rtt or 0)
+        timeout = _OFFER_TIMEOUT_S + 2 * (client.member.rtt or 0)
         self._turn = client, self._wire.loop.call_later(timeout, self._skip_turn, client)
 
     def _skip_turn(self, client: _Client) -> None:
@@ -318,6 +343,7 @@ class Worker:
         self._offer()
 
     def _end_turn(self, client: _Client, claim: Claim) -> None:
+        """End a submitter's turn if it has it, and replace its claim. An unchanged claim keeps its seniority."""
         if self._turn and self._turn[0] is client:
             self._turn[1].cancel()
             self._turn = None
@@ -328,6 +354,7 @@ class Worker:
             self._claims[client] = claim
 
     def _on_new_room(self) -> None:
+        """Schedule new offers. All changes of capacity in one iteration of the event loop share them."""
         if not self._has_new_room and not self._is_stopping:
             self._has_new_room = True
             self._wire.loop.call_soon(self._offer_new_room)
@@ -341,6 +368,7 @@ class Worker:
     # -- attempts
 
     def _start(self, client: _Client, request: RunRequest) -> None:
+        """Start the requested attempt, unless it exists already or no longer fits."""
         key = request.key
         demand = request.demand()
         client.room = client.room or self._room_for(client)
@@ -358,32 +386,43 @@ class Worker:
             self.working[attempt] = self._context.run(self._wire.loop.create_task, self._work(client, attempt, request))
 
     def _count_working(self, route: str) -> int:
-        return sum(count for demand, count in self._demands.items() if demand.route == route)
+        total = 0
+        for demand, count in self._demands.items():
+            if demand.route == route:
+                total += count
+        return total
 
     async def _perform(self, client: _Client, attempt: Attempt, request: RunRequest, trace: str) -> bytes:
+        """Build and run the task, here or in a child process, and return its serialized result."""
         author = self._admit_author(client, request)  # first, since building a task runs its code
         route = request.route
         service = self._services[route]
-        classes.report_stand_in(service.cls, request.origin)
+        classes.warn_if_origin_differs(service.cls, request.origin)
         job_id, _, attempt_number = request.key
-        run = Run(job_id, attempt_number, author, request.fields, request.inputs, client.accepts_extra_fields)
-        if service.place:
+        may_convert = client.accepts_extra_fields
+        attempt_input = AttemptInput(job_id, attempt_number, author, request.fields, request.inputs, may_convert)
+        if service.location:
             with self._threads[route].lease() as thread:
-                return await attempt.process_in_child(self._children_for(route, service.place), thread, run, trace)
-        task = run.build(service.cls)
+                children = self._children_for(route, service.location)
+                return await attempt.process_in_child(children, thread, attempt_input, trace)
+        task = attempt_input.build(service.cls)
         task.mesh = self._host.task_mesh
-        return encode_result(service.cls, await attempt.process(task, self._threads[route]), run.may_convert)
+        result = await attempt.process(task, self._threads[route])
+        return encode_result(service.cls, result, may_convert)
 
-    def _children_for(self, route: str, place: Place) -> Children:
+    def _children_for(self, route: str, location: ClassLocation) -> Children:
         from peercore.mesh.tasks.children import Children
 
         if route not in self._children:
             service = self._services[route]
-            self._children[route] = (service, Children(place, service.max_tasks_per_child))
+            self._children[route] = (service, Children(location, service.max_tasks_per_child))
         return self._children[route][1]
 
     def _admit_author(self, client: _Client, request: RunRequest) -> str:
-        """Return what `Task.submitter` says. Raises `Unfit`, or ValueError for a signature that does not hold."""
+        """Check the author of a job that was taken over against ``allow=``, and return the name for `Task.submitter`.
+
+        Raises `Unfit` if the author is not allowed, and ValueError if the signature is invalid.
+        """
         if request.signature is None:
             return client.member.name
         route = request.route
@@ -398,6 +437,7 @@ class Worker:
         return name or peer_id or client.member.name
 
     async def _work(self, client: _Client, attempt: Attempt, request: RunRequest) -> None:
+        """Run an attempt until its code has ended, and then free its capacity."""
         with job_span("process", kind_of(request.route), request.key[0], request.trace) as trace:
             await attempt.run(partial(self._perform, client, attempt, request, trace))
         assert attempt.status != "running", "every attempt ends with a report"
@@ -411,30 +451,35 @@ class Worker:
                 client.paused_until[request.route] = self._wire.loop.time() + _PAUSE_S
         # The outcome counts against its submitter, which gets no more room while it leaves too much here.
         if self._held.get((client.scope, attempt.key)) is attempt:
-            payer, size = self._charges[attempt] = client.member.peer_id, len(attempt.outcome) + _KEPT_OVERHEAD_BYTES
-            self._kept_bytes[payer] += size
+            submitter_id = client.member.peer_id
+            size = len(attempt.outcome) + _KEPT_OVERHEAD_BYTES
+            self._charges[attempt] = (submitter_id, size)
+            self._kept_bytes[submitter_id] += size
         self._on_new_room()
 
     def _watch(self, client: _Client, key: Key) -> None:
+        """Subscribe a submitter to an attempt's reports. An unknown attempt is reported as returned."""
         if attempt := self._held.get((client.scope, key)):
             attempt.watchers[client.peer_id] = client
             attempt.report(client)
         else:
             client.send("report", key, "returned", None, b"")
 
-    def _drop(self, scope: tuple[str, str], key: Key, asker: _Client | None = None) -> None:
+    def _drop(self, scope: _Scope, key: Key, asker: _Client | None = None) -> None:
+        """Forget an attempt, and abort it if it is running. Watchers other than `asker` learn of the abort."""
         if (attempt := self._held.pop((scope, key), None)) is None:
             return
         if asker:
             attempt.watchers.pop(asker.peer_id, None)
         attempt.abort()
-        payer, size = self._charges.pop(attempt, ("", 0))
-        if self._kept_bytes[payer] > _MAX_KEPT_BYTES:
+        submitter_id, size = self._charges.pop(attempt, ("", 0))
+        if self._kept_bytes[submitter_id] > _MAX_KEPT_BYTES:
             self._on_new_room()
-        self._kept_bytes[payer] -= size
-        assert self._kept_bytes[payer] >= 0, "an outcome is refunded once"
+        self._kept_bytes[submitter_id] -= size
+        assert self._kept_bytes[submitter_id] >= 0, "an outcome is refunded once"
 
     async def _expire_outcomes(self) -> None:
+        """Periodically drop outcomes that nobody has collected. Its cancellation also reveals that the loop ends."""
         with suppress(asyncio.CancelledError):
             while True:
                 await asyncio.sleep(_EXPIRY_ROUND_S)
@@ -449,7 +494,7 @@ class Worker:
         oldest = self._wire.loop.time() - KEEP_S
         for scope, key in [name for name, attempt in self._held.items() if attempt.ended_at < oldest]:
             self._drop(scope, key)
-        self._kept_bytes = +self._kept_bytes
+        self._kept_bytes = +self._kept_bytes  # removes the counts of zero
 
 
 def _is_claim(claim: object) -> bool:

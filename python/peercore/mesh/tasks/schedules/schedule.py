@@ -1,4 +1,8 @@
-"""A schedule as the application declares it, and the jobs that are made from it."""
+"""A schedule as the application declares it, and the jobs that are made from it.
+
+`Tasks.schedule` serializes the task once, as a template job. The `Scheduler` copies it for each occurrence. The copy's
+id consists of the schedule's id and the due time, so every member derives the same id for the same occurrence.
+"""
 
 from __future__ import annotations
 

@@ -23,9 +23,9 @@ from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import FINAL
 from peercore.mesh.tasks.recovery import Recovery
-from peercore.mesh.tasks.run import job_span
 from peercore.mesh.tasks.schedules.schedule import Schedule
 from peercore.mesh.tasks.schedules.timing import format_time, wall_ms
+from peercore.mesh.tasks.spans import job_span
 from peercore.mesh.tasks.store import Record
 from peercore.mesh.tasks.store.schedule_table import ScheduleRow
 from peercore.mesh.tasks.store.table import class_name
@@ -55,8 +55,8 @@ class _Entry:
     declared_ms: int = field(default_factory=wall_ms)
     row: ScheduleRow | None = None
     check_at: float = -math.inf  # by the monotonic clock
-    retries: int = 0
-    is_cancelling: bool = False
+    retries: int = 0  # how many checks in a row could not bring the row up to date
+    is_cancelling: bool = False  # this member has asked to cancel the outdated previous job
     log_throttles: dict[str, LogThrottle] = field(default_factory=dict)
 
     def warn(self, message: str, *values: object) -> None:
@@ -116,6 +116,7 @@ class Scheduler:
         return rows
 
     async def _run(self) -> None:
+        """Check each schedule that is due, and sleep until the next check or a new declaration."""
         await poll_until(self._host.is_running)
         self._submitter.dispatcher.activate()  # the dashboard asks only the members that are known as submitters
         while True:
@@ -196,6 +197,7 @@ class Scheduler:
         return has_same_class and has_other_owner and entry.retries < _OWNER_RETRIES
 
     async def _submit(self, schedule: Schedule, row: ScheduleRow) -> ScheduleRow | None:
+        """Store the occurrence's job together with the row. Return None if this member did not insert the job."""
         job = schedule.job_at(row.due_ms)
         row = row._replace(job=job.id, job_ms=row.due_ms, job_digest=schedule.digest)
         with job_span("send", job.kind, job.id) as trace:
@@ -206,6 +208,7 @@ class Scheduler:
         return row
 
     async def _unfinished_job(self, row: ScheduleRow) -> Record | None:
+        """Return the schedule's last job if it has not ended, or is about to be repeated."""
         if row.job is None:
             return None
         job = (await self._store.get([row.job])).get(row.job)

@@ -1,4 +1,12 @@
-"""Jobs in PostgreSQL."""
+"""The PostgreSQL backend, through which several members share their jobs.
+
+The connections run on a private event loop in a background thread. The main connection creates the tables, and runs
+transactions one at a time. A second one serves lookups, so that they do not queue behind writes.
+
+A transaction is retried only if it has certainly not been committed. Any other failure becomes an OSError, after which
+`JobStore` reloads its jobs to find out what happened. `peercore.postgres` is shared with the offline queue, and raises
+the exception classes of `sqlite3`, which is why they appear here.
+"""
 
 from __future__ import annotations
 
@@ -45,35 +53,42 @@ _MISSING_GRANT = """SELECT format('GRANT USAGE ON SEQUENCE %s TO %I', sequence, 
     AND has_table_privilege(attrelid, 'INSERT') AND NOT has_sequence_privilege(sequence, 'USAGE, UPDATE')"""
 """Returns the statement that this role needs to insert jobs, if an earlier release made the table with bigserial."""
 # A member that freezes within a transaction holds locks on the rows that its successor needs.
-_BEGIN = "SET LOCAL idle_in_transaction_session_timeout = {:.0f}"
+_SET_IDLE_TIMEOUT = "SET LOCAL idle_in_transaction_session_timeout = {:.0f}"
 _IDLE_MS = 3000
 _READER_IDLE_MS = 60_000
 _MIN_BYTES_PER_MS = 50
-"""To the server a session is idle until a whole statement has arrived, and as soon as the response has left."""
+"""The slowest link that the idle timeout allows for. The server counts the transfer of data as idle time."""
 # The number of jobs changes faster than the planner's statistics.
 _SETTINGS = {"enable_seqscan": "off", "plan_cache_mode": "force_custom_plan"}
 _LOCK_TIMEOUT_S = 5.0
+# SQLSTATE codes after which the server has rolled the transaction back.
 _DEADLOCK = "40P01"
 _IDLE_TOO_LONG = "25P03"
 _MAX_TRIES = 5
 _READER_UNUSED_S = 180.0
-"""Then the second connection is closed. Some gateways forget a silent one after four minutes."""
+"""The second connection is closed after this idle time. Some gateways drop a silent one after four minutes."""
 _READER_PAUSE_S = 60.0
 """How long reads use the first connection after the server has refused a second one."""
 
 
 class _JobSession(Session):
+    """A connection that remembers how far its last transaction got, which decides whether to retry it."""
+
     has_reached_commit = False
     response_size = 0
     _serial_key = "peercore_jobs_pkey"
     _sequence_remedy = "start one member as the table's owner"
 
     async def transact(self, statements: Sequence[Statement], has_extra: bool, response_size: int = 0) -> list[Any]:
-        """Return the rows of the last statement. `response_size` is what they took in an earlier try."""
+        """Run a transaction, and return the rows of its last statement.
+
+        `response_size` is the size of those rows in an earlier try. It extends the timeouts.
+        """
 
         async def fetch() -> list[Any]:
             results = [await self.connection.fetch(_translated(sql, has_extra), *values) for sql, values in statements]
-            self.has_reached_commit, self.response_size = True, _size_of(results[-1])
+            self.has_reached_commit = True
+            self.response_size = _size_of(results[-1])
             return [tuple(row) for row in results[-1]]
 
         self.has_reached_commit = False
@@ -86,6 +101,8 @@ class _JobSession(Session):
 
 
 class _MainSession(_JobSession):
+    """The connection for writes. Each time it connects, it creates, checks and upgrades the tables."""
+
     has_extra = False
 
     async def _open_tables(self) -> None:
@@ -110,12 +127,17 @@ class _MainSession(_JobSession):
             async with self.transaction():
                 add = _translated(ADD_EXTRA).replace("COLUMN", "COLUMN IF NOT EXISTS")
                 # Others would queue behind this statement while it waits for a backup to end.
-                await self.connection.execute(f"{_BEGIN.format(_IDLE_MS)}; SET LOCAL lock_timeout = '2s'; {add}")
+                await self.connection.execute(
+                    f"{_SET_IDLE_TIMEOUT.format(_IDLE_MS)}; SET LOCAL lock_timeout = '2s'; {add}"
+                )
             self.has_extra = True
 
     async def _version(self) -> Any:
+        """Return the version of the tables, after creating them if this member is the first."""
         async with self.transaction():
-            await self.connection.execute(f"{_BEGIN.format(_IDLE_MS)}; SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
+            await self.connection.execute(
+                f"{_SET_IDLE_TIMEOUT.format(_IDLE_MS)}; SELECT pg_advisory_xact_lock({_CREATION_LOCK})"
+            )
             if not await self.connection.fetchval(_translated(_HAS_TABLE), "peercore_job_store"):
                 first_row = f"INSERT INTO peercore_job_store VALUES ({VERSION}, '{randomness.token(16).hex()}')"
                 await self.connection.execute(_translated(";".join([*TABLES, *_SHARED_TABLES, first_row])))
@@ -163,9 +185,12 @@ class Postgres:
     async def _in_thread(
         self, work: Callable[[Sequence[Statement]], Coroutine[Any, Any, list[Any]]], statements: Sequence[Statement]
     ) -> list[Any]:
+        """Run `work` on the background loop, which is started on first use."""
         if self._loop is None:
             check_real_threads("tasks_url")
-            self._loop, self._lock, self._reader_lock = Loop(), asyncio.Lock(), asyncio.Lock()
+            self._loop = Loop()
+            self._lock = asyncio.Lock()
+            self._reader_lock = asyncio.Lock()
             self._session = _MainSession(self._server, _SETTINGS, _LOCK_TIMEOUT_S)
             self._reader = _JobSession(self._server, _SETTINGS, _LOCK_TIMEOUT_S)
             self._thread = threading.Thread(target=self._serve, args=[self._loop], name="peercore-jobs", daemon=True)
@@ -183,16 +208,20 @@ class Postgres:
 
     async def close(self) -> None:
         """See `Backend`."""
-        loop, self._loop = self._loop, None
+        loop = self._loop
+        self._loop = None
         if loop is not None:
             loop.call_soon_threadsafe(loop.stop)
             await poll_until(lambda: not self._thread.is_alive())  # at the program's exit no executor takes work
 
     def _serve(self, loop: Loop) -> None:
+        """Run the background loop until `close`, and then abort whatever is left. This is the thread's function."""
         sessions = (self._session, self._reader)
         following = loop.create_task(self._server.follow_name())
         loop.run_forever()
-        for task in (tasks := asyncio.all_tasks(loop) | {following}):
+
+        tasks = asyncio.all_tasks(loop) | {following}
+        for task in tasks:
             task.cancel()
         for session in sessions:
             session.abort()
@@ -200,7 +229,7 @@ class Postgres:
         loop.close()
 
     async def _read(self, statements: Sequence[Statement]) -> list[Any]:
-        """Fall back on the first connection, since the server or its pooler may have no room for a second one."""
+        """Read on the second connection, or else on the main one. The server may be at its connection limit."""
         async with self._reader_lock:
             if self._session.is_open and clock.monotonic() > self._reader_refused_at + _READER_PAUSE_S:
                 with suppress(sqlite3.Error):
@@ -225,29 +254,32 @@ class Postgres:
     async def _run(self, statements: Sequence[Statement]) -> list[Any]:
         try:
             async with self._lock:
-                return await self._try(statements, _MAX_TRIES)
+                return await self._run_with_retries(statements, _MAX_TRIES)
         except sqlite3.Error as error:
             raise OSError(str(error)) from None
 
-    async def _try(self, statements: Sequence[Statement], tries: int, response_size: int = 0) -> list[Any]:
+    async def _run_with_retries(self, statements: Sequence[Statement], tries: int, response_size: int = 0) -> list[Any]:
         if not self._session.is_open:
             self._reader.abort()  # it may have gone silent too, or lead to a server that was replaced
             await self._session.open()
-            self.has_extra, self.connections = self._session.has_extra, self.connections + 1
+            self.has_extra = self._session.has_extra
+            self.connections += 1
         try:
             return await self._session.transact(statements, self.has_extra, response_size)
         except sqlite3.Error as error:
-            if not _is_undone(error, self._session.has_reached_commit) or tries == 1:
+            if not _is_safe_to_retry(error, self._session.has_reached_commit) or tries == 1:
                 raise
-        return await self._try(statements, tries - 1, self._session.response_size)  # a slow response may be the cause
+        return await self._run_with_retries(
+            statements, tries - 1, self._session.response_size
+        )  # a slow response may be the cause
 
 
 def _size_of(rows: Iterable[Sequence[Any]]) -> int:
     return sum(len(value) for row in rows for value in row if isinstance(value, bytes))
 
 
-def _is_undone(error: sqlite3.Error, has_reached_commit: bool) -> bool:
-    """Whether the transaction has certainly not been committed, for a reason that need not come again."""
+def _is_safe_to_retry(error: sqlite3.Error, has_reached_commit: bool) -> bool:
+    """Return whether the transaction has certainly not been committed, and the cause may be transient."""
     cause = error.__cause__
     # asyncpg refuses to send more, also a commit, if it has heard between two statements that the session has ended.
     is_unsent = isinstance(error, Unavailable) and type(cause) in (InterfaceError, InternalClientError)
@@ -259,5 +291,6 @@ def _is_undone(error: sqlite3.Error, has_reached_commit: bool) -> bool:
 
 
 def _translated(sql: str, has_extra: bool = True) -> str:
+    """Fill in the dialect's names, and replace each ``?`` with PostgreSQL's ``$1``, ``$2`` and so on."""
     numbers = itertools.count(1)
     return re.sub(r"\?", lambda _: f"${next(numbers)}", sql.format(**_DIALECT, extra="extra" if has_extra else "NULL"))

@@ -1,4 +1,8 @@
-"""The tables of docs/internals/formats/jobs.md, and what a database must do to hold them."""
+"""The tables of the job store, and the `Backend` interface that sqlite.py and postgres.py implement.
+
+Both databases run the same SQL, with placeholders in braces where their dialects differ. docs/internals/formats/jobs.md
+describes each column.
+"""
 
 from __future__ import annotations
 
@@ -19,19 +23,24 @@ TABLES = (
 )
 
 ADD_EXTRA = "ALTER TABLE peercore_jobs ADD COLUMN extra {blob}"
-"""It needs no new version, because 0.7.0 names the columns that it uses."""
+"""Adds a column that 0.7.0 lacks. `VERSION` stays the same, because 0.7.0 names the columns that it uses."""
 
 Statement = tuple[str, Sequence[Any]]
+"""SQL and its parameters."""
 
 
 class Backend(Protocol):
-    """A database. In its SQL, ``?`` stands for a value, and it fills in ``{serial}``, ``{blob}`` and ``{now}``.
+    """A database that runs transactions. In its SQL, ``?`` stands for a parameter, and it fills in these names:
 
-    It also fills in ``{age}`` with the time by which jobs age, ``{cutoff}`` with that time less a value, and
-    ``{extra}`` with that column or, without `has_extra`, with NULL.
+    - ``{serial}``, ``{blob}``: the column types for an auto-incremented key and for bytes.
+    - ``{now}``: the current Unix time.
+    - ``{age}``: the current time by the clock that expires jobs. In SQLite, it ignores steps of the system clock.
+    - ``{cutoff}``: that time minus a number of seconds, which takes one parameter.
+    - ``{extra}``: the `extra` column, or NULL if the table lacks it.
     """
 
     has_extra: bool
+    """Whether the table has the `extra` column. A PostgreSQL role may lack the permission to add it."""
     has_returning: bool
     """Whether to use RETURNING, which saves a round trip. SQLite has none to save, and lacks it before 3.35."""
     connections: int
@@ -54,7 +63,7 @@ class Backend(Protocol):
         """Run a CREATE TABLE IF NOT EXISTS, which other members may be running too. Raises OSError."""
 
     def save_clock(self, max_lag_s: float = math.inf) -> None:
-        """As `AgeClock.save`. Only the running member calls it."""
+        """Persist the clock behind ``{age}``, as `AgeClock.save` does. The command line never calls this."""
 
     async def close(self) -> None:
         """Release the file or the connection. A later `run` opens it again."""

@@ -1,4 +1,9 @@
-"""Large specs of a folder's jobs, as files. SQLite would write each twice, and again at each change of its row."""
+"""Stores large job specs as files next to the SQLite database.
+
+SQLite would write a large spec twice, to its log and to the database, and again at each change of the row. `JobTable`
+therefore puts such a spec into ``jobs/NAME.job``, and stores only a *reference* with the random name in the row. The
+file is written first, so a crash leaves at worst an unreferenced file, which `prune` deletes.
+"""
 
 from __future__ import annotations
 
@@ -15,20 +20,23 @@ from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.sqlite import Sqlite
 
 _MAX_INLINE_BYTES = 100_000
-_REFERENCE = b"\x82\x02\x48"
+_REFERENCE_PREFIX = b"\x82\x02\x48"
 """Begins the CBOR of ``[2, name]``. To 0.7.0 that is a spec of a later format, so it leaves the job alone."""
 LOST_SPEC = cbor.encode([1, b"\xa0", 5, 0, None, None, [], False, "lost"])
 """Stands for a spec whose file is missing. It can be read, and has no fields, no inputs and no hooks."""
-_REFERENCES = f"SELECT spec FROM peercore_jobs WHERE length(spec) = 11 AND substr(spec, 1, 3) = x'{_REFERENCE.hex()}'"
+# A reference has the 3 bytes of the prefix and the 8 bytes of the name.
+_SELECT_REFERENCES = (
+    f"SELECT spec FROM peercore_jobs WHERE length(spec) = 11 AND substr(spec, 1, 3) = x'{_REFERENCE_PREFIX.hex()}'"
+)
 
 
 class SpecFiles:
-    """A file is on disk before the row that refers to it. Calls use the database's thread, and raise OSError."""
+    """The spec files of one member. File I/O runs on the database's thread, through `transact`, and raises OSError."""
 
     def __init__(self, backend: Sqlite, folder: Path) -> None:
         self._transact = backend.transact
         self._folder = folder / "jobs"
-        self._new: set[Path] = set()  # their rows may be yet to come
+        self._pending: set[Path] = set()  # files that `prune` must keep, because their rows are still being inserted
 
     @staticmethod
     def are_needed(specs: list[bytes]) -> bool:
@@ -37,8 +45,11 @@ class SpecFiles:
 
     @asynccontextmanager
     async def put(self, specs: list[bytes]) -> AsyncIterator[list[bytes]]:
-        """Write the large specs, and yield what the rows are to hold. The block stores the rows."""
-        stored = [_REFERENCE + randomness.token(8) if len(each) > _MAX_INLINE_BYTES else each for each in specs]
+        """Write the large specs to files, and yield each row's value: the spec itself, or a reference.
+
+        Insert the rows inside the ``async with`` block. If it raises OSError, the files are deleted.
+        """
+        stored = [_REFERENCE_PREFIX + randomness.token(8) if len(each) > _MAX_INLINE_BYTES else each for each in specs]
         files = {self._path_of(each): spec for each, spec in zip(stored, specs, strict=True) if each is not spec}
 
         def write(_: object) -> None:
@@ -50,7 +61,7 @@ class SpecFiles:
                     hand_over(file.fileno(), self._folder)
                     file.write(spec)
 
-        self._new.update(files)
+        self._pending.update(files)
         try:
             await self._transact(write)
             yield stored
@@ -59,11 +70,11 @@ class SpecFiles:
                 await self.delete(stored)
             raise
         finally:
-            self._new.difference_update(files)
+            self._pending.difference_update(files)
 
     async def get(self, stored: bytes) -> bytes:
         """Return the spec that a row holds or refers to, or `LOST_SPEC`."""
-        if stored.startswith(_REFERENCE):
+        if stored.startswith(_REFERENCE_PREFIX):
             try:
                 return await self._transact(lambda _: self._path_of(stored).read_bytes())
             except FileNotFoundError as error:  # an error would keep all other jobs from being read
@@ -73,20 +84,20 @@ class SpecFiles:
 
     async def delete(self, stored: Collection[bytes]) -> None:
         """Delete the files of rows that were not stored."""
-        if paths := [self._path_of(each) for each in stored if each.startswith(_REFERENCE)]:
+        if paths := [self._path_of(each) for each in stored if each.startswith(_REFERENCE_PREFIX)]:
             await self._transact(lambda _: _unlink(paths))
 
     async def prune(self) -> None:
         """Delete the files to which no row refers, and those that a crash has left half written."""
 
         def sweep(db: sqlite3.Connection) -> None:
-            if found := {each for each in self._folder.glob("*.job*") if each not in self._new}:
-                _unlink(found.difference(self._path_of(each) for (each,) in db.execute(_REFERENCES)))
+            if found := {each for each in self._folder.glob("*.job*") if each not in self._pending}:
+                _unlink(found.difference(self._path_of(each) for (each,) in db.execute(_SELECT_REFERENCES)))
 
         await self._transact(sweep)
 
     def _path_of(self, reference: bytes) -> Path:
-        return self._folder / f"{reference[len(_REFERENCE) :].hex()}.job"
+        return self._folder / f"{reference[len(_REFERENCE_PREFIX) :].hex()}.job"
 
 
 def _unlink(paths: Collection[Path]) -> None:

@@ -1,4 +1,8 @@
-"""Jobs in a member's folder, or in its memory."""
+"""The SQLite backend, for a member that does not share its jobs. Without a folder, the database is in memory.
+
+Many members never submit a job, so the file is created by the first transaction. The command line may open it while the
+member runs. Jobs expire by an `AgeClock`, so that a step of the system clock does not delete them early.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +18,11 @@ from peercore.base.database import Database
 from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Statement
 
 _Result = TypeVar("_Result")
+# 2440587.5 is the Julian day of the Unix epoch.
 _DIALECT = {"serial": "INTEGER", "blob": "BLOB", "now": "((julianday('now') - 2440587.5) * 86400)", "extra": "extra"}
 _DIALECT |= {"age": "age_now()", "cutoff": "age_cutoff(?)"}
-_NEWEST = "SELECT max(settled_at) FROM peercore_jobs"
-_MOVE = f"UPDATE peercore_jobs SET {moved('settled_at')} WHERE settled_at IS NOT NULL"
+_LAST_SETTLED_TIME = "SELECT max(settled_at) FROM peercore_jobs"
+_SHIFT_SETTLED_TIMES = f"UPDATE peercore_jobs SET {moved('settled_at')} WHERE settled_at IS NOT NULL"
 
 
 def _add_extra(db: sqlite3.Connection) -> None:
@@ -32,7 +37,9 @@ class Sqlite:
     has_extra = True
     has_returning = False
     connections = 0
-    may_move_times = False  # only the running member may, since its clock would not follow a command's move
+    # Whether the `AgeClock` may correct stored times when it loads. Only the running member sets this, because its
+    # clock would not notice a correction that the command line has made.
+    may_move_times = False
 
     def __init__(self, folder: Path | None) -> None:
         self.folder = folder
@@ -67,7 +74,7 @@ class Sqlite:
         await self.run((sql, ()))
 
     async def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> _Result:
-        """As `Database.transact`."""
+        """Run `work` in a transaction, as `Database.transact` does. Open the database first if necessary."""
         async with self._opening:
             if not self._is_open:
                 await self._database.open()
@@ -80,6 +87,7 @@ class Sqlite:
         return await self._database.transact(work)
 
     async def _prepare(self) -> None:
+        """Upgrade the table, register the SQL functions of `_DIALECT`, and load the clock."""
         self._clock = AgeClock(self._database.transact, "jobs")
 
         def prepare(db: sqlite3.Connection) -> None:
@@ -88,7 +96,10 @@ class Sqlite:
             db.create_function("age_cutoff", 1, self._clock.cutoff, deterministic=True)
 
         await self._database.transact(prepare)
-        await self._clock.load(lambda db: db.execute(_NEWEST).fetchone()[0], _MOVE if self.may_move_times else None)
+        await self._clock.load(
+            lambda db: db.execute(_LAST_SETTLED_TIME).fetchone()[0],
+            _SHIFT_SETTLED_TIMES if self.may_move_times else None,
+        )
 
     def save_clock(self, max_lag_s: float = math.inf) -> None:
         """See `Backend`."""
@@ -97,5 +108,6 @@ class Sqlite:
 
     async def close(self) -> None:
         """See `Backend`."""
-        self._is_open, self._opening = False, asyncio.Lock()
+        self._is_open = False
+        self._opening = asyncio.Lock()  # the next start may use another event loop
         self._database.close()

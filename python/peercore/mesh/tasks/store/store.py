@@ -1,4 +1,12 @@
-"""A submitter's store: it writes in batches, and tells its owner which jobs are its own."""
+"""The submitter's interface to the database: it batches writes, and tracks which jobs this member owns.
+
+One commit for each job would be slow. `add`, `save` and `get` therefore only queue their work, and a background task
+for each of them handles everything that has accumulated.
+
+The submitter's memory and the database can disagree: a commit that seemed to fail may have succeeded, a failover may
+lose rows, and another member may take jobs over. After any sign of that, the store *reloads*. It compares the jobs that
+the submitter has (`_held`) with the database, and corrects the difference through the `Owner` callbacks.
+"""
 
 from __future__ import annotations
 
@@ -22,21 +30,24 @@ from peercore.mesh.tasks.store.takeover import GONE_ROUNDS, MAX_MOVED, SILENT_RO
 from peercore.node.errors import NodeClosed
 
 ROUND_S = 0.5
-"""Between looks for requests, between heartbeats, and before a failed write is tried again."""
+"""The interval between heartbeats, between polls for requests, and between retries of a failed write."""
 _RELOAD_ROUNDS = (8, 32, 128, 512, 2048)
-"""After a start or a failure. A commit whose connection is gone can land much later, as when it waits for a standby."""
+"""The rounds after a start or a failure in which the store reloads again.
+
+A commit whose connection is gone can take effect much later, for example when it waits for a standby.
+"""
 _PRUNE_S = 600.0
 _CLOSE_TIMEOUT_S = 5.0
 _MAX_BATCH_BYTES = 4 * 2**20
 _MAX_LOAD_BYTES = 2**20
-"""Of the jobs that are read between two heartbeats. At 1 Mbit/s they take a third of the silence that is allowed."""
+"""The bytes of jobs to read between two heartbeats. At 1 Mbit/s they take a third of the silence that is allowed."""
 
 
 class Owner(Protocol):
-    """Who runs the jobs. All calls come on its event loop."""
+    """The callbacks through which the store informs the submitter, on its event loop. `Recovery` implements them."""
 
     def adopt(self, records: list[Record]) -> None:
-        """Go on with jobs, which come in order of submission: after a start or a takeover, or with a `request`.
+        """Resume jobs, which come in order of submission: after a start or a takeover, or with a `request`.
 
         Only a job with a request may be settled, or known to the owner already. Its effect must be saved in this call.
         """
@@ -55,6 +66,8 @@ class Owner(Protocol):
 
 
 class _Addition(NamedTuple):
+    """A queued call of `JobStore.add`."""
+
     record: Record
     after: Sequence[str]
     future: asyncio.Future[Record | None]
@@ -75,16 +88,17 @@ class JobStore:
         self._backend = backend_for(folder, url)
         self.is_shared = url is not None
         self.folder = folder
-        self._connections = 0
+        self._connections = 0  # the backend's count at the last reload; a reconnect calls for another reload
         self._too_large = math.inf  # the size of a change for which the disk has no room
         self.is_in_memory = folder is None and url is None
-        self._unwanted: list[str] = []
+        self._unwanted: list[str] = []  # the ids that `forget` has queued for deletion
         self._additions: deque[_Addition] = deque()
         self._lookups: dict[asyncio.Future[dict[str, Record]], Sequence[str]] = {}
-        self._changes: dict[str, tuple[Record, asyncio.Future[bool]]] = {}
+        self._changes: dict[str, tuple[Record, asyncio.Future[bool]]] = {}  # each job's latest unwritten `save`
         self._held: set[str] = set()  # the unsettled jobs that the owner knows of
         self._tasks: dict[Callable[[], object], asyncio.Task[None]] = {}
-        self._is_open = self._needs_reload = False
+        self._is_open = False
+        self._needs_reload = False
         self._may_be_pruned = False  # this member's jobs were taken so long ago that finished ones may be deleted
         self._rounds_since_failure = 0
         self._beat_at = -math.inf  # when the last heartbeat began that has reached the database
@@ -101,8 +115,10 @@ class JobStore:
         self.scope = peer_id
         self.schedules = ScheduleTable(self._table)
         self._takeover = Takeover(self._table, owner.is_living, owner.knows)
-        self._is_open, self._loop = True, asyncio.get_running_loop()
-        self._adding, self._serving = asyncio.Lock(), asyncio.Lock()
+        self._is_open = True
+        self._loop = asyncio.get_running_loop()
+        self._adding = asyncio.Lock()  # keeps a reload from listing jobs during an insert
+        self._serving = asyncio.Lock()  # held while requests are handed to the owner
         if isinstance(self._backend, Sqlite):
             self._backend.may_move_times = True
         try:
@@ -115,12 +131,12 @@ class JobStore:
             await self.close()
             raise
         if self._backend.exists:
-            self._start_upkeep()
+            self._start_maintenance()
 
     async def close(self) -> None:
         """Finish the writes, unless the database fails. Safe to call at any time."""
         if self._changes:
-            self._start(self._write_changes)  # the end of `asyncio.run` has cancelled all tasks
+            self._ensure_running(self._write_changes)  # the end of `asyncio.run` has cancelled all tasks
         self._is_open = False
         writers = [self._tasks[each] for each in (self._write_additions, self._write_changes) if each in self._tasks]
         for task in set(self._tasks.values()).difference(writers):
@@ -144,8 +160,9 @@ class JobStore:
         stored although the future failed or was cancelled, the owner adopts it.
         """
         self._check_open()
-        self._additions.append(addition := _Addition(record, after, self._loop.create_future()))
-        self._start(self._write_additions)
+        addition = _Addition(record, after, self._loop.create_future())
+        self._additions.append(addition)
+        self._ensure_running(self._write_additions)
         return addition.future
 
     async def add_scheduled(self, record: Record, row: ScheduleRow) -> bool:
@@ -154,7 +171,7 @@ class JobStore:
         Raises OSError. If the job was stored in spite of that error, the owner adopts it.
         """
         self._check_open()
-        self._start_upkeep()
+        self._start_maintenance()
         try:
             async with self._adding:
                 is_inserted = await self.schedules.write_with_job(row, record)
@@ -170,17 +187,24 @@ class JobStore:
 
         The future has True once it is on disk, and False if another member has the job or the store was closed.
         """
-        earlier = self._changes.get(record.id) if self._is_open else None
-        future = earlier[1] if earlier and not earlier[1].done() else self._loop.create_future()
-        if self._is_open:
-            self._changes[record.id] = record, future
-            self._start(self._write_changes)
-        else:
+        future: asyncio.Future[bool]
+        if not self._is_open:
+            future = self._loop.create_future()
             future.set_result(False)
+            return future
+        # This change replaces an unwritten one, whose callers then wait for this write.
+        earlier = self._changes.get(record.id)
+        future = earlier[1] if earlier and not earlier[1].done() else self._loop.create_future()
+        self._changes[record.id] = record, future
+        self._ensure_running(self._write_changes)
         return future
 
     def may_have_lost_jobs(self, living_since: float) -> bool:
-        """Return whether a takeover may have gone unnoticed. Before `living_since`, the member may have seemed dead."""
+        """Return whether another member may have taken this member's jobs over without it having noticed yet.
+
+        `living_since` is the uptime since which the mesh is known to have seen this member alive. A live member loses
+        its jobs after `SILENT_ROUNDS` without a heartbeat, but one that seemed dead already after `GONE_ROUNDS`.
+        """
         if not self._is_unconfirmed_for(GONE_ROUNDS * ROUND_S):
             return False
         # A heartbeat that has confirmed nothing may have revealed a takeover, whose jobs the reload has yet to drop.
@@ -198,15 +222,16 @@ class JobStore:
         """Delete an ended job soon if it lies in memory. A later `save` of it succeeds, and stores nothing."""
         if self.is_in_memory and self._is_open:
             self._unwanted.append(job_id)
-            self._start(self._delete_unwanted)
+            self._ensure_running(self._delete_unwanted)
 
     async def get(self, ids: Sequence[str]) -> dict[str, Record]:
         """Return those of the jobs that are on disk, whoever owns them. Raises OSError."""
         self._check_open()
         if not ids:
             return {}
-        self._lookups[future := self._loop.create_future()] = ids
-        self._start(self._look_up)
+        future = self._loop.create_future()
+        self._lookups[future] = ids
+        self._ensure_running(self._look_up)
         try:
             found: dict[str, Record] = await future
         finally:
@@ -233,12 +258,12 @@ class JobStore:
 
     def hurry(self) -> None:
         """Hand the stored requests to the owner now, and not in the next round."""
-        self._start(self._serve_requests)
+        self._ensure_running(self._serve_requests)
 
-    # -- the jobs of nobody
+    # -- unowned jobs
 
     async def give_up(self, ids: Sequence[str]) -> bool:
-        """Lose waiting jobs at once, and leave them to nobody. Return whether there were any.
+        """Release waiting jobs for other members to take, and call `Owner.lose`. Return whether there were any.
 
         It keeps those with an unwritten change, and all during an outage. If the write fails, they are adopted again.
         """
@@ -251,9 +276,9 @@ class JobStore:
         return True
 
     @property
-    def epoch_of_nobody(self) -> int | None:
-        """It changes when jobs are given up or taken again, and is None if there are none."""
-        return self._takeover.epoch_of_nobody
+    def unowned_epoch(self) -> int | None:
+        """A number that changes when jobs are released or taken again, or None if no job is unowned."""
+        return self._takeover.unowned_epoch
 
     async def list_given_up(self) -> list[GivenUp]:
         """As `Takeover.list_given_up`. Raises OSError."""
@@ -267,6 +292,7 @@ class JobStore:
     # -- writing
 
     async def _write_additions(self) -> None:
+        """Insert the queued jobs in batches. A failure is not retried, and fails all queued additions."""
         while batch := _first_batch((each.record, len(each.record.spec)) for each in self._additions):
             inputs = {each.record.id: each.after for each, _ in zip(self._additions, batch, strict=False) if each.after}
             try:
@@ -279,9 +305,10 @@ class JobStore:
             for _ in batch:
                 record, _, future = self._additions.popleft()
                 self._on_added(record, future, existing.get(record.id))
-            self._start_upkeep()
+            self._start_maintenance()
 
     def _on_added(self, record: Record, future: asyncio.Future[Record | None], existing: Record | None) -> None:
+        """Resolve the future of an `add`. If its caller was cancelled, the owner adopts the new job instead."""
         if existing is None:
             self._held.add(record.id)
         elif existing.owner == self._table.owner and not existing.is_settled and record.id not in self._held:
@@ -296,27 +323,32 @@ class JobStore:
         self._additions.clear()
 
     async def _write_changes(self) -> None:
-        # After a failure the smallest change goes first, so that a large one holds up no other.
-        count = MAX_ROWS
+        """Write the queued changes in batches, and retry until they are stored.
+
+        After a failure, the batch size drops to 1 and then doubles with each success. Meanwhile the smallest changes go
+        first, so that a result that is too large for the disk blocks no other.
+        """
+        batch_size = MAX_ROWS
         has_settled = False
         while self._changes:
             jobs: Iterable[Record] = (job for job, _ in self._changes.values())
-            jobs = jobs if count == MAX_ROWS else heapq.nsmallest(count, jobs, key=_size_of)
+            if batch_size < MAX_ROWS:
+                jobs = heapq.nsmallest(batch_size, jobs, key=_size_of)
             batch = _first_batch((each, _size_of(each)) for each in jobs)
             try:
                 absent = await self._table.update(batch)
                 # In memory, only `forget` deletes a job.
                 restored = await self._restore(absent) if absent and not self.is_in_memory else ()
             except OSError as error:
-                self._report(error)
-                if count == 1 and not self._is_open:
+                self._log_failure(error)
+                if batch_size == 1 and not self._is_open:
                     return
-                if count == 1:
+                if batch_size == 1:
                     self._too_large = _size_of(batch[0]) if "disk is full" in str(error) else math.inf
                     await asyncio.sleep(ROUND_S)
-                count = 1
+                batch_size = 1
             else:
-                count = min(2 * count, MAX_ROWS)
+                batch_size = min(2 * batch_size, MAX_ROWS)
                 for record in batch:
                     has_settled |= record.is_settled
                     if record.id not in restored:
@@ -347,24 +379,30 @@ class JobStore:
         return restored
 
     def _on_saved(self, record: Record) -> None:
+        """Resolve the future of a `save`, unless a newer change was queued during the write."""
         if (change := self._changes.pop(record.id, None)) is None:
             return
         latest, future = change
         if latest is not record:
             self._changes[record.id] = change
             return
-        (self._held.discard if record.is_settled else self._held.add)(record.id)
+        if record.is_settled:
+            self._held.discard(record.id)
+        else:
+            self._held.add(record.id)
         if not future.done():
             future.set_result(True)
 
     async def _delete_unwanted(self) -> None:
         while self._unwanted:
-            ids, self._unwanted = self._unwanted, []
+            ids = self._unwanted
+            self._unwanted = []
             await self._try(self._table.delete(ids))
 
     # -- which jobs are this member's
 
     async def _watch(self) -> None:
+        """Run a round every `ROUND_S`, until the store closes."""
         while True:
             await asyncio.sleep(ROUND_S)
             self._backend.save_clock()
@@ -373,11 +411,12 @@ class JobStore:
                 await self._try(self._round())
 
     async def _try(self, step: Awaitable[None]) -> None:
+        """Await a database operation. If it fails, log the error and schedule reloads instead of raising."""
         try:
             await step
         except OSError as error:
             self._plan_reloads()
-            self._report(error)
+            self._log_failure(error)
 
     def _plan_reloads(self) -> None:
         """Look for what a failed write has done, because it may have been committed all the same."""
@@ -385,6 +424,7 @@ class JobStore:
         self._rounds_since_failure = 0
 
     async def _round(self) -> None:
+        """Write a heartbeat, reload if necessary, take over the jobs of gone members, and handle requests."""
         self._rounds_since_failure += 1
         self._needs_reload |= self.is_shared and self._rounds_since_failure in _RELOAD_ROUNDS
         if self.is_shared:
@@ -407,7 +447,7 @@ class JobStore:
         if not self._is_reload_due():
             self._confirmed_at = begun_at
 
-    async def _may_go_on(self) -> bool:
+    async def _may_continue_reload(self) -> bool:
         """Return whether a reload may take its next step, or has to begin again in the next round.
 
         It also writes a heartbeat if one is due. Otherwise another member would take the jobs over during a long load.
@@ -424,6 +464,7 @@ class JobStore:
             await self._try(self._hand_over_requests())
 
     async def _hand_over_requests(self) -> None:
+        """Pass the stored requests to the owner, and clear them only once their effects are on disk."""
         ids = [*await self._table.own_sizes(requested=True)][:MAX_ROWS]
         held = self._held.intersection(ids)
         if requested := await self._read_own(ids):
@@ -435,27 +476,37 @@ class JobStore:
             await self._table.clear_requests(requested)
 
     async def _reload(self) -> None:
-        """Make the owner's jobs those that the database says."""
-        self._needs_reload, self._connections, held = False, self._backend.connections, set(self._held)
+        """Reconcile the owner's jobs with the database."""
+        self._needs_reload = False
+        self._connections = self._backend.connections
+        held = set(self._held)
         async with self._adding:  # a job that is stored, but not yet held, would reach the owner twice
             own = await self._table.own_sizes(requested=False)
-        owners = await self._table.owners_of(absent := sorted(held.difference(own)))
+
+        # Drop the jobs that other members have taken over.
+        absent = sorted(held.difference(own))
+        owners = await self._table.owners_of(absent)
         self._lose([each for each, owner in owners.items() if owner != self._table.owner])
         if self._may_be_pruned and (missing := [each for each in absent if each not in owners]):
             logger.warning("%d jobs are taken for finished, since this member was away for over a day", len(missing))
             self._lose(missing)
-        self._may_be_pruned, self._confirmed_at = False, self._beat_at
+        self._may_be_pruned = False
+        self._confirmed_at = self._beat_at
+
+        # Insert the jobs again that the database has lost.
         for job_id in absent:
             # A job with a change on its way may just have been settled, and that write finds out what became of it.
             if job_id in self._held and job_id not in self._changes:
                 await self._restore([job_id])
-                if not await self._may_go_on():
+                if not await self._may_continue_reload():
                     return
+
+        # Load the jobs that the owner does not have yet.
         for ids in split_by_size({each: size for each, size in own.items() if each not in self._held}):
-            # A round hands each request over again, and only a cancellation can be done twice.
+            # Leave "repeat" to the next round, which hands every request over again. Only "cancel" is idempotent.
             records = await self._read_own(ids)
             self._hand_over([each._replace(request=None) if each.request == "repeat" else each for each in records])
-            if not await self._may_go_on():
+            if not await self._may_continue_reload():
                 return
 
     async def _read_own(self, ids: Sequence[str]) -> list[Record]:
@@ -472,6 +523,7 @@ class JobStore:
             self._owner.lose(ids)
 
     def _drop(self, ids: Collection[str]) -> None:
+        """Stop tracking jobs, and resolve their pending saves with False."""
         self._held.difference_update(ids)
         for job_id in ids:
             if (change := self._changes.pop(job_id, None)) and not change[1].done():
@@ -482,11 +534,12 @@ class JobStore:
             await self._try(self._table.prune())
             await asyncio.sleep(_PRUNE_S)
 
-    def _start_upkeep(self) -> None:
-        self._start(self._watch)
-        self._start(self._prune)
+    def _start_maintenance(self) -> None:
+        self._ensure_running(self._watch)
+        self._ensure_running(self._prune)
 
-    def _start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def _ensure_running(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run a method as a background task, unless it is running already or the store is closed."""
         if self._is_open and (work not in self._tasks or self._tasks[work].done()):
             self._tasks[work] = asyncio.create_task(work())
 
@@ -494,7 +547,7 @@ class JobStore:
         if not self._is_open:
             raise NodeClosed("the mesh is not running: use `async with Mesh(…)`, or await mesh.start()")
 
-    def _report(self, error: OSError) -> None:
+    def _log_failure(self, error: OSError) -> None:
         if self._log_throttle.admit() is not None:
             logger.warning("The store of jobs has failed, and is tried again: %s", error)
 

@@ -1,4 +1,9 @@
-"""Reads and writes the jobs of one mesh, with SQL that SQLite and PostgreSQL share."""
+"""Reads and writes the jobs of one mesh, with SQL that SQLite and PostgreSQL share.
+
+`JobStore` and the command line both use `JobTable`, which caches nothing. Two rules make concurrent members safe. An
+insert never overwrites a job with the same id, but returns it. An update applies only to rows that this member still
+owns, and reports the others. `Backend` explains the names in braces, and ``%s`` is filled in here.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +18,23 @@ from peercore.mesh.tasks.store.spec_files import SpecFiles
 from peercore.mesh.tasks.store.sqlite import Sqlite
 
 MAX_ROWS = 256
+"""The maximum number of rows in one statement."""
 KEEP_S = 86400
+"""How long a settled job is kept."""
 SUMMARY = ("id", "kind", "status", "attempt", "worker", "progress", "request", "submitted_at")
 REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "cancelled")}
 """What an owner can be asked to do, and to jobs of which status."""
 TYPED = "+typed"
 """Ends the `kind` of a job with typed values. So 0.7.0 neither takes the job over nor finds a worker for it."""
 
+# In the order of the fields of `Record`. A takeover makes `batch` negative (see takeover.py).
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
     owner, request, submitted_at, batch < 0, {extra}"""
 _INSERT = """INSERT INTO peercore_jobs (mesh, owner, batch, id, kind, spec, status, state, attempt, submitted_at
     %s) VALUES %%s ON CONFLICT (id, mesh) DO NOTHING"""
 _INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now}%s)"
 _INSERT_INPUTS = "INSERT INTO peercore_job_inputs VALUES %s ON CONFLICT DO NOTHING"
+# Both databases name the columns of VALUES column1, column2 and so on. `JobTable.update` sets their order.
 # With `mesh = ?` and stale statistics, PostgreSQL would read the whole index for each batch.
 _UPDATE = """UPDATE peercore_jobs SET status = column2, state = column3, outcome = column4, attempt = column5,
     worker = column6, progress = column7, settled_at = CASE WHEN column8 THEN {age} END
@@ -111,28 +120,34 @@ class JobTable:
     async def _insert(
         self, records: Sequence[Record], specs: list[bytes], inputs: Mapping[str, Sequence[str]]
     ) -> list[Any]:
+        """Insert the jobs whose ids are new, and return the existing rows of the others."""
+        # A random number marks this call's rows, so any row with another number existed before.
         batch = randomness.source.getrandbits(62)
         ids = [each.id for each in records]
         origin = self.mesh, self.owner, batch
         rows: list[tuple[Any, ...]]
         rows = [(*origin, job.id, job.kind, spec, job.state) for job, spec in zip(records, specs, strict=True)]
-        column = mark = ""
+        column = ""
+        placeholder = ""
         if self.backend.has_extra and any(job.extra for job in records):
             column = ", extra"
-            mark = ", ?"
+            placeholder = ", ?"
             rows = [(*row, job.extra) for row, job in zip(rows, records, strict=True)]
         edges = [(self.mesh, each, job) for job in inputs for each in inputs[job]]
         query = f"SELECT {_COLUMNS} FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh = ? AND batch <> ?"
-        older = query, [*ids, self.mesh, batch]
+        select_existing = query, [*ids, self.mesh, batch]
         writes = [
-            *_for_rows(_INSERT_INPUTS, "(?, ?, ?)", edges),
-            *_for_rows(_INSERT % column, _INSERT_ROW % mark, rows),
+            *_multi_row_statements(_INSERT_INPUTS, "(?, ?, ?)", edges),
+            *_multi_row_statements(_INSERT % column, _INSERT_ROW % placeholder, rows),
         ]
         if self.backend.has_returning:
-            missing = len(ids) - len(await self._ids_changed_by(writes))
-            if len(found := await self.backend.run(older) if missing else []) == missing:
-                return found  # otherwise an older job was deleted in between
-        return await self.backend.run(*writes, older)
+            # Usually all ids are new, and the SELECT can be skipped.
+            conflicts = len(ids) - len(await self._ids_changed_by(writes))
+            found = await self.backend.run(select_existing) if conflicts else []
+            if len(found) == conflicts:
+                return found
+            # A conflicting job was deleted in between, so insert again.
+        return await self.backend.run(*writes, select_existing)
 
     async def _ids_changed_by(self, writes: list[Statement]) -> list[str]:
         """Run a transaction, and return the jobs that its last statement has written."""
@@ -146,34 +161,40 @@ class JobTable:
             (job.id, job.status, job.state, job.outcome, job.attempt, job.worker, job.progress, job.is_settled)
             for job in records
         ]
-        updates = list(_for_rows(_UPDATE, _UPDATE_ROW, rows, self.mesh + self.owner))
+        updates = list(_multi_row_statements(_UPDATE, _UPDATE_ROW, rows, self.mesh + self.owner))
         if self.backend.has_returning and len(updates) == 1:
             return set(ids).difference(await self._ids_changed_by(updates))
         own = f"SELECT id FROM peercore_jobs WHERE id IN ({marks(ids)}) AND mesh || owner = ?"
         values = [*ids, self.mesh + self.owner]
-        # One row in place of many, since sqlite3 has to get the GIL back for each.
+        # Usually all jobs are still this member's. Count them first, since sqlite3 reacquires the GIL for each row.
         if await self.backend.run(*updates, (f"SELECT count(*) FROM ({own}) AS own", values)) == [(len(ids),)]:
             return set()
         return set(ids).difference(row[0] for row in await self.backend.run(*updates, (own, values)))
 
     async def get(self, ids: Sequence[str], *, may_overtake: bool = False) -> dict[str, Record]:
-        """Return those of the jobs that exist, whoever owns them. may_overtake: as `Backend.read` does."""
+        """Return those of the jobs that exist, whoever owns them.
+
+        With `may_overtake`, do not wait for pending writes.
+        """
         rows = []
-        for some in batches(ids):
+        for chunk in batches(ids):
             rows += await self._select(
-                _COLUMNS, f"id IN ({marks(some)}) ORDER BY number", *some, may_overtake=may_overtake
+                _COLUMNS, f"id IN ({marks(chunk)}) ORDER BY number", *chunk, may_overtake=may_overtake
             )
         return await self._records_of(rows)
 
     async def owners_of(self, ids: Sequence[str]) -> dict[str, str]:
         """Return the owner of each of the jobs that exists."""
         rows = []
-        for some in batches(ids):
-            rows += await self._select("id, owner", f"id IN ({marks(some)})", *some)
+        for chunk in batches(ids):
+            rows += await self._select("id, owner", f"id IN ({marks(chunk)})", *chunk)
         return dict(rows)
 
     async def own_sizes(self, *, requested: bool) -> dict[str, int]:
-        """Return the bytes of the owner's jobs that have a request, or else are unsettled, in order of submission."""
+        """Return the size in bytes of each of this member's unsettled jobs, by id and in order of submission.
+
+        With `requested`, select its jobs that have a request instead.
+        """
         condition = "request IS NOT NULL" if requested else "settled_at IS NULL"
         columns = "number, id, length(spec) + coalesce(length(outcome), 0)"
         rows = await self._select(columns, f"owner = ? AND {condition}", self.owner)
@@ -214,7 +235,7 @@ class JobTable:
     async def delete(self, ids: Sequence[str]) -> None:
         """Delete jobs, whatever their age."""
         delete = "DELETE FROM peercore_jobs WHERE id IN (%s) AND mesh = ?"
-        await self.backend.run(*_for_rows(delete, "?", [(each,) for each in ids], self.mesh))
+        await self.backend.run(*_multi_row_statements(delete, "?", [(each,) for each in ids], self.mesh))
 
     async def prune(self) -> None:
         """Delete the jobs that were settled a day ago, except for the inputs of younger ones."""
@@ -238,11 +259,16 @@ class JobTable:
 
 
 def batches(items: Sequence[Any]) -> Iterator[Sequence[Any]]:
-    """Split items into as many as one statement takes."""
+    """Split items into slices of at most `MAX_ROWS`."""
     return (items[start : start + MAX_ROWS] for start in range(0, len(items), MAX_ROWS))
 
 
-def _for_rows(sql: str, row_sql: str, rows: Sequence[tuple[Any, ...]], *last: object) -> Iterator[Statement]:
-    """Put many rows into each statement, since sqlite3 has to get the GIL back after every one."""
-    for some in batches(rows):
-        yield sql % ", ".join([row_sql] * len(some)), [*chain.from_iterable(some), *last]
+def _multi_row_statements(
+    sql: str, row_sql: str, rows: Sequence[tuple[Any, ...]], *last: object
+) -> Iterator[Statement]:
+    """Yield multi-row statements, since sqlite3 has to reacquire the GIL after every statement.
+
+    The ``%s`` in `sql` becomes one `row_sql` for each row. `last` are the parameters that follow the rows.
+    """
+    for chunk in batches(rows):
+        yield sql % ", ".join([row_sql] * len(chunk)), [*chain.from_iterable(chunk), *last]
