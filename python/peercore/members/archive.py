@@ -1,7 +1,8 @@
-"""The way back after an outage: the last records of members, which outlast the node's run.
+"""Persists the members' last records, so that nodes find each other again after an outage.
 
-The membership passes on only the records of the living. A member that is absent can be found again only through a
-record from this node's disk, or from the archive of another member.
+Gossip carries only the records of living members. An absent member can be found again only through a record from this
+node's disk, or from another member's archive. An `Archive` tracks which records have changed, and does no I/O itself.
+Its owner, such as the mesh's address book, calls `load`, then `start`, and then `save` with a function that writes.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from peercore.members.members import Members
 from peercore.members.records import Entry
 from peercore.node.errors import NodeError
 
-_REFUSALS = (TypeError, ValueError, NodeError)
+_REJECTED_RECORD_ERRORS = (TypeError, ValueError, NodeError)
 
 
 class Sighting(NamedTuple):
@@ -24,7 +25,7 @@ class Sighting(NamedTuple):
     record: bytes  # empty if only the addresses are stored
     addresses: Sequence[str] = ()  # hints for dialling it, even while the membership does not list it
     is_lasting: bool = True  # it keeps its state on disk, so it is expected back
-    has_left: bool = False  # in good order
+    has_left: bool = False  # it shut down gracefully
 
 
 Write = Callable[[dict[str, Sighting | None]], Awaitable[None]]
@@ -51,13 +52,13 @@ class Archive:
         lasts: Callable[[str], bool],
         on_change: Callable[[], object] = lambda: None,
     ) -> None:
-        self.seen: dict[str, Sighting] = {}
+        self.seen: dict[str, Sighting] = {}  # the current sightings by peer id, saved or not
         self._members = members
         self._describe = describe
         self._lasts = lasts
         self._on_change = on_change
-        self._unsaved: dict[str, Sighting | None] = {}
-        self._cancels: list[Callable[[], None]] = []
+        self._unsaved: dict[str, Sighting | None] = {}  # None stands for a deletion
+        self._unsubscribers: list[Callable[[], None]] = []
         self._lock = asyncio.Lock()
 
     @property
@@ -66,7 +67,7 @@ class Archive:
         return bool(self._unsaved)
 
     def load(self, saved: Mapping[str, Sighting]) -> None:
-        """Take what the file has. What an earlier run could not write is newer, and stays."""
+        """Set the sightings that were read from the file. Changes that an earlier run could not save take priority."""
         self.seen = {peer_id: each for peer_id, each in {**saved, **self._unsaved}.items() if each is not None}
 
     def start(self, was_checked: Callable[[bytes], bool] = lambda record: False) -> None:
@@ -75,24 +76,25 @@ class Archive:
         `was_checked` returns whether a stored record needs no further check of its signature.
         """
         self.stop()
-        self._lock = asyncio.Lock()  # the loop may be another
-        self._cancels = [self._members.keep(self._lasts)]
+        self._lock = asyncio.Lock()  # a restart may use another event loop
+        self._unsubscribers = [self._members.keep(self._lasts)]
         for peer_id, seen in list(self.seen.items()):
             self._learn_addresses(peer_id, seen)
             if self._lasts(peer_id) and peer_id != self._members.own.peer_id:
                 try:
                     self._members.remember(seen.record, seen.has_left, was_checked=was_checked(seen.record))
-                except _REFUSALS:  # as in `remember`
+                except _REJECTED_RECORD_ERRORS:  # as in `remember`
                     continue
-        self._cancels.append(self._members.watch(self.note))
+
+        self._unsubscribers.append(self._members.watch(self.note))
         # This comes last, or an older record that another archive has restored would replace a newer one here.
         for entry in self._members.all():
             self.note(entry)
 
     def stop(self) -> None:
         """Stop following the membership."""
-        while self._cancels:
-            self._cancels.pop()()
+        while self._unsubscribers:
+            self._unsubscribers.pop()()
 
     def note(self, entry: Entry) -> None:
         """Bring a member's sighting up to date."""
@@ -114,7 +116,7 @@ class Archive:
 
         A record that is damaged or not accepted is skipped. Its member brings a new one when it is back.
         """
-        with suppress(*_REFUSALS):
+        with suppress(*_REJECTED_RECORD_ERRORS):
             self.note(self._members.remember(record, has_left))
 
     async def save(self, write: Write) -> None:

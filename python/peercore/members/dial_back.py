@@ -1,4 +1,9 @@
-"""A member that cannot be dialled is asked to dial instead, through a section of this node's record."""
+"""Reaches a member that cannot be dialled, by asking it to dial this node.
+
+A member behind a NAT, or without a listener, still receives gossip. This node therefore lists it in the ``dial``
+section of its own record, and the member dials when it finds itself there. `DialBack` implements both sides. The driver
+passes it events, and `Members.find_addresses` tells it which peers the node is trying to reach.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +21,14 @@ SECTION = "dial"
 ASK_AFTER_S = 1.5
 """A dial to a member behind a NAT gets no response at all, so its failure is not waited for."""
 
-_SEARCH_S = 5.0  # the node repeats a search at least every two seconds
-_REQUEST_S = 10.0
-_DIGITS = 8  # of a peer id; a clash costs a needless link
+_SEARCH_S = 5.0  # when a search is forgotten; the node repeats an active one at least every two seconds
+_REQUEST_S = 10.0  # how long a request stays in the record
+_DIGITS = 8  # how much of a peer id a request has; a collision only costs a needless link
 _MAX_REQUESTS = 1000
 
 
 class DialBack:
-    """The requests of one run. Every member gets each request, so the dials of an idle node cause none.
+    """The requests of one run. Each is gossiped to all members, so the background dials of an idle node cause none.
 
     `linked` has the peers with a link. ``publish(section)`` sets the section, or removes it if it is empty.
     """
@@ -35,9 +40,9 @@ class DialBack:
         self._view = view
         self._linked = linked
         self._set_section = publish
-        self._sought: dict[str, float] = {}  # since when
-        self._requests: dict[str, tuple[int, float]] = {}  # number and end
-        self._unanswered: set[str] = set()
+        self._searching_since: dict[str, float] = {}
+        self._requests: dict[str, tuple[int, float]] = {}  # peer id -> the request's serial number and expiry
+        self._unanswered: set[str] = set()  # the peers that were asked and have not linked since
         self._numbers = itertools.count()
 
     def ask(self, peer_id: str) -> bool:
@@ -56,7 +61,8 @@ class DialBack:
 
     def is_asked_by(self, peer_id: str) -> bool:
         """See `Members.is_asked_to_dial`."""
-        requests = entry.sections.get(SECTION) if (entry := self._view.entries.get(peer_id)) else None
+        entry = self._view.entries.get(peer_id)
+        requests = entry.sections.get(SECTION) if entry else None
         return type(requests) is dict and self._view.own.peer_id[:_DIGITS] in requests and self.lacks_link(peer_id)
 
     def on_entry(self, entry: Entry) -> None:
@@ -64,30 +70,32 @@ class DialBack:
         if entry.status == "alive" and entry.addresses and self.is_asked_by(entry.peer_id):
             self._protocol.learn_addresses(entry.peer_id, entry.addresses)
             with suppress(NodeError):
-                self._protocol.if_unreachable(entry.peer_id, lambda: None)
+                self._protocol.if_unreachable(entry.peer_id, lambda: None)  # this starts the dial
 
     def on_search(self, peer_id: str) -> None:
         """Ask a member that the node has been dialling for a while, with messages waiting all the time."""
         # Without a neighbour the request would reach nobody, until the way is open again and it is needless.
         can_ask = self._view.own.addresses and self._view.neighbours
         if not (can_ask and self._protocol.node.get_stats()["waiting_bytes"]):
-            self._sought.pop(peer_id, None)
-        elif clock.monotonic() >= self._sought.setdefault(peer_id, clock.monotonic()) + ASK_AFTER_S:
+            self._searching_since.pop(peer_id, None)
+        elif clock.monotonic() >= self._searching_since.setdefault(peer_id, clock.monotonic()) + ASK_AFTER_S:
             self.ask(peer_id)
 
     def on_link(self, peer_id: str) -> None:
-        """A link has opened or closed. The request stays until its end, which saves a record."""
+        """Allow a new request after a link has opened or closed. The old one just expires, which saves a record."""
         self._unanswered.discard(peer_id)
-        self._sought.pop(peer_id, None)
+        self._searching_since.pop(peer_id, None)
 
     def tick(self) -> None:
         """Withdraw old requests, and forget old searches."""
         now = clock.monotonic()
         if any(end <= now for _, end in self._requests.values()):
-            self._requests = {peer_id: each for peer_id, each in self._requests.items() if each[1] > now}
+            self._requests = {peer_id: (number, end) for peer_id, (number, end) in self._requests.items() if end > now}
             self._unanswered.intersection_update(self._requests)
             self._publish()
-        self._sought = {peer_id: since for peer_id, since in self._sought.items() if now < since + _SEARCH_S}
+        self._searching_since = {
+            peer_id: since for peer_id, since in self._searching_since.items() if now < since + _SEARCH_S
+        }
 
     def _publish(self) -> None:
         assert len(self._requests) <= _MAX_REQUESTS

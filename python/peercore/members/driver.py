@@ -1,4 +1,10 @@
-"""One run of the membership: it signs and verifies for the native decider, and performs its effects."""
+"""Connects the native decider to the node, for one run of the membership.
+
+The decider (`_core.Membership`) has no clock, network or keys, so that it can be simulated. The driver feeds it the
+time, frames and link events, and signs and verifies records for it. `flush` then polls the decider's effects and
+performs them: it sends frames, dials, updates the `Entry` objects and calls the watchers. `Members` creates a new
+driver at each start.
+"""
 
 from __future__ import annotations
 
@@ -33,15 +39,18 @@ _PROBE_DEADLINE_S = 5.0
 _BLOCKED_S = 4.0
 """The shortest silence after which peers may declare a member dead: a probe's timeout plus a suspicion's."""
 _REFUSAL_TICKS = 13
-"""Three whole seconds of refusal prove a death. They are counted in ticks, so a blocked loop proves nothing."""
+"""A member is gone after three full seconds of refused connections. Counting ticks leaves out a blocked loop's time."""
 _SHELVE_FROM = 64
-"""In a longer list, kept members that have left are taken out of the decider, which walks its table at each tick."""
+"""The length of the member list from which kept members that have left are *shelved*.
+
+The decider walks its whole table at each tick, so the driver holds their records instead.
+"""
 _SHELVED_CHECKS = 8
-"""Of how many shelved members each refresh asks whether they are still kept."""
+"""The number of shelved members for which each refresh checks that they are still kept."""
 _STATUSES = ("dead", "alive", "alive", "suspect", "suspect", "dead", "dead", "left")
-"""What protocols see of the decider's: remembered, alive, doubted, suspect, lost, dead, gone, left."""
-_REMEMBERED = 0
-_REFUSING = 6
+"""The public status for each of the decider's codes: remembered, alive, doubted, suspect, lost, dead, gone, left."""
+_REMEMBERED = 0  # known only from a stored record
+_REFUSING = 6  # the decider's "gone"; `Entry.is_gone` follows after `_REFUSAL_TICKS`
 _LEFT = 7
 
 
@@ -52,7 +61,7 @@ class Callbacks:
         self._functions: dict[object, Callable[..., object]] = {}
 
     def add(self, function: Callable[..., object]) -> Callable[[], None]:
-        """Return a function that removes it again."""
+        """Add a callback, and return a function that removes it."""
 
         def cancel() -> None:
             self._functions.pop(cancel, None)
@@ -82,7 +91,7 @@ class Callbacks:
 
 @dataclass
 class Subscribers:
-    """The callbacks of other protocols, which outlast a run."""
+    """The callbacks of `Members.watch`, `watch_neighbours` and `keep`, which survive a restart."""
 
     entries: Callbacks = field(default_factory=Callbacks)
     neighbours: Callbacks = field(default_factory=Callbacks)
@@ -125,12 +134,14 @@ class Driver:
         self._shelved: dict[str, tuple[Record, int]] = {}  # listed and retried, but unknown to the decider
         self.entries: dict[str, Entry] = {}
         self._refusals: dict[str, int] = {}  # the ticks until each refusing member counts as gone
-        self.invalid = 0
+        self.invalid = 0  # counts malformed or forged frames
+
         self._rank = clock.wall_ns()
         self._version = 0
         self._run = randomness.token(records.RUN_BYTES)
         self._addresses = records.fitting(shared.own_addresses())
-        # The collector cannot see a cycle that goes through the decider.
+
+        # The proxy is weak, because the garbage collector cannot see a cycle through the native decider.
         self.core = _core.Membership(self.sign(), clock.monotonic(), weakref.proxy(self))
         view = View(self.core, shared.own, self.entries, shared.neighbours, self._flush_soon)
         self.decider = view.decider
@@ -138,10 +149,14 @@ class Driver:
         self.joiner = Joiner(protocol, view, self.links, self._is_kept)
         self.dial_back = DialBack(protocol, view, self.links.linked, shared.set_dial_requests)
         self._twins = Twins(protocol, view, self.links)
-        self._is_busy = self._is_flush_due = self._has_left = False
+
+        self._is_busy = False
+        self._is_flush_due = False
+        self._has_left = False
         self._ticked_at = clock.monotonic()
         self._had_neighbours = False  # at any time since that tick, because a blocked member loses them
         self._blocked_warnings = LogThrottle(1, 60.0)
+
         self._timer = protocol.call_later(0, self.flush)
         self._own.status = "alive"
         protocol.call_later(0, self._tick)
@@ -149,19 +164,20 @@ class Driver:
         protocol.every(_REFRESH_S, self._refresh)
 
     def leave(self) -> None:
-        """Tell the neighbours."""
+        """Tell the neighbours that this node leaves, and end the run."""
         assert not self._has_left, "each run has a driver of its own"
         self._has_left = True
         if not self._protocol.has_outlived_its_loop:
             self.core.leave()
-            self._send(self.core.poll()[0])
+            frames, *_ = self.core.poll()
+            self._send(frames)
 
     # -- records
 
     def set_sections(self, sections: dict[str, Any]) -> None:
-        """Have the next flush sign these."""
+        """Replace the sections. The next flush signs them."""
         self._sections = sections
-        self.decider()
+        self.decider()  # schedules that flush
 
     def announce(self) -> None:
         """Sign and send the record, if it has changed."""
@@ -176,7 +192,8 @@ class Driver:
             return self._own
         if self._shared.accepts(peer_id, record.sections):
             shelved = self._shelved.get(peer_id)
-            if has_left and peer_id not in self.entries and self._may_shelve(peer_id) and not self.core.find(peer_id):
+            is_new_and_left = has_left and peer_id not in self.entries
+            if is_new_and_left and self._may_shelve(peer_id) and not self.core.find(peer_id):
                 self._shelved[peer_id] = record, _REMEMBERED
             elif shelved is None or (record.rank, record.version) > (shelved[0].rank, shelved[0].version):
                 self.decider().remember(record)
@@ -199,6 +216,7 @@ class Driver:
         return len(self.entries) >= _SHELVE_FROM and self._is_kept(peer_id)
 
     def _check_shelved(self) -> None:
+        """Check the next few shelved members in rotation, and forget those that no protocol keeps any more."""
         for peer_id in list(itertools.islice(self._shelved, _SHELVED_CHECKS)):
             if (found := self._shelved.pop(peer_id, None)) and self._is_kept(peer_id):
                 self._shelved[peer_id] = found
@@ -214,17 +232,18 @@ class Driver:
     # -- called by the decider
 
     def keeps(self, peer_id: str) -> bool:
-        """Return whether the decider is to keep a member that does not live."""
+        """Return whether the decider must keep an absent member. One that can be shelved is shelved here instead."""
         entry = self.entries.get(peer_id)
         if entry and entry.status == "left" and self._may_shelve(peer_id) and (found := self.core.find(peer_id)):
             self._shelved[peer_id] = found
             return False
         return self._is_kept(peer_id)
 
-    def sign(self, rival: int = 0) -> Record:
-        """Return this node's next record, with a rank above `rival`."""
-        if rival:
-            self._rank = rival + 1 + randomness.source.randrange(1 << 20)  # two runs may outbid the same one
+    def sign(self, rank_to_beat: int = 0) -> Record:
+        """Return this node's next record. `rank_to_beat` is that of another run with this key, if there is one."""
+        if rank_to_beat:
+            # The random part avoids a tie when two runs outbid the same one.
+            self._rank = rank_to_beat + 1 + randomness.source.randrange(1 << 20)
         self._version += 1
         identity = self._protocol.node.identity
         record = records.sign(identity, self._rank, self._version, self._run, self._addresses, self._sections)
@@ -232,7 +251,7 @@ class Driver:
         return record
 
     def open(self, signed: bytes) -> Record | None:
-        """Return a record, or None if it is not accepted. Raises ValueError."""
+        """Verify a gossiped record. Return it, or None if it is not accepted. Raises ValueError."""
         try:
             record = records.verify(signed)
         except FromLaterRelease:
@@ -340,7 +359,7 @@ class Driver:
                     self._stream.post(peer_id, frame)
 
     async def _probe_urgently(self, peer_id: str) -> None:
-        """Probe past the normal messages, which a slow line or the receiver's backpressure may hold up."""
+        """Probe with critical priority, since a slow network or backpressure may be delaying the normal probe."""
         with suppress(*LINK_FAILURES):
             if await self._protocol.node.send(peer_id, PROBE, priority="critical", deadline=_PROBE_DEADLINE_S):
                 self.decider().on_heard(peer_id)
@@ -349,10 +368,13 @@ class Driver:
         """Bring an entry up to date, and tell the watchers if they can see a change."""
         if self._has_left or peer_id == self._own.peer_id:
             return
+
+        # A new run of a refusing member proves that the old run has ended. The watchers must learn that first.
         found = self.core.find(peer_id) if peer_id in self._refusals else None
         if found and found[0].run != self.entries[peer_id].run:
             self._confirm_death(peer_id)
         entry = self.entries.get(peer_id)
+
         if found := self._find(peer_id):
             record, code = found
             assert record.peer_id == peer_id
@@ -360,29 +382,33 @@ class Driver:
             has_left |= entry is not None and (entry.status, entry.run) == ("left", record.run)
             status = "left" if code == _REMEMBERED and has_left else _STATUSES[code]
             entry = self.entries[peer_id] = entry or Entry(peer_id, record.public_key)
+
             is_refusing = code == _REFUSING
             is_gone = code == _LEFT or (is_refusing and entry.is_gone and entry.run == record.run)
             state = status, is_refusing, is_gone
             if entry.signed == record.signed and (entry.status, entry.is_refusing, entry.is_gone) == state:
                 return
+
             if entry.signed and entry.addresses != record.addresses:
                 self.links.on_moved(record, entry)
             entry.show(record)
             entry.status, entry.is_refusing, entry.is_gone = state
-        elif entry:
+        elif entry:  # the decider has forgotten the member
             del self.entries[peer_id]
-            entry.status = "left" if entry.is_living else entry.status
+            if entry.is_living:
+                entry.status = "left"
             entry.is_forgotten = True
         else:
             return
-        self._tell(entry)
+        self._notify(entry)
 
     def _confirm_death(self, peer_id: str) -> None:
         if peer_id in self._refusals and not self._has_left:  # a watcher may have changed either
             self.entries[peer_id].is_gone = True
-            self._tell(self.entries[peer_id])
+            self._notify(self.entries[peer_id])
 
-    def _tell(self, entry: Entry) -> None:
+    def _notify(self, entry: Entry) -> None:
+        """Start or end the countdown for a refusing member, and report the entry to the helpers and the watchers."""
         assert entry.is_forgotten == (entry.peer_id not in self.entries)
         assert not (entry.is_living and (entry.is_gone or entry.is_forgotten))
         if entry.is_refusing and not (entry.is_gone or entry.is_forgotten):
@@ -401,5 +427,8 @@ class Driver:
             entry.rtt = self.core.round_trip(peer_id)
         neighbours = self._shared.neighbours
         if up != (peer_id in neighbours) and not self._has_left:
-            (neighbours.add if up else neighbours.remove)(peer_id)
+            if up:
+                neighbours.add(peer_id)
+            else:
+                neighbours.remove(peer_id)
             self._subscribers.neighbours(peer_id, up)

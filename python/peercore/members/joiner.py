@@ -1,4 +1,10 @@
-"""The ways into a mesh, and back into it after a partition: seeds, known peers, suggestions and absent members."""
+"""Chooses the peers to greet, so that a node joins the others and partitions heal.
+
+The decider finds neighbours among the members that it knows to be alive. That does not help a new or partitioned node.
+The joiner therefore also greets seeds, peers that the application has named, suggested peers and absent members, with
+exponential backoff. A node that is alone tries several at once. One with neighbours makes at most one retry a second,
+since thousands of members may be absent. The driver calls `tick` and the `on_` methods.
+"""
 
 from __future__ import annotations
 
@@ -27,19 +33,23 @@ _RESPONSE_S = 2.0
 _FIRST_RETRY_S = 0.25
 _MAX_RETRY_ALONE_S = 1.5
 _MAX_RETRY_S = 15.0
+_MAX_SEED_RETRY_S = 4.0
 _RETRY_SPACING_S = 1.0
-"""Between any two retries of a node that has neighbours, however many members are absent."""
+"""The minimum interval between retries on a node that has neighbours, however many members are absent."""
 _CROWD = 16
-"""From so many living members on, they spread their retries of an absent one over the longest period."""
-_LONG_PAST = 64
+"""With this many living members, each retries an absent one at a random time within `_MAX_RETRY_S`."""
+
+# Once `_MANY_LEFT` members have left, most are gone for good. After the first `_FIRST_SEARCH_S` of a run they are no
+# longer retried in turn. Instead, one is drawn at random every `_DRAW_SPACING_S`.
+_MANY_LEFT = 64
 _FIRST_SEARCH_S = 30.0
 _DRAW_SPACING_S = 15.0
-"""When so many have left, most are gone for good. After a run's first search, one of them is drawn now and then."""
-_MAX_FIRST_GREETINGS = 8
+
+_MAX_FIRST_GREETINGS = 8  # in one tick
 _MAX_HASTY_GREETINGS = 16
-"""After so many, absent members are greeted only at ticks, and not whenever somebody waits for the first attempts."""
-_TAKEOVER_ATTEMPTS = 3
-_MAX_HINTS = 16
+"""After this many greetings, only the timer greets absent members, and polling `has_first_attempts` no longer does."""
+_TAKEOVER_ATTEMPTS = 3  # failures of a seed that go unreported while another run has this node's key
+_MAX_HINTS = 16  # the limit of suggested candidates, and of lost ones
 _SUGGESTION_ATTEMPTS = 4
 
 
@@ -111,18 +121,20 @@ class Joiner:
         self._links = links
         self._keeps = keeps
         self._seeds: dict[str, tuple[asyncio.Task[None], asyncio.Future[bool]]] = {}
-        self._outcomes: dict[str, asyncio.Future[bool]] = {}
-        self._peers: dict[str, _Candidate] = {}  # added or linked
+        self._outcomes: dict[str, asyncio.Future[bool]] = {}  # whether each greeted seed has become a neighbour
+        self._peers: dict[str, _Candidate] = {}  # the named candidates
         self._living: set[str] = set()
         self._absent = _Absent()
-        self._left: OrderedDict[str, _Candidate] = OrderedDict()  # those of the absent, the last to leave first
+        self._left: OrderedDict[str, _Candidate] = OrderedDict()  # the absent that have left, the most recent first
         self._lost: dict[str, _Candidate] = {}  # the last that were forgotten after falling silent
         self._suggested: dict[str, _Candidate] = {}
-        self._linked = set(self._protocol.node.links)  # without those that have dialled since: they greet by themselves
+        # Linked peers to greet; those that dial this node from now on greet it themselves.
+        self._linked = set(self._protocol.node.links)
         self._unanswered: dict[str, float] = {}  # greeted on their present link, and when
-        self._first: set[str] = set()
-        self._retried_at = self._drawn_at = -math.inf
-        self._left_must_wait = True
+        self._first_greetings: set[str] = set()  # the peers whose first greeting has no outcome yet
+        self._retried_at = -math.inf
+        self._drawn_at = -math.inf
+        self._left_must_wait = True  # whether the next retry prefers a candidate that has not left
         self._greetings = 0
         self._started_at = clock.monotonic()
         self._expected: set[str] = set()  # linked peers whose greeting may yet come, mostly since they have dialled
@@ -141,15 +153,17 @@ class Joiner:
     def remove_seed(self, key: str) -> None:
         """See `Members.remove_seed`."""
         if seed := self._seeds.pop(key, None):
-            seed[0].cancel()
+            task, _ = seed
+            task.cancel()
 
     async def _keep_seed(self, address: str, peer_id: str | None, first: asyncio.Future[bool]) -> None:
-        found = ""
+        """Join through a seed whenever that is needed. `first` gets the outcome of the first attempt."""
+        seed_id = ""  # empty until the first successful attempt
         has_failed = False
-        async for attempt in Attempts(_FIRST_RETRY_S, 4.0):
+        async for attempt in Attempts(_FIRST_RETRY_S, _MAX_SEED_RETRY_S):
             try:
-                if self._needs_seed(found):
-                    found = await self._join(address, peer_id, found)
+                if self._needs_seed(seed_id):
+                    seed_id = await self._join(address, peer_id, seed_id)
                 attempt.succeeded()
                 has_failed = False
             except LINK_FAILURES as error:
@@ -166,31 +180,35 @@ class Joiner:
             if not first.done():
                 first.set_result(not has_failed)
 
-    def _needs_seed(self, found: str) -> bool:
+    def _needs_seed(self, seed_id: str) -> bool:
         core = self._view.core
         own = self._view.own
-        if core.rival() or not own.is_living or (found and core.is_disconnected(found)):
+        if core.rival() or not own.is_living or (seed_id and core.is_disconnected(seed_id)):
             return False
-        if (entry := self._view.entries.get(found)) and entry.status == "suspect":
+        if (entry := self._view.entries.get(seed_id)) and entry.status == "suspect":
             return False  # `Links` is redialling it
         # A node that does not listen stays linked, so that its seed can call it.
-        return not found or core.is_worth_greeting(found) or not (own.addresses or found in self._links.linked)
+        return not seed_id or core.is_worth_greeting(seed_id) or not (own.addresses or seed_id in self._links.linked)
 
-    async def _join(self, address: str, peer_id: str | None, found: str) -> str:
+    async def _join(self, address: str, peer_id: str | None, seed_id: str) -> str:
+        """Dial and greet a seed, wait until it is a neighbour, and return its peer id."""
         links = self._links
-        insists = not found
-        if found and not ((entry := self._view.entries.get(found)) and entry.is_living):
+        force = not seed_id  # a newly added seed overrides an earlier `disconnect`
+        if seed_id and not ((entry := self._view.entries.get(seed_id)) and entry.is_living):
             await import_errors()  # or the failing dial would import them on the loop
-        if found not in (linked := set(links.linked)):
-            found = await self._protocol.node.dial(address, peer_id)
-            if self._view.own.addresses and found not in linked:
-                links.opened.add(found)
-        self._view.decider().greet(found, insists)
-        if found not in self._view.neighbours and self._view.core.is_in_contact(found):
-            outcome = self._outcomes.setdefault(found, asyncio.get_running_loop().create_future())
+
+        linked = set(links.linked)
+        if seed_id not in linked:
+            seed_id = await self._protocol.node.dial(address, peer_id)
+            if self._view.own.addresses and seed_id not in linked:
+                links.opened.add(seed_id)
+
+        self._view.decider().greet(seed_id, force)
+        if seed_id not in self._view.neighbours and self._view.core.is_in_contact(seed_id):
+            outcome = self._outcomes.setdefault(seed_id, asyncio.get_running_loop().create_future())
             if not await wait_for(asyncio.shield(outcome), _JOIN_TIMEOUT_S):
-                raise ConnectionRefusedError(f"the node {found} has disconnected from this one")
-        return found
+                raise ConnectionRefusedError(f"the node {seed_id} has disconnected from this one")
+        return seed_id
 
     # -- events
 
@@ -210,31 +228,41 @@ class Joiner:
         self._suggested.pop(peer_id, None)
 
     def on_entry(self, entry: Entry) -> None:
-        """A member that is dead may only be cut off, and one that has left may be unable to dial when it is back."""
+        """Schedule retries for a member that is absent, or end them for one that lives.
+
+        A dead member may only be partitioned, and one that has left may be unable to dial when it is back.
+        """
         candidate = self._absent.pop(entry.peer_id) or _Candidate()
         self.forget(entry.peer_id)
-        (self._living.add if entry.is_living else self._living.discard)(entry.peer_id)
-        if entry.is_living or not entry.addresses:
+        if entry.is_living:
+            self._living.add(entry.peer_id)
             return
+        self._living.discard(entry.peer_id)
+        if not entry.addresses:
+            return
+
         if entry.is_gone or entry.is_refusing:  # it has only just left or refused, so an attempt now would be wasted
-            candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
+            candidate.attempts += 1
+            candidate.tried_at = clock.monotonic()
         if len(self._living) >= _CROWD:
-            # Or all would greet a member that restarts, and each would send it every record.
-            candidate.attempts = candidate.attempts + 1
+            # Without jitter, all would greet a member that restarts, and each would send it every record.
+            candidate.attempts += 1
             candidate.first_retry_s = _MAX_RETRY_S
             candidate.tried_at = clock.monotonic() - randomness.source.uniform(0, _MAX_RETRY_S)
+
         candidate.has_left = entry.status == "left"
         if not entry.is_forgotten:
             self._absent.put(entry.peer_id, candidate)
             if candidate.has_left:
                 self._left[entry.peer_id] = candidate
-                self._left.move_to_end(entry.peer_id, last=not entry.is_gone)  # a folder gives the newest first
+                # One that has just left goes to the front. Saved records are loaded newest first, so they go last.
+                self._left.move_to_end(entry.peer_id, last=not entry.is_gone)
         elif entry.status == "dead" and not entry.is_gone:
             candidate.addresses = entry.addresses
             _put(self._lost, entry.peer_id, candidate)
 
     def on_link(self, peer_id: str, up: bool) -> None:
-        """As `Protocol.on_link`."""
+        """Greet a peer that this node has dialled, or expect a greeting from one that has dialled this node."""
         self._unanswered.pop(peer_id, None)
         entry = self._view.entries.get(peer_id)
         # Both sides redial a broken link, and then each may see the other's connection first.
@@ -253,16 +281,16 @@ class Joiner:
             self._expected.add(peer_id)
 
     def on_response(self, peer_id: str) -> None:
-        """The peer has a membership."""
+        """Record that a peer has sent a frame, which shows that it runs a membership."""
         self._unanswered.pop(peer_id, None)
 
     def on_outcome(self, peer_id: str, is_neighbour: bool) -> None:
-        """A greeting or a neighbourhood has ended."""
+        """Record that a peer has become a neighbour, has failed to become one, or has stopped being one."""
         if is_neighbour or peer_id not in self._links.linked:
             self._expected.discard(peer_id)
-        elif peer_id in self._first:  # the link may have delivered a `bye` that was meant for this node's last run
+        elif peer_id in self._first_greetings:  # the link may have delivered a `bye` meant for this node's last run
             self._expected.add(peer_id)
-        self._first.discard(peer_id)
+        self._first_greetings.discard(peer_id)
         if is_neighbour and peer_id in self._peers:
             self._peers[peer_id].attempts = 1
         if outcome := self._outcomes.pop(peer_id, None):
@@ -272,12 +300,12 @@ class Joiner:
     # -- greeting
 
     def has_first_attempts(self) -> bool:
-        """Return whether a way in is being tried for the first time, and may yet succeed."""
+        """Greet the candidates that are due, and return whether any first attempt to join may still succeed."""
         self.tick(with_absent=self._greetings < _MAX_HASTY_GREETINGS)
         now = clock.monotonic()
         if self._expected and now < self._started_at + _RESPONSE_S:  # their dials may have returned before the start
             return True
-        is_awaited = (now < self._unanswered.get(peer_id, now) + _RESPONSE_S for peer_id in self._first)
+        is_awaited = (now < self._unanswered.get(peer_id, now) + _RESPONSE_S for peer_id in self._first_greetings)
         return any(is_awaited) or not all(first.done() for _, first in self._seeds.values())
 
     def tick(self, *, with_absent: bool = True) -> None:
@@ -287,15 +315,19 @@ class Joiner:
         now = clock.monotonic()
         is_alone = not self._view.neighbours
         may_retry = now >= self._retried_at + (_FIRST_RETRY_S / 2 if is_alone else _RETRY_SPACING_S)
-        draws = not is_alone and len(self._left) >= _LONG_PAST and now >= self._started_at + _FIRST_SEARCH_S
-        if draws and now >= self._drawn_at + _DRAW_SPACING_S:
+
+        is_sampling = not is_alone and len(self._left) >= _MANY_LEFT and now >= self._started_at + _FIRST_SEARCH_S
+        if is_sampling and now >= self._drawn_at + _DRAW_SPACING_S:
             self._drawn_at = now
             self._greet_one_that_left()
+
         absent = {}
-        if with_absent and (not self._is_getting_records() if is_alone else may_retry):
-            absent = self._absent.first(
-                _MAX_FIRST_GREETINGS if is_alone else 1, self._is_absent_due, also_tried=may_retry, also_left=not draws
-            )
+        if with_absent:
+            may_greet_absent = not self._is_getting_records() if is_alone else may_retry
+            if may_greet_absent:
+                count = _MAX_FIRST_GREETINGS if is_alone else 1
+                absent = self._absent.first(count, self._is_absent_due, also_tried=may_retry, also_left=not is_sampling)
+
         # A peer in several states gets the schedule of the last, which has the strongest reason to try it.
         candidates = self._lost | absent | self._suggested | self._peers
         due = [key for key, each in candidates.items() if (may_retry or not each.attempts) and self._is_due(key, each)]
@@ -306,7 +338,9 @@ class Joiner:
             if not candidate.attempts and (is_alone or peer_id in named):
                 self._greet(peer_id, candidate)
             elif may_retry:
-                may_retry, self._retried_at, self._left_must_wait = False, now, candidate.has_left
+                may_retry = False
+                self._retried_at = now
+                self._left_must_wait = candidate.has_left
                 self._greet(peer_id, candidate)
 
     def _is_getting_records(self) -> bool:
@@ -315,7 +349,7 @@ class Joiner:
         return len(list(responding)) >= _MAX_FIRST_GREETINGS // 2
 
     def _greet_one_that_left(self) -> None:
-        """The last to leave are the likeliest to be back, so the nth of them has a chance in proportion to 1/n."""
+        """Greet a random member that has left. Recent ones are likelier to be back, so the nth has the weight 1/n."""
         place = int((len(self._left) + 1) ** randomness.source.random())
         for peer_id, candidate in list(itertools.islice(self._left.items(), place - 1, place)):
             if self._is_absent_due(peer_id, candidate):
@@ -341,16 +375,19 @@ class Joiner:
         self._view.decider().greet(peer_id, False)
         self._greetings += 1
         if not candidate.attempts and self._view.core.is_in_contact(peer_id):
-            self._first.add(peer_id)
+            self._first_greetings.add(peer_id)
         if peer_id in self._links.linked:
             self._unanswered[peer_id] = clock.monotonic()
-        candidate.attempts, candidate.tried_at = candidate.attempts + 1, clock.monotonic()
-        if self._absent.candidates.get(peer_id) is candidate:
+
+        candidate.attempts += 1
+        candidate.tried_at = clock.monotonic()
+        if self._absent.candidates.get(peer_id) is candidate:  # move it to the end of its queue
             self._absent.pop(peer_id)
             self._absent.put(peer_id, candidate)
 
 
 def _put(candidates: dict[str, _Candidate], peer_id: str, candidate: _Candidate) -> None:
+    """Add a candidate, and evict the oldest beyond `_MAX_HINTS`."""
     candidates[peer_id] = candidate
     if len(candidates) > _MAX_HINTS:
         del candidates[next(iter(candidates))]

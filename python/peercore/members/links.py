@@ -1,4 +1,11 @@
-"""The node's links as the membership uses them: it opens and releases some, and asks why one has broken."""
+"""Opens and releases links for the membership, and detects crashed neighbours quickly.
+
+The node's links are shared with other protocols, so the membership releases only those that it has opened itself.
+
+When a neighbour's link breaks, either the process or the network has failed. `Links` redials the neighbour a few times.
+If all its addresses refuse the connection, the process has probably ended, and the decider need not wait for a timeout.
+The driver calls `tick` and the `on_` methods.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +29,10 @@ LINK_FAILURES = (NodeError, OSError, asyncio.TimeoutError)
 DIRECT_SCHEMES = ("tcp", "tls", "unix")
 
 _REDIAL_DELAYS_S = (0.03, 0.2, 0.8, 1.0, 1.0)
-"""The first lets a dying process close its listener too, and a newer run with this node's key make itself known.
+"""The delay before each redial of a lost neighbour.
 
-The last shows whether a refusal has lasted three seconds.
+The first lets a dying process close its listener too, and a newer run with this node's key make itself known. The last
+shows whether a refusal has lasted three seconds.
 """
 _MAX_CHECKED_ADDRESSES = 8
 
@@ -47,7 +55,7 @@ class Links:
         self._unrefused: dict[str, set[str]] = {}  # the addresses at which a lost neighbour may still listen
 
     def open(self, peer_id: str) -> None:
-        """Tell the decider when there is a link, or that the attempt has failed."""
+        """Dial a peer unless it is linked. The decider is told of the link, or of the failure."""
 
         def report() -> None:
             self._view.decider().on_link(peer_id, peer_id in self.linked)
@@ -58,13 +66,17 @@ class Links:
         if entry := self._view.entries.get(peer_id):
             self._protocol.learn_addresses(peer_id, entry.addresses)
         try:
-            self._protocol.if_unreachable(peer_id, report)
+            self._protocol.if_unreachable(peer_id, report)  # this dials; a success arrives through `on_link`
         except NodeError:
             report()
 
     def on_link(self, peer_id: str, up: bool) -> None:
         """As `Protocol.on_link`."""
-        (self.linked.add if up else self.linked.discard)(peer_id)
+        if up:
+            self.linked.add(peer_id)
+        else:
+            self.linked.discard(peer_id)
+
         was_in_contact = self._view.core.is_in_contact(peer_id)  # as a neighbour, or on the way to being one
         self._view.decider().on_link(peer_id, up)
         self._unrefused.pop(peer_id, None)
@@ -72,11 +84,11 @@ class Links:
             self.on_entry(entry)
             if was_in_contact or entry.status == "suspect":
                 # A broken link proves nothing. Only a refusal at each address suggests that the process has ended.
-                addresses = self._unrefused[peer_id] = self._telling_addresses(entry)
+                addresses = self._unrefused[peer_id] = self._conclusive_addresses(entry)
                 self._protocol.spawn(self._redial(entry, addresses))
 
     def on_nobody_at(self, peer_id: str, address: str) -> None:
-        """A dial has shown that the peer does not listen at an address."""
+        """Record that a peer does not listen at an address, and tell the decider once that holds for all of them."""
         if address in (addresses := self._unrefused.get(peer_id, set())):
             addresses.remove(address)
             if not addresses:
@@ -91,7 +103,7 @@ class Links:
 
     def on_moved(self, record: Record, before: Entry) -> None:
         """Give the node a member's new addresses. It would prefer the old ones while an older run listens there."""
-        self._unrefused.pop(record.peer_id, set()).clear()
+        self._unrefused.pop(record.peer_id, set()).clear()  # a running `_redial` shares this set
         may_still_run = before.status == "alive" or (before.is_living and record.peer_id in self.linked)
         if before.run != record.run and may_still_run:
             self.forget_addresses(record.peer_id)
@@ -114,29 +126,42 @@ class Links:
             if stays or self._protocol.release_link(peer_id):
                 self.opened.remove(peer_id)
 
-    def _telling_addresses(self, entry: Entry) -> set[str]:
-        """Return the addresses that all have to refuse before a lost neighbour counts as gone."""
+    def _conclusive_addresses(self, entry: Entry) -> set[str]:
+        """Return the addresses that must all refuse before a lost neighbour counts as gone.
+
+        The set is empty if refusals would prove nothing. Only a timeout then detects the death.
+        """
         if address := self._protocol.address_in_use(entry.peer_id):
             return {address}
-        # It had dialled. On another host, its loopback addresses would refuse while it runs.
+
+        # The peer had dialled this node. If it is on another host, its loopback addresses refuse here while it runs.
         if _are_local(entry.addresses) and not _are_local(self._protocol.advertised_addresses()):
             return set()
         # QUIC belongs to the same process as the others, and firewalls often drop its refusals.
         addresses = {each for each in entry.addresses if scheme_of(each) != "quic"}
         # One listener serves IPv4 and IPv6, and an address to which this host has no route would never refuse.
-        addresses = set(filter(_has_route, addresses)) if any("://[" in each for each in addresses) else addresses
+        has_ipv6 = any("://[" in each for each in addresses)
+        if has_ipv6:
+            addresses = set(filter(_has_route, addresses))
         if _are_local(addresses) and not _are_local(entry.addresses):
             return set()
         can_tell = all(scheme_of(each) in (*DIRECT_SCHEMES, *RELAY_SCHEMES) for each in addresses)
         return addresses if can_tell and len(addresses) <= _MAX_CHECKED_ADDRESSES else set()
 
     async def _redial(self, entry: Entry, unrefused: set[str]) -> None:
-        telling = set(unrefused)
+        """Probe a lost neighbour's addresses. `on_nobody_at` removes those that refuse from `unrefused`."""
+        conclusive = set(unrefused)
         for delay in _REDIAL_DELAYS_S:
             await asyncio.sleep(delay)
             if entry.peer_id in self.linked or entry.is_gone or self._view.core.rival():
                 continue
-            for address in sorted(telling if entry.is_refusing else unrefused if entry.status == "suspect" else ()):
+            if entry.is_refusing:
+                addresses = conclusive  # check that the refusal lasts
+            elif entry.status == "suspect":
+                addresses = unrefused
+            else:
+                continue
+            for address in sorted(addresses):
                 with suppress(ValueError, NodeError):
                     self._protocol.dial_nowait(address, entry.peer_id)
 
@@ -152,4 +177,5 @@ def _has_route(address: str) -> bool:
 
 
 def _are_local(addresses: Iterable[str]) -> bool:
+    """Return whether all addresses are loopback addresses or Unix sockets."""
     return all(each.partition("://")[2].startswith(("127.", "[::1]", "localhost:", "/", "@")) for each in addresses)

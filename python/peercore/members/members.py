@@ -1,4 +1,9 @@
-"""The membership as protocols use it."""
+"""`Members`, the public interface of the membership.
+
+Several protocols on one node need to know who is alive, and they start and stop independently. They share one
+`Members`, which runs for as long as any of them has a section in the node's record. It holds what survives a restart,
+namely the sections and the callbacks, and forwards everything else to the `Driver` of the current run.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +24,10 @@ from peercore.node.node import Node
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
 
-_MAX_FRAME_BYTES = records.MAX_RECORD_BYTES + (64 << 10)
+_MAX_FRAME_BYTES = records.MAX_RECORD_BYTES + (64 << 10)  # the largest record, and room for the frame's other items
 _PROPAGATION_S = 1.0
-"""A search for addresses waits so long for a record that may be on its way."""
-_DIAL_BACK_S = 4.0
+"""How long a search for addresses waits for a record that may be on its way."""
+_DIAL_BACK_S = 4.0  # how long it then waits for a member without addresses to dial this node
 
 
 class _Holder(Protocol):
@@ -105,7 +110,7 @@ class Members(Protocol):
     def remove_section(self, name: str) -> None:
         """Remove a section from this node's record, if it is there. When no section is left, this node leaves."""
         self._sections = {key: value for key, value in self._sections.items() if key != name}
-        if self._sections.keys() <= {dial_back.SECTION}:
+        if self._sections.keys() <= {dial_back.SECTION}:  # the membership's own section does not keep it running
             self.detach()
         self._announce_soon()
 
@@ -133,14 +138,14 @@ class Members(Protocol):
         return heapq.nsmallest(count, having, key=lambda each: (each.peer_id < self.own.peer_id, each.peer_id))
 
     def watch(self, callback: Callable[[Entry], object]) -> Callable[[], None]:
-        """Add a plain callback that receives another node's `Entry` whenever its record or status changes.
+        """Add a synchronous callback that receives another node's `Entry` whenever its record or status changes.
 
         The result is a function that removes the callback.
         """
         return self._subscribers.entries.add(callback)
 
     def watch_neighbours(self, callback: Callable[[str, bool], object]) -> Callable[[], None]:
-        """Add a plain callback that is called as ``callback(peer_id, is_neighbour)`` when the neighbours change.
+        """Add a synchronous callback that is called as ``callback(peer_id, is_neighbour)`` when the neighbours change.
 
         When the callback learns of a new neighbour, this node already has that neighbour's records. The result is a
         function that removes the callback.
@@ -324,6 +329,7 @@ class Members(Protocol):
         entry = self.get(peer_id)
         if driver is None or entry is None or self.is_standing_by:
             return []
+
         driver.dial_back.on_search(peer_id)
         if self.own.addresses and not entry.addresses:
             self.ask_to_dial(peer_id)
@@ -362,7 +368,10 @@ class Members(Protocol):
             self._driver.flush()
 
     def _start_if_due(self) -> None:
-        """Attach. A node that is starting its protocols in turn thereby starts this one at once."""
+        """Start the membership if it has a section and the node runs.
+
+        Attaching again makes a node that is still starting its protocols one by one start this one at once.
+        """
         if self._sections and not self.running:
             self.detach()
             self.attach()

@@ -1,4 +1,9 @@
-"""The signed record of a member (docs/internals/formats/members.md), and what protocols see of it."""
+"""Signs and verifies a member's record, and defines the `Entry` that protocols see.
+
+Records reach a node through third parties, so each is signed by the member that it describes, and limited in size. A
+`Record` is one immutable version. An `Entry` is the long-lived object in which the driver keeps the latest version
+together with the member's status. docs/internals/formats/members.md specifies the format.
+"""
 
 from __future__ import annotations
 
@@ -81,8 +86,10 @@ class Entry:
 
         :meta private:
         """
-        self.run, self.signed = record.run, record.signed
-        self.addresses, self.sections = record.addresses, record.sections
+        self.run = record.run
+        self.signed = record.signed
+        self.addresses = record.addresses
+        self.sections = record.sections
 
 
 def checked_copy(sections: dict[str, Any]) -> dict[str, Any]:
@@ -94,7 +101,7 @@ def checked_copy(sections: dict[str, Any]) -> dict[str, Any]:
 
 
 def fitting(addresses: list[str]) -> list[str]:
-    """Return the addresses that a record has room for. Those at relays stay, since they may be the only way."""
+    """Return the addresses that fit in a record. Relay addresses have priority, since only they may be reachable."""
     short = [each for each in dict.fromkeys(addresses) if len(each.encode()) <= _MAX_ADDRESS_BYTES]
     if len(short) <= _MAX_ADDRESSES:
         return short

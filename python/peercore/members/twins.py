@@ -1,4 +1,9 @@
-"""Two runs with one key: the older stands by, since each of its links would displace one of the newer's."""
+"""Handles *twins*: two processes that run with the same key at once, as in a rolling restart.
+
+A peer keeps one link for each key, so twins would keep displacing each other's links. The newer run therefore takes
+over. The older one stands by without links, and rejoins if the newer one ends. The decider detects twins from the
+gossip, and the driver calls `Twins.check` at each flush.
+"""
 
 from __future__ import annotations
 
@@ -31,9 +36,9 @@ class Twins:
     ============  ===================================  =================================================
     State         Begins when                          The run
     ============  ===================================  =================================================
-    only run      it starts, or its rival has ended    dials as the decider asks
+    only run      it starts, or the newer run ends     dials as the decider asks
     taking over   it first hears of an older run       holds back its dials for `HANDOVER_S`
-    standing by   it hears of a newer run, its rival   releases its links, and waits for the rival's end
+    standing by   it hears of a newer run              releases its links, and waits for that run to end
     ============  ===================================  =================================================
     """
 
@@ -43,10 +48,13 @@ class Twins:
         self._links = links
         self._peer_id = view.own.peer_id
         self._standing_by: asyncio.Task[None] | None = None
-        self._blind_attempts = Attempts(10.0, 60.0)
-        self._has_warned = self._has_looked = self._is_reported = False
+        self._resume_backoff = Attempts(10.0, 60.0)  # for when the newer run cannot be dialled
+        self._has_warned = False
+        self._knows_predecessor = False
+        self._has_twin = False
         self._started_at = clock.monotonic()
-        self._dial_at = self._release_at = 0.0
+        self._dial_at = 0.0  # when the handover ends, on the newer run
+        self._release_at = 0.0  # when the grace period ends, on the older run
 
     def open_link(self, peer_id: str) -> None:
         """As `Links.open`, but after the handover if there is one."""
@@ -57,14 +65,17 @@ class Twins:
 
     def check(self) -> None:
         """Act on what the decider knows of other runs."""
-        was_reported, self._is_reported = self._is_reported, self._view.core.has_twin()
-        if self._is_reported and not was_reported and not self._is_plain_restart():
+        had_twin = self._has_twin
+        self._has_twin = self._view.core.has_twin()
+        if self._has_twin and not had_twin and not self._is_plain_restart():
             self._warn_of_older()
-        if not self._has_looked and (predecessor := self._view.core.predecessor()):
-            self._has_looked = True
+
+        if not self._knows_predecessor and (predecessor := self._view.core.predecessor()):
+            self._knows_predecessor = True
             if predecessor.addresses != self._view.own.addresses:  # or no caller can change over by itself
                 self._dial_at = clock.monotonic() + HANDOVER_S
-                self._protocol.spawn(self._look_for(predecessor))
+                self._protocol.spawn(self._warn_if_listening(predecessor))
+
         if not self._view.core.rival():
             return
         if self._standing_by is None or self._standing_by.done():
@@ -83,6 +94,7 @@ class Twins:
         if (predecessor := self._view.core.predecessor()) is None:  # peers send the record of one that may live
             return True
         listeners = {each for each in predecessor.addresses if scheme_of(each) not in RELAY_SCHEMES}
+        # This run could not listen at the same addresses if the older one still did.
         return bool(listeners) and listeners <= set(self._view.own.addresses)
 
     def _warn_of_older(self) -> None:
@@ -90,14 +102,14 @@ class Twins:
             self._has_warned = True
             logger.warning("An older node runs with the same key (%s), and gives way. %s", self._peer_id, _ADVICE)
 
-    async def _look_for(self, predecessor: Record) -> None:
-        """Its own notice is lost if this run has taken all its links first."""
+    async def _warn_if_listening(self, predecessor: Record) -> None:
+        """Check directly whether the older run lives. Its own notice is lost if this run took all its links first."""
         if await self._is_listening(predecessor):
             self._warn_of_older()
 
     async def _stand_by(self) -> None:
         """Join again when the newer run stops listening. If it cannot be dialled, only an attempt to join tells."""
-        resume_at = clock.monotonic() + self._blind_attempts.next_delay()
+        resume_at = clock.monotonic() + self._resume_backoff.next_delay()
         while rival := self._view.core.rival():
             if await self._is_listening(rival):
                 resume_at = clock.monotonic()
@@ -108,6 +120,10 @@ class Twins:
             self.check()
 
     async def _is_listening(self, twin: Record) -> bool:
+        """Return whether a process with this node's key listens at one of the twin's addresses.
+
+        A node does not link to its own key, so the sign is a `WrongPeerError` that names this node's peer id.
+        """
         for address in twin.addresses:
             if scheme_of(address) in DIRECT_SCHEMES and address not in self._view.own.addresses:
                 try:

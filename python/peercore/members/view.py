@@ -1,4 +1,8 @@
-"""What the parts of one run of the membership know in common."""
+"""The state that the driver shares with its helpers.
+
+`Links`, `Joiner`, `DialBack` and `Twins` all need the decider and the member list. The driver gives each a `View`, so
+that they do not depend on the driver itself.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ class View:
     Attributes
     ----------
     core
-        The decider, for questions. An event goes through `decider`, or its effects would wait for the next timer.
+        The decider, for queries only. Pass events through `decider`, or their effects would wait for the next timer.
     flush_soon
         Has the driver perform the decider's effects.
     """

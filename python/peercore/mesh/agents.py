@@ -1,4 +1,12 @@
-"""The agents of a mesh, by the names of its members."""
+"""Lets members call each other's agents by member name or capability.
+
+`peercore.agents` (here `_core`) carries calls between peer ids, and knows nothing of a mesh. `MeshAgents` resolves a
+*target*, which is ``"member:agent"``, an agent's name or a capability, to *providers*: pairs of peer id and agent name.
+If there are several, the core's load balancer picks one. `Mesh` and the HTTP gateway forward their calls here.
+
+A `Refused` call has certainly not run, so it may go to another provider. A *callback* is a call that an agent makes
+while it serves another. A member that is shutting down still accepts those, since its own work may be waiting for them.
+"""
 
 from __future__ import annotations
 
@@ -38,10 +46,14 @@ if TYPE_CHECKING:
     Where = Callable[[Member], object] | None
 
 MARK_HEADER = "peercore-open-entry"
-"""In the requests for an entry without `allow`. A gateway refuses those that have the `mark_of` its own mesh."""
+"""The header on requests to a configured HTTP server without `allow`.
+
+A gateway rejects a request that carries the `mark_of` its own mesh.
+"""
 _MAX_TARGETS = 1024
 _MAX_ROUNDS = 10_000
 _WITH_ROUNDS = ("tools/call", "prompts/get", "resources/read")
+"""The MCP methods that can take several rounds: a result has a `requestState`, which the next request returns."""
 
 
 def mark_of(mesh_id: str, salt: str) -> str:
@@ -50,6 +62,7 @@ def mark_of(mesh_id: str, salt: str) -> str:
 
 
 def _round_in(target: str, value: Any) -> int | None:
+    """Return the key in `_rounds` for the `requestState` in params or a result, or None if there is none."""
     state = value.get("requestState") if isinstance(value, dict) else None
     return hash((target, state)) if isinstance(state, str) else None  # a state may be large
 
@@ -72,14 +85,14 @@ class MeshAgents:
         self._core.client.proves_user = False
         self.host = self._core.host
         self.host.launch = Launch()
-        self._core.client.explain = self._removal
+        self._core.client.explain = self._removal_reason
         self._weights: dict[str | None, Callable[[str], float]] = {None: lambda peer_id: 0.0}  # by `prefer`
         self._targets: dict[str, tuple[str, str]] = {}
-        """What each recent "member:agent" of another living member means. Any change of a member empties it."""
+        """A cache from "member:agent" to its provider, for other live members. Any change of a member clears it."""
         self._rounds: dict[int | None, tuple[str, str]] = {}
         """The agent that has given each recent `requestState` of MCP, and so must get the request's next round."""
         self._living: set[str] = set()
-        """The members that have called since they last changed. Each call asks whether its caller is a member."""
+        """A cache for `_is_member`, which runs for each incoming call. A member is dropped from it when it changes."""
         member_list.watch(self._on_member)
 
     @property
@@ -127,7 +140,10 @@ class MeshAgents:
         if isinstance(agent, Space):
             from peercore.mesh.spaces.mcp_server import server_of
 
-            agent, allow = server_of(agent), agent.members if allow is None else allow
+            space = agent
+            agent = server_of(space)
+            if allow is None:
+                allow = space.members
         self._core.host.register(name, agent, capabilities, None if allow is None else self._read_allow(allow), roots)
 
     def unregister_agent(self, name: str) -> bool:
@@ -143,16 +159,16 @@ class MeshAgents:
         return {
             member.name: {name: list(capabilities) for name, capabilities in offers.items()}
             for peer_id, offers in self._core.directory.offers.items()
-            if offers and (member := self._named(peer_id))
+            if offers and (member := self._current_run(peer_id))
         }
 
     def details(self) -> dict[str, dict[str, Details]]:
         """Return the agents as `offers` does, each with its details."""
         known = self._core.directory.details
-        return {member.name: each for peer_id, each in known.items() if each and (member := self._named(peer_id))}
+        return {member.name: each for peer_id, each in known.items() if each and (member := self._current_run(peer_id))}
 
-    def _named(self, peer_id: str) -> Member | None:
-        """Return a member, unless its name leads to another run of its ticket."""
+    def _current_run(self, peer_id: str) -> Member | None:
+        """Return a member, unless it shares its name with another ephemeral member to which the name resolves."""
         member = self._members.get(peer_id)
         return member if member and self._members[member.name] is member else None
 
@@ -191,6 +207,7 @@ class MeshAgents:
                 return await self.call(
                     target, method, params, timeout=timeout, where=where, prefer=prefer, reader=reader, trace=trace
                 )
+
         if prefer is not None and not (isinstance(prefer, str) and prefer in self._weights):
             raise ValueError(f'prefer must be "coupled" or None, not {prefer!r:.100}')
         core = self._core
@@ -203,19 +220,22 @@ class MeshAgents:
         try:
             try:
                 body = rpc.encode_params(method, params, core.encode)
+                # The fast path, for a target that was resolved before.
                 if where is None and type(target) is str and (known := self._targets.get(target)):
                     return await core.client.call(known[0], known[1], method, body, trace, reader)
-                choices = self._resolve(target, where) or await self._resolve_later(target, where)
+
+                choices = self._resolve(target, where) or await self._wait_for_providers(target, where)
                 send: Callable[..., Awaitable[Any]] = core.call
                 if current_caller.get() is not None:
                     send = partial(self._call_from_agent, target, where)
                 if method in _WITH_ROUNDS:
                     send = partial(self._call_round, send, target)
-                    if begun := self._rounds.get(_round_in(target, params)):
-                        if begun not in choices:
+                    if pinned := self._rounds.get(_round_in(target, params)):
+                        if pinned not in choices:
                             raise Refused(rpc.INVALID_PARAMS, "the member that began this request is away now")
-                        return await send(*begun, method, body, trace, reader)
+                        return await send(*pinned, method, body, trace, reader)
                 if len(choices) == 1:
+                    # Skip the load balancer, unless the only known provider refuses and others turn up.
                     by_capability = ":" not in target or self._members.get(target.rpartition(":")[0]) is None
                     try:
                         return await send(*choices[0], method, body, trace, reader, by_capability)
@@ -223,12 +243,13 @@ class MeshAgents:
                         choices = await self._find_others(target, where, choices) if by_capability else []
                         if not choices:
                             raise
+
                 call = partial(send, method=method, body=body, trace=trace, reader=reader, by_capability=True)
                 find_others = partial(self._find_others, target, where)
                 return await core.balancer.call(target, choices, call, self._rank, self._weights[prefer], find_others)
             except asyncio.CancelledError:
                 if timer:
-                    wait.check()
+                    wait.check()  # raises TimedOut if the timer caused the cancellation
                 if reader is not None and reader.failure:  # so that it counts, and marks the span
                     raise reader.failure from None
                 raise
@@ -263,6 +284,7 @@ class MeshAgents:
     async def _call_round(
         self, send: Callable[..., Awaitable[Any]], target: str, peer_id: str, name: str, *rest: Any, **options: Any
     ) -> Any:
+        """Send an MCP request. If it needs another round, remember which provider must get that."""
         result = await send(peer_id, name, *rest, **options)
         if (key := _round_in(target, result)) is not None:
             self._rounds[key] = peer_id, name
@@ -287,7 +309,7 @@ class MeshAgents:
 
     async def mcp_capabilities(self, target: str) -> set[str] | None:
         """Return the capabilities of the agents that a target may mean, if all are MCP servers. Raises RpcError."""
-        choices = self._resolve(target, None) or await self._resolve_later(target, None)
+        choices = self._resolve(target, None) or await self._wait_for_providers(target, None)
         known = self._core.directory
         if all(self._kind_of(*each) == "mcp" for each in choices):
             return {each for peer_id, name in choices for each in known.offers[peer_id][name]}
@@ -305,7 +327,7 @@ class MeshAgents:
     async def open_session(self, target: str) -> Stream:
         """Return a session with an agent, which is chosen as in `call`. Raises RpcError."""
         self.check_loop()
-        choices = self._resolve(target, None) or await self._resolve_later(target, None)
+        choices = self._resolve(target, None) or await self._wait_for_providers(target, None)
         if len(choices) == 1:
             return await self._core.open(*choices[0])
         return await self._core.balancer.call(target, choices, self._core.open, self._rank)
@@ -326,9 +348,9 @@ class MeshAgents:
         choices = [(peer_id, agent) for peer_id in names]
         core.calls_made += 1
         try:
-            return await (
-                ask(*choices[0]) if len(choices) == 1 else core.balancer.call(agent, choices, ask, self._rank)
-            )
+            if len(choices) == 1:
+                return await ask(*choices[0])
+            return await core.balancer.call(agent, choices, ask, self._rank)
         except RpcError:
             core.calls_made_failed += 1
             raise
@@ -364,6 +386,7 @@ class MeshAgents:
             raise Refused(rpc.INVALID_REQUEST, f'a target is "member:agent", a name or a capability: {target!r:.200}')
         if where is not None and (not callable(where) or inspect.iscoroutinefunction(where)):
             raise TypeError(f"where must be a plain function of a member, not {where!r:.100}")
+
         member_name, colon, name = target.rpartition(":")
         if colon and (member := self._members.get(member_name)):
             if member.is_living and member.peer_id != self._core.node.peer_id:
@@ -373,7 +396,8 @@ class MeshAgents:
             return [(member.peer_id, name)] if where is None or where(member) else []
         return self._providers(target, where)  # a capability may have a colon too
 
-    async def _resolve_later(self, target: str, where: Where) -> list[tuple[str, str]]:
+    async def _wait_for_providers(self, target: str, where: Where) -> list[tuple[str, str]]:
+        """Wait briefly for a target that `_resolve` did not find. Raises an RpcError that says why there is none."""
         if not self._core.running:
             raise Refused(rpc.INTERNAL_ERROR, "this mesh is not running: use `async with mesh`, or await mesh.start()")
         if stopping := self._stopping_providers(target, where):
@@ -406,6 +430,7 @@ class MeshAgents:
         return [each for each in found if (member := self._members.get(each[0])) and (where is None or where(member))]
 
     def _rank(self, peer_id: str) -> tuple[bool, ...]:
+        """Return the load balancer's sort key: reliable members first, and among them those in this region."""
         member = self._members.get(peer_id)
         return (member.has_low_score, member.region != self._members.own.region) if member else (True, True)
 
@@ -415,7 +440,8 @@ class MeshAgents:
         if self._core.host.running and member is self._members.own:  # a removal can become void
             self._core.set_refusal(REMOVED if self._members.is_removed(member.peer_id) else None)
 
-    def _removal(self, peer_id: str) -> str | None:
+    def _removal_reason(self, peer_id: str) -> str | None:
+        """Return the explanation for a failed call if either end was removed from the mesh."""
         if self._members.is_removed(self._members.own.peer_id):
             return REMOVED
         return "it was removed from the mesh" if self._members.is_removed(peer_id) else None
@@ -431,7 +457,7 @@ class MeshAgents:
         return member.name if (member := self._members.acting(peer_id)) else peer_id
 
     def _read_allow(self, allow: Callable[[str], bool] | Iterable[str]) -> Callable[[str], bool]:
-        """Return a function of the peer id. A member may always call its own agents, also through its commands."""
+        """Turn `allow` into a predicate on peer ids. A member and its delegates may always call its own agents."""
         if inspect.iscoroutinefunction(allow):
             raise TypeError("allow must be a plain function, not an async one")
         if callable(allow):

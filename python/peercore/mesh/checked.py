@@ -1,4 +1,9 @@
-"""Which of a folder's signed rows have been verified, so that a start need not verify its whole past again."""
+"""A persistent cache of which stored signatures have been verified.
+
+Verifying every stored statement and record again would make the start of an old mesh slow. `RosterSync` and
+`AddressBook` therefore each save a short fingerprint of every verified row, and skip the check for rows that match.
+Losing the cache costs only time.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +13,14 @@ from contextlib import suppress
 
 from peercore.mesh.folder import Folder
 
-_BYTES = 8
-"""Of a fingerprint. It has to reveal damage and not forgery, since whoever can write the folder has its key."""
+_FINGERPRINT_BYTES = 8
+"""A fingerprint must detect corruption but not forgery, since whoever can write the state directory has its key."""
 _MIN_UNLISTED = 16
 """Verifying fewer rows costs less than writing the list."""
 
 
 class CheckedRows:
-    """A setting with a fingerprint of each verified row, signature included.
+    """The fingerprints of verified rows, stored as one byte string in the folder's setting named `setting`.
 
     A row that is damaged, or that another process has written, is not on the list, and so is verified as usual.
     """
@@ -30,7 +35,7 @@ class CheckedRows:
         """Read the list. Raises OSError."""
         joined = (await self._folder.settings()).get(self._setting)
         joined = joined if type(joined) is bytes else b""
-        self._listed = {joined[at : at + _BYTES] for at in range(0, len(joined), _BYTES)}
+        self._listed = {joined[at : at + _FINGERPRINT_BYTES] for at in range(0, len(joined), _FINGERPRINT_BYTES)}
         self._unlisted = 0
 
     def has(self, record: bytes) -> bool:
@@ -44,7 +49,7 @@ class CheckedRows:
         self._unlisted += rows
 
     async def save(self, verified: Iterable[bytes]) -> None:
-        """Replace the list, if that is worthwhile. Only then is `verified` read."""
+        """Replace the list if enough rows are missing from it. `verified` is iterated only in that case."""
         if self._unlisted >= _MIN_UNLISTED and self._folder.path is not None:
             self._listed = set(map(_fingerprint, verified))
             self._unlisted = 0

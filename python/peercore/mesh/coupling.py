@@ -1,4 +1,9 @@
-"""How closely this member has lately worked with each other one."""
+"""Measures the *coupling*, or affinity, between this member and each other one.
+
+A call with ``prefer="coupled"`` favours the members with which this one has recently worked. The coupling is a number
+from 0 to 1. Each successful call or message raises it, and it decays exponentially with time. Both ends count for
+themselves and report their count to each other, so that they see about the same value.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +23,13 @@ from peercore.node.protocol import Protocol, Timer
 
 _REPORT = "peercore.mesh.1.coupling"
 _SECTION = "coupling"
-_STEP = 1 / 20
-_NEGLIGIBLE = 1e-6
-_SETTLE_S = 1.0
+_STEP = 1 / 20  # each success closes this fraction of the gap to 1
+_NEGLIGIBLE = 1e-6  # lower values are dropped when saving
+_FLUSH_DELAY_S = 1.0
+# To keep `count` cheap, successes within a short window count as simultaneous. The window is this fraction of the
+# half-life, so the error is below a millionth.
 _BATCH_OF_HALF_LIFE = 1e-6
 _MAX_BATCH_S = 0.01
-"""Successes that follow each other so closely count as simultaneous. That changes a value by less than a millionth."""
 
 
 @dataclass(slots=True)
@@ -32,22 +38,26 @@ class Strength:
 
     own: float = 0.0
     reported: float = 0.0
-    as_of: float = 0.0
+    as_of: float = 0.0  # the `clock.uptime` up to which both values have decayed
     batch: int = 0
     """The successes since `as_of` that `decay` has yet to add."""
     batch_until: float = -math.inf
 
     @property
     def value(self) -> float:
-        """The greater of the two, but at most twice the own."""
+        """The greater of the two counts. A peer's report can at most double this member's own count."""
         return max(self.own, min(self.reported, 2 * self.own))
 
     def decay(self, now: float, half_life: float) -> Strength:
-        """Bring it up to a time, and return it."""
+        """Add the batched successes, apply the decay up to `now`, and return this object."""
         self.grow(self.batch)
-        self.batch, self.batch_until = 0, -math.inf
+        self.batch = 0
+        self.batch_until = -math.inf
+
         factor = 0.5 ** ((now - self.as_of) / half_life)
-        self.own, self.reported, self.as_of = self.own * factor, self.reported * factor, now
+        self.own *= factor
+        self.reported *= factor
+        self.as_of = now
         return self
 
     def grow(self, successes: int = 1) -> None:
@@ -79,17 +89,19 @@ class Coupling(Protocol):
         """Note a successful call or message, in either direction."""
         strength = self._strengths.get(peer_id)
         if strength is not None and clock.uptime() < strength.batch_until:
-            strength.batch += 1  # a report is due already, since `_settle` ends every batch
+            strength.batch += 1  # a report is due already, since `_flush` ends every batch
         elif peer_id != self._members.own.peer_id:
             strength = self._current(peer_id)
-            strength.batch, strength.batch_until = 1, strength.as_of + self._batch_s
+            strength.batch = 1
+            strength.batch_until = strength.as_of + self._batch_s
             self._unreported.add(peer_id)
             if self._timer is None and self.running:
-                self._timer = self.call_later(_SETTLE_S, self._settle)
+                self._timer = self.call_later(_FLUSH_DELAY_S, self._flush)
 
     async def __aenter__(self) -> Coupling:
         match (await self._folder.settings()).get("coupling"):
-            case [1, float(saved_at), dict(saved)]:
+            case [1, float(saved_at), dict(saved)]:  # 1 is the format's version
+                # The values also decay for the time in which this member was down.
                 as_of = clock.uptime() - max(0.0, clock.wall() - saved_at)
                 self._strengths |= {key: Strength(own, reported, as_of) for key, (own, reported) in saved.items()}
         Members.of(self.node).set_section(_SECTION, 1)
@@ -109,7 +121,7 @@ class Coupling(Protocol):
     def _current(self, peer_id: str) -> Strength:
         return self._strengths[peer_id].decay(clock.uptime(), self._half_life)
 
-    async def _settle(self) -> None:
+    async def _flush(self) -> None:
         for peer_id in self._unreported.intersection(self.node.links):
             self._report(peer_id)
         self._unreported = set()
@@ -117,6 +129,7 @@ class Coupling(Protocol):
         await self._save()
 
     def _report(self, peer_id: str) -> None:
+        """Send this member's count to a peer, unless its record shows that it does not accept reports."""
         if (entry := Members.of(self.node).get(peer_id)) is None or _SECTION in entry.sections:
             with suppress(NodeError):
                 self.send_nowait(peer_id, _REPORT, self._current(peer_id).own)

@@ -1,4 +1,8 @@
-"""The mesh as a command sees it."""
+"""Lets a CLI command use the mesh as an existing member, even while that member is running.
+
+A peer keeps one link for each key, so a command with the member's key would displace the member's links. Each command
+therefore runs its own node with a temporary key, and presents a delegation signed with the member's key.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +20,9 @@ if TYPE_CHECKING:
 
 
 class DelegatedMesh(Participant):
-    """Acts for the member of a folder, whether or not a `Mesh` runs there. Any number work at once.
+    """Acts for the member of a state directory, without locking it. Any number can run at once."""
 
-    A key has one link to a peer at a time, so each links with an ephemeral key, for which the member's has signed.
-    """
-
-    _search_s = 8.0  # a command has no later chance
+    _search_s = 8.0  # longer than for a `Mesh`, which can go on searching in the background
 
     def __init__(
         self, folder: str | os.PathLike[str], join: str | None = None, name: str | None = None, **options: Any
@@ -30,7 +31,7 @@ class DelegatedMesh(Participant):
         super().__init__(Folder(folder, may_be_new=ticket is not None), Identity.create(), ticket, name, options)
 
     def add_spaces(self) -> CommandClient:
-        """Return the way to the member's spaces. Call it before the start."""
+        """Return a client for the member's spaces. Call this before `start`."""
         from peercore.mesh.spaces.commands import CommandClient
         from peercore.mesh.spaces.space import Spaces
 

@@ -1,4 +1,14 @@
-"""What a member does for strangers: it takes a request to join, or credentials. Both come as knocks, without a link."""
+"""The server side of joining: responds to the knocks of peers that may not open a link yet.
+
+`knocking.py` is the client side. A knock is one of three requests:
+
+- `JOIN` redeems a ticket. The door chooses a name, signs an admission, and returns the new member's proof.
+- `PROVE` presents the credentials of a member or delegate that this node does not know yet.
+- `IDENTIFY` asks for this node's own proof, before the sender trusts it with anything.
+
+The type of an error matters here. `InvalidTicket` is final for the sender. Any other ValueError becomes `UNAVAILABLE`,
+and the sender tries another member. The messages call this node "it", because the sender displays them.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +34,15 @@ from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import fields
 
-_INFORMED_S = 4.0
-"""A joiner waits so long for the lists, which tell a restored member what it has forgotten."""
-_ARRIVAL_S = 20.0
-"""A joiner counts as living for so long before its record arrives."""
+_ROSTER_WAIT_S = 4.0  # how long a join may be delayed while this member brings its roster up to date
+_ARRIVAL_S = 20.0  # how long a new member counts as live while its first record has not arrived
 
 
 class Door(Protocol):
-    """Redeems this member's own tickets, and on a hub those of fleets. Set `has_searched` after the first search."""
+    """Redeems this member's own tickets and, on a hub, all fleet tickets.
+
+    The owner must set the event `has_searched` when its first search for other members has ended.
+    """
 
     def __init__(
         self, node: Node, access: Access, members: MemberList, folder: Folder, sync: RosterSync, is_hub: bool
@@ -43,7 +54,7 @@ class Door(Protocol):
         self._sync = sync
         self._uses = Uses(node.identity, access.roster, folder)
         self._is_hub = is_hub
-        self._arriving: dict[str, float] = {}  # joiners without a folder, and until when
+        self._arriving: dict[str, float] = {}  # peer id -> until when a new member keeps its name without a record
         self._counts = Counter(admitted=0, refused=0)
 
     def on_start(self) -> None:
@@ -58,7 +69,8 @@ class Door(Protocol):
 
     async def _on_knock(self, peer_id: str, request: bytes) -> bytes:
         try:
-            response = await self._respond(peer_id, *fields(cbor.decode(request), int, str, (bytes, list)))
+            version, kind, content = fields(cbor.decode(request), int, str, (bytes, list))
+            response = await self._respond(peer_id, version, kind, content)
         except InvalidTicket as error:
             response = [INVALID, str(error)]
         except ValueError as error:
@@ -72,14 +84,17 @@ class Door(Protocol):
     async def _respond(self, peer_id: str, version: int, kind: str, content: Any) -> list[Any]:
         if version != VERSION:
             raise ValueError(f"it speaks version {VERSION} of the mesh protocol, and this node version {version}")
+
         if kind == JOIN and isinstance(content, bytes):
             application = Application.read(content)
             if application.invitation.uses is not None:
-                await self._wait_for_news(application.name)
+                await self._wait_for_current_roster(application.name)
             async with self._admitting:
                 return [ADMITTED, self._roster.proof_of(await self._admit(application))]
+
         if kind == IDENTIFY and isinstance(content, bytes):
             return [ADMITTED, self._identify(content)]
+
         if kind != PROVE:
             raise ValueError("it does not know this request")
         proof = self._access.take(peer_id, content)
@@ -87,12 +102,16 @@ class Door(Protocol):
             return [ADMITTED, []]
         if (removal := self._roster.removal_against(proof)) is None:
             raise ValueError("it does not accept this node's proof of membership")
-        if len(cbor.encode(response := [REMOVED, self._roster.proof_of(removal)])) > MAX_BYTES:
+        response = [REMOVED, self._roster.proof_of(removal)]
+        if len(cbor.encode(response)) > MAX_BYTES:
             raise ValueError("it says that this member was removed")
         return response
 
     def _identify(self, shown: bytes) -> list[Any]:
-        """Prove this node's membership to one that knows the mesh's id, or has one of its tickets."""
+        """Return this node's proof, and for a valid ticket the members that can redeem it.
+
+        `shown` must be the mesh's id or one of its invitations, so that outsiders learn nothing.
+        """
         invitation = None if shown == self._roster.mesh_id else Invitation.read(shown)
         if invitation is not None and invitation.mesh_id != self._roster.mesh_id:
             raise ValueError("it is a member of another mesh")
@@ -103,9 +122,10 @@ class Door(Protocol):
             contacts = contacts_for(Members.of(self.node), invitation.inviter, hubs)
         return [self._members.proof, list(contacts.items())]
 
-    async def _wait_for_news(self, name: str) -> None:
-        end = clock.monotonic() + _INFORMED_S
-        await is_set_within(self.has_searched, _INFORMED_S)
+    async def _wait_for_current_roster(self, name: str) -> None:
+        """Wait briefly for other members' statements. After a restore, only they know all uses of a ticket."""
+        end = clock.monotonic() + _ROSTER_WAIT_S
+        await is_set_within(self.has_searched, _ROSTER_WAIT_S)
         if not self._sync.has_been_in_step:
             await self._sync.settle(end - clock.monotonic())
         # A run that has just crashed is suspect for a moment, and its successor should get its name.
@@ -113,6 +133,7 @@ class Door(Protocol):
             await poll_until(lambda: run.status != "suspect", end - clock.monotonic())
 
     async def _admit(self, application: Application) -> Admission:
+        """Return the applicant's admission, signing one if needed. The caller holds `_admitting`."""
         roster = self._roster
         invitation = application.invitation
         if invitation.mesh_id != roster.mesh_id:
@@ -120,19 +141,24 @@ class Door(Protocol):
         await self._sync.load()  # a command may just have revoked it
         if known := roster.members.get(application.peer_id):  # the response was lost, or several commands join
             return known
+
         await self._check_ticket(application)
         name = self._name_for(application)
         own = roster.members.get(self.node.peer_id)
         if own is None or not (self._is_hub or own.peer_id == invitation.inviter):
             raise ValueError("it is no hub of the mesh any more")
-        is_run = name == invitation.name and not application.is_lasting
-        generation = roster.naming.next_generation(name, invitation.id if is_run else application.peer_id)
+
+        shares_ticket_name = name == invitation.name and not application.is_lasting
+        name_holder = invitation.id if shares_ticket_name else application.peer_id
+        generation = roster.naming.next_generation(name, name_holder)
         admission = Admission.sign(self.node.identity, own, application, name, len(roster.shared), generation)
         if roster.holds(admission) and invitation.uses is not None:
+            # The use is saved before anybody learns of the admission, so that a crash cannot lose it.
             await self._uses.add(own, admission)
             now = clock.monotonic()
             self._arriving = {peer_id: until for peer_id, until in self._arriving.items() if until > now}
             self._arriving[admission.peer_id] = now + _ARRIVAL_S
+
         roster.add([admission])
         if admission.id not in roster.statements:
             raise ValueError("it does not know the inviter as an admin, or the mesh has reached a limit")
@@ -148,25 +174,34 @@ class Door(Protocol):
             raise InvalidTicket("the ticket was revoked, or its inviter or one who came with it was removed")
         try:
             check_unexpired(invitation)
-        except InvalidTicket as error:  # this clock may be wrong, and a fleet's joiner has others to ask
-            raise error if invitation.uses else ValueError(str(error)) from None
+        except InvalidTicket as error:
+            if invitation.uses:
+                raise error from None
+            # This host's clock may be wrong, and other members can redeem a fleet ticket too.
+            raise ValueError(str(error)) from None
         if invitation.uses is not None and await self._uses.is_used_up(invitation, application.peer_id):
             raise InvalidTicket(f"the ticket is used up (uses={invitation.uses}): ask for a new one")
 
     def _name_for(self, application: Application) -> str:
+        """Return the requested name, with a suffix if it is taken or the ticket is a fleet ticket."""
         roster = self._roster
         invitation = application.invitation
         if invitation.uses is None:
             return with_peer_id(application.name, application.peer_id)
-        # Rights are given by name, so only an admin passes on a name that may have some.
-        handed_on = (invitation.name or "").casefold()
-        guarded = {name for name in roster.guarded_names(application.peer_id) if name.casefold() != handed_on}
+
+        # Permissions are granted by name. A name that may have some is reused only if an admin put it on the ticket.
+        ticket_name = (invitation.name or "").casefold()
+        guarded = {name for name in roster.guarded_names(application.peer_id) if name.casefold() != ticket_name}
         held = {name for peer_id, name in roster.names.items() if self._holds_name(roster.members[peer_id], invitation)}
         return first_free(application.name, guarded | held)
 
     def _holds_name(self, member: Admission, ticket: Invitation) -> bool:
-        """A member without a folder gives its name up when it ends. An admin does so only to its own next run."""
-        if member.is_lasting or member.peer_id == self.node.peer_id or (member.is_admin and member.holder != ticket.id):
+        """Return whether a member's name is unavailable to somebody who joins with `ticket`.
+
+        An ephemeral member releases its name when it ends. An ephemeral admin releases it only to its own next run.
+        """
+        is_other_admin = member.is_admin and member.holder != ticket.id
+        if member.is_lasting or member.peer_id == self.node.peer_id or is_other_admin:
             return True
         if entry := Members.of(self.node).get(member.peer_id):
             return entry.is_living

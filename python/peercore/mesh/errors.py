@@ -1,10 +1,10 @@
-"""The errors of a mesh."""
+"""The exceptions that a mesh raises for tickets, a space's events and jobs."""
 
 from peercore.node.errors import NodeError
 
 
 class InvalidTicket(NodeError, ValueError):
-    """A ticket is used up, expired, revoked, damaged, or of another mesh. The text says which."""
+    """A ticket is used up, expired, revoked or damaged, or belongs to another mesh. The message says which."""
 
 
 class EventsPruned(NodeError):

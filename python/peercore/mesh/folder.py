@@ -1,4 +1,9 @@
-"""A member's folder: its key, and a database that a running `Mesh` and any number of commands share."""
+"""A member's state directory: its private key, and the SQLite database with its roster, addresses and settings.
+
+One running `Mesh` and any number of CLI commands use the directory at once. Only the `Mesh` takes the lock file, and
+each process polls `news` for what the others have written. An ephemeral member uses the same class with an in-memory
+database. docs/internals/formats/mesh.md, "The folder", describes the files and tables.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +33,7 @@ logger = get_logger("peercore.mesh")
 _VERSION = 1
 _KEY = "identity.pem"
 _DATABASE = "mesh.db"
-_SETTLED = "settled"
+_SETTLED = "settled"  # an empty marker file, which shows that the directory has belonged to a mesh
 _LIKE_A_TICKET = re.compile(r"peercore\d+_\w{60}", re.IGNORECASE)
 _TABLES = (
     "settings (name TEXT PRIMARY KEY, value BLOB NOT NULL)",
@@ -46,20 +51,21 @@ _SET_NOTE = """REPLACE INTO notes (key, count, id, record) SELECT ?1, ?2, ?3, ?4
     WHERE NOT EXISTS (SELECT 1 FROM notes WHERE key = ?1 AND (count > ?2 OR id = ?3))"""
 # After a rollback, 0.7.0 counts the rows of `uses` and knows no notes. So each use in a note gets a row with a stand-in
 # for the peer id. A ticket with more uses than this gets none, so that the table grows with tickets and not with runs.
-_MAX_STAND_INS = 1000
+_MAX_PLACEHOLDER_USES = 1000
 
 
 class News(NamedTuple):
-    """statements: each with the id that it was stored under. names: on this member's tickets, by the ticket's id."""
+    """The rows that were added since the last call of `Folder.news`."""
 
-    statements: list[tuple[bytes, bytes]]
-    names: list[tuple[bytes, str]]
+    statements: list[tuple[bytes, bytes]]  # the stored id and the record of each statement or note
+    names: list[tuple[bytes, str]]  # the id and the reserved name of each of this member's tickets
 
 
 class Folder:
-    """Calls raise OSError, and return when what they wrote is on disk. With the path None all is in memory.
+    """Reads and writes one state directory. If `path` is None, everything stays in memory.
 
-    Raises ValueError if the folder is new, and `may_be_new` is False.
+    Methods raise OSError, and return once their writes are durable. The constructor raises ValueError if the directory
+    is new and `may_be_new` is False.
     """
 
     def __init__(self, path: str | os.PathLike[str] | None, *, may_be_new: bool) -> None:
@@ -68,15 +74,18 @@ class Folder:
         if _LIKE_A_TICKET.search(str(path)):
             raise ValueError("the folder looks like a ticket: give that as join=")
         self.path = None if path is None else Path(user_path("folder", path)).absolute()
-        if not may_be_new and (self.path is None or not any((self.path / each).exists() for each in (_KEY, _DATABASE))):
-            raise self.without_mesh()
-        self.identity = Identity.create() if self.path is None else _identity_in(self.path)
+        if not may_be_new:
+            exists = self.path is not None and any((self.path / each).exists() for each in (_KEY, _DATABASE))
+            if not exists:
+                raise self.without_mesh()
+
+        self.identity = Identity.create() if self.path is None else _load_or_create_identity(self.path)
         self._database = database = Database(self.path and self.path / _DATABASE, _VERSION, _TABLES, has_log=False)
         self._transact = database.transact
         self._read = database.read
-        self.unusable = database.unusable
+        self.unusable = database.unusable  # builds the error for a damaged database
         self._lock: int | None = None
-        self._last_read = [0, 0, 0]  # of the tables in `news`
+        self._last_read = [0, 0, 0]  # the last rowid that `news` has read from each of its three tables
         reset_after_fork(self, Folder._unlock)  # or a child that outlives this process would keep the lock
 
     def without_mesh(self) -> ValueError:
@@ -88,7 +97,7 @@ class Folder:
         )
 
     def part(self, name: str) -> Path | None:
-        """Return a folder within this one."""
+        """Create and return a subdirectory, or return None for an ephemeral member."""
         if self.path is None:
             return None
         make_folder(self.path / name, 0o700)
@@ -135,7 +144,7 @@ class Folder:
         await self._transact(lambda db: db.executemany("REPLACE INTO settings VALUES (?, ?)", rows).close())
 
     async def settle(self, proof: list[Admission], **settings: object) -> None:
-        """Make the folder a member's, unless another process has been first."""
+        """Save the proof of membership and the first settings. If another process was first, its values stay."""
         settings["proof"] = [each.record for each in proof]
         rows = [(name, cbor.encode(value)) for name, value in settings.items()]
         await self._transact(lambda db: db.executemany("INSERT OR IGNORE INTO settings VALUES (?, ?)", rows).close())
@@ -151,7 +160,7 @@ class Folder:
         return News(statements + notes, names)
 
     async def add_statements(self, statements: Iterable[Statement | TicketNote]) -> None:
-        """Store statements."""
+        """Store statements in one transaction. A note replaces the one on its ticket, unless that counts more uses."""
         listed = list(statements)
         notes = [(n.author.encode() + n.ticket, n.count, n.id, n.record) for n in listed if isinstance(n, TicketNote)]
         others = [(each.id, each.record) for each in listed if not isinstance(each, TicketNote)]
@@ -163,7 +172,7 @@ class Folder:
                 db.execute(f"CREATE TABLE IF NOT EXISTS {_NOTES}")
                 db.executemany(_SET_NOTE, notes)
             for note in own:
-                db.executemany("INSERT OR IGNORE INTO uses VALUES (?, ?)", _stand_ins(note))
+                db.executemany("INSERT OR IGNORE INTO uses VALUES (?, ?)", _placeholder_uses(note))
 
         await self._transact(write)
 
@@ -173,7 +182,7 @@ class Folder:
         return [peer_id for (peer_id,) in await self._read(query, invitation.id)]
 
     async def promise_name(self, invitation: Invitation) -> None:
-        """Note the name on a new ticket."""
+        """Store the name that a new ticket reserves. `RosterSync.load` then publishes it as a note."""
         row = invitation.id, invitation.name, invitation.expires_ms
         await self._transact(lambda db: db.execute("INSERT INTO promised_names VALUES (?, ?, ?)", row).close())
 
@@ -209,13 +218,15 @@ class Folder:
         await self._transact(write)
 
 
-def _stand_ins(note: TicketNote) -> list[tuple[bytes, str]]:
-    if note.limit is None or note.limit > _MAX_STAND_INS:
+def _placeholder_uses(note: TicketNote) -> list[tuple[bytes, str]]:
+    """Return the rows of `uses` by which 0.7.0 would count the uses in a note."""
+    if note.limit is None or note.limit > _MAX_PLACEHOLDER_USES:
         return []
     return [(note.ticket, f"#{number}") for number in range(min(note.count, note.limit))]
 
 
 def _rows(db: sqlite3.Connection, query: str, *values: object) -> list[Any]:
+    """Run a query. The tables that are created on first use count as empty until then."""
     try:
         return db.execute(query, values).fetchall()
     except sqlite3.OperationalError as error:
@@ -225,24 +236,27 @@ def _rows(db: sqlite3.Connection, query: str, *values: object) -> list[Any]:
 
 
 def _check_logs(path: Path) -> None:
-    """Refuse all foreign logs at once. Some parts open their files late, or let the member run without them."""
+    """Raise OSError if a write-ahead log belongs to another copy of its database, as after a careless restore.
+
+    All databases are checked here at once, since some parts open theirs late, or let the member run without them.
+    """
     refusals = []
-    doubts = []
+    suspects = []
     for database in sorted([*path.glob("*.db"), *path.glob("*/*.db")]):
         logs = [Path(f"{database}-journal"), Path(f"{database}-wal")]
         try:
             check_log(database)
         except OSError as error:
             refusals.append(str(error))
-            logs.pop()
-        # Not even a mark that fits is proof, since a backup that was made during the crashed run has its number.
+            logs.pop()  # the error names the write-ahead log already
+        # A log that passes may still be foreign: a backup made during the crashed run has the same marker.
         advice = f"may be foreign too. If the backup has {database.name} but not this file, delete"
-        doubts += [f"{log} {advice} {log}*" for log in logs if log.exists()]
+        suspects += [f"{log} {advice} {log}*" for log in logs if log.exists()]
     if refusals:
-        raise OSError("\n".join(refusals + doubts))
+        raise OSError("\n".join(refusals + suspects))
 
 
-def _identity_in(path: Path) -> Identity:
+def _load_or_create_identity(path: Path) -> Identity:
     make_folder(path, 0o700)
     if (path / _DATABASE).exists() and not (path / _KEY).exists():
         raise FileNotFoundError(f"the key {path / _KEY} is missing: restore it, or join again with a new folder")
@@ -251,6 +265,7 @@ def _identity_in(path: Path) -> Identity:
         with suppress(FileExistsError), atomic_write(path / _KEY, mode=0o600, overwrite=False) as file:
             hand_over(file.fileno(), path)
             file.write(Identity.create()._as_pem())
+
     # Secrets are often mounted with the mode 0444, which nobody in the container can change.
     is_mounted = bool(os.statvfs(path / _KEY).f_flag & os.ST_RDONLY)
     with suppress(PermissionError):  # such as a volume that belongs to root
@@ -259,5 +274,6 @@ def _identity_in(path: Path) -> Identity:
         with suppress(PermissionError):
             (path / _KEY).chmod(0o600)
     elif all(each.stat().st_mode & 0o005 for each in (path / _KEY, (path / _KEY).resolve().parent)):
+        # Both the key and its directory have the read or execute bit for other users.
         logger.warning("Other users can read the key %s: mount it with the mode 0400", (path / _KEY).resolve())
     return Identity._load(str(path / _KEY), checks_mode=not is_mounted)

@@ -1,4 +1,8 @@
-"""`Mesh.groups`: groups whose members can be given by name, and which end with the member's removal."""
+"""Adapts `peercore.groups` to a mesh, as `Mesh.groups`.
+
+Groups on their own know only peer ids, and nothing of removals. This subclass overrides their hooks to accept member
+names, and to raise `NotPermitted` while this member is removed from the mesh.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ class MeshGroups(Groups):
         super().__init__(node, directory)
         self._mesh_members = members
         self._find = find
-        self._joins: set[Interruption] = set()
+        self._joins: set[Interruption] = set()  # one for each join in progress, so that a removal can fail it
         members.watch(self._on_mesh_member)
 
     def on_start(self) -> None:
@@ -35,24 +39,28 @@ class MeshGroups(Groups):
         if member.peer_id == self.node.peer_id:
             is_removed = self._mesh_members.is_removed(member.peer_id)
             self._set_refusal(REMOVED if is_removed else "")
-            for join in self._joins if is_removed else ():
-                join.end_with(NotPermitted(REMOVED))
+            if is_removed:
+                for join in self._joins:
+                    join.end_with(NotPermitted(REMOVED))
 
     def _may_return(self, peer_id: str) -> bool:
-        # The record of a run without a folder would bring it back into the lists of those who have forgotten it.
-        return (member := self._mesh_members.get(peer_id)) is not None and (member.is_lasting or member.is_living)
+        # The record of an ended ephemeral member would bring it back into the lists of those who have forgotten it.
+        member = self._mesh_members.get(peer_id)
+        return member is not None and (member.is_lasting or member.is_living)
 
     async def _join(self, token: str, invitation: Invitation, timeout: float, end: float) -> Group:
-        self._joins.add(interruption := Interruption())  # the request to the inviter would last until the timeout
+        interruption = Interruption()  # without it, a removed member would wait for the inviter until the timeout
+        self._joins.add(interruption)
         try:
             return await super()._join(token, invitation, timeout, end)
         except asyncio.CancelledError:
-            interruption.check()
+            interruption.check()  # raises NotPermitted if the removal caused the cancellation
             raise
         finally:
             self._joins.remove(interruption)
 
     async def _peer_id_of(self, member: str, listed: Collection[str] = ()) -> str:
+        """Resolve a name or peer id. If several peers have had the name, prefer one that the group has `listed`."""
         if not is_name(member):
             return await super()._peer_id_of(member)
         current = self._mesh_members.get(member)

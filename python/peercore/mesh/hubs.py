@@ -1,4 +1,11 @@
-"""Hubs: the members that relay for the others, and each member's choice of two (docs/advanced/nat.md, "Hubs")."""
+"""Keeps members behind a NAT or firewall reachable through hubs (docs/advanced/nat.md, "Hubs").
+
+Such a member cannot be dialled. It therefore holds a *reservation*, a standing connection over which a hub relays
+incoming links, and advertises the hub's relay address as its own. Each member reserves at the two hubs with the lowest
+round-trip time. The choice is sticky, because each change of address sends a new record to every member.
+
+`Mesh` runs one `Hubs`. The relay itself is in `node/nat/`.
+"""
 
 from __future__ import annotations
 
@@ -34,13 +41,15 @@ MEASURE_INTERVAL_S = 30.0
 """One hub is measured at a time, so the cost does not grow with their number."""
 ABSENCE_S = 30.0
 """A lost reservation keeps its addresses for so long, since each change sends a new record to every member."""
-_CHOSEN = 2
-_MAX_TRIED = 8
-"""Addresses of one hub by TCP, and again by WebSockets."""
-_HEAD_START_S = 0.25
+_CHOSEN = 2  # how many hubs a member uses
+_MAX_TRIED = 8  # how many of a hub's TCP addresses are tried, and how many of its WebSocket addresses
+_HEAD_START_S = 0.25  # the delay before the next address is tried in parallel
 _RESPONSE_TIMEOUT_S = 5.0
 _FIRST_ATTEMPT_S = 3.0
-_TURN_S = 0.2
+_GREETING_JITTER_S = 0.2  # for each live member
+# Another hub replaces a chosen one only if its round trip is 30 % and a further 5 ms shorter.
+_STICKY_FACTOR = 0.7
+_STICKY_MARGIN_S = 0.005
 
 
 class Hubs(Protocol):
@@ -101,14 +110,17 @@ class Hubs(Protocol):
         self._reserve_at([])
 
     async def find_addresses(self, peer_id: str) -> list[str]:
-        """Return a hub's way to a member through its own relay: it may be unable to dial its outside address."""
+        """On a hub, return the local address of its own relay for a member that has reserved here.
+
+        The member advertises the hub's public address, which the hub itself may be unable to dial.
+        """
         entry = self._members.get(peer_id) if self._is_hub else None
         if entry is None or set(entry.addresses).isdisjoint(relay_addresses(self._members.own.addresses)):
             return []
         return [kind[-1] for kind in _by_kind(relay_addresses(self.advertised_addresses()))[:1]]
 
     def _stun_port_at(self, relay: str) -> int | None:
-        """Return the QUIC port of the hub that relays at an address: the one it names for that host, else the same."""
+        """Return the STUN port of the hub behind a relay address: its QUIC port on that host, or the relay's port."""
         where = parse_url(relay)
         for hub in self._hubs.values():
             if relay in relay_addresses(hub.addresses) and (ports := _quic_ports(hub.addresses)):
@@ -116,6 +128,7 @@ class Hubs(Protocol):
         return None
 
     def _on_member(self, member: Member) -> None:
+        """Update the known hubs, and choose again if the member is or was one."""
         peer_id = member.peer_id
         entry = self._members.get(peer_id) if peer_id != self.node.peer_id else None
         if entry is not None and member.is_hub and peer_id in self._member_list:
@@ -124,10 +137,11 @@ class Hubs(Protocol):
             return
         if member.status == "alive" and peer_id in self._reservations:
             self._reservations[peer_id].on_hub_alive()
+
         living = {each for each, hub in self._hubs.items() if hub.is_living}
         if peer_id not in living:
             self._samples.pop(peer_id, None)
-        if len(living) > _CHOSEN:
+        if len(living) > _CHOSEN:  # otherwise all are chosen, and measuring is pointless
             for each in living.difference(self._samples):
                 self._samples[each] = []
                 self.spawn(self._measure(each, times=2))
@@ -146,27 +160,36 @@ class Hubs(Protocol):
             self._choose()
 
     def _choose(self) -> None:
-        """A hub that is away is kept while no living one can replace it, since it may be the only way back in."""
-        before, self._ranking = self._ranking, sorted(self._hubs, key=self._rank)
+        """Rank the hubs, and reserve at the best.
+
+        An offline hub is kept while no live one can replace it, since it may be the only way back into the mesh.
+        """
+        before = self._ranking
+        self._ranking = sorted(self._hubs, key=self._rank)
         self._replaced += len(set(before[:_CHOSEN]).difference(self._ranking[:_CHOSEN]))
         if not self._is_hub:
             self._reserve_at(self._ranking[:_CHOSEN])
 
     def _rank(self, peer_id: str) -> tuple[bool, float, bool, int]:
-        """Lower is better. A chosen hub has a margin, since each change sends a new record to every member."""
+        """Return a hub's sort key. Lower is better."""
         samples = self._samples.get(peer_id)
         is_chosen = peer_id in self._ranking[:_CHOSEN]
-        round_trip = min(samples or [0.0]) * 0.7 - 0.005 if is_chosen else max(samples or [_RESPONSE_TIMEOUT_S])
-        spread = int(peer_id, 16) ^ int(self.node.peer_id, 16)
-        return not (self._hubs[peer_id].is_living or self._is_awaited(peer_id)), round_trip, not is_chosen, spread
+        if is_chosen:
+            round_trip = min(samples or [0.0]) * _STICKY_FACTOR - _STICKY_MARGIN_S
+        else:
+            round_trip = max(samples or [_RESPONSE_TIMEOUT_S])
+        tie_breaker = int(peer_id, 16) ^ int(self.node.peer_id, 16)  # differs by member, which balances the load
+        is_usable = self._hubs[peer_id].is_living or self._may_be_restarting(peer_id)
+        return not is_usable, round_trip, not is_chosen, tie_breaker
 
-    def _is_awaited(self, peer_id: str) -> bool:
+    def _may_be_restarting(self, peer_id: str) -> bool:
         """Return whether a hub may only be restarting, while this member can still be called through another."""
         held = (self._hubs.get(each) for each, reservation in self._reservations.items() if reservation.is_held)
         is_recent = peer_id in self._reservations and bool(self._reservations[peer_id].addresses)
         return is_recent and any(hub and hub.is_living for hub in held)
 
     def _reserve_at(self, chosen: list[str]) -> None:
+        """Hold reservations at exactly these hubs, and advertise their relay addresses."""
         for peer_id in set(self._reservations).difference(chosen):
             self._reservations.pop(peer_id).detach()
         for peer_id in chosen:
@@ -174,8 +197,10 @@ class Hubs(Protocol):
                 hub = self._hubs[peer_id]
                 self._reservations[peer_id] = _HubReservation(self.node, hub, self._member_list, self._choose)
                 self._reservations[peer_id].attach()
+
         # Two reservations share an address when a new hub has taken the place of an old one.
-        before, self._addresses = self._addresses, [at for each in self._reservations.values() for at in each.addresses]
+        before = self._addresses
+        self._addresses = [address for each in self._reservations.values() for address in each.addresses]
         for address in set(before).difference(self._addresses):
             self.node.transport_host.remove_address(address)
         for address in self._addresses:
@@ -227,7 +252,9 @@ class _HubReservation(Reservation):
         await relay.reserve(self._address, self._host.identity, name=self._hub.peer_id)
 
     def _set_held(self, held: bool) -> None:
-        was_held, self.is_held = self.is_held, held
+        """Advertise the relay addresses when the reservation is made, and let them expire when it is lost."""
+        was_held = self.is_held
+        self.is_held = held
         if held:
             if self._expiry:
                 self._expiry.cancel()
@@ -240,9 +267,14 @@ class _HubReservation(Reservation):
             self._on_change()
 
     def _greet_hub(self) -> None:
-        """Members that are in touch take turns, since one greeting tells all that the hub is back."""
+        """Have the membership contact the hub.
+
+        A member with neighbours waits a random time first, since one greeting tells all of them that the hub is back.
+        """
         members = self._members
-        delay = randomness.source.uniform(0, _TURN_S * members.get_stats()["alive"]) if members.neighbours else 0
+        delay = (
+            randomness.source.uniform(0, _GREETING_JITTER_S * members.get_stats()["alive"]) if members.neighbours else 0
+        )
         self.call_later(delay, lambda: members.suggest(self._hub.peer_id, self._hub.addresses))
 
     def _set_addresses(self, addresses: list[str]) -> None:
@@ -254,9 +286,9 @@ class _HubReservation(Reservation):
 
 
 def relay_addresses(addresses: Iterable[str]) -> list[str]:
-    """Return where a hub with these untrusted addresses relays.
+    """Derive a hub's relay addresses from the untrusted addresses in its record, skipping invalid ones.
 
-    Those by TCP come first, since holes are punched only through them. But loopback comes last.
+    TCP comes before WebSockets, since hole punching needs it. Loopback addresses come last.
     """
     by_tcp = []
     by_web = []
@@ -274,7 +306,7 @@ def relay_addresses(addresses: Iterable[str]) -> list[str]:
 
 
 def _by_kind(relays: list[str]) -> list[list[str]]:
-    """Return those by TCP and those by WebSockets, as far as there are any."""
+    """Split relay addresses into a list for TCP and one for WebSockets, leaving out an empty list."""
     by_tcp = [each for each in relays if scheme_of(each) == "relay"]
     return [kind for kind in (by_tcp, [each for each in relays if each not in by_tcp]) if kind]
 

@@ -1,4 +1,12 @@
-"""The way in: joining with a ticket, and showing credentials to members that do not know this node."""
+"""The client side of joining: gets this node accepted by members that do not know it yet.
+
+Members reject links from unknown peers, so the first contact is a knock, to which `door.py` responds. `Participant`
+calls `join` once, to exchange a ticket for a proof of membership. At every start it calls `keep_entering`, which
+presents that proof and then lets the membership open a link.
+
+Saved addresses may be stale, so several are tried in parallel. If an unexpected node responds at one, it is used too,
+but only after it has proved that it is a member.
+"""
 
 from __future__ import annotations
 
@@ -28,25 +36,29 @@ from peercore.signed import fields
 _Result = TypeVar("_Result")
 
 VERSION = 1
-MAX_BYTES = 16_000
+MAX_BYTES = 16_000  # the size limit of a response
+
+# The kinds of request (docs/internals/formats/mesh.md, "Credentials").
 JOIN = "join"
 PROVE = "prove"
 IDENTIFY = "identify"
+
+# The verdicts with which a response begins.
 ADMITTED = "admitted"
 INVALID = "invalid ticket"
 REMOVED = "removed"
 UNAVAILABLE = "unavailable"
 
 _HEAD_START_S = 0.1
-"""Of each address before the next is tried too."""
+"""The delay before the next address is dialled in parallel."""
 _ADMISSION_S = 2.0
-"""A member has so long to admit a joiner, beside the time on the network, before the next is asked too."""
+"""The time that a member gets for an application, on top of the network delay, before the next is asked too."""
 _MAX_CAUSES_SHOWN = 4
 _PAUSE_S = 1.0
-"""Between two knocks at a peer that goes on refusing the link."""
+"""The delay between two knocks at a peer that keeps rejecting the link."""
 _MAX_PAUSE_S = 15.0
-_LOOK_S = 3.0
-"""Between two knocks at addresses at which a dial has not found its member."""
+_VACATED_PROBE_S = 3.0
+"""The interval between knocks at addresses where a dial did not find the expected member."""
 
 
 class Knocker(Protocol):
@@ -56,9 +68,9 @@ class Knocker(Protocol):
         super().__init__(node)
         self.credentials: list[Any] | None = None
         self._roster = roster
-        self._knocking: set[str] = set()
+        self._knocking: set[str] = set()  # the peers for which `_introduce` is running
         self._reached: dict[str, list[str]] = {}  # the last member that has accepted the credentials, and where
-        self._vacated: dict[str, str] = {}  # such addresses, each with the member that was expected there
+        self._vacated: dict[str, str] = {}  # address -> the member that was expected there, but not found
         self._throttle = LogThrottle(3, 60.0)
 
     async def join(self, application: Application, contacts: Contacts) -> tuple[list[Admission], Contacts]:
@@ -67,22 +79,27 @@ class Knocker(Protocol):
         async def apply(peer_id: str, address: str) -> tuple[list[Admission], Contacts]:
             if len(contacts) == 1:
                 return await self._apply(application, peer_id, address)
-            # Each that gets the application signs an admission, which all members then verify and store for good.
+
+            # Every member that gets the application signs an admission, which all then verify and store forever. So
+            # only a harmless request is sent in parallel, and those who respond get the application one at a time.
             asked_at = clock.monotonic()
             await self._ask(peer_id, address, IDENTIFY, application.invitation.mesh_id)
             turn_s = _ADMISSION_S + 2 * (clock.monotonic() - asked_at)
-            async with own_turns[peer_id]:
+            async with member_locks[peer_id]:
                 with ExitStack() as turn:
-                    await turns.acquire()
-                    turn.callback(turns.release)
+                    await application_lock.acquire()
+                    turn.callback(application_lock.release)
+                    # Release the lock early if this member is slow, without cancelling the request.
                     turn.callback(self.call_later(turn_s, turn.close).cancel)
                     return await self._apply(application, peer_id, address)
 
         async def apply_to_anybody(peer_id: str, address: str) -> tuple[list[Admission], Contacts]:
+            """Apply at an address. If another member listens there, try it and the contacts that it names."""
             try:
                 return await apply(peer_id, address)
             except WrongPeerError as error:
-                found, invitation = {error.answered: [address]}, application.invitation
+                found = {error.answered: [address]}
+                invitation = application.invitation
                 if error.answered not in contacts:
                     try:
                         found |= await self._identify(Roster(invitation.mesh_id), error.answered, address, invitation)
@@ -90,8 +107,8 @@ class Knocker(Protocol):
                         raise error from None
             return await _first_of(found, apply)
 
-        turns = asyncio.Lock()
-        own_turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # or a member would get a turn for each address
+        application_lock = asyncio.Lock()
+        member_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)  # or a member would get a turn for each address
         try:
             return await _first_of(contacts, apply_to_anybody)
         except ConnectionError as error:
@@ -100,13 +117,13 @@ class Knocker(Protocol):
             raise ConnectionError(f"cannot join: the ticket needs {who} to be up and reachable ({error})") from None
 
     async def enter(self, contacts: Contacts) -> None:
-        """Join through the first contact that responds. Raises ConnectionError."""
+        """Present the credentials until one contact accepts them. Raises ConnectionError."""
         await _first_of(contacts, self._enter)
 
     def keep_entering(self, contacts: Callable[[], Contacts]) -> asyncio.Future[bool]:
-        """Join through the first contact that responds, now and whenever there is no neighbour.
+        """Call `enter` in the background, now and whenever this node has no neighbour.
 
-        Return whether the first round has reached anybody.
+        The returned future says whether the first round reached anybody.
         """
         first: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.spawn(self._keep_entering(contacts, first))
@@ -114,14 +131,14 @@ class Knocker(Protocol):
 
     async def _keep_entering(self, contacts: Callable[[], Contacts], first: asyncio.Future[bool]) -> None:
         async for attempt in Attempts(_PAUSE_S, _MAX_PAUSE_S):
-            is_in = False
+            is_connected = False
             with suppress(ConnectionError):
                 if not Members.of(self.node).neighbours:
                     await self.enter(contacts())
-                is_in = True
+                is_connected = True
                 attempt.succeeded()
             if not first.done():
-                first.set_result(is_in)
+                first.set_result(is_connected)
 
     async def find_addresses(self, peer_id: str) -> list[str]:
         """Return where a knock has reached the peer. As a mere hint, a Unix socket would not be dialled."""
@@ -131,18 +148,22 @@ class Knocker(Protocol):
         """Forget the knocks of an earlier run."""
         self._knocking.clear()
         self._vacated = {}
-        self.every(_LOOK_S, self._look_at_vacated)
+        self.every(_VACATED_PROBE_S, self._probe_vacated)
 
     def on_dial_failed(self, peer_id: str, address: str, cause: str) -> None:
-        """A member that refuses a link may not have heard of this node yet. One that is gone may have a successor."""
+        """Introduce this node to a member that rejected it, or remember an address that its member has vacated."""
         if cause == "gone" and self.credentials:
             self._vacated[address] = peer_id
         elif cause == "refused" and self.credentials and peer_id not in self._knocking:
             self._knocking.add(peer_id)
             self.spawn(self._introduce(peer_id, address))
 
-    async def _look_at_vacated(self) -> None:
-        """Members that have swapped addresses may have found each other in pairs, which would never search further."""
+    async def _probe_vacated(self) -> None:
+        """Knock at one random vacated address, in case another member listens there now.
+
+        Members that have swapped addresses may have found each other only in pairs. Each then has a neighbour and stops
+        searching, so the mesh would stay partitioned.
+        """
         vacated, self._vacated = self._vacated, {}
         if vacated and Members.of(self.node).neighbours:
             address = randomness.source.choice(list(vacated))
@@ -158,11 +179,13 @@ class Knocker(Protocol):
             self._knocking.discard(peer_id)
 
     async def _apply(self, application: Application, peer_id: str, address: str) -> tuple[list[Admission], Contacts]:
+        """Send the application to one member, and verify the returned proof in a scratch roster."""
         verdict, content = await self._ask(peer_id, address, JOIN, application.record)
         if verdict != ADMITTED:
             raise (InvalidTicket if verdict == INVALID else ConnectionError)(_printable(content))
         trial = Roster(application.invitation.mesh_id)
-        trial.add(proof := trial.read_proof(application.peer_id, content))
+        proof = trial.read_proof(application.peer_id, content)
+        trial.add(proof)
         if proof[0].id != trial.mesh_id or application.peer_id not in trial.members:
             raise ConnectionError("its admission does not hold")
         return proof, {peer_id: [address]}
@@ -192,12 +215,14 @@ class Knocker(Protocol):
         await self._prove(peer_id, address)
 
     async def _prove(self, peer_id: str, address: str) -> None:
+        """Present the credentials to one member, and have the membership link to it. Raises ConnectionError."""
         if peer_id not in self._roster.members:
             await self._identify(self._roster, peer_id, address)
         verdict, content = await self._ask(peer_id, address, PROVE, self.credentials)
         if verdict == ADMITTED and peer_id in self._roster.members:
             self._reached = {peer_id: [address]}
             return Members.of(self.node).suggest(peer_id, [address])
+
         if verdict == REMOVED:
             self._roster.add(self._roster.read(*fields([content], [bytes])))
         elif verdict != ADMITTED and self._throttle.admit() is not None:
@@ -211,13 +236,15 @@ class Knocker(Protocol):
 
 async def _first_of(contacts: Contacts, attempt: Callable[[str, str], Coroutine[Any, Any, _Result]]) -> _Result:
     """Return the first result of ``attempt(peer_id, address)``. Raises InvalidTicket at once, or ConnectionError."""
-    rounds = itertools.zip_longest(*([(peer_id, each) for each in all_] for peer_id, all_ in contacts.items()))
-    waiting = [way for ways in rounds for way in ways if way][:MAX_ATTEMPTS]
+    # Try every member's first address before anybody's second.
+    by_member = [[(peer_id, address) for address in addresses] for peer_id, addresses in contacts.items()]
+    interleaved = itertools.chain.from_iterable(itertools.zip_longest(*by_member))
+    waiting = [target for target in interleaved if target][:MAX_ATTEMPTS]
     causes: list[str] = []
 
     async def outcome_of(target: tuple[str, str]) -> list[_Result] | None:
         try:
-            return [await attempt(*target)]
+            return [await attempt(*target)]  # in a list, since a result of None would count as a failure
         except InvalidTicket:
             raise
         except (OSError, ValueError, ImportError) as error:
@@ -230,4 +257,5 @@ async def _first_of(contacts: Contacts, attempt: Callable[[str, str], Coroutine[
 
 
 def _printable(text: object) -> str:
+    """Make untrusted text safe for a log line or an error message."""
     return "".join(each if each.isprintable() else " " for each in str(text)[:300])

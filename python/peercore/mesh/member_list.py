@@ -1,4 +1,9 @@
-"""`Mesh.members`: the roster's names, joined with what the membership knows of each."""
+"""`Mesh.members`: one view of who belongs to the mesh and who is running.
+
+The roster knows names and permissions, and the membership knows liveness and what each node advertises. `MemberList`
+watches both, and merges them into one `Member` object for each member, which it updates in place. The application and
+the other parts of the mesh look members up here, and `watch` for changes.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +20,11 @@ from peercore.mesh.statements import Admission
 
 logger = get_logger("peercore.mesh")
 
+# Sections of a member's record.
 SECTION = "mesh"
 PRESENCE = "presence"
+
+# Protocol features that a member advertises.
 NOTES = "notes"
 BATCHES = "mail batches"
 WEB_RELAY = "web relay"
@@ -24,10 +32,11 @@ TRACES = "traces"
 TASKS_2 = "tasks 2"
 SPACE_TREES = "space trees"
 UNDERSTOOD = NOTES, BATCHES, WEB_RELAY, TRACES, TASKS_2, SPACE_TREES
-"""What this release understands and 0.7.0 does not. A member sends such a thing only to one whose record lists it."""
+"""The features that this release has and 0.7.0 lacks. One is used only with a peer whose record lists it."""
+
 REMOVED = "this member was removed from the mesh"
 _PENALTY = 0.7
-"""What one fault leaves of a score. Two in close succession make it low."""
+"""Each failure multiplies a member's score by this factor. Two in close succession make the score low."""
 _LOW_SCORE = 0.6
 _RECOVERY_HALF_LIFE_S = 60.0
 
@@ -66,7 +75,8 @@ class Member:
     is_removed: bool = False
     presence: dict[str, Any] = field(default_factory=dict)
     _entry: Entry | None = field(default=None, repr=False, compare=False)
-    _deficit: tuple[float, float] = field(default=(0.0, 0.0), repr=False, compare=False)  # of the score, and when
+    # How far the score was below 1 after the last failure, and the `clock.uptime` of that failure.
+    _deficit: tuple[float, float] = field(default=(0.0, 0.0), repr=False, compare=False)
     version: str | None = None
 
     @property
@@ -83,7 +93,10 @@ class Member:
     def score(self) -> float:
         """How reliable the member has been, from 0 to 1. Invalid data and lost calls lower it, and time restores it."""
         deficit, since = self._deficit
-        return 1.0 - deficit * 0.5 ** ((clock.uptime() - since) / _RECOVERY_HALF_LIFE_S) if deficit else 1.0
+        if not deficit:
+            return 1.0
+        decay: float = 0.5 ** ((clock.uptime() - since) / _RECOVERY_HALF_LIFE_S)
+        return 1.0 - deficit * decay
 
     @property
     def has_low_score(self) -> bool:
@@ -109,7 +122,7 @@ class MemberList(Mapping[str, Member]):
         self._members = members
         self._by_id: dict[str, Member] = {}
         self._by_name: dict[str, Member] = {}
-        self._runs: dict[str, dict[str, Member]] = {}  # by name and peer id: runs without a folder may share a name
+        self._runs: dict[str, dict[str, Member]] = {}  # by name and peer id, since ephemeral members may share a name
         self._own_id: str | None = None
         self._watchers: list[Callable[[Member], object]] = []
         self._roster.watchers.append(self._on_roster)
@@ -159,7 +172,10 @@ class MemberList(Mapping[str, Member]):
 
         :meta private:
         """
-        match entry.sections.get(SECTION) if (entry := self._members.get(peer_id)) else None:
+        entry = self._members.get(peer_id)
+        if entry is None:
+            return False
+        match entry.sections.get(SECTION):
             case {"understands": list(features)}:
                 return feature in features
         return False
@@ -191,7 +207,7 @@ class MemberList(Mapping[str, Member]):
             member._deficit = 1.0 - member.score * _PENALTY, clock.uptime()
 
     def set_own(self, proof: list[Admission]) -> None:
-        """Say which member this is. `list_the_rest` must follow."""
+        """Set `own` and `proof` during the start. `list_the_rest` must follow."""
         self._own_id = None
         self.proof = [each.record for each in proof]
         for peer_id in [proof[-1].peer_id, *self._by_id]:
@@ -200,7 +216,7 @@ class MemberList(Mapping[str, Member]):
         self._own_id = self.own.peer_id
 
     def list_the_rest(self) -> None:
-        """List the members whose records have not listed them. Before those, each would be described twice."""
+        """Add the members that have no saved record. Call it after loading the records, to build each member once."""
         for peer_id in [each for each in self._roster.members if each not in self._by_id]:
             self.refresh(peer_id)
 
@@ -209,35 +225,42 @@ class MemberList(Mapping[str, Member]):
         admission = self._roster.members.get(peer_id)
         entry = self._entry_of(peer_id)
         known = self._by_id.get(peer_id)
-        # An admin's tickets outlast it, so it stays listed, where the founder can see and remove it.
+
+        # An ephemeral member is listed only while it has a record. An admin stays listed, because its tickets remain
+        # valid, and the founder must be able to see and remove it.
         if admission is None or not (admission.is_lasting or admission.is_admin or entry):
             if known:
                 del self._by_id[peer_id]
                 self._index(known.name, peer_id, None)
                 known.is_removed = (is_removal and admission is None) or self.is_removed(peer_id)
-                known.status = "left" if known.is_living or known.is_removed else known.status
-                self._tell(known)
+                if known.is_living or known.is_removed:
+                    known.status = "left"
+                self._notify(known)
             return
-        now = self._describe(admission, entry)
-        has_changed = now != known if known else entry is not None  # a newcomer is reported when it is seen running
+
+        updated = self._describe(admission, entry)
+        has_changed = updated != known if known else entry is not None  # a newcomer is reported when it is seen running
         if known is None and peer_id == self._own_id:  # a removal has become void, and programs hold `own`
             known = self.own
             has_changed = True
-        elif known and known.name != now.name:
+        elif known and known.name != updated.name:
             self._index(known.name, peer_id, None)
-        member = self._by_id[peer_id] = known or now
+
+        member = self._by_id[peer_id] = known or updated
         if known:
-            vars(known).update(vars(now), _deficit=known._deficit)
+            vars(known).update(vars(updated), _deficit=known._deficit)  # in place, since programs hold the object
         self._index(member.name, peer_id, member)
         if has_changed:
-            self._tell(member)
+            self._notify(member)
 
     def _on_roster(self, changed: set[str], is_removal: bool) -> None:
-        for peer_id in changed if self._own_id is not None else ():  # the start is about to list them all
+        if self._own_id is None:  # the start is about to list all members
+            return
+        for peer_id in changed:
             self.refresh(peer_id, is_removal)
 
     def _index(self, name: str, peer_id: str, member: Member | None) -> None:
-        """Let a name lead to its latest living run, or else to its latest one."""
+        """Add a member under a name, or delete it with None. A shared name leads to its latest run, live if any is."""
         runs = self._runs.setdefault(name, {})
         if member is None:
             del runs[peer_id]
@@ -261,12 +284,15 @@ class MemberList(Mapping[str, Member]):
         return None if entry is None or entry.is_forgotten else entry
 
     def _describe(self, admission: Admission, entry: Entry | None) -> Member:
+        """Build a `Member`. The record's sections are untrusted, so values of the wrong type are ignored."""
         name = self._roster.names.get(admission.peer_id, admission.name)
         member = Member(name, admission.peer_id, admission.public_key, _entry=entry)
-        member.is_admin, member.is_lasting = admission.is_admin, admission.is_lasting
+        member.is_admin = admission.is_admin
+        member.is_lasting = admission.is_lasting
         member.is_removed = self.is_removed(admission.peer_id)
         if entry is not None:
-            member.status, member.is_hub = entry.status, entry.sections.get("hub") is True
+            member.status = entry.status
+            member.is_hub = entry.sections.get("hub") is True
             if type(about := entry.sections.get(SECTION)) is dict:
                 region = about.get("region")
                 labels = about.get("labels")
@@ -279,7 +305,7 @@ class MemberList(Mapping[str, Member]):
                 member.presence = presence
         return member
 
-    def _tell(self, member: Member) -> None:
+    def _notify(self, member: Member) -> None:
         for watcher in list(self._watchers):
             try:
                 watcher(member)

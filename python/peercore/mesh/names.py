@@ -1,4 +1,8 @@
-"""The names of members."""
+"""Validates and generates member names.
+
+A name appears in targets such as ``"member:agent"``, and is accepted wherever a peer id is. It therefore has no colon,
+and is shorter than a peer id. `naming.py` decides who gets a name that several members claim.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ import re
 import socket
 from collections.abc import Iterable
 
-_MAX_LENGTH = 63  # so no name is a peer id
+_MAX_LENGTH = 63  # a peer id has 64 characters
 _NAME = re.compile(rf"\w[\w.-]{{0,{_MAX_LENGTH - 1}}}")
 _ID_DIGITS = 12
 
@@ -33,7 +37,9 @@ def check_name(name: object) -> str:
 
 def host_name() -> str:
     """Return the name of this host, without its domain, as a member's name."""
-    return re.sub(r"[^\w-]+", "-", socket.gethostname().partition(".")[0]).strip("-")[:_MAX_LENGTH] or "member"
+    host = socket.gethostname().partition(".")[0]
+    name = re.sub(r"[^\w-]+", "-", host).strip("-")
+    return name[:_MAX_LENGTH] or "member"
 
 
 def with_peer_id(name: str, peer_id: str) -> str:
@@ -42,7 +48,7 @@ def with_peer_id(name: str, peer_id: str) -> str:
 
 
 def first_free(name: str, taken: Iterable[str]) -> str:
-    """Return `name`, or else the first of NAME-2, NAME-3 and so on that is not taken, in any case of letters."""
+    """Return the first of NAME, NAME-2, NAME-3 and so on that is not taken, ignoring case."""
     folded = {each.casefold() for each in taken}
     numbered = (_with_suffix(name, str(number)) for number in itertools.count(2))
     return next(each for each in itertools.chain([name], numbered) if each.casefold() not in folded)

@@ -1,4 +1,13 @@
-"""What a `Mesh` and the commands on its folder have in common: the way in, calls, and an admin's acts."""
+"""The base class of `Mesh` and of the CLI's `DelegatedMesh`: start and stop, calls, and admin operations.
+
+A start opens the state directory, starts the node, redeems the ticket if the directory is new, loads the roster, starts
+the parts, and contacts the other members. Each step pushes its cleanup on one exit stack, which a failed start or
+`stop` unwinds. The node's gate (`node/gate.py`) holds the application's handlers back until all parts work.
+
+Subclasses append to `_parts` and `_section`, and override `_start_node`, `_settle`, `_meet` and `_end_user_code`.
+
+`remove` and `revoke` first collect admissions from other members. `survey.py` explains why.
+"""
 
 from __future__ import annotations
 
@@ -37,17 +46,17 @@ from peercore.node.gate import Stage, awaited_by
 from peercore.node.node import Node
 
 _FIRST_EXCHANGE_S = 15.0
-"""For the link and the lists, from a member that has responded to a knock. They take up to eight round trips."""
-_SPREAD_S = 5.0
-_SPREAD_NAME_S = 2.0
+"""The timeout for linking and exchanging lists after a successful knock. That takes up to eight round trips."""
+_SPREAD_S = 5.0  # how long to wait until another member has a removal
+_SPREAD_NAME_S = 2.0  # the same for a note that reserves a name
 _FLEET_DIAL_S = 1.0  # short, because ephemeral members are often gone for good
 _FLEET_EXCHANGE_S = 2.0
 _FEW_MEMBERS = 16  # among more, the first search may end before it gets to the ephemeral ones
-_ENDLESS = 2**62
+_UNLIMITED = 2**62  # caps a ticket's uses and expiry, so that they fit a 64-bit integer
 
 
 class Participant:
-    """A node that is the folder's member, or with another `identity` its delegate."""
+    """A node in a mesh. It is the folder's member if `identity` is the folder's, and otherwise its delegate."""
 
     node: Node
     members: MemberList
@@ -68,12 +77,15 @@ class Participant:
         self._delegation = None if identity is folder.identity else delegate(folder.identity, identity.peer_id)
         self._roster = Roster()
         self._access = Access(self._roster)
+
         options = NODE_DEFAULTS | options
         self.node = Node(identity, None, allow=self._access.admits, **options)
-        # Peers send these while this member starts or stops, for what its last run had, or from a later release.
+        # Do not warn of internal messages without a handler. They are normal while this member starts or stops, when
+        # they are meant for its last run, and when they come from a later release.
         self.node._handlers.quiet_prefixes = ("peercore.",)
         self._gate = self.node._gate
         self._gate.enter(Stage.CLOSED)
+
         self._membership = Members.of(self.node)
         self.members = MemberList(self._access, self._membership)
         self.agents = MeshAgents(self.node, self.members, options["give_up_after"], self._delegation)
@@ -82,11 +94,12 @@ class Participant:
         self._sync = RosterSync(self.node, self._roster, folder, self.members)
         self._survey = Survey(self.node, self._roster, self.members, folder, self._sync)
         self._address_book = AddressBook(self.node, self._roster, folder)
-        self._parts: list[Any] = [self.agents]
-        self._section: dict[str, Any] = {}
-        self._exit: AsyncExitStack | None = None
-        self._starting: Interruption | None = None
-        self._changing = asyncio.Lock()
+
+        self._parts: list[Any] = [self.agents]  # started in this order, and stopped in reverse
+        self._section: dict[str, Any] = {}  # what a subclass adds to the mesh's section of this node's record
+        self._exit: AsyncExitStack | None = None  # the steps of `stop`; None unless running
+        self._starting: Interruption | None = None  # lets `stop` abort a start in progress
+        self._life_cycle_lock = asyncio.Lock()
 
     # -- life cycle
 
@@ -102,7 +115,7 @@ class Participant:
         OSError, ValueError
             The folder is in use, is damaged or belongs to no mesh, or `Node.start` has failed.
         """
-        async with self._changing, AsyncExitStack() as stack:
+        async with self._life_cycle_lock, AsyncExitStack() as stack:
             if self.running:
                 raise RuntimeError("this mesh has been started already")
             starting = self._starting = Interruption()
@@ -111,6 +124,7 @@ class Participant:
                     self._gate.enter(Stage.CLOSED)
                     await self._join_again()
                     await stack.aclose()
+
                 self._exit = stack  # so that it counts as running
                 self._gate.enter(Stage.PREPARING)
                 await asyncio.sleep(0)  # for the callbacks of `on_member` that have waited
@@ -118,11 +132,11 @@ class Participant:
                 stack.push_async_callback(self._end_user_code)
                 self._exit = stack.pop_all()
             except asyncio.CancelledError:
-                starting.check()
+                starting.check()  # raises NodeClosed if `stop` caused the cancellation
                 raise
             finally:
                 self._starting = None
-                if self._exit is stack:
+                if self._exit is stack:  # the start failed while preparing
                     self._exit = None
                 self._gate.enter(Stage.OPEN if self.running else Stage.CLOSED)
 
@@ -137,11 +151,12 @@ class Participant:
         if self._starting is not None:
             self._starting.end_with(NodeClosed("the mesh was stopped while it started"))
         if self.running:
-            if call := awaited_by.get()():  # this task ends with its agent, which must not cut the stop short
+            if call := awaited_by.get()():
+                # An agent's generator or tool is calling. Its task is cancelled with the agent, so stop in another.
                 self._gate.held_up[call] += 1
                 return await asyncio.shield(self.stop())
             self._gate.stoppers.add(asyncio.current_task())
-        async with self._changing:
+        async with self._life_cycle_lock:
             if self._exit is not None:
                 try:
                     await self._exit.aclose()
@@ -158,7 +173,7 @@ class Participant:
         return self._exit is not None
 
     async def _start(self, stack: AsyncExitStack) -> bool:
-        """Return False if the member has to join again first."""
+        """Make one attempt to start. Return False if the member is removed and must first redeem its new ticket."""
         self._gate.enter(Stage.STARTING)
         stack.callback(self._folder.close)
         await self._folder.open(is_exclusive=self._delegation is None)
@@ -166,10 +181,11 @@ class Participant:
         stack.push_async_callback(self.node.stop)
         await self._start_node(settings)
         await stack.enter_async_context(self._knocker)
+
         if is_new := "proof" not in settings:
             await self._settle()
             settings = await self._folder.settings()
-        own = await self._take_place(settings["proof"])
+        own = await self._load_roster(settings["proof"])
         has_new_ticket = self._ticket is not None and self._ticket.invitation != own.invitation
         if not (self.is_removed and has_new_ticket):
             await self._start_parts(stack)
@@ -178,10 +194,11 @@ class Participant:
             await self._meet(_merged(hints, fleet), _FIRST_EXCHANGE_S if is_new else self._search_s)
             await self._find_fleet(fleet)
             await self._address_book.save()
+        # This is evaluated again, since the other members may just have reported the removal.
         return not (self.is_removed and has_new_ticket)
 
     async def _end_user_code(self) -> None:
-        """The first step of a stop, while all parts still work."""
+        """End the application's handlers. This is the first step of a stop, so all parts still work."""
         self._gate.enter(Stage.CLOSED)
 
     async def _join_again(self) -> None:
@@ -194,6 +211,7 @@ class Participant:
         await self._folder.set(proof=[each.record for each in proof], contacts=contacts)
 
     async def _join(self) -> tuple[list[Admission], Contacts]:
+        """Redeem the ticket. Return the proof of membership, and the contacts to save for later starts."""
         if (ticket := self._ticket) is None:
             raise self._folder.without_mesh()
         application = await ticket.apply(self._folder.identity, self._wanted_name, self._folder.path is not None)
@@ -204,11 +222,11 @@ class Participant:
         await self.node.start()
 
     async def _settle(self) -> None:
-        """Make the new folder a member's."""
+        """Join the mesh, and save the proof in the new state directory."""
         proof, contacts = await self._join()
         await self._folder.settle(proof, contacts=contacts)
 
-    async def _take_place(self, records: object) -> Admission:
+    async def _load_roster(self, records: object) -> Admission:
         """Load the roster, put this node's credentials into its record, and return the member's admission."""
         try:
             proof: list[Admission] = self._roster.read_proof(self._own_id, records)
@@ -216,6 +234,7 @@ class Participant:
             raise self._folder.unusable(f"it is damaged, or belongs to another key: {error}") from None
         if self._ticket and self._ticket.invitation.mesh_id != proof[0].id:
             raise InvalidTicket(f"the ticket is of another mesh than the folder {self._folder.path}: use a new folder")
+
         self._roster.mesh_id = proof[0].id
         await self._sync.load(proof)
         self._knocker.credentials = [records, self._delegation]
@@ -229,7 +248,9 @@ class Participant:
         for protocol in (self._guard, self._sync, self._survey, self._address_book):
             await stack.enter_async_context(protocol)
         self.members.list_the_rest()
-        stack.push_async_callback(self.node.stop)  # those serve until the last link has closed
+
+        # Stop the node before the protocols above, because they must serve until the last link has closed.
+        stack.push_async_callback(self.node.stop)
         for part in self._parts:
             await part.start()
             stack.push_async_callback(part.stop)
@@ -237,10 +258,11 @@ class Participant:
         self.members.refresh(self._own_id)
 
     async def _meet(self, hints: Contacts, timeout: float) -> None:
-        """Wait for the lists of a first member, so that the start ends with current ones if anybody is up."""
+        """Search for another member and synchronize with it, so that `start` returns with a current member list."""
         reached = self._knocker.keep_entering(lambda: self._address_book.contacts(self._own_id, hints))
         await asyncio.wait([reached], timeout=timeout)
-        if reached.done() and reached.result() and await is_set_within(self._sync.has_compared, _FIRST_EXCHANGE_S):
+        has_reached_member = reached.done() and reached.result()
+        if has_reached_member and await is_set_within(self._sync.has_compared, _FIRST_EXCHANGE_S):
             await self._membership.joined(_FIRST_EXCHANGE_S)
             await self._sync.settle(_SPREAD_NAME_S)  # the notes follow the record of whoever has them
             await self._address_book.ask_for_absent()
@@ -341,7 +363,7 @@ class Participant:
             raise rpc.Refused(rpc.INVALID_REQUEST, REMOVED)
         return self.agents.stream(target, method, params, timeout=timeout, where=where, prefer=prefer)
 
-    # -- an admin's acts
+    # -- admin operations
 
     async def invite(
         self, name: str | None = None, *, admin: bool = False, uses: int | None = 1, ttl: float = 86400, work: int = 0
@@ -376,18 +398,19 @@ class Participant:
             raise TypeError(f"admin must be True or False, got {admin!r}")
         own = self._roster.check_admin(self._own_id, "invite an admin" if admin else "invite", concerns_admin=admin)
         name = None if name is None else check_name(name)
-        uses = None if uses is None else min(check_int("uses", uses), _ENDLESS)
-        expires_ms = int(min((clock.wall() + check_seconds("ttl", ttl, allow_infinite=True)) * 1000, _ENDLESS))
+        uses = None if uses is None else min(check_int("uses", uses), _UNLIMITED)
+        expires_ms = int(min((clock.wall() + check_seconds("ttl", ttl, allow_infinite=True)) * 1000, _UNLIMITED))
+
         secret = Identity.create()
         contacts = self._contacts_for_ticket(is_for_fleet=uses is None)
         terms = secret.public_key, name, admin, uses, expires_ms, check_int("work", work, minimum=0)
         invitation = Invitation.sign(self._folder.identity, self._roster.mesh_id, own.id, *terms)
         if name is not None:
-            await self._promise(name, invitation)
+            await self._reserve_name(name, invitation)
         return Ticket(invitation, secret, contacts).text()
 
-    async def _promise(self, name: str, invitation: Invitation) -> None:
-        """Keep a ticket's name from the joiners of all admins."""
+    async def _reserve_name(self, name: str, invitation: Invitation) -> None:
+        """Publish a note with the ticket's name, so that no admin gives that name to somebody else."""
         await self._folder.promise_name(invitation)
         await self._sync.load()
         await self._sync.spread(_SPREAD_NAME_S)
@@ -426,8 +449,8 @@ class Participant:
             raise InvalidTicket("the ticket is of another mesh")
         self._roster.check_revocation(self._own_id, invitation)
         await self._catch_up()
-        known = await self._gather(None, [invitation], force)
-        await self._enact([self._roster.sign_revocation(self._folder.identity, invitation, known)])
+        known = await self._collect_admissions(None, [invitation], force)
+        await self._apply_removals([self._roster.sign_revocation(self._folder.identity, invitation, known)])
 
     async def remove(self, name: str, *, revoke: bool = True, force: bool = False) -> None:
         """Remove a member for good, and close its links everywhere.
@@ -438,8 +461,8 @@ class Participant:
         Parameters
         ----------
         name
-            The member's name or peer id. A name that runs without a folder get from a ticket can also be removed
-            between two runs, provided that `revoke` is true.
+            The member's name or peer id. A name that ephemeral members get from a ticket can also be removed while
+            none of them is running, provided that `revoke` is true.
         revoke
             Also revoke the ticket with which the member joined. With False, a fleet's ticket stays valid.
         force
@@ -465,29 +488,34 @@ class Participant:
         force = read_flag("force", force)
         roster = self._roster
         roster.check_admin(self._own_id, "remove a member")
-        # The others may know of a clash that moves the name, but the caller means the member that it has seen.
+
+        # Resolve the name before catching up. A conflict may move it, but the caller means the member that it saw.
         seen = [peer_id for peer_id, each in roster.names.items() if each == name]
         warning = await warning_about_mail_at(self.node, self.members.get(name))
         await self._catch_up()
-        runs = self._runs_of(name, seen)
+        runs = self._peers_to_remove(name, seen)
         named = roster.tickets_of_runs(name) if revoke else []
         if not (runs or named):
             # Whoever repeats a removal that could not be saved would take `UnknownPeer` for its success.
             await self._save_roster(f"{name!r:.70} is no member")
             raise UnknownPeer(f"the mesh has no member {name!r:.70}")
+
         tickets = [each for peer_id in runs for each in roster.tickets_of(peer_id)] if revoke else []
-        known = await self._gather(runs[-1] if runs else None, [*tickets, *named], force)
-        runs = [each for each in runs if each in roster.members]  # or another admin was first
+        known = await self._collect_admissions(runs[-1] if runs else None, [*tickets, *named], force)
+        runs = [each for each in runs if each in roster.members]  # another admin may have removed some meanwhile
         removals = [roster.sign_removal(self._folder.identity, each, known, revoke=revoke) for each in runs]
         if named:
             removals.append(roster.sign_end_of_runs(self._folder.identity, named, known, runs))
         if removals:
-            await self._enact(removals)
+            await self._apply_removals(removals)
         if warning:
             logger.warning("%s", warning)
 
-    def _runs_of(self, name: str, seen: list[str]) -> list[str]:
-        """Return the peer ids to remove for a name, of which runs without a folder can have several."""
+    def _peers_to_remove(self, name: str, seen: list[str]) -> list[str]:
+        """Return the peer ids behind a name, which ephemeral members can share. Raises NotPermitted.
+
+        `seen` has the peers that had the name when `remove` was called.
+        """
         members = self._roster.members
         names = self._roster.names
         if holders := {members[each].holder for each in seen if each in members}:
@@ -498,13 +526,12 @@ class Participant:
             self._roster.check_removal(self._own_id, peer_id)
         return found
 
-    async def _gather(self, target: str | None, tickets: list[KnownTicket], force: bool) -> list[Admission]:
-        """Return the admissions beyond the roster that an act has to list. Raises ConnectionError."""
+    async def _collect_admissions(self, target: str | None, tickets: list[KnownTicket], force: bool) -> list[Admission]:
+        """Return further admissions that a removal of `target` and `tickets` must keep. Raises ConnectionError."""
         survey = self._survey
         known = []
-        if any([await survey.may_be_redeemed_elsewhere(each) for each in tickets]) or (
-            target and survey.may_have_admitted(target)
-        ):
+        redeemed_elsewhere = [await survey.may_be_redeemed_elsewhere(each) for each in tickets]
+        if any(redeemed_elsewhere) or (target and survey.may_have_admitted(target)):
             known = await survey.run(target, force=force)
         elif any(map(survey.may_have_runs, tickets)):
             known = await survey.ask_hubs(target)
@@ -523,7 +550,8 @@ class Participant:
         except OSError as error:
             raise OSError(f"{state} while this member runs, but the list is not yet saved: {error}") from error
 
-    async def _enact(self, removals: list[Removal]) -> None:
+    async def _apply_removals(self, removals: list[Removal]) -> None:
+        """Put removals into effect, save them, and send them to the linked members even if saving fails."""
         self._roster.add(removals)
         try:
             await self._save_roster("the change is in force")

@@ -1,4 +1,15 @@
-"""Who is a member, and under which name. It follows from the statements alone, with no socket or clock."""
+"""Derives who is a member, and under which name, from the signed statements.
+
+Admins add and remove members concurrently, and statements arrive in any order, yet all members must agree. The roster
+is therefore a function of the set of statements alone, and uses no network and no clock.
+
+A statement *holds*, or is valid, if its *basis* (the admissions of its author and inviter) is valid, its author had the
+permission, and no removal voids it. A removed admin could backdate admissions, so a removal lists the statements of
+that member or ticket that stay, and voids all others. Ordinary admissions are added incrementally. A removal or a new
+admin can change the validity of earlier statements, so the roster is then rebuilt in order of authority.
+
+`door.py`, `access.py` and `roster_sync.py` add statements. docs/internals/formats/mesh.md specifies the rules.
+"""
 
 from __future__ import annotations
 
@@ -23,15 +34,18 @@ from peercore.mesh.statements import (
 from peercore.signed import FromLaterRelease, fields, id_of
 
 MAX_STATEMENTS = 100_000
-"""Beyond so many no admission is taken. A removal always is."""
+"""Admissions are rejected once the roster has this many statements. Removals are always accepted."""
 MAX_PROOF_LENGTH = 16
-BUCKETS = 32
+BUCKETS = 32  # ids are hashed in ranges, so that members exchange only the ranges that differ
 BUCKET_HASH_BYTES = 8
-_MAX_VOID = 10_000  # whoever has a revoked ticket can sign any number
+_MAX_VOID = 10_000  # a limit is needed, since the owner of a revoked ticket can sign any number of void admissions
+
+# The order in which a rebuild applies statements. No statement can void one that comes before it.
+_FOUNDING, _REMOVAL_BY_FOUNDER, _ADMIN_ADMISSION, _OTHER_REMOVAL, _OTHER_ADMISSION = range(5)
 
 
 def bucket_of(statement_id: bytes) -> int:
-    """Return the number of the range of ids that has this one."""
+    """Return the bucket of a statement, which the leading bits of its id determine."""
     return statement_id[0] * BUCKETS >> 8
 
 
@@ -43,9 +57,10 @@ class Roster:
     mesh_id
         Empty until the node belongs to a mesh.
     statements
-        By id, each after its basis.
+        All valid admissions and removals by id, each after its basis.
     shared
-        Those that every member stores: all but the admissions of members without a folder on which nothing rests.
+        The statements that every member stores. An ephemeral member's admission is among them only if that member is
+        an admin, or another shared statement depends on it.
     notes
         The latest note on each ticket, by its author and the ticket's id. Every member stores these too.
     members
@@ -75,9 +90,9 @@ class Roster:
         self._void: dict[bytes, Admission] = {}  # admissions that a removal has not listed
         self._void_peers: set[str] = set()
         self._removals: dict[str | bytes, list[Removal]] = {}  # by the member or ticket that they end
-        self._digests: dict[bool, bytes] = {}
+        self._digests: dict[bool, bytes] = {}  # the cache of `digest_of`
 
-    # -- questions
+    # -- queries
 
     @property
     def founder(self) -> str:
@@ -99,7 +114,7 @@ class Roster:
         return {**self.shared, **self._notes_by_id} if with_notes else {**self.shared}
 
     def find_stored(self, statement_id: bytes) -> Statement | TicketNote | None:
-        """Return one of `stored`."""
+        """Return the shared statement or the note with this id, if there is one."""
         return self.shared.get(statement_id) or self._notes_by_id.get(statement_id)
 
     def digest_of(self, *, with_notes: bool) -> bytes:
@@ -110,7 +125,7 @@ class Roster:
         return self._digests[with_notes]
 
     def admissions(self) -> list[Admission]:
-        """Return all that hold, also those of members that were removed later."""
+        """Return all valid admissions, including those of members that were removed later."""
         return [each for each in self.statements.values() if isinstance(each, Admission)]
 
     def is_removed(self, peer_id: str) -> bool:
@@ -122,23 +137,23 @@ class Roster:
         return peer_id in self._removals
 
     def guarded_names(self, joiner: str) -> set[str]:
-        """Return the names that may carry rights, and that a joiner therefore gets only from its own ticket."""
+        """Return the names that may carry permissions. A new member gets one only if its ticket has that name."""
         void = (each for each in self._void.values() if each.peer_id != joiner)
         return {each.name for each in (*self.stored(with_notes=True).values(), *void) if each.name is not None}
 
     def is_revoked(self, invitation: KnownTicket) -> bool:
-        """Return whether a ticket or its inviter has been ended."""
+        """Return whether a ticket was revoked, or its inviter was removed."""
         return bool(self._removals_of([invitation.id, invitation.inviter], invitation.is_admin))
 
     def removal_against(self, proof: list[Admission]) -> Removal | None:
         """Return a removal that makes a proof worthless."""
-        voiding = [removal for each in proof for removal in self._voiding(each)]
+        voiding = [removal for each in proof for removal in self._removals_voiding(each)]
         return next(iter(self._removals.get(proof[-1].peer_id, voiding)), None)
 
     def proof_of(self, statement: Statement) -> list[bytes]:
         """Return the records by which anybody who knows the mesh's id can check a statement, which comes last."""
         chain: dict[bytes, Statement] = {}
-        self._collect(statement, chain)
+        self._collect_with_basis(statement, chain)
         return [each.record for each in chain.values()]
 
     def read(self, records: Iterable[bytes]) -> list[Statement | TicketNote]:
@@ -171,31 +186,35 @@ class Roster:
         return proof
 
     def holds(self, statement: Statement | TicketNote) -> bool:
-        """Return whether its author had the right to it, and no removal voids it."""
-        if not statement.basis:
+        """Return whether a statement is valid: its author had the permission, and no removal voids it."""
+        if not statement.basis:  # only the founding statement has none
             return statement.id == self.mesh_id
+
         author = self.statements.get(statement.basis[0])
-        admin = self.statements.get(statement.basis[-1])
+        admin = self.statements.get(statement.basis[-1])  # the inviter for an admission, and otherwise the author
         if not isinstance(author, Admission) or not isinstance(admin, Admission):
             return False
-        if author.peer_id != statement.author or not admin.is_admin or self._voiding(statement):
+        if author.peer_id != statement.author or not admin.is_admin or self._removals_voiding(statement):
             return False
+
         by_founder = admin.id == self.mesh_id
         if isinstance(statement, TicketNote):
             return len(self.notes) < MAX_STATEMENTS or (statement.author, statement.ticket) in self.notes
         if isinstance(statement, Removal):
             target = self.members.get(statement.peer_id or "")
+            # Only the founder removes admins, and nobody removes the founder.
             return target is None or not target.is_admin or (by_founder and target is not admin)
-        invitation = statement.invitation
-        return (
-            invitation is not None
-            and (invitation.mesh_id, invitation.inviter) == (self.mesh_id, admin.peer_id)
-            and (by_founder or not invitation.is_admin)
-            and (author.id == admin.id == self.mesh_id or len(self.proof_of(statement)) <= MAX_PROOF_LENGTH)
-            and len(self.statements) < MAX_STATEMENTS
-        )
 
-    # -- an admin's acts
+        invitation = statement.invitation
+        if invitation is None or invitation.mesh_id != self.mesh_id or invitation.inviter != admin.peer_id:
+            return False
+        if invitation.is_admin and not by_founder:
+            return False
+        depends_only_on_founder = author.id == admin.id == self.mesh_id
+        has_short_proof = depends_only_on_founder or len(self.proof_of(statement)) <= MAX_PROOF_LENGTH
+        return has_short_proof and len(self.statements) < MAX_STATEMENTS
+
+    # -- admin operations
 
     def check_admin(self, peer_id: str, act: str, *, concerns_admin: bool = False) -> Admission:
         """Return the admission of a member that may do `act`. Raises NotPermitted."""
@@ -219,11 +238,11 @@ class Roster:
         return self.check_admin(author, act, concerns_admin=invitation.is_admin)
 
     def tickets_of(self, peer_id: str) -> set[Invitation]:
-        """Return those with which a member has joined."""
+        """Return the invitations with which a member has joined."""
         return {each.invitation for each in self.admissions() if each.peer_id == peer_id and each.invitation}
 
     def tickets_of_runs(self, name: str) -> list[NotedTicket]:
-        """Return the tickets that have given a name to runs without a folder, unless they were revoked."""
+        """Return the tickets that have given this name to ephemeral members, unless they were revoked."""
         notes = (each for each in self.notes.values() if each.name == name and each.generation is not None)
         tickets = (NotedTicket(each.ticket, each.author, each.limit) for each in notes)
         return [each for each in tickets if not self.is_revoked(each)]
@@ -245,9 +264,10 @@ class Roster:
     def sign_end_of_runs(
         self, identity: Identity, tickets: list[NotedTicket], also_known: list[Admission], removed: Collection[str]
     ) -> Removal:
-        """Return the removal of tickets, and of the runs that have had the name on them. Raises NotPermitted.
+        """Return a removal that revokes tickets and voids the ephemeral members that got their name from them.
 
-        Other users of the tickets stay. removed: the runs that get a removal of their own, which lists what they did.
+        Other users of the tickets stay. The peers in `removed` are not voided, because each gets a removal of its own,
+        which keeps the statements that it signed. Raises NotPermitted.
         """
         own = self.check_admin(identity.peer_id, "remove a member")
         ids = {each.id for each in tickets}
@@ -264,9 +284,18 @@ class Roster:
         more: Iterable[Admission],
         voided: Collection[bytes] = (),
     ) -> Removal:
-        # A fleet is listed once, and not at each removal. Another admin's revocation may yet become void.
+        """Sign a removal that keeps all known statements made through the peer or the tickets, except `voided`.
+
+        `own` is the signer's admission, and `more` has admissions that are not in this roster.
+        """
+        # Skip tickets that are revoked already, or each removal would list the whole fleet again. Another admin's
+        # revocation does not count, since it may yet become void.
         reliable = own.peer_id, self.founder
-        ids = {one.id for one in tickets if not any(each.author in reliable for each in self._removals.get(one.id, ()))}
+        ids = set()
+        for ticket in tickets:
+            if not any(removal.author in reliable for removal in self._removals.get(ticket.id, ())):
+                ids.add(ticket.id)
+
         ended = {peer_id, *ids}
         known = (*self.statements.values(), *self.notes.values(), *more)
         kept = {each.id for each in known if not ended.isdisjoint(each.sources)}
@@ -281,13 +310,14 @@ class Roster:
     # -- changes
 
     def add(self, statements: Iterable[Statement | TicketNote]) -> None:
-        """Take in those that hold. An admission must come after its basis."""
+        """Add the valid statements, ignore the others, and notify the watchers. A basis must precede its admission."""
         listed = list(statements)
         notes = [self.on_note(each) for each in listed if isinstance(each, TicketNote)]
         new = [each for each in listed if not isinstance(each, TicketNote) and each.id not in self.statements]
         # These may void earlier statements, and the result must not depend on which came first.
         if any(isinstance(each, Removal) or each.is_admin for each in new):
             return self._rebuild([*self.statements.values(), *self._void.values(), *new], notes)
+
         changed: set[str] = set()
         for each in new:
             if self._take(each) and each.peer_id and self.members.get(each.peer_id) is each:
@@ -296,23 +326,26 @@ class Roster:
             changed |= self._take_note(note)
         assert len(self.members) == len(self.names), "each member has a name"
         if changed:
-            self._tell(changed, is_removal=False)
+            self._notify(changed, is_removal=False)
 
     def forget(self, peer_ids: Collection[str]) -> None:
-        """Drop the admissions of members without a folder that have gone, unless another one rests on them."""
+        """Drop the admissions of ephemeral members that have ended, unless another statement depends on them."""
         needed = dict(self.shared)
         for each in self.statements.values():
             if each.peer_id not in peer_ids:
-                self._collect(each, needed)
+                self._collect_with_basis(each, needed)
         if len(needed) < len(self.statements):
             self._rebuild([*needed.values(), *self._void.values()], [])
 
     def _rebuild(self, statements: Iterable[Statement], new_notes: list[TicketNote]) -> None:
+        """Recompute the roster from scratch, and notify the watchers of the difference."""
+
         def authority(each: Statement) -> int:
-            """No statement can void one that comes before it in this order."""
             if isinstance(each, Removal):
-                return 1 if each.basis[0] == self.mesh_id else 3
-            return 0 if not each.basis else 2 if each.is_admin else 4
+                return _REMOVAL_BY_FOUNDER if each.basis[0] == self.mesh_id else _OTHER_REMOVAL
+            if not each.basis:
+                return _FOUNDING
+            return _ADMIN_ADMISSION if each.is_admin else _OTHER_ADMISSION
 
         ordered = sorted(statements, key=authority)
         before = self.statements
@@ -327,25 +360,28 @@ class Roster:
         for note in notes:
             self._take_note(note)
         assert len(self.members) == len(self.names), "each member has a name"
-        assert all(one in self.statements for one, each in before.items() if authority(each) == 1), (
+        assert all(one in self.statements for one, each in before.items() if authority(each) == _REMOVAL_BY_FOUNDER), (
             "nothing voids a removal by the founder"
         )
+
         changed = {peer_id for peer_id, _ in names.items() ^ self.names.items()} | (self._void_peers - void)
         changed |= {peer_id for peer_id, each in self.members.items() if members.get(peer_id) is not each}
         if changed or self.statements.keys() != before.keys():
-            self._tell(
-                changed, any(isinstance(self.statements[one], Removal) for one in self.statements.keys() - before)
-            )
+            added = self.statements.keys() - before
+            has_new_removal = any(isinstance(self.statements[one], Removal) for one in added)
+            self._notify(changed, has_new_removal)
 
     def _take(self, statement: Statement) -> bool:
+        """Add one statement without assigning a name. Return whether it was new and valid."""
         if statement.id in self.statements:
             return False
         if not self.holds(statement):
-            is_void = self._voiding(statement) or not self._void.keys().isdisjoint(statement.basis)
+            is_void = self._removals_voiding(statement) or not self._void.keys().isdisjoint(statement.basis)
             if is_void and isinstance(statement, Admission) and len(self._void) < _MAX_VOID:
                 self._void[statement.id] = statement
                 self._void_peers.add(statement.peer_id)
             return False
+
         self.statements[statement.id] = statement
         if isinstance(statement, Removal):
             # `_rebuild` takes a removal before the admissions that it may end, so nobody has to be taken out here.
@@ -353,22 +389,28 @@ class Roster:
             for ended in filter(None, (statement.peer_id, *statement.tickets)):
                 self._removals.setdefault(ended, []).append(statement)
         elif other := self.members.get(peer_id := statement.peer_id):
+            # One key was admitted twice, for example by two hubs. All members must choose the same admission.
             both = statement, other
             self.members[peer_id] = min(both, key=lambda each: (not each.is_admin, old_rank_of(each, self.founder)))
         elif not self.is_banned(peer_id):
             self.members[peer_id] = statement
+
         if isinstance(statement, Admission) and self.members.get(statement.peer_id) is statement:
-            (self.without_folder.discard if statement.is_lasting else self.without_folder.add)(statement.peer_id)
+            if statement.is_lasting:
+                self.without_folder.discard(statement.peer_id)
+            else:
+                self.without_folder.add(statement.peer_id)
         if isinstance(statement, Removal) or statement.is_lasting or statement.is_admin:
-            self._collect(statement, self.shared)
+            self._collect_with_basis(statement, self.shared)
             self._digests = {}
         return True
 
     def _take_note(self, note: TicketNote) -> set[str]:
-        """Return whose names have changed."""
+        """Keep a note if it is valid and the latest on its ticket. Return the peers whose names have changed."""
         key = note.author, note.ticket
         known = self.notes.get(key)
-        if (known and (known.count, known.id) >= (note.count, note.id)) or not self.holds(note):
+        is_outdated = known and (known.count, known.id) >= (note.count, note.id)
+        if is_outdated or not self.holds(note):
             return set()
         if known:
             del self._notes_by_id[known.id]
@@ -385,23 +427,25 @@ class Roster:
         for admission in self.members.values():
             self.naming.add_member(admission)
 
-    def _voiding(self, statement: Statement | TicketNote) -> list[Removal]:
+    def _removals_voiding(self, statement: Statement | TicketNote) -> list[Removal]:
+        """Return the removals that end a statement's author, inviter or ticket, and do not keep the statement."""
         if not self._removals or self._removals.keys().isdisjoint(statement.sources):
             return []
         concerns_admin = not isinstance(statement, Admission) or statement.is_admin
         return [each for each in self._removals_of(statement.sources, concerns_admin) if statement.id not in each.kept]
 
     def _removals_of(self, sources: Iterable[str | bytes], concerns_admin: bool) -> list[Removal]:
+        """Return the removals of these peers and tickets. With `concerns_admin`, only the founder's count."""
         removals = [each for source in sources for each in self._removals.get(source, ())]
         return [each for each in removals if each.basis[0] == self.mesh_id or not concerns_admin]
 
-    def _collect(self, statement: Statement, into: dict[bytes, Statement]) -> None:
+    def _collect_with_basis(self, statement: Statement, into: dict[bytes, Statement]) -> None:
         if statement.id not in into:
             for each in statement.basis:
-                self._collect(self.statements[each], into)
+                self._collect_with_basis(self.statements[each], into)
             into[statement.id] = statement
 
-    def _tell(self, changed: set[str], is_removal: bool) -> None:
+    def _notify(self, changed: set[str], is_removal: bool) -> None:
         for watcher in list(self.watchers):
             watcher(changed, is_removal)
 

@@ -1,12 +1,16 @@
-"""Keeps a roster equal to those of the linked members, and to the folder.
+"""Replicates the roster between linked members, and between memory and the state directory.
 
-Peer      In `_told`          It leaves when
---------  ------------------  --------------
+A member misses statements while it is offline or partitioned. Linked members therefore compare digests of their rosters
+and exchange what differs (anti-entropy). A tick each second also saves new statements, and loads those that CLI
+commands have written to the same directory. Each `Participant` has one `RosterSync`, which tracks each peer's state:
+
+State     In `_synced`        The state ends when
+--------  ------------------  -------------------
 unlinked  absent              a link opens
 unknown   empty               a comparison begins: at once, and at each tick after a failure
-telling   also in `_telling`  it has all of the present roster, or a request fails
-in step   the present digest  the roster changes, or `compare_again` makes it unknown
-stale     an earlier digest   a comparison begins: at once after a removal, and else within two ticks
+syncing   also in `_syncing`  the peer has all of the current roster, or a request fails
+in sync   the current digest  the roster changes, or `compare_again` makes the peer unknown
+stale     an earlier digest   a comparison begins: at once after a removal, and otherwise within two ticks
 
 A link that closes makes the peer unlinked from any state, because it may return with a restored folder.
 """
@@ -34,7 +38,7 @@ from peercore.signed import FromLaterRelease, fields, id_of
 
 _COMPARE_ALL = "peercore.mesh.1.compare"
 _COMPARE_BUCKETS = "peercore.mesh.2.compare"
-"""The notes on tickets take part only in the second. 0.7.0 would drop a whole batch that has one."""
+"""Only this comparison includes notes. 0.7.0 uses `_COMPARE_ALL`, and would drop a whole batch that has a note."""
 _EXCHANGE = "peercore.mesh.1.exchange"
 _BATCH = 128  # statements; checking them holds up the loop for about 40 ms
 _TICK_S = 1.0
@@ -46,9 +50,9 @@ class RosterSync(Protocol):
     Attributes
     ----------
     has_compared
-        Set once this roster has all that some other node had.
+        An event that is set after the first complete exchange with any node.
     has_been_in_step
-        The same, but this member's own commands do not count, nor for a command its own member.
+        Whether there was such an exchange with another member. One between a member and its delegate does not count.
     """
 
     def __init__(self, node: Node, roster: Roster, folder: Folder, member_list: MemberList) -> None:
@@ -56,12 +60,13 @@ class RosterSync(Protocol):
         self._roster = roster
         self._folder = folder
         self._member_list = member_list
-        self._stored: set[bytes] = set()
+        self._stored: set[bytes] = set()  # the ids of the statements that are on disk
         self._checked = CheckedRows(folder, "checked_statements")
-        self._stored_digest = self._digest_at_tick = b""
-        self._told: dict[str, bytes] = {}  # by linked peer: the digest of a roster of which it has all
-        self._telling: dict[str, asyncio.Task[None]] = {}
-        self._lack_notes: set[str] = set()  # linked peers that were compared without them
+        self._stored_digest = b""
+        self._digest_at_tick = b""
+        self._synced: dict[str, bytes] = {}  # linked peer -> our digest when it last had all our statements
+        self._syncing: dict[str, asyncio.Task[None]] = {}
+        self._lack_notes: set[str] = set()  # linked peers whose last comparison left out the notes
         self.has_been_in_step = False
         self._throttle = LogThrottle(1, 60.0)
         roster.watchers.append(self._on_change)
@@ -71,7 +76,7 @@ class RosterSync(Protocol):
         self.claim(_EXCHANGE, self._on_exchange)
 
     async def load(self, proof: Sequence[Admission] = ()) -> None:
-        """Take in what is new in the folder; at the start together with this member's proof. Raises OSError."""
+        """Add the folder's new statements to the roster. Only the start passes `proof`. Raises OSError."""
         if proof:
             await self._checked.load()
         news = await self._folder.news()
@@ -83,12 +88,16 @@ class RosterSync(Protocol):
             raise self._folder.unusable(f"a statement is damaged: {error}") from None
         self._stored.update(each.id for each in statements)
         roster.add([*proof, *statements])
+
+        # Sign a note for each name that `invite` has reserved, so that the other admins learn of it.
         if own := roster.members.get(identity.peer_id):
             unnoted = [each for each in news.names if (own.peer_id, each[0]) not in roster.notes]
             roster.add([TicketNote.sign(identity, own.id, *each) for each in unnoted])
 
     def _read_row(self, stored_id: bytes, record: bytes) -> Statement | TicketNote | None:
-        if not (was_checked := self._checked.has(stored_id + record)) and id_of(record) != stored_id:
+        """Parse a stored statement, verifying it unless that was done before. Return None for an unknown format."""
+        was_checked = self._checked.has(stored_id + record)
+        if not was_checked and id_of(record) != stored_id:
             raise ValueError("it does not match its id")
         try:
             return self._roster.find_stored(stored_id) or read_statement(record, stored_id if was_checked else b"")
@@ -106,36 +115,39 @@ class RosterSync(Protocol):
 
     async def compare_again(self) -> None:
         """Fetch what the linked members have, from those that respond within a moment."""
-        self._told = dict.fromkeys(self._told, b"")
-        self._tell(self._told)
+        self._synced = dict.fromkeys(self._synced, b"")
+        self._start_sync(self._synced)
         await self.settle(_TICK_S)
 
     async def settle(self, timeout: float) -> None:
         """Wait for the comparisons that are under way."""
-        if self._telling:
-            await asyncio.wait(self._telling.values(), timeout=timeout)
+        if self._syncing:
+            await asyncio.wait(self._syncing.values(), timeout=timeout)
 
     async def spread(self, timeout: float) -> bool:
-        """Tell all linked members. Return when the first has the roster, or False if none has in time."""
+        """Sync with all linked peers. Return True once one has the whole roster, or False if none does in time."""
         loop = asyncio.get_running_loop()
         end = loop.time() + timeout
-        self._tell(self._told)
-        while self._roster.digest not in self._told.values():
-            if not self._telling or loop.time() >= end:
+        self._start_sync(self._synced)
+        while self._roster.digest not in self._synced.values():
+            if not self._syncing or loop.time() >= end:
                 return False
-            await asyncio.wait(self._telling.values(), timeout=end - loop.time(), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(self._syncing.values(), timeout=end - loop.time(), return_when=asyncio.FIRST_COMPLETED)
         return True
 
     def on_start(self) -> None:
         """Begin to follow the folder, to which commands write too."""
         self.has_compared = asyncio.Event()
-        self._told, self._telling, self._lack_notes, self.has_been_in_step = {}, {}, set(), False
+        self._synced = {}
+        self._syncing = {}
+        self._lack_notes = set()
+        self.has_been_in_step = False
         self.every(_TICK_S, self._tick)
         self.spawn(self._save_checked())
 
     async def __aexit__(self, *exception: object) -> None:
         await super().__aexit__(*exception)
-        await self._follow_folder()
+        await self._sync_with_folder()
         await self._save_checked()
 
     async def _save_checked(self) -> None:
@@ -143,33 +155,33 @@ class RosterSync(Protocol):
         await self._checked.save(each.id + each.record for each in stored)
 
     def on_link(self, peer_id: str, up: bool) -> None:
-        """Either side may have been away."""
+        """Compare on each new link, since either side may have missed statements."""
         if up:
-            self._told[peer_id] = b""
-            self._tell([peer_id])
+            self._synced[peer_id] = b""
+            self._start_sync([peer_id])
         else:
-            self._told.pop(peer_id, None)
+            self._synced.pop(peer_id, None)
             self._lack_notes.discard(peer_id)
 
     def _on_entry(self, entry: Entry) -> None:
-        """A link opens before the record arrives that says what the peer understands."""
+        """Compare again once a peer's record shows that it understands notes. The link opens before that arrives."""
         if self.running and entry.peer_id in self._lack_notes and self._member_list.understands(entry.peer_id, NOTES):
-            self._told[entry.peer_id] = b""
-            self._tell([entry.peer_id])
+            self._synced[entry.peer_id] = b""
+            self._start_sync([entry.peer_id])
 
     def _on_change(self, changed: set[str], is_removal: bool) -> None:
         # A removal waits for no tick, since the removed member keeps its access wherever it is not known yet.
         if is_removal and self.running:
-            self._tell(self._told)
-            self.spawn(self._follow_folder())
+            self._start_sync(self._synced)
+            self.spawn(self._sync_with_folder())
 
     async def _tick(self) -> None:
         # An admission waits for a whole tick, by when the newcomer's record has usually taken it everywhere.
-        self._tell([peer_id for peer_id, digest in self._told.items() if digest != self._digest_at_tick])
+        self._start_sync([peer_id for peer_id, digest in self._synced.items() if digest != self._digest_at_tick])
         self._digest_at_tick = self._roster.digest
-        await self._follow_folder()
+        await self._sync_with_folder()
 
-    async def _follow_folder(self) -> None:
+    async def _sync_with_folder(self) -> None:
         try:
             await self.load()
             await self.save()
@@ -177,31 +189,40 @@ class RosterSync(Protocol):
             if self._throttle.admit() is not None:
                 logger.error("The member list is not saved, because %s", error)
 
-    def _tell(self, peer_ids: Iterable[str]) -> None:
+    def _start_sync(self, peer_ids: Iterable[str]) -> None:
         for peer_id in peer_ids:
-            if peer_id not in self._telling and self._told[peer_id] != self._roster.digest:
-                self._telling[peer_id] = self.spawn(self._keep_telling(peer_id))
+            if peer_id not in self._syncing and self._synced[peer_id] != self._roster.digest:
+                self._syncing[peer_id] = self.spawn(self._sync_until_current(peer_id))
 
-    async def _keep_telling(self, peer_id: str) -> None:
+    async def _sync_until_current(self, peer_id: str) -> None:
+        """Reconcile with a peer until it has the current roster, its link closes, or a request fails."""
         try:
             with suppress(NodeError, OSError, asyncio.TimeoutError):  # the next tick tries again
-                while self._told.get(peer_id) not in (None, digest := self._roster.digest):
+                while self._synced.get(peer_id) not in (None, digest := self._roster.digest):
                     with_notes = await self.reconcile(peer_id)
-                    if peer_id in self._told and with_notes == self._member_list.understands(peer_id, NOTES):
-                        (self._lack_notes.discard if with_notes else self._lack_notes.add)(peer_id)
+                    # If the peer's record has changed what it understands meanwhile, another round is needed.
+                    if peer_id in self._synced and with_notes == self._member_list.understands(peer_id, NOTES):
+                        if with_notes:
+                            self._lack_notes.discard(peer_id)
+                        else:
+                            self._lack_notes.add(peer_id)
                         # This digest is from before the exchange, so any change meanwhile causes another.
-                        self._told[peer_id] = digest
+                        self._synced[peer_id] = digest
         except ValueError:
             self._member_list.lower_score(peer_id)
         finally:
-            del self._telling[peer_id]
+            del self._syncing[peer_id]
 
     async def reconcile(self, peer_id: str) -> bool:
         """Compare with a peer once, and return whether that covered the notes. Raises as a request does."""
         with_notes = self._member_list.understands(peer_id, NOTES)
-        request = _COMPARE_BUCKETS if with_notes else _COMPARE_ALL, self._roster.digest_of(with_notes=with_notes)
-        if (response := await self.node.request(peer_id, *request, priority="critical")) is not None:
-            buckets, theirs = fields(response if with_notes else [list(range(BUCKETS)), response], [int], [bytes])
+        message_type = _COMPARE_BUCKETS if with_notes else _COMPARE_ALL
+        digest = self._roster.digest_of(with_notes=with_notes)
+        response = await self.node.request(peer_id, message_type, digest, priority="critical")
+        if response is not None:  # the digests differ
+            if not with_notes:  # the response has the ids of all buckets
+                response = [list(range(BUCKETS)), response]
+            buckets, theirs = fields(response, [int], [bytes])
             known = set(theirs)
             own = self._stored_in(buckets, with_notes=with_notes)
             # Both lists keep their rosters' order, so that no batch comes before the one with its basis.
@@ -210,6 +231,7 @@ class RosterSync(Protocol):
             for start in range(0, max(len(offered), len(wanted)), _BATCH):
                 batch = [offered[start : start + _BATCH], wanted[start : start + _BATCH]]
                 self._take(await self.node.request(peer_id, _EXCHANGE, batch, priority="critical"))
+
         self.has_compared.set()
         other = self._member_list.acting(peer_id)
         self.has_been_in_step |= other is not None and other.peer_id != self._folder.identity.peer_id
@@ -220,13 +242,17 @@ class RosterSync(Protocol):
         return None if is_equal else list(self._roster.stored(with_notes=False))
 
     def _on_compare_buckets(self, message: Message) -> list[Any] | None:
-        """Every link compares after every change, so whole lists would make a join cost the square of the members."""
+        """Return the buckets that differ and this member's ids in them, or None if the digests are equal.
+
+        Every link compares after every change. With whole lists, the cost of a join would be quadratic in the members.
+        """
         own = self._roster.digest
         theirs = message.payload if type(message.payload) is bytes else b""
         if own == theirs:
-            if self._told.get(message.sender):  # this saves the comparison in the other direction
-                self._told[message.sender] = own
+            if self._synced.get(message.sender):  # this saves the comparison in the other direction
+                self._synced[message.sender] = own
             return None
+
         spans = (slice(at, at + BUCKET_HASH_BYTES) for at in range(0, len(own), BUCKET_HASH_BYTES))
         buckets = [number for number, span in enumerate(spans) if own[span] != theirs[span]]
         return [buckets, list(self._stored_in(buckets, with_notes=True))]
@@ -238,6 +264,7 @@ class RosterSync(Protocol):
         }
 
     def _on_exchange(self, message: Message) -> list[bytes]:
+        """Add the statements that a peer offers, and return those that it asks for."""
         try:
             offered, wanted = fields(message.payload, list, [bytes])
             # This comes first, since an offered note may replace one that its author has yet to see.
@@ -249,6 +276,7 @@ class RosterSync(Protocol):
         return [each.record for each in found if each]
 
     def _take(self, records: Any) -> None:
+        """Add a batch from a peer. If a record is malformed, add the others and then raise ValueError."""
         statements, errors = self._roster.read_leniently(fields([records], [bytes])[0][:_BATCH])
         self._roster.add(statements)
         if errors:

@@ -1,6 +1,8 @@
 """The first phase of a graceful shutdown: letting the application's code finish.
 
-Running tasks, calls and handlers may use any part of the mesh, so they must end before the parts stop.
+Running tasks, calls and handlers may use any part of the mesh, so they must end before the parts stop. `Mesh.stop` runs
+a `Shutdown`, which takes the node's gate (`node/gate.py`) through its last stages. Each part describes its running
+handlers and their default grace period as a `HandlerKind`.
 """
 
 from __future__ import annotations
@@ -60,6 +62,10 @@ class Shutdown:
             await asyncio.wait(cancelled, timeout=_CLEAN_UP_S)
 
     async def _let_finish(self, kinds: list[HandlerKind]) -> None:
+        """Wait for running jobs first, and then for all other handlers.
+
+        Without `grace`, agents accept calls until the jobs have ended. With it, they start to drain at once.
+        """
         await self.tasks.begin_stop()
         self.gate.enter(Stage.DRAINING)
         deadline = None

@@ -1,7 +1,12 @@
 """The signed statements that decide who is a member (docs/internals/formats/mesh.md).
 
-Reading one checks all that needs no other statement, and raises ValueError. The roster checks the rest. With
-`was_checked`, or a `checked_id`, the same bytes have been read before, and their signatures are not verified again.
+Any member must be able to verify a membership without asking a server. So an admin signs an `Invitation`, the new
+member embeds that in its `Application`, and the admitting member embeds that in an `Admission`. A `Removal` ends a
+member or a ticket, and a `TicketNote` counts a ticket's uses. In each class, `record` is the signed bytes, `id` is
+their hash, and `author` is the signer's peer id.
+
+Each `read` checks all that needs no other statement, and raises ValueError. `roster.py` checks the rest. With
+`was_checked` or a `checked_id`, the same bytes have been read before, and their signatures are not verified again.
 """
 
 from __future__ import annotations
@@ -18,18 +23,21 @@ from peercore.mesh.names import check_name, with_peer_id
 from peercore.signed import Format, FromLaterRelease, id_of
 
 MAX_WORK = 32
-RECENT_USERS = 16
+RECENT_USERS = 16  # how many of a ticket's latest users a note lists
 _MAX_ADMISSION_BYTES = 4096
 _MAX_NOTE_BYTES = 8192
-_USER_DIGITS = 16
+_USER_DIGITS = 16  # how much of each user's peer id it lists
 _NONE = type(None)
 
+# Each format has a name, a version and the types of its fields. Older records lack the last `appended` fields.
 _FOUNDING = Format("mesh founding", 1, (bytes, str))
 _INVITATION = Format("mesh invitation", 1, (bytes, bytes, bytes, (str, _NONE), bool, (int, _NONE), int, int))
 _APPLICATION = Format("mesh application", 1, (bytes, bytes, str, bool, int))
 _ADMISSION = Format("mesh admission", 1, (bytes, bytes, str, int, int), appended=1)
 _REMOVAL = Format("mesh removal", 1, (bytes, (str, _NONE), [bytes], [bytes], (str, _NONE), int), appended=2)
 _NOTE = Format("mesh ticket note", 1, (bytes, bytes, (str, _NONE), (int, _NONE), int, [str], (int, _NONE), int))
+
+# The first byte of a stored or transmitted statement.
 _FOUNDING_TAG = b"F"
 _ADMISSION_TAG = b"A"
 _REMOVAL_TAG = b"R"
@@ -49,11 +57,11 @@ class Invitation(NamedTuple):
     is_admin: bool
     uses: int | None
     expires_ms: int
-    work: int
+    work: int  # the bits of proof of work that a new member must compute
 
     @classmethod
     def sign(cls, identity: Identity, *terms: object) -> Invitation:
-        """Return a new one. `terms` are the fields from `mesh_id` on."""
+        """Sign an invitation. `terms` are the fields from `mesh_id` on."""
         return cls.read(_INVITATION.sign(identity, *terms))
 
     @classmethod
@@ -85,7 +93,7 @@ class Invitation(NamedTuple):
 
 
 class Application(NamedTuple):
-    """A request to join, by one who has shown the ticket's secret and its work."""
+    """A request to join. It proves that its signer has the ticket's secret and has done the proof of work."""
 
     record: bytes
     peer_id: str
@@ -98,7 +106,7 @@ class Application(NamedTuple):
     def sign(
         cls, identity: Identity, invitation: Invitation, secret: Identity, name: str, is_lasting: bool, nonce: int
     ) -> Application:
-        """Return a new one."""
+        """Sign a request to join. `secret` is the ticket's key, and `nonce` comes from `Invitation.find_work`."""
         claim = secret.sign(invitation.claim_for(identity.public_key))
         return cls.read(_APPLICATION.sign(identity, invitation.record, claim, name, is_lasting, nonce))
 
@@ -115,7 +123,7 @@ class Application(NamedTuple):
 
 
 class Admission(NamedTuple):
-    """A key is a member under a name. The founder's has no invitation, and its id is that of the mesh."""
+    """States that a key is a member under a name. The founder's has no invitation, and its id is the mesh's id."""
 
     id: bytes
     record: bytes
@@ -141,12 +149,12 @@ class Admission(NamedTuple):
 
     @property
     def holder(self) -> str | bytes:
-        """Whom the name belongs to: the member, or the named ticket with which runs without a folder come."""
+        """The owner of the name: the member's peer id, or the ticket's id if its ephemeral members share the name."""
         return self.invitation.id if self.invitation and self.is_on_ticket and not self.is_lasting else self.peer_id
 
     @property
     def sources(self) -> tuple[str | bytes, ...]:
-        """The members and the ticket through which it came about."""
+        """The author, the inviter and the ticket. A removal of any of them can void this admission."""
         return (self.author, self.invitation.inviter, self.invitation.id) if self.invitation else ()
 
     @classmethod
@@ -158,7 +166,7 @@ class Admission(NamedTuple):
     def sign(
         cls, identity: Identity, own: Admission, application: Application, name: str, serial: int, generation: int = 0
     ) -> Admission:
-        """Return a new one."""
+        """Admit an applicant under `name`. `own` is the signer's admission."""
         content = own.id, application.record, name, serial, generation
         return cls.read(_ADMISSION_TAG + _ADMISSION.sign(identity, *content))
 
@@ -171,6 +179,7 @@ class Admission(NamedTuple):
         if record[:1] == _FOUNDING_TAG:
             founder, public_key, (_, name) = _FOUNDING.open(record[1:], was_checked)
             return cls(id_of(record), record, founder, (), founder, public_key, check_name(name))
+
         author, _, (own, applied, name, serial, generation) = _ADMISSION.open(record[1:], was_checked)
         joiner = Application.read(applied, was_checked)
         invitation = joiner.invitation
@@ -194,7 +203,7 @@ class Removal(NamedTuple):
     peer_id: str | None
     tickets: tuple[bytes, ...]
     kept: frozenset[bytes]
-    name: str | None  # that the member had; None also if 0.7.0 has signed it
+    name: str | None  # the removed member's name; None for a revocation, or if 0.7.0 signed it
     serial: int  # as `Admission.serial`
 
     @property
@@ -213,7 +222,7 @@ class Removal(NamedTuple):
         name: str | None = None,
         serial: int = 0,
     ) -> Removal:
-        """Return a new one."""
+        """Sign a removal. `own` is the signer's admission."""
         return cls.read(_REMOVAL_TAG + _REMOVAL.sign(identity, own.id, peer_id, tickets, kept, name, serial))
 
     @classmethod
@@ -226,7 +235,10 @@ class Removal(NamedTuple):
 
 @dataclass(slots=True)  # a frozen one takes several times as long to make, and a start reads thousands
 class TicketNote:
-    """What an admin tells the others of one of its tickets. A note with a higher count replaces it."""
+    """An inviter's summary of one ticket. A note with a higher count replaces it.
+
+    It reserves the ticket's name, and counts the ephemeral users, whose admissions are not stored.
+    """
 
     id: bytes
     record: bytes
@@ -235,9 +247,9 @@ class TicketNote:
     ticket: bytes
     name: str | None
     limit: int | None  # the ticket's uses, once it has users here
-    count: int  # of the joiners whose admissions no member stores
+    count: int  # how many ephemeral members have used the ticket
     users: list[str]  # the last of them, as `user_of` gives them
-    generation: int | None  # these two are of the last that had the ticket's name, if any has
+    generation: int | None  # this and `serial` come from the last admission with the ticket's name, if any
     serial: int
 
     @property
@@ -257,9 +269,11 @@ class TicketNote:
     def with_users(
         self, identity: Identity, limit: int | None, users: list[str], claim: tuple[int | None, int] | None
     ) -> TicketNote:
-        """Return the note that follows this one. claim: a new generation and serial."""
-        tally = limit, self.count + len(users), [*self.users, *users][-RECENT_USERS:]
-        content = self.basis[0], self.ticket, self.name, *tally, *(claim or (self.generation, self.serial))
+        """Sign the next note, which also counts `users`. `claim` replaces the generation and the serial."""
+        count = self.count + len(users)
+        recent_users = [*self.users, *users][-RECENT_USERS:]
+        generation, serial = claim or (self.generation, self.serial)
+        content = self.basis[0], self.ticket, self.name, limit, count, recent_users, generation, serial
         return self.read(_NOTE_TAG + _NOTE.sign(identity, *content))
 
     @classmethod
@@ -287,7 +301,7 @@ class NotedTicket(NamedTuple):
 
 KnownTicket = Invitation | NotedTicket
 Statement = Admission | Removal
-"""What 0.7.0 knows too."""
+"""The statements that change who is a member. Unlike notes, 0.7.0 understands them too."""
 _READERS: dict[bytes, type[Statement | TicketNote]] = {
     _FOUNDING_TAG: Admission,
     _ADMISSION_TAG: Admission,

@@ -1,4 +1,10 @@
-"""Before an act that voids the admissions which its author does not know, the author asks the others for theirs."""
+"""Collects admissions from other members before an admin removes a member or revokes a ticket.
+
+A removal lists the admissions made through that member or ticket that stay valid, and voids all others. An admin with
+an outdated roster would thus expel legitimate members by accident. `Participant` therefore first runs a *survey*: it
+syncs its roster with the admins, hubs and linked members, and asks them for the admissions of ephemeral members, which
+`roster_sync.py` does not replicate. The `may_` methods tell it whether a survey is needed.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +32,9 @@ _OTHERS_S = 10.0
 """How long to wait for the first member, and after that for the other living ones."""
 _POLL_S = 0.02
 _RETRY_S = 1.0
-_ANY_MEMBERS = 3
+_ANY_MEMBERS = 3  # how many ordinary members are asked if no admin, hub or linked member is live
 _MAX_ADMISSIONS = 5000  # about 4 MB
-_BATCH = 64  # admissions that are checked without a pause
+_BATCH = 64  # how many admissions are verified before yielding to the event loop
 
 
 class Survey(Protocol):
@@ -55,31 +61,40 @@ class Survey(Protocol):
         if self._roster.is_revoked(invitation):
             return False
         if invitation.uses is None:
-            # Who has not been seen running may be a hub.
+            if invitation.inviter != own_id:
+                return True
+            # Any hub redeems a fleet ticket, and a member whose record is unknown may be a hub.
             others = (each for each in self._members.values() if each.peer_id != own_id)
             may_admit = (each.is_hub or not self._membership.get(each.peer_id) for each in others)
-            return invitation.inviter != own_id or any(may_admit) or any(hub for _, hub in await self._stored())
+            return any(may_admit) or any(is_hub for _, is_hub in await self._stored_visitors())
+
+        # Only its inviter redeems a counted ticket.
         users = {each.peer_id for each in self._roster.admissions() if invitation.id in each.sources}
         return invitation.inviter != own_id and len(users) < invitation.uses
 
     def may_have_runs(self, invitation: KnownTicket) -> bool:
-        """Return whether members without a folder may have come with a ticket, whose mail a hub may still hold."""
+        """Return whether ephemeral members may have used a ticket. A hub may still hold their mail."""
         note = self._roster.notes.get((invitation.inviter, invitation.id))
         return not self._roster.is_revoked(invitation) and (invitation.uses is None or bool(note and note.count))
 
     async def own_admissions(self) -> list[Admission]:
-        """Return the admissions that this member knows, and that the comparison of lists leaves out."""
+        """Return the admissions of ephemeral members that this member has in memory or on disk."""
         known = [each for each in self._roster.admissions() if each.id not in self._roster.shared]
-        stored = (each for proof, _ in await self._stored() for each in proof if each.id not in self._roster.statements)
+        stored = (
+            each
+            for proof, _ in await self._stored_visitors()
+            for each in proof
+            if each.id not in self._roster.statements
+        )
         return [*{each.id: each for each in stored}.values(), *known]
 
-    async def _stored(self) -> list[tuple[list[Admission], bool]]:
+    async def _stored_visitors(self) -> list[tuple[list[Admission], bool]]:
         with suppress(OSError):  # a removal must work on a bad disk too
             return list((await stored_visitors(self._folder)).values())
         return []
 
     async def ask_hubs(self, target: str | None) -> list[Admission]:
-        """Return the further admissions that the living hubs know, for an act that needs no current list."""
+        """Return the ephemeral admissions that the live hubs know. Unlike `run`, this succeeds if none responds."""
         hubs = [each.peer_id for each in self._members.values() if each.is_hub and each.is_living]
         asking = [self.spawn(self._ask(each, is_trusted=each != target)) for each in hubs if each != self.node.peer_id]
         try:
@@ -90,9 +105,10 @@ class Survey(Protocol):
                 task.cancel()
 
     async def run(self, target: str | None, *, force: bool) -> list[Admission]:
-        """Bring the roster up to date, and return the further admissions that the others know.
+        """Bring the roster up to date, and return the ephemeral admissions that the other members know.
 
-        `target` is about to be removed, so it gets no say beyond the lists. Raises ConnectionError.
+        `target` is about to be removed, so its roster is synced, but it is not trusted to add ephemeral admissions.
+        Raises ConnectionError if no other member was reached since the start, unless `force` is set.
         """
         asking: dict[str, asyncio.Task[list[Admission]]] = {}
         end = clock.monotonic() + (_OTHERS_S if force else _FIRST_S)
@@ -101,9 +117,10 @@ class Survey(Protocol):
             while self.running and clock.monotonic() < end:
                 for peer_id in self._worth_asking() - asking.keys():
                     asking[peer_id] = self.spawn(self._ask(peer_id, is_trusted=peer_id != target))
-                if not is_reached and any(task.done() and self._is_other(each) for each, task in asking.items()):
+                if not is_reached and any(task.done() and self._is_other_member(each) for each, task in asking.items()):
                     end = min(end, clock.monotonic() + _OTHERS_S)
                     is_reached = True
+
                 is_awaited = any(not task.done() and self._is_living(each) for each, task in asking.items())
                 if not is_awaited and (is_reached or force or not self._may_reach_anybody()):
                     break
@@ -112,16 +129,17 @@ class Survey(Protocol):
         finally:
             for task in asking.values():
                 task.cancel()
+
         if not (is_reached or force or self._sync.has_been_in_step):
             raise ConnectionError(
                 "this member has reached no other since its start, so its list may be out of date, and whoever has "
                 "joined meanwhile through that member or ticket would be thrown out. Try again when another member "
                 "can be reached, or go on regardless with force=True (--force)"
             )
-        # Those that were reached may be just as far behind.
-        others = (
-            each for each in self._members.values() if self._is_other(each.peer_id) and each.peer_id not in reached
-        )
+
+        # Warn of unreached members that may have admitted somebody, since those that responded may be outdated too.
+        unreached = (each for each in self._members.values() if each.peer_id not in reached)
+        others = (each for each in unreached if self._is_other_member(each.peer_id))
         missed = [each.name for each in others if (each.is_hub or each.peer_id == target) and each.status != "left"]
         if missed or not is_reached:
             who = f"Not reached: {', '.join(missed)}" if is_reached else "No other member was reached"
@@ -129,28 +147,31 @@ class Survey(Protocol):
         return [each for found in reached.values() for each in found]
 
     def _worth_asking(self) -> set[str]:
+        """Return the live admins, hubs and linked members, or a few other live members if there are none."""
         living = [each.peer_id for each in self._membership.all() if each.is_living]
         members = [each for peer_id in living if (each := self._members.get(peer_id))]
         linked = self.node.links
         best = {each.peer_id for each in members if each.is_admin or each.is_hub or each.peer_id in linked}
-        if not any(map(self._is_other, best)):
-            best.update(sorted(each.peer_id for each in members if self._is_other(each.peer_id))[:_ANY_MEMBERS])
+        if not any(map(self._is_other_member, best)):
+            best.update(sorted(each.peer_id for each in members if self._is_other_member(each.peer_id))[:_ANY_MEMBERS])
         return best
 
-    def _is_other(self, peer_id: str) -> bool:
-        """A command asks its own running member too, but that knows no more than the folder."""
+    def _is_other_member(self, peer_id: str) -> bool:
+        """Return False for a delegate's own member, which is asked too, but shares the same state directory."""
         return peer_id != self._members.own.peer_id
 
     def _is_living(self, peer_id: str) -> bool:
         return (entry := self._membership.get(peer_id)) is not None and entry.is_living
 
     def _may_reach_anybody(self) -> bool:
+        """Return whether any other member's process may still be running."""
         entries = (
-            self._membership.get(each.peer_id) for each in self._members.values() if self._is_other(each.peer_id)
+            self._membership.get(each.peer_id) for each in self._members.values() if self._is_other_member(each.peer_id)
         )
         return any(entry is None or not entry.is_gone for entry in entries)
 
     async def _ask(self, peer_id: str, *, is_trusted: bool) -> list[Admission]:
+        """Sync with one member and return its ephemeral admissions. This retries until it is cancelled."""
         while True:
             with suppress(NodeError, OSError, ValueError, asyncio.TimeoutError):
                 await self._sync.reconcile(peer_id)
@@ -159,10 +180,10 @@ class Survey(Protocol):
                 response = await self.node.request(peer_id, _SURVEY, None, timeout=_FIRST_S)
                 was_in_step, records = fields(response, bool, [bytes])
                 self._sync.has_been_in_step |= was_in_step
-                return await self._read(records[:_MAX_ADMISSIONS])
+                return await self._read_ephemeral_admissions(records[:_MAX_ADMISSIONS])
             await asyncio.sleep(_RETRY_S)
 
-    async def _read(self, records: list[bytes]) -> list[Admission]:
+    async def _read_ephemeral_admissions(self, records: list[bytes]) -> list[Admission]:
         found: list[Admission] = []
         for start in range(0, len(records), _BATCH):
             statements = self._roster.read_leniently(records[start : start + _BATCH])[0]
@@ -171,6 +192,7 @@ class Survey(Protocol):
         return [each for each in found if not (each.is_lasting or each.is_admin)]
 
     async def _on_survey(self, message: Message) -> list[Any]:
+        """Respond with whether this member has synced with another and, to admins only, with `own_admissions`."""
         asker = self._members.acting(message.sender)
         records = [each.record for each in await self.own_admissions()] if asker and asker.is_admin else []
         return [self._sync.has_been_in_step, records[-_MAX_ADMISSIONS:]]

@@ -1,4 +1,9 @@
-"""A ticket: the one line of text with which a node joins."""
+"""Encodes and parses tickets, the secret strings with which new members join.
+
+A ticket holds an admin's signed invitation, the private key that proves possession of it, and addresses to knock at.
+People paste tickets through mail and chat, so the format is one case-insensitive Base32 word with a checksum, and the
+parser tolerates surrounding text and line breaks. `Participant` creates and reads tickets.
+"""
 
 from __future__ import annotations
 
@@ -25,46 +30,48 @@ from peercore.signed import fields
 Contacts = dict[str, list[str]]
 """The addresses of some members, by peer id."""
 MAX_ATTEMPTS = 256
-"""So many of their addresses are tried in one search."""
+"""The maximum number of addresses that one search tries."""
 
 _VERSION = "1"
 _START = re.compile(r"peercore(\d{1,4})_")
 _NOT_BASE32 = re.compile(r"[^a-z2-7]")
-_MAX_PASTED = 1 << 16
-_MAX_STARTS = 8
+_MAX_PASTED = 1 << 16  # characters of input that are searched for a ticket
+_MAX_STARTS = 8  # occurrences of the prefix that are tried
 _MAX_HUBS = 4
 _MAX_ADDRESSES = 8
 _CHECK_BYTES = 4
-_NONCES_AT_ONCE = 4096  # a few milliseconds
+_NONCES_AT_ONCE = 4096  # hashing these blocks the event loop for a few milliseconds
 
 
 @dataclass(frozen=True, repr=False)
 class Ticket:
-    """An invitation, its secret, and the members that take it."""
+    """An invitation, its secret key, and the members that can redeem it. The repr hides them."""
 
     invitation: Invitation
     secret: Identity
     contacts: Contacts
 
     def text(self) -> str:
-        """Return it as one word."""
+        """Return the string that users pass as ``join=``."""
         contacts = [[bytes.fromhex(peer_id), addresses] for peer_id, addresses in self.contacts.items()]
         data = cbor.encode([self.invitation.record, self.secret.export_seed(), contacts])
         return f"peercore{_VERSION}_{_encode(data)}"
 
     @classmethod
     def read(cls, text: object) -> Ticket:
-        """Find the ticket in a text. Raises TypeError or InvalidTicket, which show none of it."""
+        """Find the ticket in a string. Raises TypeError or InvalidTicket, whose messages never quote the secret."""
         if not isinstance(text, str):
             raise TypeError(f"a ticket is the str that `await mesh.invite()` returns, not {type(text).__name__}")
-        # Mail, chats and editors put things around a long word, and into it.
-        shown = html.unescape(text[:_MAX_PASTED]).lower()
-        shown = "".join(each for each in shown if not (each.isspace() or each == "\\" or category(each) == "Cf"))
-        if not (starts := list(_START.finditer(shown))[:_MAX_STARTS]):
+
+        # Undo what mail, chats and editors insert into a long word. The category "Cf" has the invisible characters.
+        cleaned = html.unescape(text[:_MAX_PASTED]).lower()
+        cleaned = "".join(each for each in cleaned if not (each.isspace() or each == "\\" or category(each) == "Cf"))
+        if not (starts := list(_START.finditer(cleaned))[:_MAX_STARTS]):
             raise InvalidTicket(f'this is no ticket: one begins with "peercore{_VERSION}_"')
         if all(each[1] != _VERSION for each in starts):
             raise InvalidTicket(f"the ticket has version {starts[0][1]}, and this release reads version {_VERSION}")
-        found = {_decode(shown[each.end() :]) for each in starts if each[1] == _VERSION} - {b""}
+
+        found = {_decode(cleaned[each.end() :]) for each in starts if each[1] == _VERSION} - {b""}
         if len(found) > 1:
             raise InvalidTicket(f"the text has {len(found)} different tickets: give only one")
         try:
@@ -75,7 +82,7 @@ class Ticket:
             raise InvalidTicket("the ticket is damaged or incomplete: copy the whole of it again") from None
 
     async def apply(self, identity: Identity, name: str, is_lasting: bool) -> Application:
-        """Do the work that the ticket asks for, without holding up the event loop, and return the request to join."""
+        """Compute the ticket's proof of work without blocking the event loop, and return the request to join."""
         nonces = itertools.count()
         nonce = None
         while nonce is None:
@@ -93,7 +100,7 @@ def contacts_for(membership: Members, inviter: str, others: Iterable[Member]) ->
 
 
 def check_unexpired(invitation: Invitation) -> None:
-    """Raise InvalidTicket if its time is over by this host's clock."""
+    """Raise InvalidTicket if the invitation has expired by this host's clock."""
     if clock.wall() * 1000 > invitation.expires_ms:
         moment = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(invitation.expires_ms / 1000))
         raise InvalidTicket(f"the ticket expired at {moment} UTC: ask for a new one")
@@ -104,7 +111,10 @@ def _encode(data: bytes) -> str:
 
 
 def _decode(text: str) -> bytes:
-    """Undo `_encode` for the beginning of a text, or return nothing. Only the checksum shows where a ticket ends."""
+    """Decode the ticket at the start of `text`, or return empty bytes.
+
+    Unrelated words may follow it, so every length is tried until the checksum matches.
+    """
     letters = _NOT_BASE32.sub("", text)
     data = base64.b32decode(letters + "a" * (-len(letters) % 8), casefold=True)
     hashed = hashlib.sha256()

@@ -1,4 +1,8 @@
-"""`Mesh.topics`: topics that end with the member's removal."""
+"""Adapts `peercore.topics` to a mesh, as `Mesh.topics`.
+
+A removed member has no links, so its messages would silently reach nobody. This subclass overrides hooks of `Topics` to
+raise `NotPermitted` instead.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,10 @@ from peercore.topics.overlay import Overlay
 
 
 class MeshTopics(Topics):
-    """Refuses to publish and to subscribe while this member is removed. Its subscriptions stay, since that may end."""
+    """Rejects publishing and subscribing while this member is removed.
+
+    Existing subscriptions are kept, because a removal can itself become void.
+    """
 
     def __init__(self, node: Node, members: MemberList) -> None:
         super().__init__(node)
@@ -19,7 +26,8 @@ class MeshTopics(Topics):
 
     def _on_mesh_member(self, member: Member) -> None:
         if member.is_removed and member.peer_id == self.node.peer_id and self._overlay is not None:
-            self._room = -1  # `publish` checks nothing while the batch has room
+            # `publish` skips its checks while the current batch has room, so force it onto the slow path.
+            self._room = -1
             self._schedule_step()
 
     def _running(self) -> Overlay:
@@ -29,6 +37,7 @@ class MeshTopics(Topics):
         return overlay
 
     def _admit(self, overlay: Overlay, now: float) -> None:
+        """Let the publishers that wait under backpressure continue, or fail them if this member is removed."""
         if self._mesh_members.is_removed(self.node.peer_id):
             self._fail_waits(lambda: NotPermitted(REMOVED))
         else:

@@ -1,14 +1,17 @@
-"""When the application's code may run on a node: only while all that it may use works.
+"""Decides when the application's handlers may run, during a member's start and graceful shutdown.
 
-A mesh takes its node's gate through these stages. On a plain node the gate stays open.
+A handler may use any part of the mesh, but the parts start and stop one by one. So no handler may begin before all have
+started, and all handlers must end before the first part stops. Each part asks its node's `Gate` before it runs one.
+
+`mesh/participant.py` and `mesh/shutdown.py` take the gate through these stages. On a node without a mesh it stays open.
 
 ========= ======================== ================================= ==================================================
 Stage     What arrives             What runs or waits in memory      It ends when
 ========= ======================== ================================= ==================================================
 starting  waits                    waits                             all parts work, or the start has failed
 preparing waits                    lifespans and `on_member` run     the lifespans have begun, or a second is over
-open      is taken                 runs                              a stop begins
-draining  is taken, but for jobs   runs                              the tasks have finished
+open      is accepted              runs                              a stop begins
+draining  is accepted, except jobs runs                              the running jobs have finished
 finishing is left with its sender  runs, and may use the whole mesh  nothing runs any more, or the grace period is over
 closed    is left with its sender  is cancelled                      the member starts again
 ========= ======================== ================================= ==================================================
@@ -37,7 +40,7 @@ from peercore.base.waiting import is_set_within
 logger = get_logger("peercore.mesh")
 
 _POLL_S = 0.01
-_LONG_WAIT_S = 10.0
+_LONG_WAIT_S = 10.0  # a stop logs a warning after waiting this long
 _EXIT_S = 10.0
 """How long a stop is expected once Python exits. The wait must end, since threads may keep the program running."""
 
@@ -52,13 +55,16 @@ def work_for(call: object) -> None:
 
 
 class Stage(Enum):
-    """See the table above."""
+    """A stage of a member's life cycle. The module's docstring has a table of them."""
 
     STARTING, PREPARING, OPEN, DRAINING, FINISHING, CLOSED = range(6)
 
 
 class HandlerKind(NamedTuple):
-    """One kind of the application's code, as a stop sees it."""
+    """Describes one kind of handler, such as those of mail, so that a stop can wait for it.
+
+    The defaults `tuple` and `bool` serve as functions that do nothing, and return an empty tuple or False.
+    """
 
     name: str
     period_s: float
@@ -88,10 +94,11 @@ class Gate:
         self.enter(Stage.OPEN)
 
     def enter(self, stage: Stage) -> None:
-        """Go to a stage."""
+        """Switch to a stage, and wake the tasks that wait for a change."""
         self._stage = stage
         # Plain attributes, since every call and every message reads one.
-        self.is_starting, self.is_closed = stage in (Stage.STARTING, Stage.PREPARING), stage is Stage.CLOSED
+        self.is_starting = stage in (Stage.STARTING, Stage.PREPARING)
+        self.is_closed = stage is Stage.CLOSED
         self.takes_more = stage not in (Stage.FINISHING, Stage.CLOSED)
         self.is_stopping = stage in (Stage.DRAINING, Stage.FINISHING, Stage.CLOSED)
         self.accepts_callbacks = stage is not Stage.CLOSED
@@ -99,6 +106,7 @@ class Gate:
         if self.is_starting:
             self.stoppers.clear()
             self.held_up.clear()
+
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
@@ -113,10 +121,10 @@ class Gate:
             await self._changed.wait()
 
     async def postpones(self) -> bool:
-        """Return whether the work of a handler that has just failed stays due, because the stop may be the cause.
+        """Return whether a failed handler's work must be redelivered later, because the stop may be the cause.
 
-        An error does not show its cause: a call to another member fails too if that one cannot call back. True is
-        returned only when no more is taken, or the same message would come again at once.
+        An error does not show its cause: a call to another member fails too if that one cannot call back. This waits
+        until the gate accepts no more work before it returns True, or the same message would be redelivered at once.
         """
         if self._stage is Stage.OPEN and getattr(threading, "_SHUTTING_DOWN", False):
             # Python's exit ends all executors, which fails their users, and only then stops a `SyncMesh`.
@@ -129,32 +137,39 @@ class Gate:
         return True
 
     async def finish(self, kinds: Sequence[HandlerKind], deadline: float | None) -> None:
-        """Take no more, and wait for the handlers: until the deadline, or else for each kind's period in turn."""
+        """Stop accepting work, and wait for the running handlers.
+
+        Without a `deadline`, each kind has a budget of `period_s`. The budgets are used up one after the other, so they
+        add up. With a deadline, the wait lasts until then, or until the busy kinds have used up their `least_s`.
+        """
         self.enter(Stage.FINISHING)
-        left = [kind.period_s if deadline is None else kind.least_s for kind in kinds]
+        budgets = [kind.period_s if deadline is None else kind.least_s for kind in kinds]
         log_at = clock.monotonic() + _LONG_WAIT_S
         earlier_work = [self._work_of(kind) for kind in kinds]
+
         # One handler can set off another of any kind, so all kinds are looked at again each time.
         while busy := [index for index, kind in enumerate(kinds) if self._tasks_of(kind) or kind.has_more()]:
             begun = clock.monotonic()
-            owed = [index for index in busy if left[index] > 0]
+            with_budget = [index for index in busy if budgets[index] > 0]
             earlier_work = [work & self._work_of(kind) for work, kind in zip(earlier_work, kinds, strict=True)]
-            awaited = owed if deadline is None else busy
+
+            awaited = with_budget if deadline is None else busy
             if self.accepts_callbacks and not any(earlier_work[index] for index in awaited):
                 self.accepts_callbacks = False
                 for kind in kinds:
                     kind.on_earlier_work_done()
-            if not owed and (deadline is None or begun >= deadline):
+
+            if not with_budget and (deadline is None or begun >= deadline):
                 return
             if begun >= log_at:
                 log_at = math.inf
                 names = " and ".join(kinds[index].name for index in busy)
                 logger.warning("This member's stop has waited for %g s, and %s are still running", _LONG_WAIT_S, names)
             await asyncio.sleep(_POLL_S)
-            if owed:
+            if with_budget:
                 # Earlier work uses up its periods first, so that a call which is accepted meanwhile keeps its time.
-                charged = next((index for index in owed if earlier_work[index]), owed[0])
-                left[charged] -= clock.monotonic() - begun
+                charged = next((index for index in with_budget if earlier_work[index]), with_budget[0])
+                budgets[charged] -= clock.monotonic() - begun
 
     def close(self, kinds: Sequence[HandlerKind]) -> list[asyncio.Task[Any]]:
         """Cancel the handlers that still run, and return their tasks."""

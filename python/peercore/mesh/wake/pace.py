@@ -1,4 +1,8 @@
-"""How long a hub waits before its next push to the same member. No loop, no clock."""
+"""Computes how long a hub waits before its next push to the same member.
+
+A burst of mail must not become a burst of pushes, so `waker.py` waits `INTERVAL_S` after a successful one. After a
+failure it follows the service's Retry-After header, or backs off exponentially if there is none.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +27,7 @@ def pause_after_failure(earlier_failures: int, retry_after: str | None, now: flo
 
 
 def _seconds_in(retry_after: str, now: float) -> float | None:
+    """Parse a Retry-After header, which is a number of seconds or an HTTP date. Return None if it is neither."""
     with suppress(ValueError, OverflowError):
         if retry_after.strip().isdecimal():
             return float(retry_after)

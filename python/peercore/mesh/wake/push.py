@@ -1,4 +1,8 @@
-"""One push: encrypted and signed by pywebpush, and posted by aiohttp, since pywebpush's own post follows redirects."""
+"""Sends one Web Push notification, for `waker.py`.
+
+pywebpush encrypts the body (RFC 8291), and a VAPID token authorizes the request (RFC 8292). aiohttp posts it, because
+pywebpush's own client follows redirects, which could lead a hub to an origin that its operator has not allowed.
+"""
 
 from __future__ import annotations
 
@@ -50,6 +54,7 @@ async def post(subscription: Subscription, tls: ssl.SSLContext) -> tuple[int, st
     url = URL(subscription.origin + subscription.path, encoded=True)
     keys = {"p256dh": base64url(subscription.p256dh), "auth": base64url(subscription.auth)}
     body = WebPusher({"endpoint": str(url), "keys": keys}).encode(_CONTENT)["body"]
+
     claims = {"aud": subscription.origin, "exp": int(clock.wall()) + _TOKEN_LIFE_S, "sub": _CONTACT}
     token = sign(claims, _load(subscription.signing_key))
     headers = _HEADERS | {"Authorization": f"vapid t={token}, k={public_key_of(subscription.signing_key)}"}
@@ -63,6 +68,7 @@ async def post(subscription: Subscription, tls: ssl.SSLContext) -> tuple[int, st
         reason = f"no response within {_TIMEOUT_S:g} s"
     except (aiohttp.ClientError, OSError, ValueError) as error:  # most of them quote the URL
         reason = str(error) if isinstance(error, aiohttp.ClientConnectorError) else type(error).__name__
+    # This is raised outside the handlers, so that the original error is not attached as its context.
     raise ConnectionError(reason)
 
 

@@ -1,4 +1,9 @@
-"""The member's side: it gives its subscription to the hubs, and catches up before it sleeps again."""
+"""The sleeping member's side of waking: registers its push subscription, and implements `Mesh.catch_up`.
+
+A sender may leave mail at any hub, so every hub that allows the subscription's origin gets the subscription. A woken
+program must also know when it may stop again. The hubs deliver their mail unasked, so `catch_up` only polls them until
+nothing is due, and then syncs the spaces. `waker.py` responds to both kinds of request.
+"""
 
 from __future__ import annotations
 
@@ -26,22 +31,22 @@ if TYPE_CHECKING:
 
 _FAILURES = (NodeError, OSError, asyncio.TimeoutError)
 _REQUEST_TIMEOUT_S = 10.0
-_SILENCE_S = 5.0  # then a hub that seems alive is passed over, if another has responded
-_STOP_TIMEOUT_S = 1.0
+_SILENCE_S = 5.0  # `catch_up` stops waiting for a hub after this much silence, if another hub is done
+_STOP_TIMEOUT_S = 1.0  # how long a stop waits for registrations in progress
 
 
 @dataclass
-class _Visit:
-    """What one `catch_up` has from one hub."""
+class _HubProgress:
+    """How far one `catch_up` has got with one hub."""
 
     heard_at: float = field(default_factory=lambda: clock.monotonic())
     has_responded: bool = False
     is_done: bool = False
-    refusal: str | None = None
+    refusal: str | None = None  # why the hub does not have the subscription
 
 
 class Sleeper(Protocol):
-    """Tells every hub that pushes, since a sender's hubs need not be this member's. Without `wake` it withdraws."""
+    """Keeps the subscription `wake` registered at the hubs. If it is None, an earlier run's is withdrawn."""
 
     def __init__(self, node: Node, mail: Mail, wake: Mapping[str, Any] | None) -> None:
         super().__init__(node)
@@ -49,8 +54,8 @@ class Sleeper(Protocol):
         self._members = mail.members
         self._membership = Members.of(node)
         self._subscription: Subscription | None = None
-        self._hubs: dict[str, list[Any]] = {}  # the living ones, with their origins
-        self._telling: dict[str, asyncio.Task[None]] = {}
+        self._hubs: dict[str, list[Any]] = {}  # the allowed origins of each live hub, by peer id
+        self._registrations: dict[str, asyncio.Task[None]] = {}
         if wake is not None:
             if not mail.has_disk:
                 raise ValueError("wake= needs a folder: a member without one is another after each start")
@@ -67,7 +72,7 @@ class Sleeper(Protocol):
     def on_start(self) -> None:
         """Follow the hubs' records."""
         self._hubs = {}
-        self._telling = {}
+        self._registrations = {}
         self._unwatch = self._membership.watch(self._on_entry)
         for entry in self._membership.all():
             self._on_entry(entry)
@@ -78,8 +83,8 @@ class Sleeper(Protocol):
 
     async def __aexit__(self, *exception: object) -> None:
         try:
-            if self._telling and self._subscription is not None:
-                await asyncio.wait(self._telling.values(), timeout=_STOP_TIMEOUT_S)
+            if self._registrations and self._subscription is not None:
+                await asyncio.wait(self._registrations.values(), timeout=_STOP_TIMEOUT_S)
         finally:
             await super().__aexit__(*exception)
 
@@ -99,14 +104,14 @@ class Sleeper(Protocol):
         try:
             await self._catch_up(timeout, sync_spaces)
         except asyncio.CancelledError:
-            wait.check()
+            wait.check()  # raises NotAllowed if the removal caused the cancellation
             raise
         finally:
             unwatch()
 
     async def _catch_up(self, timeout: float, sync_spaces: Callable[[], Awaitable[None]]) -> None:
         end = clock.monotonic() + timeout
-        refusals = await self._visit_hubs(timeout)
+        refusals = await self._poll_hubs(timeout)
         await self._mail.drain()
         try:
             await wait_for(sync_spaces(), max(end - clock.monotonic(), 0.01))
@@ -118,32 +123,41 @@ class Sleeper(Protocol):
     # -- the subscription
 
     def _on_entry(self, entry: Entry) -> None:
+        """Register at a hub that has come up or changed its origins, and forget one that is down."""
         hub = entry.peer_id
         origins = entry.sections.get(SECTION)
         is_hub = hub != self.node.peer_id and (member := self._members.get(hub)) is not None and member.is_hub
-        origins = origins if is_hub and entry.is_living and type(origins) is list else None
+        if not (is_hub and entry.is_living and type(origins) is list):
+            origins = None
         if origins == self._hubs.get(hub):
             return
-        if task := self._telling.pop(hub, None):
+
+        if task := self._registrations.pop(hub, None):
             task.cancel()
         if origins is None:
             del self._hubs[hub]
         else:
             self._hubs[hub] = origins
-            self._telling[hub] = self.spawn(self._keep_telling(hub, origins))
+            self._registrations[hub] = self.spawn(self._register_with_retries(hub, origins))
 
-    async def _keep_telling(self, hub: str, origins: list[Any]) -> None:
+    async def _register_with_retries(self, hub: str, origins: list[Any]) -> None:
         async for _ in Attempts(0.2, 60.0):
             with suppress(*_FAILURES):
-                if refusal := await self._tell(hub, origins):
+                if refusal := await self._register(hub, origins):
                     logger.warning("Mail at one hub will not wake this member: %s", refusal)
                 return
 
-    async def _tell(self, hub: str, origins: list[Any]) -> str | None:
-        """Return why a hub does not have the subscription, if there is one. One that cannot use it does not get it."""
-        own, name = self._subscription, member.name if (member := self._members.get(hub)) else hub
+    async def _register(self, hub: str, origins: list[Any]) -> str | None:
+        """Send or withdraw the subscription. If this member has one and the hub does not take it, return why.
+
+        The subscription is secret, so it is not sent to a hub that does not allow its origin.
+        """
+        own = self._subscription
+        member = self._members.get(hub)
+        name = member.name if member else hub
         fields = own.fields() if own is not None and own.origin in origins else None
         response = await self._request(hub, "subscribe", fields) if origins else None
+
         if own is None:
             return None
         if fields is None:
@@ -158,44 +172,48 @@ class Sleeper(Protocol):
 
     # -- catching up
 
-    async def _visit_hubs(self, timeout: float) -> list[str | None]:
+    async def _poll_hubs(self, timeout: float) -> list[str | None]:
         """Wait until the living hubs have delivered, and return each one's refusal of the subscription."""
-        visits: dict[str, _Visit] = {}
+        by_hub: dict[str, _HubProgress] = {}
         tasks: list[asyncio.Task[None]] = []
 
         def is_over() -> bool:
+            """Start polling any hub that has appeared, and return whether there is nothing left to wait for."""
             if not self.running:
                 raise NodeClosed("the mesh has stopped")
-            for hub in self._hubs.keys() - visits:
-                visits[hub] = _Visit()
-                tasks.append(self.spawn(self._visit(hub, visits[hub])))
+            for hub in self._hubs.keys() - by_hub:
+                by_hub[hub] = _HubProgress()
+                tasks.append(self.spawn(self._poll_hub(hub, by_hub[hub])))
             silent_since = clock.monotonic() - min(_SILENCE_S, timeout / 2)
-            return any(each.is_done for each in visits.values()) and all(
-                each.is_done or hub not in self._hubs or each.heard_at < silent_since for hub, each in visits.items()
-            )
+            pending = (each for hub, each in by_hub.items() if not each.is_done and hub in self._hubs)
+            is_any_done = any(each.is_done for each in by_hub.values())
+            return is_any_done and all(each.heard_at < silent_since for each in pending)
 
         try:
             await poll_until(is_over, timeout)
             if is_over():
-                return [each.refusal for each in visits.values() if each.is_done]
+                return [each.refusal for each in by_hub.values() if each.is_done]
         finally:
             for task in tasks:
                 task.cancel()
-        if any(each.has_responded for each in visits.values()):
+        if any(each.has_responded for each in by_hub.values()):
             raise TimeoutError(f"a hub has responded, but mail still waits there after {timeout:g} s")
         has_hub = any(each.is_hub and each is not self._members.own for each in self._members.values())
         raise TimeoutError(f"no hub has responded within {timeout:g} s{'' if has_hub else ': this member knows none'}")
 
-    async def _visit(self, hub: str, visit: _Visit) -> None:
-        through: int | None = None  # mail that comes later is not waited for, or a steady flow would never end
+    async def _poll_hub(self, hub: str, progress: _HubProgress) -> None:
+        # The number of the newest letter that is due. Later mail is not waited for, or steady traffic would never end.
+        through: int | None = None
         async for _ in Attempts(0.01, 0.25):
             with suppress(*_FAILURES):
                 if (origins := self._hubs.get(hub)) is None:
                     continue
-                if not visit.has_responded:
-                    visit.refusal = await self._tell(hub, origins)
+                if not progress.has_responded:
+                    progress.refusal = await self._register(hub, origins)
                 match await self._request(hub, "due", self._mail.inbox.epoch, through):
                     case ["due", int() | None as through, *_]:
-                        visit.has_responded, visit.heard_at, visit.is_done = True, clock.monotonic(), through is None
-                if visit.is_done:
+                        progress.has_responded = True
+                        progress.heard_at = clock.monotonic()
+                        progress.is_done = through is None
+                if progress.is_done:
                     return

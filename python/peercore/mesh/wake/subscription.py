@@ -1,4 +1,9 @@
-"""Web Push subscriptions, and the origins to which a hub may post. It needs no library, socket or clock."""
+"""Parses and validates Web Push subscriptions, and the origins to which a hub may post.
+
+A subscription makes a hub send a request to a URL that another member has chosen. To prevent request forgery, the hub
+compares the URL's origin with its `push_origins`, so both are parsed strictly and normalized here. `sleeper.py` and
+`waker.py` share this module, which needs no optional dependency.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,7 @@ from peercore.identity import Identity
 
 REQUEST_TYPE = "peercore.mesh.wake.1"
 SECTION = "wake"
-"""Of a hub's record: its origins."""
+"""The section of a hub's record that lists its allowed origins."""
 MAX_ORIGINS = 32
 _MAX_URL_LENGTH = 4096
 _MAX_ORIGIN_LENGTH = 200
@@ -51,13 +56,13 @@ class Subscription:
         match given:
             case {"endpoint": str(endpoint), "keys": {"p256dh": str(p256dh), "auth": str(auth)}}:
                 return cls.read([endpoint, _decode("p256dh", p256dh), _decode("auth", auth), signing_key_of(identity)])
-        raise (
-            ValueError(expected) if isinstance(given, Mapping) else TypeError(f"{expected}, not {type(given).__name__}")
-        )
+        if isinstance(given, Mapping):
+            raise ValueError(expected)
+        raise TypeError(f"{expected}, not {type(given).__name__}")
 
     @classmethod
     def read(cls, fields: object) -> Subscription:
-        """Read untrusted `fields`. Raises ValueError."""
+        """Parse the untrusted list that the method `fields` produces. Raises ValueError."""
         match fields:
             case [str(endpoint), bytes(p256dh), bytes(auth), bytes(key), *_]:
                 if (parts := _split(endpoint)) is None:
@@ -88,7 +93,9 @@ def read_origins(given: str | Iterable[str] | None) -> list[str]:
     """Return the normal forms of `push_origins`. Raises TypeError and ValueError."""
     if given is not None and not isinstance(given, Iterable):
         raise TypeError(f"push_origins must be a list of texts, not {type(given).__name__}")
-    origins = list(dict.fromkeys(map(read_origin, [given] if isinstance(given, str) else given or ())))
+    if isinstance(given, str):
+        given = [given]
+    origins = list(dict.fromkeys(map(read_origin, given or ())))
     if len(origins) > MAX_ORIGINS:
         raise ValueError(f"push_origins has {len(origins)} origins, and the limit is {MAX_ORIGINS}")
     return origins
@@ -99,7 +106,8 @@ def read_origin(text: object) -> str:
     if not isinstance(text, str):
         raise TypeError(f"an origin in push_origins must be a str, not {type(text).__name__}")
     if (parts := _split(text)) is None or parts[1] not in ("", "/"):
-        shown = re.sub(r"(?s)(?<=[^/:])([/?#]).+", r"\1…", without_credentials(text))  # it may be a whole endpoint
+        # Hide all that follows the host, since the user may have passed a whole secret endpoint.
+        shown = re.sub(r"(?s)(?<=[^/:])([/?#]).+", r"\1…", without_credentials(text))
         raise ValueError(
             f'expected an origin such as "https://ntfy.example:8443", without a user, path or "*", not {shown!r:.100}'
         )
@@ -112,8 +120,10 @@ def base64url(data: bytes) -> str:
 
 
 def _decode(name: str, text: str) -> bytes:
+    unpadded = text.rstrip("=")
+    padding = "=" * (-len(unpadded) % 4)
     try:
-        return base64.b64decode(text.rstrip("=") + "=" * (-len(text.rstrip("=")) % 4), b"-_", validate=True)
+        return base64.b64decode(unpadded + padding, b"-_", validate=True)
     except ValueError:
         raise ValueError(f"a subscription's {name} must be in base64url") from None
 
@@ -124,6 +134,7 @@ def _split(text: str) -> tuple[str, str] | None:
         if len(text) <= _MAX_URL_LENGTH and _URL.fullmatch(text):
             url = parse_url(text)
             host = f"[{url.host}]" if ":" in url.host else url.host
-            origin = f"{url.scheme}://{host}{'' if url.port == _PORTS[url.scheme] else f':{url.port}'}"
+            port = "" if url.port == _PORTS[url.scheme] else f":{url.port}"
+            origin = f"{url.scheme}://{host}{port}"
             return (origin, url.rest) if len(origin) <= _MAX_ORIGIN_LENGTH else None
     return None

@@ -1,4 +1,9 @@
-"""The hub's side: it keeps subscriptions, and pushes when mail waits for a member that is down."""
+"""The hub's side of waking: stores subscriptions, and pushes when mail waits for an offline member.
+
+Whenever a letter is stored or a member changes, `_review` checks whether that member needs a push. If so, one task
+pushes and retries until the newest letter is announced or the member is back. A sleeping member cannot subscribe again,
+so the subscriptions and their rate limits are kept in SQLite. The requests come from `sleeper.py`.
+"""
 
 from __future__ import annotations
 
@@ -30,21 +35,23 @@ _Self = TypeVar("_Self", bound="Waker")
 _VERSION = 1
 _TABLE = "subscriptions (peer_id TEXT PRIMARY KEY, subscription BLOB NOT NULL, not_before REAL NOT NULL, pushed TEXT)"
 _MAX_POSTS = 16  # at once to one origin
-_GONE = (404, 410)
+_GONE = (404, 410)  # the HTTP statuses for a subscription that has expired
 _FORBIDDEN = (401, 403)
 _FORBIDDEN_CAUSES = "the subscription was not made with that member's push_key, or the service requires a login"
 
 
 @dataclass
 class _Subscriber:
+    """A member's subscription, and the state of the pushes to it."""
+
     subscription: Subscription
-    not_before: float = 0.0  # on the monotonic clock
+    not_before: float = 0.0  # the earliest time of the next push, on the monotonic clock
     pushed: str | None = None  # the newest letter that a push has announced since the member was last up
     task: asyncio.Task[None] | None = None
 
 
 class Waker(Protocol):
-    """Runs on every member, and does nothing but on a hub. `path` is made only if there are `origins`."""
+    """Runs on every member, but acts only on a hub. The database at `path` is created only if there are `origins`."""
 
     def __init__(self, node: Node, mail: Mail, path: Path | None, origins: list[str], is_hub: bool) -> None:
         super().__init__(node)
@@ -120,6 +127,7 @@ class Waker(Protocol):
     # -- subscriptions
 
     async def _subscribe(self, peer_id: str, subscription: Subscription | None) -> list[Any]:
+        """Save a member's subscription, or delete it with None. Raises ValueError or OSError."""
         if (member := self._members.get(peer_id)) is None or not member.is_lasting:
             raise ValueError("only a member with a folder can be woken")
         known = self._subscribers.get(peer_id)
@@ -131,13 +139,16 @@ class Waker(Protocol):
         elif known is not None and known.subscription == subscription:
             await self._save(peer_id)  # the first attempt may have failed
         else:
+            # A new subscription keeps the rate limit, but not the old one's longer backoff.
             not_before = min(known.not_before, clock.monotonic() + pace.INTERVAL_S) if known else 0.0
             await self._set(peer_id, _Subscriber(self._push.checked(subscription), not_before))
             self._review(peer_id)
         return ["stored"]
 
     def _set(self, peer_id: str, subscriber: _Subscriber | None) -> asyncio.Future[None]:
-        if (old := self._subscribers.pop(peer_id, None)) and old.task and old.task is not asyncio.current_task():
+        """Replace or delete a subscriber, and cancel the old one's pushes. The result is that of `_save`."""
+        old = self._subscribers.pop(peer_id, None)
+        if old and old.task and old.task is not asyncio.current_task():
             old.task.cancel()
         if subscriber is not None:
             self._subscribers[peer_id] = subscriber
@@ -174,6 +185,7 @@ class Waker(Protocol):
             self._review(peer_id)
 
     def _review(self, peer_id: str) -> None:
+        """Start pushing to a member if that is needed, or delete its subscription if it is no longer a member."""
         if not self.running or (subscriber := self._subscribers.get(peer_id)) is None:
             return
         if peer_id not in self._members:
@@ -205,9 +217,14 @@ class Waker(Protocol):
                     await self._save(peer_id)
                 try:
                     status, retry_after = await self._push.post(subscriber.subscription, self._tls)
-                    failure = f"status {status}" + (f"; probably {_FORBIDDEN_CAUSES}" if status in _FORBIDDEN else "")
+                    failure = f"status {status}"
+                    if status in _FORBIDDEN:
+                        failure += f"; probably {_FORBIDDEN_CAUSES}"
                 except ConnectionError as error:
-                    status, retry_after, failure = 0, None, str(error)
+                    status = 0
+                    retry_after = None
+                    failure = str(error)
+
             if status in _GONE:
                 self._counts["gone"] += 1
                 self._warn("%s cannot be woken until it subscribes again: %s responds %s", member.name, origin, status)
@@ -215,11 +232,13 @@ class Waker(Protocol):
                 return
             if 200 <= status < 300:
                 self._counts["pushes"] += 1
-                subscriber.pushed, failures, pause = None if member.is_living else letter, 0, pace.INTERVAL_S
+                subscriber.pushed = None if member.is_living else letter
+                failures = 0
+                pause = pace.INTERVAL_S
             else:
                 self._counts["failed"] += 1
                 pause = pace.pause_after_failure(failures, retry_after, clock.wall())
-                failures = failures + 1
+                failures += 1
                 self._warn("A push for %s at %s has failed, and waits %.0f s: %s", member.name, origin, pause, failure)
             subscriber.not_before = clock.monotonic() + pause
             self._save(peer_id)
@@ -230,10 +249,13 @@ class Waker(Protocol):
 
 
 def _load(db: sqlite3.Connection) -> dict[str, _Subscriber]:
+    """Read all subscribers, and convert their times from the wall clock to the monotonic one."""
     db.execute("PRAGMA secure_delete = ON")
     now = clock.monotonic()
     wall_now = clock.wall()
-    return {
-        peer_id: _Subscriber(Subscription.read(cbor.decode(fields)), now + min(at - wall_now, pace.MAX_PAUSE_S), pushed)
-        for peer_id, fields, at, pushed in db.execute("SELECT * FROM subscriptions")
-    }
+    subscribers = {}
+    for peer_id, fields, not_before, pushed in db.execute("SELECT * FROM subscriptions"):
+        subscription = Subscription.read(cbor.decode(fields))
+        pause = min(not_before - wall_now, pace.MAX_PAUSE_S)  # the wall clock may have been set back
+        subscribers[peer_id] = _Subscriber(subscription, now + pause, pushed)
+    return subscribers
