@@ -159,7 +159,7 @@ class Simulation(logging.Handler):
             due = max(due, max(app.stopping_at, *hooks) + HOOK_GRACE_S)
         idle_at = max([app.stopping_at, *(run.ended for run in runs)])
         about = f"{app} has run code until {idle_at:.3f}, and has stopped at {app.ended_at:.3f}"
-        yield "stop-in-time", idle_at < due + 0.5 and app.ended_at < due + _LEAVING_S, about
+        yield Finding("stop-in-time", idle_at < due + 0.5 and app.ended_at < due + _LEAVING_S, [about])
 
     async def _recover(self) -> None:
         """Wait until no fault that has ended excuses anything any more."""
@@ -181,15 +181,15 @@ class Simulation(logging.Handler):
         for subject in self.program.subjects.values():
             await subject.before_rest()
         begun = now()
-        while now() < begun + _REST_S and not all(holds for _, holds, *_ in self._findings_at_rest()):
+        while now() < begun + _REST_S and not all(finding.holds for finding in self._findings_at_rest()):
             await asyncio.sleep(1 + (now() - begun) / 10)
         self._judge.take(self._findings_at_rest())
         await asyncio.sleep(0)  # a problem ends the run here
 
     def _findings_at_rest(self) -> Iterator[Finding]:
-        yield "all-start", self._is_up(), "a member does not stay up"
+        yield Finding("all-start", self._is_up(), ["a member does not stay up"])
         for app in (host.app for host in self.program.hosts):
-            yield "waits-end", not app.under_way, *list(app.under_way)[:5]
+            yield Finding("waits-end", not app.under_way, list(app.under_way)[:5])
         team = self.program.team()
         if any(host.is_kept_down for host in team) and any(hits(host, [SPLIT], now(), now()) for host in team):
             return  # the absent member may be the only way between the others, who are judged when it is back

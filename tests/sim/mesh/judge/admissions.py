@@ -63,17 +63,17 @@ def judge_act(act: Act) -> Iterator[Finding]:
     app = act.app
     error = act.error
     if not hits(app.host, (*STILL, SLOW_DISK), act.begun, act.ended):
-        yield "admin-acts", act.ended < act.begun + _LONGEST_ACT_S, act
+        yield Finding("admin-acts", act.ended < act.begun + _LONGEST_ACT_S, [act])
     if error is None:
-        yield "admin-acts", act.target is None or act.target not in app.mesh.members, act
+        yield Finding("admin-acts", act.target is None or act.target not in app.mesh.members, [act])
     elif isinstance(error, UnknownPeer):
-        yield "admin-acts", act.argument not in app.mesh.members, act
+        yield Finding("admin-acts", act.argument not in app.mesh.members, [act])
     elif type(error) is ConnectionError:
         others = [host for host in app.program.team() if host is not app.host and host.lives[0].begun_at < act.begun]
         is_alone = all(between(app.host, host, act.ended - TRAVEL_S, act.ended) for host in others)
-        yield "admin-acts", is_alone and not act.options.get("force"), act
+        yield Finding("admin-acts", is_alone and not act.options.get("force"), [act])
     else:
-        yield "admin-acts", is_own_doing(act) or is_of_a_full_disk(act), act
+        yield Finding("admin-acts", is_own_doing(act) or is_of_a_full_disk(act), [act])
 
 
 def judge_forbidden(act: Act) -> Iterator[Finding]:
@@ -81,7 +81,7 @@ def judge_forbidden(act: Act) -> Iterator[Finding]:
     found_nobody = isinstance(act.error, UnknownPeer) or (is_of_a_full_disk(act) and "is no member" in str(act.error))
     has_lost_target = found_nobody and act.argument not in act.app.mesh.members
     if not has_lost_target:
-        yield "admin-rights", isinstance(act.error, NotPermitted) or (act.error and is_own_doing(act)), act
+        yield Finding("admin-rights", isinstance(act.error, NotPermitted) or (act.error and is_own_doing(act)), [act])
 
 
 def judge_failed_start(app: App, ticket: Ticket | None, begun: float, error: Exception) -> Iterator[Finding]:
@@ -98,7 +98,7 @@ def judge_failed_start(app: App, ticket: Ticket | None, begun: float, error: Exc
         is_excused = has_to_join and all(_is_out_of_reach(each, host, begun) for each in ticket.admitters)
     else:
         is_excused = isinstance(error, OSError) and "disk" in str(error) and hits(host, [FULL_DISK], begun, now())
-    yield "start-succeeds", is_excused, f"the start of {app} since {begun:.3f} has raised {error!r}"
+    yield Finding("start-succeeds", is_excused, [f"the start of {app} since {begun:.3f} has raised {error!r}"])
 
 
 def _is_out_of_reach(admitter: Host, joiner: Host, since: float) -> bool:
@@ -118,24 +118,28 @@ def judge_start(app: App, ticket: Ticket | None, name: str, begun: float) -> Ite
         return
     about = f"{app} has started as {mesh.name} since {begun:.3f}, with {mesh.members}"
     if host.folder:
-        yield "folder-keeps-key", all(each.peer_id in ("", mesh.node.peer_id) for each in host.lives), about
+        yield Finding("folder-keeps-key", all(each.peer_id in ("", mesh.node.peer_id) for each in host.lives), [about])
     if host.seat.ticket == FLEET:
-        yield "joiner-name", mesh.name == f"{name}-{mesh.node.peer_id[:12]}", about
+        yield Finding("joiner-name", mesh.name == f"{name}-{mesh.node.peer_id[:12]}", [about])
     elif host.folder or not _may_seem_to_run(app, ticket.admitters[0]):
-        yield "joiner-name", mesh.name == name, about
+        yield Finding("joiner-name", mesh.name == name, [about])
     else:
-        yield "joiner-name", re.fullmatch(rf"{name}(-\d+)?", mesh.name), about
+        yield Finding("joiner-name", re.fullmatch(rf"{name}(-\d+)?", mesh.name), [about])
+
     if ticket and all(each.kind == JOIN for each in app.program.faults):
         known = (each for admitter in ticket.admitters for each in admitter.app.mesh._roster.admissions())
-        yield "admitted-once", len({each.id for each in known if each.peer_id == mesh.node.peer_id}) <= 1, about
+        has_no_duplicate = len({each.id for each in known if each.peer_id == mesh.node.peer_id}) <= 1
+        yield Finding("admitted-once", has_no_duplicate, [about])
+
     others = [each for each in app.program.present() if each.started_at < begun - TRAVEL_S]
     is_sound = not hits(host, (*APART, RESET, SLOW_DISK), begun - DETOUR_S, now())
     if is_sound and is_calm(begun, host) and all(each.app in others for each in app.program.team() if each is not host):
         living = {each.peer_id for each in mesh.members.values() if each.is_living}
-        if not (app.number and host.folder) or any(remembers_address(app, each.host) for each in others):
-            yield "start-meets-all", living.issuperset(each.peer_id for each in others), about
+        is_restart = app.number and host.folder
+        if not is_restart or any(remembers_address(app, each.host) for each in others):
+            yield Finding("start-meets-all", living.issuperset(each.peer_id for each in others), [about])
         if not (ticket and hits(ticket.admitters[0], [SLOW_DISK], begun, now())):
-            yield "start-meets-all", now() < begun + _CALM_START_S, about
+            yield Finding("start-meets-all", now() < begun + _CALM_START_S, [about])
 
 
 def _may_seem_to_run(app: App, inviter: Host) -> bool:

@@ -8,8 +8,18 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.faults import APART, DOWN, STEP, STILL, between, hits, may_seem_dead, recovered_at
-from tests.sim.mesh.judge.jobs import NO_DATABASE, POSTPONES, ROLL_CALL_S, TIMES_OUT, TRAVEL_S, Attempt, Job, Jobs
-from tests.sim.mesh.judge.judge import Finding
+from tests.sim.mesh.judge.jobs import (
+    MAX_DEATHS,
+    NO_DATABASE,
+    POSTPONES,
+    ROLL_CALL_S,
+    TIMES_OUT,
+    TRAVEL_S,
+    Attempt,
+    Job,
+    Jobs,
+)
+from tests.sim.mesh.judge.judge import SLACK_S, TIMER_SLACK_S, Finding
 from tests.sim.mesh.judge.records import CANCELLED, KILLED, Run, now
 
 if TYPE_CHECKING:
@@ -18,6 +28,14 @@ if TYPE_CHECKING:
 _SURVIVED_S = 2.0
 """Nobody is taken for dead after a shorter silence."""
 _VERDICT_S = 5.0
+"""The time in which an owner learns from a restarted worker that it has crashed."""
+_QUICK_RESTART_S = 1.0
+_WITHOUT_DATABASE_S = 30.0
+_MIN_JITTER = 0.75
+"""The smallest accepted fraction of a retry's nominal delay."""
+_TIMEOUT_SLACK_S = 0.1
+_GRACE_SLACK_S = 0.5
+"""How long an attempt may outlive its timeout, and its grace period."""
 AVOID_S = 30.0
 """How long a retry waits for a worker on which its job has not failed."""
 _PREFER_OTHERS_S = 1.0
@@ -27,7 +45,7 @@ _PREFER_OTHERS_S = 1.0
 def _stops_starting_at(owner: App, lost_at: float) -> float:
     """An owner without the database goes on for 30 s, even if the author has taken its job back meanwhile."""
     cuts = hits(owner.host, [NO_DATABASE], lost_at, lost_at + TRAVEL_S)
-    return max([lost_at, *(min(each.ended, each.begun + 30) for each in cuts)])
+    return max([lost_at, *(min(each.ended, each.begun + _WITHOUT_DATABASE_S) for each in cuts)])
 
 
 class AttemptRules:
@@ -36,25 +54,28 @@ class AttemptRules:
 
     def judge(self, job: Job) -> Iterator[Finding]:
         jobs = self._jobs
+        # An attempt whose outcome may never have reached the store excuses another one, so it is not counted.
         kept = [each for each in job.attempts if not self._may_be_lost(each)]
         starts = 1 + jobs.fresh_starts(job) + self._count_rival_owners(job)
         retries = min(sum(each.uses_a_retry for each in kept), job.retries * starts)
         postponements = sum(each.failure == POSTPONES for each in kept)
-        yield "job-runs-once", len(kept) <= starts + retries + postponements, job
+        yield Finding("job-runs-once", len(kept) <= starts + retries + postponements, [job])
+
         is_clock_right = not any(hits(app.host, [STEP], job.begun, job.final_at) for app in jobs.owners(job, 0, now()))
         if job.delay and is_clock_right and not job.repeats:
-            yield "job-delay", job.attempts[0].run.begun > job.begun + job.delay - 0.001, job
+            yield Finding("job-delay", job.attempts[0].run.begun > job.begun + job.delay - TIMER_SLACK_S, [job])
         if starts == 1 and kept == job.attempts:
             for index in range(1, len(kept)):
                 yield from self._judge_retry(kept[:index], kept[index], is_clock_right)
         for attempt in job.attempts:
             yield from self._judge_end(attempt, has_rival=starts > 1 or any(map(self._may_seem_dead, job.attempts)))
+
         if starts == 1:
             yield from self._judge_after_deaths(job)
             if (end := min(job.final_at, job.given_up_at if job.is_abandoned else math.inf)) < math.inf:
                 for run in (each.run for each in kept):
                     if not jobs.is_hindered(job, run.app, min(end, run.begun), run.ended) and not jobs.has_moved(job):
-                        yield "job-stops", run.ended < end + TRAVEL_S, job
+                        yield Finding("job-stops", run.ended < end + TRAVEL_S, [job])
 
     def count_deaths(self, job: Job) -> int:
         """Return how many workers have died while they had an attempt of this job."""
@@ -81,24 +102,25 @@ class AttemptRules:
         job = retry.job
         previous = earlier[-1]
         waited = retry.run.begun - previous.run.ended
-        yield "attempt-number", retry.number > previous.number, job
+        yield Finding("attempt-number", retry.number > previous.number, [job])
         if previous.failure == POSTPONES:
             if is_clock_right:
-                yield "job-retry-later", waited > job.postponement_s - 0.001, job
+                yield Finding("job-retry-later", waited > job.postponement_s - TIMER_SLACK_S, [job])
             return
         failed = [each for each in earlier if each.failure != POSTPONES]
         if waited < AVOID_S and self._had_another_worker(failed, retry):
             failed_there = [each for each in failed if each.run.app is retry.run.app]
-            yield "job-retry-elsewhere", not failed_there or self._has_recovered(failed_there[-1], retry), job
+            may_run_there = not failed_there or self._has_recovered(failed_there[-1], retry)
+            yield Finding("job-retry-elsewhere", may_run_there, [job])
         if is_clock_right:
-            yield "job-retry-delay", waited > 0.75 * job.backoff(len(failed)), job
+            yield Finding("job-retry-delay", waited > _MIN_JITTER * job.backoff(len(failed)), [job])
 
     def _has_recovered(self, failed: Attempt, retry: Attempt) -> bool:
         """Return whether a retry may go back, because that worker has since completed a job of the same class."""
         has_waited = retry.run.begun > failed.run.ended + _PREFER_OTHERS_S
         of_the_class = (each for each in self._jobs.attempts[failed.run.app] if each.job.kind == failed.job.kind)
         successes = (each.run for each in of_the_class if each.has_succeeded)
-        since = failed.run.begun - 0.01  # attempts that were placed together may begin in any order
+        since = failed.run.begun - SLACK_S  # attempts that were placed together may begin in any order
         return has_waited and any(since < run.begun and run.ended < retry.run.begun for run in successes)
 
     def _had_another_worker(self, failed: list[Attempt], retry: Attempt) -> bool:
@@ -110,39 +132,46 @@ class AttemptRules:
             return False
         used = {each.run.app.peer_id for each in failed}
         failed_at = failed[-1].run.ended
-        return any(
-            service.admits(job.app, app)
-            and not service.is_outdated
-            and max(service.since, app.started_at, job.app.started_at) < since
-            and until < min(app.stopping_at, app.ended_at, app.removed_at)
-            and not self._jobs.is_hindered(job, app, since, until)
+        for (app, kind), service in self._jobs.services.items():
+            is_suitable = kind == job.kind and job.is_meant_for(app) and job.gpus <= app.host.seat.gpus
+            if not is_suitable or app.peer_id in used:
+                continue
+            accepts_job = service.admits(job.app, app) and not service.is_outdated
+            was_known = max(service.since, app.started_at, job.app.started_at) < since
+            stayed_up = until < min(app.stopping_at, app.ended_at, app.removed_at)
+            if not (accepts_job and was_known and stayed_up) or self._jobs.is_hindered(job, app, since, until):
+                continue
             # A job that has run there shows that the two have a session.
-            and any(each.job.app is job.app and each.run.begun < failed_at for each in self._jobs.attempts[app])
-            for (app, kind), service in self._jobs.services.items()
-            if kind == job.kind and app.peer_id not in used and job.is_meant_for(app) and job.gpus <= app.host.seat.gpus
-        )
+            if any(each.job.app is job.app and each.run.begun < failed_at for each in self._jobs.attempts[app]):
+                return True
+        return False
 
     def _judge_end(self, attempt: Attempt, has_rival: bool) -> Iterator[Finding]:
         job = attempt.job
         run = attempt.run
         app = attempt.run.app
         grace_ends = app.stopping_at + self._jobs.services[app, job.kind].grace
-        if not hits(app.host, STILL, run.begun - 0.1, run.ended):
+        if not hits(app.host, STILL, run.begun - _TIMEOUT_SLACK_S, run.ended):
             if job.timeout < math.inf:
-                yield "attempt-timeout", run.ended < run.begun + job.timeout + 0.1, job
+                yield Finding("attempt-timeout", run.ended < run.begun + job.timeout + _TIMEOUT_SLACK_S, [job])
             if app.stopping_at < run.ended:
-                yield "attempt-at-stop", run.begun < app.stopping_at + 0.01 and run.ended < grace_ends + 0.5, job
+                began_before_stop = run.begun < app.stopping_at + SLACK_S
+                ended_within_grace = run.ended < grace_ends + _GRACE_SLACK_S
+                yield Finding("attempt-at-stop", began_before_stop and ended_within_grace, [job])
+
         if run.outcome == CANCELLED and attempt.failure != TIMES_OUT and not has_rival:
             removed_at = min(app.removed_at, math.inf if self._jobs.is_shared(job) else job.app.removed_at)
-            causes = grace_ends - 0.001, removed_at, job.given_up_at, *(each.begun for each in job.cancels)
-            yield "attempt-goes-on", min(causes) < run.ended or self.count_deaths(job) > 2, job
+            causes = grace_ends - TIMER_SLACK_S, removed_at, job.given_up_at, *(each.begun for each in job.cancels)
+            yield Finding("attempt-goes-on", min(causes) < run.ended or self.count_deaths(job) >= MAX_DEATHS, [job])
 
     def _judge_after_deaths(self, job: Job) -> Iterator[Finding]:
         deaths = 0
         for attempt in job.attempts:
-            if deaths >= 2 and not self._may_seem_dead(attempt):
-                yield "job-alone", not (beside := self.beside(attempt)), job, *beside
-                yield "job-worker-died", deaths == 2, job
+            must_run_alone = deaths >= MAX_DEATHS - 1
+            if must_run_alone and not self._may_seem_dead(attempt):
+                beside = self.beside(attempt)
+                yield Finding("job-alone", not beside, [job, *beside])
+                yield Finding("job-worker-died", deaths < MAX_DEATHS, [job])
             deaths += self._is_evident_death(attempt)
 
     def _is_evident_death(self, attempt: Attempt) -> bool:
@@ -155,7 +184,7 @@ class AttemptRules:
         if run.outcome != KILLED or not host.folder or run.app.removed_at < until or self._jobs.has_moved(job):
             return False
         faults = [each for each in host.faults if each.begun < until and since < recovered_at(each)]
-        is_back = all(each.kind in DOWN and each.ended < each.begun + 1 for each in faults)
+        is_back = all(each.kind in DOWN and each.ended < each.begun + _QUICK_RESTART_S for each in faults)
         return is_back and (host is job.app.host or not self._jobs.is_hindered(job, run.app, since, until))
 
     def _stored_by(self, attempt: Attempt) -> float:
@@ -164,9 +193,11 @@ class AttemptRules:
         at = attempt.run.ended
         while at < now() and self._jobs.is_hindered(job, attempt.run.app, at, at + TRAVEL_S):
             at += TRAVEL_S
-        return min(at + TRAVEL_S, max(job.final_at, attempt.run.ended + 0.001) if self._jobs.outcome_of(job) else now())
+        latest = max(job.final_at, attempt.run.ended + TIMER_SLACK_S) if self._jobs.outcome_of(job) else now()
+        return min(at + TRAVEL_S, latest)
 
     def _may_be_lost(self, attempt: Attempt) -> bool:
+        """Return whether a fault of the worker or the owner may have kept an attempt's outcome from being stored."""
         run = attempt.run
         app = attempt.run.app
         stored_by = self._stored_by(attempt)

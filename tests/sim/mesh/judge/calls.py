@@ -12,27 +12,28 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.errors import RpcError
 from tests.sim.mesh.judge.faults import APART, KILL, STILL, STOP, UNREACHABLE, between, hits, may_seem_dead
-from tests.sim.mesh.judge.judge import Finding, Rules, meets_own_stop
+from tests.sim.mesh.judge.judge import SLACK_S, TIMER_SLACK_S, Finding, Rules, meets_own_stop
 from tests.sim.mesh.judge.records import CANCELLED, KILLED, RAISED, Operation, Run, Script, text_of
 
 if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App, Step
     from tests.sim.mesh.program.program import Program
 
-OWN_CODE = 7
+OWN_CODE = 7  # the error code with which the simulated agents refuse; the next three are JSON-RPC's
 _NOT_ALLOWED = -32600
 _NOT_FOUND = -32601
 _INTERNAL = -32603
 _DEFAULT_GRACE_S = 2.0
-_AFTER_A_KILL_S = 3.0
-_SURVIVED_S = 7.0
+_AFTER_A_KILL_S = 3.0  # a call fails within this time after its provider was killed
+_SURVIVED_S = 7.0  # a call must survive a partition of this length
 _TRAVEL_S = 1.0
 """A message needs less on lines without a fault, even if it has to make a link first."""
 _MAX_UNREAD_BYTES = 5 << 20
 _LOW_SCORE = 0.6
-_LAST_CHOICE_S = 15.0
+_LAST_CHOICE_S = 15.0  # how long a caller may avoid a provider that it could not reach
 _ERRORS_TO_EJECT = 5
 _MAX_EJECTION_S = 60.0
+_TIMEOUT_SLACK_S = 0.1
 
 
 @dataclass
@@ -124,9 +125,9 @@ class CallRules(Rules):
 
     def in_hindsight(self) -> Iterator[Finding]:
         for call in self.calls:
-            yield "call-once", len(call.runs) <= 1, call
+            yield Finding("call-once", len(call.runs) <= 1, [call])
             if call.may_have_run is False:
-                yield "call-refused", not call.runs, call
+                yield Finding("call-refused", not call.runs, [call])
             if call.is_callback:
                 yield from self._judge_callback(call)
             if call.timeout:
@@ -136,7 +137,10 @@ class CallRules(Rules):
             if call.has_succeeded or (call.error and call.may_have_run is None):
                 yield from self._judge_response(call)
             elif call.error and not meets_own_stop(call) and call.ended < call.app.removed_at:
-                yield from self._judge_loss(call, call.runs[0]) if call.runs else self._judge_refusal(call)
+                if call.runs:
+                    yield from self._judge_loss(call, call.runs[0])
+                else:
+                    yield from self._judge_refusal(call)
         yield from self._judge_choices()
         yield from self._judge_slots()
         yield from self._judge_searches()
@@ -145,16 +149,17 @@ class CallRules(Rules):
         error = call.error
         run = call.runs[0] if call.runs else None
         if call.is_stream and not call.was_given_up:
-            yield "stream-complete", len(call.read) == len(call.item_lengths), call
+            yield Finding("stream-complete", len(call.read) == len(call.item_lengths), [call])
         if error is None:
             is_right = call.was_given_up or not call.script.raises
-            yield "call-result", run and is_right and (call.is_stream or call.result == call.payload), call
+            yield Finding("call-result", run and is_right and (call.is_stream or call.result == call.payload), [call])
         elif not (run and run.outcome == RAISED and isinstance(error, RpcError)):
-            yield "call-error", False, call
+            yield Finding("call-error", False, [call])
         elif call.method == "refuse":
-            yield "call-error", (error.code, error.message, error.data) == (OWN_CODE, call.id, {"of": call.id}), call
+            is_intact = (error.code, error.message, error.data) == (OWN_CODE, call.id, {"of": call.id})
+            yield Finding("call-error", is_intact, [call])
         else:
-            yield "call-error", error.code == _INTERNAL and f"Provoked: {call.id}" in error.message, call
+            yield Finding("call-error", error.code == _INTERNAL and f"Provoked: {call.id}" in error.message, [call])
 
     def _judge_callback(self, call: Call) -> Iterator[Finding]:
         """A stopping member must accept a callback while it waits for a call from before its stop."""
@@ -165,33 +170,37 @@ class CallRules(Rules):
         runs = (run for each in self.calls if each.agent == "echo" for run in each.runs if run.app is app)
         if any(run.begun < app.stopping_at and call.ended < run.ended for run in runs):
             is_refused = str(call.error).endswith((f"{call.name} is stopping", f"{call.name} is not running"))
-            yield "call-at-stop", not is_refused, call
+            yield Finding("call-at-stop", not is_refused, [call])
 
     def _judge_timeout(self, call: Call) -> Iterator[Finding]:
         waits = [later - earlier for earlier, later in itertools.pairwise([call.begun, *call.read, call.ended])]
         if not hits(call.app.host, STILL, call.begun, call.ended):
-            yield "call-timeout", max(waits) < call.timeout + 0.1, call
+            yield Finding("call-timeout", max(waits) < call.timeout + _TIMEOUT_SLACK_S, [call])
         if call.has_timed_out:
-            yield "call-timeout", isinstance(call.error, RpcError) and waits[-1] > call.timeout - 0.001, call
+            has_waited = waits[-1] > call.timeout - TIMER_SLACK_S
+            yield Finding("call-timeout", isinstance(call.error, RpcError) and has_waited, [call])
 
     def _judge_run(self, call: Call, run: Run) -> Iterator[Finding]:
         host = run.app.host
         offer = self._offer_at(run.app, call.agent, run.begun)
         is_meant = not call.to or host is call.to.host or run.app.name == call.name
-        yield "call-target", is_meant and host.seat.gpus >= call.needs_gpu and offer, call
+        yield Finding("call-target", is_meant and host.seat.gpus >= call.needs_gpu and offer, [call])
         if offer and offer.allowed is not None:
-            yield "call-allow", self._is_allowed(call, run.app), call
+            yield Finding("call-allow", self._is_allowed(call, run.app), [call])
         if host.seat.grace is not None and run.app is not call.app and run.app.stopping_at < call.ended:
-            yield "call-at-stop", run.begun < run.app.stopping_at + 0.01 or self._may_call_back(call), call
+            began_before_stop = run.begun < run.app.stopping_at + SLACK_S
+            yield Finding("call-at-stop", began_before_stop or self._may_call_back(call), [call])
+
         if sum(call.item_lengths) > _MAX_UNREAD_BYTES:
             ahead = max(number - bisect.bisect(call.read, at) for number, at in enumerate(call.yielded or [0]))
-            yield "stream-pauses", ahead * call.item_lengths[0] < _MAX_UNREAD_BYTES, call
+            yield Finding("stream-pauses", ahead * call.item_lengths[0] < _MAX_UNREAD_BYTES, [call])
         if call.was_given_up and call.ended < run.ended and not between(call.app.host, host, call.begun, run.ended):
-            yield "call-cancels", run.ended < call.ended + _TRAVEL_S, call
+            yield Finding("call-cancels", run.ended < call.ended + _TRAVEL_S, [call])
+
         refuses = host.seat.listens and not host.seat.advertises  # its inner address gives no response
         is_gone = run.outcome == KILLED and run.app.ended_by == KILL and refuses and not call.is_stream
         if is_gone and not between(call.app.host, host, call.begun, call.ended, APART):
-            yield "call-notices-kill", call.ended < run.ended + _AFTER_A_KILL_S + _TRAVEL_S, call
+            yield Finding("call-notices-kill", call.ended < run.ended + _AFTER_A_KILL_S + _TRAVEL_S, [call])
 
     def _may_call_back(self, call: Call) -> bool:
         """Return whether a stopping member may serve a call: an agent has made it, and had no other provider."""
@@ -211,14 +220,14 @@ class CallRules(Rules):
             return
         if call.has_timed_out:
             if not faults and not call.is_stream:
-                yield "call-succeeds", run.ended > call.ended - _TRAVEL_S, call
+                yield Finding("call-succeeds", run.ended > call.ended - _TRAVEL_S, [call])
         elif (leaves_at := min(app.stopping_at, offer.until if offer else 0)) < call.ended:
             grace = _DEFAULT_GRACE_S if app.host.seat.grace is None else app.host.seat.grace
             end = min(app.stopping_at + grace, offer.until + _DEFAULT_GRACE_S) if offer else leaves_at
             if not faults:  # a stream lasts until its last item has arrived
-                yield "call-grace", run.ended > end - (_TRAVEL_S if call.is_stream else 0.01), call
+                yield Finding("call-grace", run.ended > end - (_TRAVEL_S if call.is_stream else SLACK_S), [call])
         elif not may_seem_dead(call.app.host, app.host, run.begun, call.ended, UNREACHABLE, _SURVIVED_S):
-            yield "call-succeeds", False, call
+            yield Finding("call-succeeds", False, [call])
 
     def _judge_refusal(self, call: Call) -> Iterator[Finding]:
         """Judge the failure of a call that has reached no agent."""
@@ -229,13 +238,13 @@ class CallRules(Rules):
         providers = [app for app, state in states.items() if state]
         if call.may_have_run:  # it has gone to one provider, and was lost on the way or has waited for a slot
             if None not in states.values() and not call.has_timed_out:
-                yield "call-succeeds", False, call
+                yield Finding("call-succeeds", False, [call])
         elif providers and not self._is_allowed(call, providers[0]):
-            yield "call-allow", call.error.code == _NOT_ALLOWED, call
+            yield Finding("call-allow", call.error.code == _NOT_ALLOWED, [call])
         elif providers:
-            yield "call-succeeds", False, call
+            yield Finding("call-succeeds", False, [call])
         elif None not in states.values() and not call.to:
-            yield "call-target", call.error.code == _NOT_FOUND, call
+            yield Finding("call-target", call.error.code == _NOT_FOUND, [call])
 
     def _judge_choices(self) -> Iterator[Finding]:
         last: dict[tuple[App, str], tuple[list[App], App] | None] = {}
@@ -245,9 +254,9 @@ class CallRules(Rules):
             if call.runs and (best := self._best_providers(call)):
                 choice = best, call.runs[0].app
                 last[call.app, call.agent] = None if call.prefer else choice
-                yield "call-choice", call.runs[0].app in best, call, *best, *call.beside
+                yield Finding("call-choice", call.runs[0].app in best, [call, *best, *call.beside])
                 if len(best) > 1 and not call.prefer and before and before[0] == best:
-                    yield "call-turns", choice != before, call
+                    yield Finding("call-turns", choice != before, [call])
 
     def _best_providers(self, call: Call) -> list[App]:
         """Return the providers that the manual's rules leave, or none if a fault blurs the caller's view."""
@@ -283,6 +292,7 @@ class CallRules(Rules):
         return len(error_times) >= _ERRORS_TO_EJECT and call.begun < max(error_times) + _MAX_EJECTION_S
 
     def _judge_slots(self) -> Iterator[Finding]:
+        """Judge the peak of concurrent calls for each caller, provider, kind of call and depth."""
         changes: defaultdict[tuple[object, ...], list[tuple[float, int]]] = defaultdict(list)
         for call in self.calls:
             for run in call.runs:
@@ -293,7 +303,7 @@ class CallRules(Rules):
                     )
         for key, steps in changes.items():
             if (most := max(itertools.accumulate(step for _, step in sorted(steps)))) >= self.max_calls:
-                yield "call-slots", most == self.max_calls, f"{most} calls at once", *key[:2]
+                yield Finding("call-slots", most == self.max_calls, [f"{most} calls at once", *key[:2]])
 
     def _judge_searches(self) -> Iterator[Finding]:
         for seeker, agent, begun, ended, found in self.searches:
@@ -304,7 +314,9 @@ class CallRules(Rules):
                 )
                 if None not in states and not is_shared:
                     is_found = any(f"{app.name}:{agent}" in found for app in host.lives)
-                    yield "agents-listed", is_found == any(states), f"{seeker} finds {found} at {ended:.3f}", host
+                    yield Finding(
+                        "agents-listed", is_found == any(states), [f"{seeker} finds {found} at {ended:.3f}", host]
+                    )
 
     def _offers_all_along(self, caller: App, app: App, agent: str, since: float, until: float) -> bool | None:
         """Return whether a caller must have seen an offer all that time, or never. None if either may be so."""
@@ -326,7 +338,7 @@ class CallRules(Rules):
 
     def _offer_at(self, app: App, agent: str, at: float) -> Offer | None:
         """An agent begins a few turns of the loop after its call was admitted."""
-        return next((each for each in self.offers[app, agent] if each.since < at < each.until + 0.01), None)
+        return next((each for each in self.offers[app, agent] if each.since < at < each.until + SLACK_S), None)
 
     def _is_allowed(self, call: Call, app: App) -> bool:
         allowed = self.offers[app, call.agent][0].allowed

@@ -43,9 +43,9 @@ APART = *UNREACHABLE, SLOW_LINE, LOSSY_LINE
 """These keep running members from each other. A reset does not, since a link resumes on its next connection."""
 
 DISK_RETRY_S = 12.0
-_NEWS_S = 3.0
-"""Until all have heard that a member has started, or that it lives after a short silence."""
-_UNNOTICED_S = 2.0
+NEWS_S = 3.0
+"""The time until all have heard that a member has started, or that it lives after a short silence."""
+_UNNOTICED_S = 2.0  # nobody is taken for dead after a shorter silence
 _RETRY_S = 20.0
 """After a longer silence a member may be taken for dead, and the others retry such a member every 15 s."""
 
@@ -98,14 +98,16 @@ def hits(host: Host, kinds: Collection[str], since: float, until: float) -> list
 
 def between(one: Host, other: Host, since: float, until: float, kinds: Collection[str] = DOWN + APART) -> list[Fault]:
     """Return the faults that can have kept two hosts from each other then, counting the time to recover from each."""
-    return [
-        each
-        for host, far in ((one, other), (other, one))
-        for each in hits(host, kinds, since - _RETRY_S, until)
-        if (since <= recovered_at(each) or _needs_a_retry(each, far))
-        and (each.others is None or far in each.others)
-        and (one is not other or each.kind in DOWN + STILL)
-    ]
+    found = []
+    for host, far in ((one, other), (other, one)):
+        for fault in hits(host, kinds, since - _RETRY_S, until):
+            still_matters = since <= recovered_at(fault) or _needs_a_retry(fault, far)
+            affects_pair = fault.others is None or far in fault.others
+            # A fault of the network does not keep a host from itself.
+            can_separate = one is not other or fault.kind in DOWN + STILL
+            if still_matters and affects_pair and can_separate:
+                found.append(fault)
+    return found
 
 
 def may_seem_dead(
@@ -115,7 +117,7 @@ def may_seem_dead(
 
     That takes a refusal, or faults of these kinds for longer than they survive. Overlapping ones count once.
     """
-    faults = [each for each in between(one, other, since, until, kinds) if since - _NEWS_S <= each.ended]
+    faults = [each for each in between(one, other, since, until, kinds) if since - NEWS_S <= each.ended]
     silence = counted_until = 0.0
     for fault in sorted(faults, key=lambda each: each.begun):
         begun = max(fault.begun, counted_until)
@@ -136,11 +138,11 @@ def _needs_a_retry(fault: Fault, far: Host) -> bool:
         return False
     thirds = (host for host in far.program.hosts if host not in (far, fault.host) and host.removed_at > fault.ended)
     since = fault.ended - _RETRY_S
-    until = fault.ended + _NEWS_S
+    until = fault.ended + NEWS_S
     return all(host.faults[0].begun > until or hits(host, (STOP, KILL, POWER, *APART), since, until) for host in thirds)
 
 
 def recovered_at(fault: Fault) -> float:
     """Return the time from which a fault no longer excuses that its host is out of reach."""
     is_quick = fault.kind in DOWN or (fault.kind != REFUSE and fault.ended - fault.begun < _UNNOTICED_S)
-    return fault.ended + (_NEWS_S if is_quick else _RETRY_S)
+    return fault.ended + (NEWS_S if is_quick else _RETRY_S)

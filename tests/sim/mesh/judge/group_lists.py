@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 VIEWER, MEMBER, ADMIN, OWNER = ROLES = "viewer", "member", "admin", "owner"
 HINDRANCES = *DOWN, *APART, SLOW_DISK, FULL_DISK, RESTORE
 _SETTLE_S = 2.0
+_RETURN_SLACK_S = 0.5  # how much later than promised a change may return
 _GOSSIP_S = 12.0
 _TRAVEL_S = 1.0
 Roles = dict[str, str]
@@ -158,7 +159,7 @@ class Chat(Operation):
                 # Nobody keeps trying to tell a removed member, which learns of it when it next speaks.
                 if not any(each.target == peer and (not each.role or self.rivals(each)) for each in self.changes):
                     views = self.describe(present[peer]), self.describe(present[other])
-                    yield "group-lists-agree", lists.get(other) == roles, *views, *self.changes[-6:]
+                    yield Finding("group-lists-agree", lists.get(other) == roles, [*views, *self.changes[-6:]])
         if self.has_succeeded and self.app.peer_id in present and not hits(self.app.host, [RESTORE], self.begun, now()):
             for peer, app in present.items():
                 yield from self._judge_role(app, lists.get(peer, {}).get(peer), lists)
@@ -176,12 +177,12 @@ class Chat(Operation):
             possible.add(OWNER)  # as the heir
         if any(peer != app.peer_id for peer in lists) or not changes:
             is_out = None in possible and any(app.peer_id not in roles for roles in lists.values())
-            yield "group-list", role in possible or is_out, self.describe(app), possible, *changes[-4:]
+            yield Finding("group-list", role in possible or is_out, [self.describe(app), possible, *changes[-4:]])
 
     def in_hindsight(self) -> Iterator[Finding]:
-        yield "group-succeeds", not self.error or is_excused(self), self
+        yield Finding("group-succeeds", not self.error or is_excused(self), [self])
         if self.error:
-            yield "group-no-effect", not (self.group_id and is_of_a_full_disk(self)), self
+            yield Finding("group-no-effect", not (self.group_id and is_of_a_full_disk(self)), [self])
         for each in self.changes:
             if each.has_succeeded or (each.error and not is_excused(each)):
                 yield from self._judge_join(each) if each.is_join else self._judge_change(each)
@@ -190,13 +191,13 @@ class Chat(Operation):
         is_alone = all(each is change for each in self.unsettled(change.begun, change.ended))
         if change.error:
             is_due = not (change.is_allowed_by(change.before) and change.is_allowed_by(change.after))
-            yield "group-roles", isinstance(change.error, NotPermitted) and is_due, change
+            yield Finding("group-roles", isinstance(change.error, NotPermitted) and is_due, [change])
         elif is_alone or not self.rivals(change):
-            yield "group-list", change.after.get(change.target) == change.role, change
+            yield Finding("group-list", change.after.get(change.target) == change.role, [change])
             if is_alone or change.before.get(change.target) != OWNER:
-                yield "group-roles", change.is_allowed_by(change.before), change
+                yield Finding("group-roles", change.is_allowed_by(change.before), [change])
         if not hits(change.app.host, (*STILL, SLOW_DISK), change.begun - _TRAVEL_S, change.ended):
-            yield "group-returns", change.ended - change.begun < _SETTLE_S + 0.5, change
+            yield Finding("group-returns", change.ended - change.begun < _SETTLE_S + _RETURN_SLACK_S, [change])
 
     def _judge_join(self, join: Change) -> Iterator[Finding]:
         token = join.token
@@ -208,14 +209,14 @@ class Chat(Operation):
         expiry = token.made_at + token.ttl
         if join.has_succeeded:
             if is_clock_right and inviter.peer_id != join.target:
-                yield "group-token-ends", join.begun < expiry, join
+                yield Finding("group-token-ends", join.begun < expiry, [join])
             if not join.before and not self.rivals(join):
                 ends = [each for each in news if each.revokes and each.target in (token.text, inviter.peer_id)]
                 ends = [each for each in ends if each.has_succeeded and not each.is_leave and not self.rivals(each)]
                 ends = [each for each in ends if token.made_at < each.begun and not self.may_be_lost(each)]
-                yield "group-token-ends", not ends or self.first.get(join.target), join, *ends
+                yield Finding("group-token-ends", not ends or self.first.get(join.target), [join, *ends])
         elif not isinstance(join.error, InvalidToken | LinkLost | asyncio.TimeoutError):
-            yield "group-token-admits", False, join
+            yield Finding("group-token-admits", False, [join])
         elif is_clock_right and join.ended < expiry and not any(each.revokes or self.rivals(each) for each in news):
             lives = [each for each in inviter.host.lives if each.peer_id == inviter.peer_id]
             is_there = any(each.started_at < join.begun and join.ended < each.ended_at for each in lives)
@@ -224,6 +225,6 @@ class Chat(Operation):
             # A checkpoint after the token no longer tells whether a role was lost before the token, and so refuses.
             is_folded = len(self.changes) > history.COMPACT_AFTER and "removed or demoted" in str(join.error)
             if is_there and is_calm and not (is_folded or hits(inviter.host, [RESTORE], self.begun, join.ended)):
-                yield "group-token-admits", False, join
+                yield Finding("group-token-admits", False, [join])
         if not hits(join.app.host, (*STILL, SLOW_DISK), join.begun, join.ended):
-            yield "group-returns", join.ended - join.begun < join.timeout + _SETTLE_S + 0.5, join
+            yield Finding("group-returns", join.ended - join.begun < join.timeout + _SETTLE_S + _RETURN_SLACK_S, [join])

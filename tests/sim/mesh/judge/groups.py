@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 _TRAVEL_S = 1.5
 _RETRY_S = 20.0
 _FLUSH_S = 6.0
-"""Within it, a member has its copies on disk."""
+"""The time within which a member has its copies on disk."""
+_MIN_BYTES_A_SECOND = 250_000
 
 
 class Message(Operation):
@@ -61,7 +62,7 @@ class Message(Operation):
         for peer, word in status.items():
             if word != "pending":
                 holds = self.is_handled_by(peer) if word == "delivered" else self.may_fail_for(peer, now())
-                yield "group-receipt", holds, f"{word} for {self.app.program.latest.get(peer)}", self
+                yield Finding("group-receipt", holds, [f"{word} for {self.app.program.latest.get(peer)}", self])
 
 
 class GroupRules(Rules):
@@ -95,15 +96,15 @@ class GroupRules(Rules):
         yield from message.judge_status(status)
         for app in (present[peer] for peer in message.recipients if peer in present):
             if status:
-                yield "group-receipt", status[app.peer_id] != "pending", f"pending for {app}", message
+                yield Finding("group-receipt", status[app.peer_id] != "pending", [f"pending for {app}", message])
             if message.is_handled_by(app.peer_id):
                 is_copy = message.sender not in present and message.app.ended_at < message.runs_at(app.peer_id)[0].begun
-                yield "group-copies" if is_copy else "group-arrives", True
+                yield Finding("group-copies" if is_copy else "group-arrives", True)
             elif not message.may_fail_for(app.peer_id, now()):
                 if is_kept:
-                    yield "group-arrives", False, app, message
+                    yield Finding("group-arrives", False, [app, message])
                 elif holders := [each for each in present.values() if self._can_pass_on(each, message, app)]:
-                    yield "group-copies", False, f"from {holders[0]} to {app}", message
+                    yield Finding("group-copies", False, [f"from {holders[0]} to {app}", message])
 
     def _can_pass_on(self, holder: App, message: Message, to: App) -> bool:
         """A copy must leave no gap before it, so the recipient must have and remember all earlier messages."""
@@ -139,7 +140,7 @@ class GroupRules(Rules):
                 expected["copies_bytes"] = 0
         stats = app.mesh.groups.get_stats()
         cancelled = sum(each.app is app and each.outcome == CANCELLED for each in messages)
-        yield "group-stats", has_counts(stats, expected, sent=cancelled), app, expected, stats
+        yield Finding("group-stats", has_counts(stats, expected, sent=cancelled), [app, expected, stats])
 
     def in_hindsight(self) -> Iterator[Finding]:
         calm = Calm(self.program.hosts, HINDRANCES)
@@ -161,21 +162,22 @@ class GroupRules(Rules):
         lists = (message.before, message.after)
         may_send = [rank(roles.get(message.sender)) >= rank(MEMBER) for roles in lists]
         if isinstance(message.error, NotPermitted) or is_of_a_full_disk(message):
-            yield "group-no-effect", not message.runs, message
+            yield Finding("group-no-effect", not message.runs, [message])
         if message.error and not is_excused(message):
-            yield "group-roles", isinstance(message.error, NotPermitted) and not all(may_send), message
+            yield Finding("group-roles", isinstance(message.error, NotPermitted) and not all(may_send), [message])
         if not message.has_succeeded:
             return
-        yield "group-roles", may_send[0], message
+        yield Finding("group-roles", may_send[0], [message])
         news = chat.unsettled(message.begun, message.ended)
         if lists[0] == lists[1] and len(news) < 2:
-            yield "group-recipients", {*message.recipients} == lists[0].keys() - {message.sender}, message
+            yield Finding("group-recipients", {*message.recipients} == lists[0].keys() - {message.sender}, [message])
         for run in message.runs:
             # A copy may go to a new member of which the sender had not heard yet.
             is_new = any(each.target == run.app.peer_id != message.sender and each.role for each in news)
-            yield "group-recipients", run.app.peer_id in message.recipients or is_new, run, *chat.changes[-6:]
+            is_recipient = run.app.peer_id in message.recipients or is_new
+            yield Finding("group-recipients", is_recipient, [run, *chat.changes[-6:]])
             if run.outcome == RAISED and run.ended < run.app.stopping_at:
-                yield "group-error-logged", run.app.has_logged(f"Provoked('{message.id}')", run.ended), run
+                yield Finding("group-error-logged", run.app.has_logged(f"Provoked('{message.id}')", run.ended), [run])
 
     def _judge_delay(self, message: Message, peer: str, earlier: list[Run], calm: Calm) -> Iterator[Finding]:
         """earlier: the runs of the sender's earlier messages at this recipient."""
@@ -184,31 +186,32 @@ class GroupRules(Rules):
         ready = max([message.ended, *(run.ended for run in earlier)])
         is_quick = calm.lasts(ready - _RETRY_S, ready + _TRAVEL_S) and not message.chat.unsettled(ready, ready + 1)
         pair = Calm([message.app.host, latest.host], HINDRANCES)
-        due = ready + _TRAVEL_S + message.length / 250_000 if is_quick else pair.after(ready, _RETRY_S)
+        due = ready + _TRAVEL_S + message.length / _MIN_BYTES_A_SECOND if is_quick else pair.after(ready, _RETRY_S)
         lives = [app for app in latest.host.lives if app.peer_id == peer and due < min(app.ended_at, app.removed_at)]
         has_handler = lives and self.handler_since.get(lives[0], math.inf) < due - _RETRY_S
         is_sender_there = due < min(message.app.ended_at, message.app.removed_at)
         if has_handler and is_sender_there and not message.may_fail_for(peer, due):
             is_in_time = any(run.begun < due for run in message.runs_at(peer))
-            yield "group-prompt", is_in_time, f"due on {lives[0]} at {due:.3f}", message
+            yield Finding("group-prompt", is_in_time, [f"due on {lives[0]} at {due:.3f}", message])
 
     def _judge_lane(self, runs: list[Run]) -> Iterator[Finding]:
         """Judge all that one member has handled of one sender in one group."""
         last_of_life = {run.app: run for run in runs}
         for one, other in itertools.pairwise(runs):
-            yield "group-one-at-a-time", one.ended < other.begun, one, other
+            yield Finding("group-one-at-a-time", one.ended < other.begun, [one, other])
         seen: dict[Operation, Run] = {}
         for run in runs:
             yield from judge_period("group-grace", run, 2.0)
             message = run.operation
             if before := seen.get(message):
                 is_cut_short = was_postponed(before) or (before.app.is_killed and before is last_of_life[before.app])
-                yield "group-once", before.app is not run.app and (is_cut_short or _may_be_undone(before)), before, run
+                may_repeat = before.app is not run.app and (is_cut_short or _may_be_undone(before))
+                yield Finding("group-once", may_repeat, [before, run])
             elif seen and not hits(message.app.host, [RESTORE], message.begun, run.begun):
-                yield "group-order", (previous := next(reversed(seen))).begun < message.begun, previous, run
+                yield Finding("group-order", (previous := next(reversed(seen))).begun < message.begun, [previous, run])
             seen[message] = run
         if len(seen) == len(runs):
-            yield "group-once", True
+            yield Finding("group-once", True)
 
 
 def _may_be_undone(run: Run) -> bool:

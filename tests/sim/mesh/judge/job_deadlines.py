@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge import faults as kinds
 from tests.sim.mesh.judge.attempts import AVOID_S
-from tests.sim.mesh.judge.faults import APART, DOWN, STILL, Fault, between, hits, recovered_at
-from tests.sim.mesh.judge.jobs import NO_DATABASE, POSTPONES, ROLL_CALL_S, Job, Jobs, Wait
+from tests.sim.mesh.judge.faults import APART, DOWN, NEWS_S, STILL, Fault, between, hits, recovered_at
+from tests.sim.mesh.judge.jobs import MAX_DEATHS, NO_DATABASE, POSTPONES, ROLL_CALL_S, Job, Jobs, Wait
 from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import now
 
@@ -30,7 +30,13 @@ _DEADLINES_S = {
 }
 _SILENT = kinds.CUT, *STILL
 _NOTICE_S = 15.0
-"""Until a silent member is taken for dead even by one that hears from nobody else."""
+"""The time until a silent member is taken for dead, even by one that hears from nobody else."""
+_NOTICE_KILL_S = 5.0
+"""The same for a killed member, whose address refuses connections."""
+_HOOK_WATCH_S = 3.0
+"""How long after a job's end "hook-begins" is checked. It must exceed that rule's deadline."""
+_MAX_JITTER = 1.2
+"""The largest accepted multiple of a retry's nominal delay."""
 _REFUSAL_S = 5.0
 """A worker that has refused a job is not asked again for so long, even if it serves another class by then."""
 _SUSPICION_S = 60.0
@@ -46,11 +52,15 @@ class Deadlines:
     def look(self) -> Iterator[Finding]:
         """Yield the cases of this instant. One fails if it has been broken at each look for its rule's deadline."""
         before, self._broken_since = self._broken_since, {}
-        for rule, holds, *about in () if any(map(self._unsettles, self._program.faults)) else self._cases():
+        if any(map(self._unsettles, self._program.faults)):
+            return
+        for case in self._cases():
             since = now()
-            if not holds:
-                since = self._broken_since[key] = before.get(key := (rule, *about), since)
-            yield rule, now() < since + _DEADLINES_S[rule], *about
+            if not case.holds:
+                key = (case.rule, *case.about)
+                since = before.get(key, since)
+                self._broken_since[key] = since
+            yield case._replace(holds=now() < since + _DEADLINES_S[case.rule])
 
     def can_end(self, job: Job) -> bool:
         """Return whether the members that run now are enough for a job."""
@@ -83,16 +93,18 @@ class Deadlines:
         if fault.kind == kinds.POWER or (fault.kind == kinds.KILL and not fault.host.seat.listens):
             return is_unnoticed
         if fault.kind == kinds.KILL:
-            return now() < fault.begun + 5
+            return now() < fault.begun + _NOTICE_KILL_S
         if fault.kind in _SILENT and fault.ended == math.inf:
             return is_unnoticed
         return fault.kind in APART and now() < recovered_at(fault)
 
     def _is_well(self, app: App) -> bool:
-        faults = hits(app.host, DOWN + APART, now() - 3, now()) or self._jobs.store_faults(app.host, now(), now())
+        host = app.host
+        faults = hits(host, DOWN + APART, now() - NEWS_S, now()) or self._jobs.store_faults(host, now(), now())
         return app.is_running and app.removed_at == math.inf and not faults
 
     def _cases(self) -> Iterator[Finding]:
+        """Yield the state of each case now. One that does not hold is only pending, and `look` applies its deadline."""
         jobs = self._jobs
         well = [app for app in self._present() if self._is_well(app)]
         for wait in jobs.waits:
@@ -102,12 +114,13 @@ class Deadlines:
             for job in (each.job for each in jobs.working(app)):
                 is_orphan = not jobs.is_shared(job) and app.mesh.members.is_removed(job.app.peer_id)
                 is_over = jobs.outcome_of(job) and self.owner_of(job) in well and not jobs.has_moved(job)
-                yield "job-stops", not (is_orphan or is_over), job
+                yield Finding("job-stops", not (is_orphan or is_over), [job])
         for job in jobs:
             if job.key in jobs.unsettled:
                 yield from self._judge_owner(job, well)
-            if job.outcomes and job.kind != "Errand" and now() < job.final_at + 3 and self.owner_of(job) in well:
-                yield "hook-begins", job.hooks or jobs.losses(job) or jobs.has_moved(job), job
+            is_hook_due = job.outcomes and job.has_hooks and now() < job.final_at + _HOOK_WATCH_S
+            if is_hook_due and self.owner_of(job) in well:
+                yield Finding("hook-begins", job.hooks or jobs.losses(job) or jobs.has_moved(job), [job])
 
     def _is_resumed(self, job: Job, owner: App) -> bool:
         """Return whether the roll call is over, which a job has each time that it comes from the store."""
@@ -123,21 +136,22 @@ class Deadlines:
         heard = [each for each in job.attempts if not hits(each.run.app.host, _SILENT, now(), now())]
         if running := [each for each in heard if each.run.outcome is None]:
             if len(running) == 1 and running[0].run.app in well:
-                yield "job-status", shown == ("running", running[0].progress), job, shown
+                yield Finding("job-status", shown == ("running", running[0].progress), [job, shown])
             return
         if not job.attempts and job.kind != "Bill":  # a job that a worker refuses has been "running" for a moment
-            yield "job-status", shown == ("waiting", 0), job, shown
+            yield Finding("job-status", shown == ("waiting", 0), [job, shown])
         if job.kind == "Novelty" and not any(kind == job.kind for _, kind in self._jobs.services):
-            yield "job-unserved", owner.has_logged("Novelty are waiting, because no running member serves it"), job
+            is_logged = owner.has_logged("Novelty are waiting, because no running member serves it")
+            yield Finding("job-unserved", is_logged, [job])
         inputs = [self._jobs.outcome_of(each) for each in job.after]
         if len(job.attempts) == 1 and heard and heard[0].has_succeeded and self._is_quiet(job, owner):
-            yield "job-advances", False, job, "has its result"
+            yield Finding("job-advances", False, [job, "has its result"])
         elif all(inputs) and now() > self._due_at(job, owner):
             for worker in self._workers_for(job, owner):
                 if worker in well and not self._may_avoid(job, owner, worker) and self._has_room(worker, job):
                     # A new attempt makes it a new case, since the room may have gone to a job that was quick.
                     begun = len(job.attempts), len(self._jobs.attempts[worker])
-                    yield "job-advances", False, job, f"could start on {worker}", begun
+                    yield Finding("job-advances", False, [job, f"could start on {worker}", begun])
 
     def _may_avoid(self, job: Job, owner: App, worker: App) -> bool:
         """Return whether a retry may still be waiting for a worker on which it has not failed."""
@@ -162,7 +176,7 @@ class Deadlines:
     def _due_at(self, job: Job, owner: App) -> float:
         """A delay begins anew at worst when its job is read again, or when the clock has been wrong."""
         failures = [each.run.ended for each in job.attempts if each.failure]
-        retry_delay = 1.2 * job.backoff(sum(each.uses_a_retry for each in job.attempts))
+        retry_delay = _MAX_JITTER * job.backoff(sum(each.uses_a_retry for each in job.attempts))
         if any(each.failure == POSTPONES for each in job.attempts):
             retry_delay = max(retry_delay, job.postponement_s)
         delay = max(job.delay, retry_delay)
@@ -196,7 +210,8 @@ class Deadlines:
         if job.kind == "Bill" and now() < service.since + _REFUSAL_S:
             return False
         recent = [each for each in self._program.faults if each.ended > now() - _SUSPICION_S]
-        if working and sum(each.kind in (kinds.KILL, kinds.POWER, *APART) for each in recent) >= 2:
+        possible_deaths = sum(each.kind in (kinds.KILL, kinds.POWER, *APART) for each in recent)
+        if working and possible_deaths >= MAX_DEATHS - 1:
             return False
         is_claimed = any(each.gpus > 1 and not self._jobs.outcome_of(each) for each in self._jobs)
         used = sum(each.gpus for each in working)
@@ -217,15 +232,16 @@ class Deadlines:
         owner = self._program.latest.get(self._jobs.tenures(job)[-1][1])
         is_down = owner is None or (owner.ended_at < now() and not (owner.host.folder and owner.host.is_running))
         if owner in well and owner.peer_id == job.app.peer_id and self._jobs.has_moved(job):
-            yield "takeover-ends", True, job
+            yield Finding("takeover-ends", True, [job])
         if owner in well and owner.peer_id != job.app.peer_id and self._is_resumed(job, owner):
-            yield "heir-gives-up", not self._is_stuck(job, owner), job, owner
+            yield Finding("heir-gives-up", not self._is_stuck(job, owner), [job, owner])
         for heir in (app for app in self.heirs_of(job) if app in well and app is not owner):
             if self._jobs.is_given_up(job):
-                yield "heir-takes-again", not any(each in well for each in self._workers_for(job, heir)), job, heir
+                lacks_worker = not any(each in well for each in self._workers_for(job, heir))
+                yield Finding("heir-takes-again", lacks_worker, [job, heir])
             elif is_down or hits(owner.host, _SILENT, now(), now()) or heir.mesh.members.is_removed(owner.peer_id):
-                yield "takeover-of-the-gone", False, job, heir
+                yield Finding("takeover-of-the-gone", False, [job, heir])
             elif cuts := hits(owner.host, [NO_DATABASE], now(), now()):
-                yield "takeover-of-the-silent", False, job, heir, cuts[0]
+                yield Finding("takeover-of-the-silent", False, [job, heir, cuts[0]])
             elif heir.peer_id == job.app.peer_id and not self._jobs.losses(job):
-                yield "takeover-ends", self._jobs.unsettled[job.key] != "waiting", job, len(job.attempts)
+                yield Finding("takeover-ends", self._jobs.unsettled[job.key] != "waiting", [job, len(job.attempts)])

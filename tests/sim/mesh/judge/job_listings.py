@@ -58,7 +58,7 @@ class JobListings:
                 holds = self._is_accounted_for(job, status)
                 if not holds:
                     self._wanted[author] = None
-                yield "job-done-or-listed", holds, job, f"is {status} in the store of {author}"
+                yield Finding("job-done-or-listed", holds, [job, f"is {status} in the store of {author}"])
 
     def _is_accounted_for(self, job: Job, status: str) -> bool:
         if status == "done":

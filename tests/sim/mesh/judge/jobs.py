@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from tests.sim.mesh.judge import faults as kinds
-from tests.sim.mesh.judge.faults import APART, DOWN, Fault, between, hits
+from tests.sim.mesh.judge.faults import APART, DOWN, NEWS_S, Fault, between, hits
+from tests.sim.mesh.judge.judge import TIMER_SLACK_S
 from tests.sim.mesh.judge.records import CANCELLED, RETURNED, Operation, Run, Script, now, text_of
 
 if TYPE_CHECKING:
@@ -26,6 +27,8 @@ MAX_FIELDS = 1 << 20
 MAX_RESULT = (16 << 20) // SCALE
 MAX_INPUTS = (56 << 20) // SCALE
 MAX_ERROR = 16_000
+MAX_DEATHS = 3
+"""A job fails with `WorkerDied` after this many workers have died under it. Its last attempt must run alone."""
 TRAVEL_S = 2.0
 """Without a fault, news of a job reaches its worker or its store sooner."""
 ROLL_CALL_S = 9.0
@@ -101,6 +104,10 @@ class Job(Operation):
     gpus = property(lambda self: self.options.get("needs", {}).get("gpu", 0))
 
     @property
+    def has_hooks(self) -> bool:
+        return self.kind != "Errand"
+
+    @property
     def hooks(self) -> list[Run]:
         return [each for each in self.runs if each.kind == "hook"]
 
@@ -136,12 +143,12 @@ class Attempt:
 
     @property
     def text(self) -> str:
-        """Of its result or its error."""
+        """The text of the attempt's result or error."""
         return f"{self.label} {text_of(self.label, MAX_RESULT if self.mishap == OVERFLOWS else self.job.result_length)}"
 
     @property
     def failure(self) -> str | None:
-        if self.run.outcome == CANCELLED and self.run.ended > self.run.begun + self.job.timeout - 0.001:
+        if self.run.outcome == CANCELLED and self.run.ended > self.run.begun + self.job.timeout - TIMER_SLACK_S:
             return TIMES_OUT
         return self.mishap if self.run.outcome == RETURNED else None
 
@@ -262,11 +269,12 @@ class Jobs(list[Job]):
         owners = self.owners(job, since, until)
         if not owners or self.has_moved(job, since - ROLL_CALL_S, until):
             return True
+        down_since = max(since - ROLL_CALL_S, job.begun - NEWS_S)
         return any(
             owner.removed_at < until
             or self.store_faults(owner.host, since, until)
             or between(owner.host, app.host, since, until, APART)
             or (owner is not app and owner.ended_at < until)
-            or (owner.host is not app.host and hits(owner.host, DOWN, max(since - ROLL_CALL_S, job.begun - 3), until))
+            or (owner.host is not app.host and hits(owner.host, DOWN, down_since, until))
             for owner in owners
         )

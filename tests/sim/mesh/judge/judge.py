@@ -1,10 +1,19 @@
-"""Collects the findings of all rules. promises.md lists each rule with its promise and its excuses."""
+"""Checks a simulated run against the promises of the manual.
+
+The simulated programs record what they ask of the mesh and what it runs for them (`records.py`), and the simulator
+records the faults that it injects (`faults.py`). Each *subject*, such as mail or tasks, has `Rules` that compare these
+records and yield a `Finding` for each case. An *excuse* is a fault under which a promise does not apply. promises.md
+lists each rule with its promise and its excuses.
+
+A `Host` is a simulated machine. An `App`, or *life*, is one process on it. The time of an event that has not happened
+is infinite, so ``app.removed_at == math.inf`` means "not removed".
+"""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 from peercore.errors import NodeClosed, NotAllowed, NotPermitted
 from tests.sim.mesh.judge.faults import FULL_DISK, hits
@@ -16,10 +25,21 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.program import Program
     from tests.sim.mesh.world import World
 
-Finding = tuple[Any, ...]
-"""A rule's name, whether the rule holds, and whatever describes the case. An excused case gives no finding."""
-
+TIMER_SLACK_S = 0.001
+"""How early a timer may seem to fire."""
+SLACK_S = 0.01
+"""The tolerance where the program and the mesh read the clock a few turns of the event loop apart."""
+SHARED_FAILURE_S = 1.0
+"""An operation can share the failure of a write or an exchange that began this much earlier."""
 _RUNS_SHOWN = 8
+
+
+class Finding(NamedTuple):
+    """The verdict of one rule on one case."""
+
+    rule: str  # its name in promises.md
+    holds: object  # truthy if the promise was kept
+    about: Sequence[object] = ()  # what to print if it was not
 
 
 class Rules:
@@ -45,7 +65,7 @@ class Rules:
 
 
 class Judge:
-    """judged: how many cases each rule has had. A rule without a case has shown nothing."""
+    """Collects findings. `judged` counts each rule's cases, since a rule without any has shown nothing."""
 
     def __init__(self, world: World) -> None:
         self.problems: list[str] = []
@@ -53,11 +73,11 @@ class Judge:
         self._world = world
 
     def take(self, findings: Iterable[Finding]) -> None:
-        """Enter findings."""
-        for rule, holds, *about in findings:
-            self.judged[rule] += 1
-            if not holds:
-                self.wrong(f"{rule}: " + "\n    ".join(map(_describe, about)))
+        """Count findings, and report those that do not hold."""
+        for finding in findings:
+            self.judged[finding.rule] += 1
+            if not finding.holds:
+                self.wrong(f"{finding.rule}: " + "\n    ".join(map(_describe, finding.about)))
 
     def wrong(self, text: str) -> None:
         """Enter a problem, which ends the run."""
@@ -88,7 +108,8 @@ def judge_period(rule: str, run: Run, default_s: float) -> Iterator[Finding]:
     """Judge that a handler is cancelled only at a stop, and only when its period is over."""
     if run.outcome == CANCELLED or run.app.stopping_at < run.ended:
         seconds = default_s if (grace := run.app.host.seat.grace) is None else grace
-        yield rule, run.outcome != CANCELLED or run.ended > run.app.stopping_at + seconds - 0.01, run
+        is_period_over = run.ended > run.app.stopping_at + seconds - SLACK_S
+        yield Finding(rule, run.outcome != CANCELLED or is_period_over, [run])
 
 
 def is_of_a_full_disk(operation: Operation, partners: Iterable[Host] = ()) -> bool:
@@ -97,7 +118,7 @@ def is_of_a_full_disk(operation: Operation, partners: Iterable[Host] = ()) -> bo
     partners: the hosts with which it syncs. It shares the failure of an exchange that was already under way.
     """
     says_so = any(words in str(operation.error) for words in ("disk is full", "disk I/O error"))
-    since = {operation.app.host: operation.begun} | dict.fromkeys(partners, operation.begun - 1)
+    since = {operation.app.host: operation.begun} | dict.fromkeys(partners, operation.begun - SHARED_FAILURE_S)
     return says_so and any(hits(host, [FULL_DISK], at, operation.ended) for host, at in since.items())
 
 

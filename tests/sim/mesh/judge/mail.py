@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.faults import FULL_DISK, POWER, RESTORE, STEP, STILL, STOP, between, hits, recovered_at
-from tests.sim.mesh.judge.judge import Finding, Rules
+from tests.sim.mesh.judge.judge import SLACK_S, Finding, Rules
 from tests.sim.mesh.judge.mail_records import (
     BAD_DISK,
     MAX_CRASHES,
@@ -31,11 +31,12 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App
     from tests.sim.mesh.program.program import Program
 
-UNSYNCED_S = 5.2
+UNSYNCED_S = 5.2  # how long a loss of power can still erase the record that a message was handled
 _DEFAULT_GRACE_S = 5.0
 _COMMIT_S = 0.1
-_WARNING_S = 12.0
+_WARNING_S = 12.0  # the time within which a due warning must be logged
 _WARNINGS_A_MINUTE = 10
+_THROTTLE_WINDOW_S = 75.0  # covers that minute and `_WARNING_S`
 
 
 class MailRules(Rules):
@@ -54,22 +55,24 @@ class MailRules(Rules):
         if len(message.runs) == 1 and not message.to.host.folder and app.name == message.address:
             message.receiver = app.peer_id
         is_own_type = message.type in self.post.handlers[app]
-        yield "mail-target", (app.peer_id, handler) == (message.receiver, message.type if is_own_type else "*"), run
+        is_right_handler = (app.peer_id, handler) == (message.receiver, message.type if is_own_type else "*")
+        yield Finding("mail-target", is_right_handler, [run])
         is_named = got.sender == sender.name or (self._has_rival(sender) and sender.peer_id[:12] in got.sender)
-        yield "mail-attributes", is_named and got.type == message.type, run, got
+        yield Finding("mail-attributes", is_named and got.type == message.type, [run, got])
         known = self._by_id.setdefault(got.id, message), self._ids.setdefault(message, got.id)
-        yield "mail-id", known == (message, got.id), run, got
+        yield Finding("mail-id", known == (message, got.id), [run, got])
         if message.removed_at < now():
-            yield "mail-removed", not (app.mesh.is_removed or app.mesh.members.is_removed(sender.peer_id)), run
+            is_removal_unknown = not (app.mesh.is_removed or app.mesh.members.is_removed(sender.peer_id))
+            yield Finding("mail-removed", is_removal_unknown, [run])
         earlier = self._runs[sender.peer_id, app]
-        yield "mail-one-at-a-time", not earlier or earlier[-1].outcome, run, *earlier[-1:]
+        yield Finding("mail-one-at-a-time", not earlier or earlier[-1].outcome, [run, *earlier[-1:]])
         earlier.append(run)
 
     def on_replay(self, app: App, message: Message, got: MailMessage) -> Iterator[Finding]:
         """Judge what a handler gets from a replay."""
-        yield "mail-id", self._ids.get(message, got.id) == got.id, message, got
+        yield Finding("mail-id", self._ids.get(message, got.id) == got.id, [message, got])
         earlier = self._runs[message.app.peer_id, app]
-        yield "mail-one-at-a-time", not earlier or earlier[-1].outcome, message, *earlier[-1:]
+        yield Finding("mail-one-at-a-time", not earlier or earlier[-1].outcome, [message, *earlier[-1:]])
 
     def _has_rival(self, app: App) -> bool:
         return any(each.name == app.name and each.host is not app.host for each in self.program.latest.values())
@@ -84,18 +87,20 @@ class MailRules(Rules):
             if app:
                 yield from self._judge_completion(message, app, is_sender_up=message.app.peer_id in present)
             if app and message.handled_at < math.inf and not hits(app.host, [RESTORE, POWER], message.begun, now()):
-                yield "mail-arrives", True
+                yield Finding("mail-arrives", True)
             elif app and post.handler_since(app, message) < math.inf and not post.may_be_skipped(message):
                 is_owed = message.has_succeeded and not post.may_be_dropped(message, now())
                 is_kept = message.app.peer_id in present and not post.is_undone(message)
                 if is_owed and (is_kept or (are_hubs_up and post.is_at_a_hub(message, now()))):
-                    yield "mail-arrives", message.handled_at < math.inf, message
+                    yield Finding("mail-arrives", message.handled_at < math.inf, [message])
             elif not self._must_be_dropped(message):
                 may_wait.append(message)
         for app in present.values():
             most = sum(app.host.seat.is_hub or each.app.peer_id == app.peer_id for each in may_wait)
             waiting = app.mesh.mail.get_stats()["waiting"]
-            yield "mail-copies-go", waiting <= most, f"{app} holds {waiting} messages, and at most {most} can wait"
+            yield Finding(
+                "mail-copies-go", waiting <= most, [f"{app} holds {waiting} messages, and at most {most} can wait"]
+            )
 
     def _judge_completion(self, message: Message, app: App, *, is_sender_up: bool) -> Iterator[Finding]:
         """The end-to-end rule: the work of an accepted message gets done, or the receiver lists it as failed."""
@@ -108,9 +113,10 @@ class MailRules(Rules):
         if message.is_discarded or any(may_be_unstored(run) and may_drop_if_unstored(run) for run in message.runs):
             return
         is_done = message.is_replayed or any(run.outcome == RETURNED for run in message.runs)
-        yield "mail-completes", is_done or message in post.dead_letters.get(app, ()), message
+        yield Finding("mail-completes", is_done or message in post.dead_letters.get(app, ()), [message])
         if message.is_replay_stored:
-            yield "mail-replay", message.is_replayed and message not in post.dead_letters.get(app, ()), message
+            is_resolved = message.is_replayed and message not in post.dead_letters.get(app, ())
+            yield Finding("mail-replay", is_resolved, [message])
 
     def _must_be_dropped(self, message: Message) -> bool:
         # The removal of one run of a program without a folder can leave its earlier runs alone.
@@ -140,12 +146,12 @@ class MailRules(Rules):
             if (delay := retry_delay_after(run)) is not None:
                 yield from self._judge_retry(run, following, delay)
             if is_final(run):
-                yield "mail-once", not following or self._may_be_forgotten(run, following.app), message
+                yield Finding("mail-once", not following or self._may_be_forgotten(run, following.app), [message])
             if run.outcome == CANCELLED and run not in self.post.cancellations:
                 grace = _DEFAULT_GRACE_S if app.host.seat.grace is None else app.host.seat.grace
-                yield "mail-grace", run.ended > app.stopping_at + grace - 0.01, run
+                yield Finding("mail-grace", run.ended > app.stopping_at + grace - SLACK_S, [run])
             if run.outcome == RAISED and delay is None:
-                yield "mail-logs", app.has_logged(repr(run.error), run.ended, logging.ERROR), run
+                yield Finding("mail-logs", app.has_logged(repr(run.error), run.ended, logging.ERROR), [run])
         if kills := [app for app, killer in self.post.killers.items() if killer is message]:
             host = message.to.host
             last = kills[-1].ended_at
@@ -155,11 +161,11 @@ class MailRules(Rules):
                 # Another message that is to run alone takes back the count of one that runs beside it.
                 others = (each for each in self.post.by_host[host] if each is not message)
                 has_rival = any(sum(run.outcome == KILLED for run in each.runs) > 1 for each in others)
-                yield "mail-deadly", firsts.count(message) <= MAX_CRASHES + has_rival, message
+                yield Finding("mail-deadly", firsts.count(message) <= MAX_CRASHES + has_rival, [message])
             later = [each for each in self.post.beside(message) if each.begun > message.begun and each.runs]
             if later and message.has_succeeded and message.handled_at == math.inf and not self.post.is_undone(message):
                 is_named = any(app.has_logged(self._ids[message], last, logging.ERROR) for app in host.lives)
-                yield "mail-deadly", is_named, "no error names it", message
+                yield Finding("mail-deadly", is_named, ["no error names it", message])
 
     def _judge_retry(self, run: Run, following: Run | None, delay: float) -> Iterator[Finding]:
         app = run.app
@@ -168,8 +174,8 @@ class MailRules(Rules):
         retried_at = following.begun if following and following.app is app else math.inf
         is_ended = min(app.stopping_at, app.ended_at, run.operation.removed_at) < latest
         is_held_up = hits(app.host, STILL, run.ended, latest) or self.post.runs_one_alone(app, run.ended, latest)
-        yield "mail-retry", retried_at > due - 0.01, "too early", run
-        yield "mail-retry", retried_at < latest or is_ended or is_held_up, "too late", run
+        yield Finding("mail-retry", retried_at > due - SLACK_S, ["too early", run])
+        yield Finding("mail-retry", retried_at < latest or is_ended or is_held_up, ["too late", run])
 
     def _may_be_forgotten(self, run: Run, until: App) -> bool:
         """Return whether a later life may not know that a run has ended."""
@@ -209,13 +215,13 @@ class MailRules(Rules):
         post = self.post
         sender = message.app
         overtaken = [*filter(is_overtaken, post.beside(message))]
-        yield "mail-order", not overtaken, message, *overtaken[:2]
+        yield Finding("mail-order", not overtaken, [message, *overtaken[:2]])
         if not sender.host.folder and sender.ended_at < run.app.begun_at:
             for each in post.by_host[run.app.host]:
                 is_of_name = each.app.name == sender.name and each.app.host is sender.host and each.app is not sender
                 is_earlier = each.receiver == message.receiver and each.begun < message.begun < each.handled_at
                 if is_of_name and is_earlier and is_at_each_hub(each):
-                    yield "mail-order-of-runs", not is_overtaken(each), message, each
+                    yield Finding("mail-order-of-runs", not is_overtaken(each), [message, each])
 
     def _judge_delay(self, message: Message) -> Iterator[Finding]:
         """Stored mail goes on soon after the last thing that has held it up."""
@@ -230,7 +236,7 @@ class MailRules(Rules):
         ready = max(message.ended, post.handler_since(run.app, message), *ahead, *map(recovered_at, faults))
         is_kept = host.folder or (run.begun < message.app.stopping_at and run.begun < message.app.ended_at)
         if is_kept and ready < run.begun < message.removed_at and not post.runs_one_alone(run.app, ready, run.begun):
-            yield "mail-prompt", run.begun < ready + RETRY_S + TRAVEL_S, message
+            yield Finding("mail-prompt", run.begun < ready + RETRY_S + TRAVEL_S, [message])
 
     def _judge_warnings(self, message: Message) -> Iterator[Finding]:
         post = self.post
@@ -240,9 +246,10 @@ class MailRules(Rules):
         app = post.receiver_at(message, message.begun)
         if app and due < post.handler_since(app, message) and post.is_calm(sender.host, to.host, message.begun, due):
             is_busy = any(run.begun < due and message.ended < run.ended for run in self._runs[sender.peer_id, app])
-            is_throttled = sum(due - 75 < at < due for at, *_ in app.log) >= _WARNINGS_A_MINUTE
+            is_throttled = sum(due - _THROTTLE_WINDOW_S < at < due for at, *_ in app.log) >= _WARNINGS_A_MINUTE
             if not (is_busy or is_throttled or post.runs_one_alone(app, message.begun, due)):
-                yield "mail-logs", app.has_logged(f"{message.type!r} waits"), "no warning has its type", message
+                is_logged = app.has_logged(f"{message.type!r} waits")
+                yield Finding("mail-logs", is_logged, ["no warning has its type", message])
         if message.runs or message.receiver != to.peer_id:
             return
         end = min(sender.stopping_at, sender.ended_at, sender.removed_at)
@@ -250,9 +257,12 @@ class MailRules(Rules):
         has_expired = expired_at + _WARNING_S < end and not hits(sender.host, STILL, expired_at, end)
         knows_removal = sender.mesh.members.is_removed(to.peer_id) and to.removed_at + _WARNING_S < end
         if has_expired or knows_removal:
-            yield "mail-drop-logged", sender.has_logged("Dropped", message.begun), message
-        for heir in to.host.lives[to.number + 1 :] if not to.host.folder else ():
+            yield Finding("mail-drop-logged", sender.has_logged("Dropped", message.begun), [message])
+        if to.host.folder:
+            return
+        for heir in to.host.lives[to.number + 1 :]:
             due = max(heir.started_at, message.ended) + 2 * _WARNING_S
             is_seen = due < min(end, heir.ended_at) and post.is_calm(sender.host, to.host, due - _WARNING_S, due)
             if is_seen and heir.name == to.name and not post.may_be_dropped(message, due):
-                yield "mail-between-runs", sender.has_logged("probably lost", to.begun_at), "no warning", message
+                is_logged = sender.has_logged("probably lost", to.begun_at)
+                yield Finding("mail-between-runs", is_logged, ["no warning", message])

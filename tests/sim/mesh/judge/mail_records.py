@@ -23,6 +23,8 @@ TRAVEL_S = 1.5
 RETRY_S = 5.0
 """Without a fault, a message gets to another disk within the first, and a holder tries again within the second."""
 _ENVELOPE_BYTES = 3000
+_SHARE_BY_NAME = 0.8  # the other messages are addressed by peer id
+_HUB_GONE_S = 60.0  # a hub that ended for good this long ago no longer counts
 RETRIED = "retried"
 """The only message type whose handler has retries."""
 RETRIES = 2
@@ -149,7 +151,7 @@ class Post:
         members = message.app.mesh.members
         if member := members.get(message.receiver):
             message.status = member.status
-            if members[member.name] is member and message.step.dice.random() < 0.8:
+            if members[member.name] is member and message.step.dice.random() < _SHARE_BY_NAME:
                 message.address = member.name
         message.hubs = [host for host in self.hubs() if host not in (message.app.host, message.to.host)]
         self.messages.append(message)
@@ -244,7 +246,7 @@ class Post:
 
         if message.to.host is message.app.host or message.removed_at < until:
             return []
-        hubs = [hub for hub in message.hubs if not (hub.is_retired and hub.app.ended_at < message.begun - 60)]
+        hubs = [hub for hub in message.hubs if not (hub.is_retired and hub.app.ended_at < message.begun - _HUB_GONE_S)]
         return hubs if all(map(is_willing, hubs)) else []
 
     def may_hurry(self, message: Message) -> bool:

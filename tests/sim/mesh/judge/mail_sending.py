@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from peercore.errors import MailboxError, MailboxFull, UnknownPeer
 from tests.sim.mesh.judge.faults import APART, DOWN, FULL_DISK, STILL, between, hits
-from tests.sim.mesh.judge.judge import Finding, is_of_a_full_disk, is_own_doing, meets_own_stop
+from tests.sim.mesh.judge.judge import SLACK_S, Finding, is_of_a_full_disk, is_own_doing, meets_own_stop
 from tests.sim.mesh.judge.mail_records import BAD_DISK, RETRY_S, TRAVEL_S, CatchUp, Message, Post
 
 _HANDLER_S = 3.0
@@ -15,6 +15,9 @@ _HUB_S = 5.0
 _NEWS_S = 2.0
 """How long `send` waits for the handler, for a hub, and for a name."""
 _BYTES_A_ROUND_TRIP = 50_000
+_DELAYS_A_ROUND_TRIP = 2.6  # there and back, with a margin of 30 %
+_INSTANT_S = 0.001  # a handler that is this quick delays no other message
+_NEARLY_FULL = 0.9  # a smaller share of the quota does not count as a case of its rule
 
 
 def judge_send(post: Post, message: Message) -> Iterator[Finding]:
@@ -30,7 +33,7 @@ def judge_send(post: Post, message: Message) -> Iterator[Finding]:
 def _is_first_in_line(post: Post, message: Message) -> bool:
     """Return whether no earlier message can have kept the receiver busy during the call."""
     runs = (run for each in post.beside(message) if each.begun < message.begun for run in each.runs)
-    runs = (run for run in runs if run.ended - run.begun > 0.001)
+    runs = (run for run in runs if run.ended - run.begun > _INSTANT_S)
     return not any(run.begun < message.ended and message.begun - TRAVEL_S < run.ended for run in runs)
 
 
@@ -57,7 +60,8 @@ def _time_in_line(post: Post, message: Message) -> float:
     round_trips = sum(each.length for each in ahead) / _BYTES_A_ROUND_TRIP
     if ahead and post.may_be_full(message.app.host, message):
         round_trips += len(ahead)
-    return round_trips * 2.6 * (message.app.host.usual_line.delay_s + message.to.host.usual_line.delay_s)
+    delay_s = message.app.host.usual_line.delay_s + message.to.host.usual_line.delay_s
+    return round_trips * _DELAYS_A_ROUND_TRIP * delay_s
 
 
 def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
@@ -67,12 +71,14 @@ def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
     is_clear = _meets_no_obstacle(post, message)
     travel_s = TRAVEL_S + _time_in_line(post, message)
     if is_clear and not post.may_hurry(message):
-        yield "mail-prompt", message.runs and message.runs[0].begun < begun + travel_s, message
+        yield Finding("mail-prompt", message.runs and message.runs[0].begun < begun + travel_s, [message])
         has_waited = ended > min(message.handled_at, begun + _HANDLER_S - TRAVEL_S / 3)
-        yield "send-waits", has_waited or message.seemed_gone, message
+        yield Finding("send-waits", has_waited or message.seemed_gone, [message])
     if not host.folder or hits(host, STILL + BAD_DISK, begun - RETRY_S, ended) or post.may_be_full(host, message):
         return
-    app, due = post.receiver_at(message, begun), begun + 2 * _HANDLER_S  # an earlier offer may have to time out first
+
+    app = post.receiver_at(message, begun)
+    due = begun + 2 * _HANDLER_S  # an earlier offer may have to time out first
     if is_clear:
         due = min(message.handled_at, begun + _HANDLER_S)
     elif app and post.is_calm(host, app.host, begun, ended) and ended < post.handler_since(app, message):
@@ -83,7 +89,7 @@ def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
         due = max(due, begun + _HANDLER_S)  # that one cuts the first offer short, whose verdicts are lost
     if due != message.handled_at and post.hubs() and not post.willing_hubs(message, ended):
         due += _HUB_S
-    yield "send-returns", ended < due + travel_s, message
+    yield Finding("send-returns", ended < due + travel_s, [message])
 
 
 def _judge_storage(post: Post, message: Message) -> Iterator[Finding]:
@@ -91,21 +97,19 @@ def _judge_storage(post: Post, message: Message) -> Iterator[Finding]:
     ended = message.ended
     later = message.ended + TRAVEL_S
     if not post.may_hurry(message) and post.willing_hubs(message, ended):
-        yield "mail-at-hub", message.copies[0], message
-        if (
-            len(post.willing_hubs(message, later)) > 1
-            and later < message.handled_at
-            and not message.to.host.seat.is_hub
-        ):
-            yield "mail-at-two-hubs", message.copies[1] > 1, message
+        yield Finding("mail-at-hub", message.copies[0], [message])
+        has_second_hub = len(post.willing_hubs(message, later)) > 1
+        if has_second_hub and later < message.handled_at and not message.to.host.seat.is_hub:
+            yield Finding("mail-at-two-hubs", message.copies[1] > 1, [message])
     if not message.app.host.folder:
-        yield "mail-at-hub", any(hub is not message.to.host for hub in post.hubs()), message
+        yield Finding("mail-at-hub", any(hub is not message.to.host for hub in post.hubs()), [message])
     held = [each for each in post.beside(message) if each.has_succeeded and each.ended < ended < each.handled_at]
     held = [message, *(each for each in held if not (post.may_be_dropped(each, ended) or post.is_undone(each)))]
-    if (share := max(len(held) / post.max_messages, sum(each.length for each in held) / post.max_bytes)) > 0.9:
-        yield "mail-quota", share <= 1, message, f"{len(held)} are held"
+    share = max(len(held) / post.max_messages, sum(each.length for each in held) / post.max_bytes)
+    if share > _NEARLY_FULL:
+        yield Finding("mail-quota", share <= 1, [message, f"{len(held)} are held"])
     if message.status == "left" and message.address != message.to.peer_id and _shares_its_name(message):
-        yield "mail-between-runs", message.receiver != message.to.peer_id, message
+        yield Finding("mail-between-runs", message.receiver != message.to.peer_id, [message])
 
 
 def _shares_its_name(message: Message) -> bool:
@@ -120,20 +124,22 @@ def _judge_error(post: Post, message: Message) -> Iterator[Finding]:
     begun = message.begun
     ended = message.ended
     if isinstance(error, UnknownPeer):
-        yield "mail-error", message.status is None or message.removed_at < ended or _has_gone(message), message
+        may_be_unknown = message.status is None or message.removed_at < ended or _has_gone(message)
+        yield Finding("mail-error", may_be_unknown, [message])
     elif isinstance(error, MailboxFull):
         holders = [host] if host.folder else [host, *post.hubs()]
         is_full = any(hits(each, [FULL_DISK], begun - RETRY_S, ended) for each in holders)
-        yield "mail-quota", is_full or any(post.may_be_full(each, message) for each in holders), message
-        yield "mail-past-quota", not _should_be_handled(post, message), message
+        yield Finding("mail-quota", is_full or any(post.may_be_full(each, message) for each in holders), [message])
+        yield Finding("mail-past-quota", not _should_be_handled(post, message), [message])
     elif isinstance(error, ConnectionError) and _has_gone(message):
-        yield "mail-between-runs", not host.folder or to.stopping_at < ended or to.host.seat.is_admin, message
+        is_excused = not host.folder or to.stopping_at < ended or to.host.seat.is_admin
+        yield Finding("mail-between-runs", is_excused, [message])
     elif isinstance(error, ConnectionError):
         is_needless = host.folder or post.willing_hubs(message, ended) or _should_be_handled(post, message)
-        yield "mail-error", not is_needless, message
+        yield Finding("mail-error", not is_needless, [message])
     else:
         has_cause = meets_own_stop(message) or message.removed_at < ended or hits(host, [FULL_DISK], begun, ended)
-        yield "mail-error", isinstance(error, MailboxError) and has_cause, message
+        yield Finding("mail-error", isinstance(error, MailboxError) and has_cause, [message])
 
 
 def _has_gone(message: Message) -> bool:
@@ -160,22 +166,19 @@ def judge_catch_up(post: Post, call: CatchUp) -> Iterator[Finding]:
     mail = [each for each in post.by_host[app.host] if each.receiver == app.peer_id]
     if call.has_succeeded:
         lives = [life for hub in hubs for life in hub.lives]
-        yield "catch-up-ends", any(life.begun_at < ended and begun < life.ended_at for life in lives), call
+        yield Finding("catch-up-ends", any(life.begun_at < ended and begun < life.ended_at for life in lives), [call])
         for each in mail if is_calm else ():
             is_due = each.has_succeeded and max(each.ended, post.handler_since(app, each)) < begun < each.handled_at
             is_excused = not is_due or post.may_be_skipped(each) or post.may_be_dropped(each, ended)
             if not is_excused and post.is_at_a_hub(each, ended):
-                yield "catch-up-complete", each.handled_at < ended, call, each
+                yield Finding("catch-up-complete", each.handled_at < ended, [call, each])
     elif call.error:
         latest = math.inf if hits(app.host, STILL, begun, ended) else call.timeout + TRAVEL_S
-        yield (
-            "catch-up-ends",
-            isinstance(call.error, TimeoutError) and call.timeout - 0.01 < ended - begun < latest,
-            call,
-        )
+        is_timely_timeout = isinstance(call.error, TimeoutError) and call.timeout - SLACK_S < ended - begun < latest
+        yield Finding("catch-up-ends", is_timely_timeout, [call])
         is_busy = any(run.begun < ended < run.ended + RETRY_S for each in mail for run in each.runs)
         is_busy |= meets_own_stop(call) or bool(hits(app.host, BAD_DISK, begun, ended))
         if "spaces" in str(call.error):
             hosts = post.program.hosts
             is_busy |= any(between(app.host, host, begun, ended, DOWN + APART + BAD_DISK) for host in hosts)
-        yield "catch-up-ends", is_busy or not is_calm, call
+        yield Finding("catch-up-ends", is_busy or not is_calm, [call])

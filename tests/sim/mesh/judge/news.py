@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 TRAVEL_S = 1.0
 DETOUR_S = 15.0
-"""Until a member has replaced neighbours that have fallen silent."""
+"""The time until a member has replaced neighbours that have fallen silent."""
 _SAVE_S = 2.0
 """The time in which a member hears of another and stores its address."""
 
@@ -34,7 +34,7 @@ _SAVE_S = 2.0
 def is_calm(since: float, but_for: Host) -> bool:
     """Return whether all other hosts have passed news on without delay."""
 
-    def stirs(host: Host) -> bool:
+    def has_had_trouble(host: Host) -> bool:
         if min(host.removed_at, host.app.stopping_at) < now() and since < host.app.ended_at + DETOUR_S:
             return True
         if any(since - DETOUR_S < app.ended_at < now() for app in host.lives):
@@ -43,7 +43,7 @@ def is_calm(since: float, but_for: Host) -> bool:
 
     # In a large mesh, most hosts have had no fault but their join.
     troubled = [host for host in but_for.program.hosts if len(host.faults) > 1 or host.removed_at < math.inf]
-    return not any(stirs(host) for host in troubled if host is not but_for)
+    return not any(has_had_trouble(host) for host in troubled if host is not but_for)
 
 
 def remembers_address(app: App, host: Host) -> bool:

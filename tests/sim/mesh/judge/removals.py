@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App
     from tests.sim.mesh.program.program import Program
 
-_SAVE_S = 0.3
-_PASSED_ON = "topic handler", "group handler", "change"
+_SAVE_S = 0.3  # a member saves a removal within this time
+_PASSED_ON = "topic handler", "group handler", "change"  # these can be set off through a third member
 
 
 class RemovalRules(Rules):
@@ -43,39 +43,38 @@ class RemovalRules(Rules):
                 had_time = learned_at + _SAVE_S < earlier.ended_at
                 is_saved = had_time and not hits(app.host, (FULL_DISK, SLOW_DISK, RESTORE, *STILL), learned_at, now())
                 if is_saved or act.app is earlier:
-                    yield "removal-lasts", act.target in self.learned[app], f"{app} has forgotten", act
+                    yield Finding("removal-lasts", act.target in self.learned[app], [f"{app} has forgotten", act])
 
     def judge_list(self, app: App) -> Iterator[Finding]:
         """Judge what a running life knows at present."""
         mesh = app.mesh
-        yield "removal-hits-no-other", not mesh.is_removed or app.removed_at < now(), app
+        yield Finding("removal-hits-no-other", not mesh.is_removed or app.removed_at < now(), [app])
         for act in self._done():
             is_own = act.target == app.peer_id
             is_out = mesh.is_removed if is_own else act.target not in mesh.members
             if act.target in self.learned[app]:
-                yield "removal-lasts", is_out and act.target not in mesh.node.links, app, act
+                yield Finding("removal-lasts", is_out and act.target not in mesh.node.links, [app, act])
             elif is_own or app.removed_at > now():
                 since = now() - (DETOUR_S if is_own or self._is_any_away(act) else TRAVEL_S)
-                if (
-                    act.ended < since
-                    and act.app.removed_at > now()
-                    and not between(app.host, act.app.host, since, now())
-                ):
-                    yield "removal-spreads", False, app, act
+                is_overdue = act.ended < since and act.app.removed_at > now()
+                if is_overdue and not between(app.host, act.app.host, since, now()):
+                    yield Finding("removal-spreads", False, [app, act])
 
     def at_rest(self) -> Iterator[Finding]:
         for app in self.program.present():
             for act in self._done():
-                yield "removal-spreads", act.target not in app.mesh.members, app, act
+                yield Finding("removal-spreads", act.target not in app.mesh.members, [app, act])
 
     def in_hindsight(self) -> Iterator[Finding]:
         for operation in self.program.operations.values() if self.acts else ():
             sender = operation.app
             if sender.removed_at < operation.begun or self.learned[sender]:
                 across = [run for run in operation.runs if self._is_across(operation, run)]
-                yield "removal-parts", not across, *across
+                yield Finding("removal-parts", not across, across)
 
     def _is_across(self, operation: Operation, run: Run) -> bool:
+        """Return whether an operation has run code on the other side of a removal that was known by then."""
+
         def knew(app: App, removed: App) -> bool:
             return self.learned[app].get(removed.peer_id, math.inf) < operation.begun
 

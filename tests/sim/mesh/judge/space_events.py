@@ -17,6 +17,11 @@ if TYPE_CHECKING:
     from tests.sim.mesh.program.app import Step
 
 
+_PRUNINGS_PER_KEEP = 4  # a copy prunes at least this often within its retention time
+_PRUNING_SLACK_S = 1.0
+_DISK_RECOVERY_S = 3.0
+
+
 class Query(NamedTuple):
     """What a reader is made with. method: "events", "inbox" or "outbox"."""
 
@@ -56,23 +61,24 @@ def judge_history(copy: Copy, history: dict[Append, Event]) -> Iterator[Finding]
     whole_since = copy.room.pruned_until()
     for append, event in history.items():
         by_number[append.app.peer_id, event.seq].add(event)
-        early += [append] if append in passed and whole_since < append.begun else []
+        if append in passed and whole_since < append.begun:
+            early.append(append)
         passed |= append.follows
-        early += [append] if event.id in parents else []
+        if event.id in parents:
+            early.append(append)
         parents.update(event.parents)
-    yield "event-order", not early, copy, *early[:3]
+    yield Finding("event-order", not early, [copy, *early[:3]])
     forks = {frozenset(each) for each in by_number.values() if len(each) > 1}
     listed = copy.space.forks()
     if forks or listed:
-        yield "event-forks", forks == set(map(frozenset, listed)), copy, forks, listed
+        yield Finding("event-forks", forks == set(map(frozenset, listed)), [copy, forks, listed])
     last = next((each for each in reversed(copy.uses["open"]) if each.keep is not None), None)
     if last and last.is_on_disk and last.keep < math.inf and not restarts_with_a_wrong_clock(copy.app.host):
-        round_begun = now() - last.keep / 4 - 1
-        if max(last.ended, copy.opened_at) < round_begun and not hits(
-            copy.app.host, DISK_WAITS, round_begun - 3, now()
-        ):
+        round_begun = now() - last.keep / _PRUNINGS_PER_KEEP - _PRUNING_SLACK_S
+        has_had_a_round = max(last.ended, copy.opened_at) < round_begun
+        if has_had_a_round and not hits(copy.app.host, DISK_WAITS, round_begun - _DISK_RECOVERY_S, now()):
             old = [each for each in history if copy.has.get(each, math.inf) + last.keep < round_begun]
-            yield "event-pruned", not old, copy, *old[:3]
+            yield Finding("event-pruned", not old, [copy, *old[:3]])
 
 
 def judge_appends(room: Room) -> Iterator[Finding]:
@@ -81,17 +87,17 @@ def judge_appends(room: Room) -> Iterator[Finding]:
     by_number: dict[tuple[str, int], Append] = {}
     for append in room.appends:
         if isinstance(append.error, OSError | ValueError) and append.ended < append.app.stopping_at:
-            yield "event-refused", append.event is None, append
+            yield Finding("event-refused", append.event is None, [append])
         if event := append.event:
             twin = by_number.setdefault((append.app.peer_id, event.seq), append)
             is_forgotten = twin not in append.follows and hits(twin.app.host, [RESTORE], twin.begun, twin.ended)
             is_in_range = 0 < event.seq <= append.copy.uses["append"].index(append) + 1
-            yield "event-numbers", is_in_range and (twin is append or is_forgotten), append, twin
+            yield Finding("event-numbers", is_in_range and (twin is append or is_forgotten), [append, twin])
             are_earlier = all(
                 by_id[each].begun < append.ended and each != event.id for each in by_id.keys() & event.parents
             )
             if append.has_succeeded:
-                yield "event-parents", are_earlier and (event.parents or not append.follows), append
+                yield Finding("event-parents", are_earlier and (event.parents or not append.follows), [append])
 
 
 class Ack(Use):

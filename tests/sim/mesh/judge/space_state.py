@@ -60,13 +60,16 @@ def live_among(received: Iterable[Entry], collection: str, key: str) -> list[Wri
 def judge_values(copy: Copy, received: list[Entry], keys: Iterable[str] = KEYS) -> Iterator[Finding]:
     """Compare an open copy with what the table of concurrent changes makes of those that it has received."""
     for key in keys:
-        live, value = live_among(received, MAP, key), copy.space.map(MAP).get(key)
+        live = live_among(received, MAP, key)
+        value = copy.space.map(MAP).get(key)
         latest = [each for each in live if all(other.clocks[0] < each.clocks[1] + _CLOCK_TICK_S for other in live)]
         rule = "space-later-wins" if len(live) > 1 else "space-map"
-        yield rule, value in ([each.value for each in latest] or [None]), copy, key, value and value["id"], *live
+        yield Finding(
+            rule, value in ([each.value for each in latest] or [None]), [copy, key, value and value["id"], *live]
+        )
         live = live_among(received, SET, key)
-        yield "space-set", (key in copy.space.set(SET)) == bool(live), copy, key, *live
-    yield "space-counter", copy.space.counter(COUNTER).value >> len(copy.room.additions) == 0, copy
+        yield Finding("space-set", (key in copy.space.set(SET)) == bool(live), [copy, key, *live])
+    yield Finding("space-counter", copy.space.counter(COUNTER).value >> len(copy.room.additions) == 0, [copy])
 
 
 class Watcher:
@@ -113,17 +116,17 @@ class Watcher:
 
     def at_rest(self, content: Content) -> Iterator[Finding]:
         if self.until == math.inf:
-            yield "change-mirrors", self.mirror == content, self, *differences(self.mirror, content)
-            yield "change-each", not (unheard := self._unheard()), self, *unheard
+            yield Finding("change-mirrors", self.mirror == content, [self, *differences(self.mirror, content)])
+            yield Finding("change-each", not (unheard := self._unheard()), [self, *unheard])
         if self.has_raised:
-            yield "change-raises", self.copy.app.has_logged("on_change failed", self.since), self
+            yield Finding("change-raises", self.copy.app.has_logged("on_change failed", self.since), [self])
 
     def in_hindsight(self) -> Iterator[Finding]:
         app = self.copy.app
         if app.ended_by == STOP and self.until == math.inf:
             grace = _DEFAULT_GRACE_S if app.host.seat.grace is None else app.host.seat.grace
             is_out_of_time = app.stopping_at + grace < self.busy_until and app.has_logged(_UNHANDLED, app.stopping_at)
-            yield "change-at-stop", not (unheard := self._unheard()) or is_out_of_time, self, *unheard
+            yield Finding("change-at-stop", not (unheard := self._unheard()) or is_out_of_time, [self, *unheard])
 
     def _has_skipped(self) -> bool:
         return self.copy.app.mesh._spaces.get_stats()["changes_skipped"] > 0

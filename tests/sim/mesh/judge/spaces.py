@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 SPREAD_S = 8.0
 """Enough to fetch an entry in some twenty round trips, after a pull from a silent member has given way."""
-_PROMPT_S = 0.04
+_PROMPT_S = 0.04  # the limit for the lower quartile of the delays beyond those of the network
 _MIN_SAMPLES = 20
 _KEY_BYTES = 200
 _OVERHEAD_BYTES = 600
@@ -50,7 +50,7 @@ class SpaceRules(Rules):
     def judge_started(self, app: App) -> Iterator[Finding]:
         """Judge that a member serves its copies before its program opens any."""
         due = [room for room in self.rooms if room.copy_of(app).is_held_since(app.begun_at)]
-        yield "space-held", app.mesh.get_stats()["spaces_held"] >= len(due), f"{app} has started", *due
+        yield Finding("space-held", app.mesh.get_stats()["spaces_held"] >= len(due), [f"{app} has started", *due])
 
     def judge_opened(self, copy: Copy) -> Iterator[Finding]:
         """Judge what a program finds: all that was saved, and all that has come while the space was not open."""
@@ -60,8 +60,8 @@ class SpaceRules(Rules):
         found = {*history, *(received := received_by(copy))}
         lost = [each for each in _unpruned(copy.has, since) if each not in found]
         if copy.has:
-            yield "space-kept", not lost, copy, *lost[:3]
-        yield "space-opens", (copy.space.name, copy.space.members) == (room.name, room.members), copy
+            yield Finding("space-kept", not lost, [copy, *lost[:3]])
+        yield Finding("space-opens", (copy.space.name, copy.space.members) == (room.name, room.members), [copy])
         yield from judge_values(copy, received)
         copy.note(received)
 
@@ -75,7 +75,7 @@ class SpaceRules(Rules):
             yield from self._demand("space-spreads", copy, [entry], entry.copy.room.pruned_until())
         for copy in entry.shut_out:
             if copy.app.mesh.is_removed:
-                yield "space-removed", entry not in copy.has, copy, entry
+                yield Finding("space-removed", entry not in copy.has, [copy, entry])
 
     def judge_handover(self, stopped: Copy) -> Iterator[Finding]:
         """Judge that a member's writes are at the only hub after a graceful shutdown without faults."""
@@ -88,15 +88,15 @@ class SpaceRules(Rules):
         own = sync.copy
         room = sync.copy.room
         others = [room.copy_of(app) for app in self.program.latest.values() if app is not sync.app]
-        yield "space-private", all(map(room.lists, names)), sync, names
-        yield "sync-names", names == sorted(set(names)), sync, names
+        yield Finding("space-private", all(map(room.lists, names)), [sync, names])
+        yield Finding("sync-names", names == sorted(set(names)), [sync, names])
         for copy in self._reachable(sync):
             if copy.app.host.seat.listens or own.is_held_since(sync.begun - SPREAD_S):  # or it has yet to dial
-                yield "sync-names", copy.app.mesh.name in names, sync, names, copy
+                yield Finding("sync-names", copy.app.mesh.name in names, [sync, names, copy])
         for name in names:
             named = [each for each in others if each.may_be_held and name in (each.app.name, each.app.mesh.name)]
             is_starting = any(not host.app.peer_id for host in self.program.hosts)
-            yield "sync-names", named or is_starting, sync, name
+            yield Finding("sync-names", named or is_starting, [sync, name])
             named = [each for each in named if sync.begun < each.app.ended_at]
             if len(named) == 1 and named[0].app.started_at < sync.begun and named[0].app.is_running:
                 for source, target in itertools.permutations((own, *named)):
@@ -133,7 +133,7 @@ class SpaceRules(Rules):
                 with copy.app.loop.entered():
                     found = {*received_by(copy), *(history_of(copy) if Append in map(type, new) else ())}
                 lacking = [each for each in new if each not in found]
-            yield rule, not lacking, *about, f"{copy} lacks", *lacking[:3]
+            yield Finding(rule, not lacking, [*about, f"{copy} lacks", *lacking[:3]])
         if not (copy.is_open and lacking):
             copy.note(new)
 
@@ -152,7 +152,8 @@ class SpaceRules(Rules):
                     yield from self._demand("space-converges", target, source.has, since, source)
             for copy in (each for each in copies if each.is_open):
                 with copy.app.loop.entered():
-                    content, history = contents[copy], histories[copy] = content_of(copy.space), history_of(copy)
+                    content = contents[copy] = content_of(copy.space)
+                    history = histories[copy] = history_of(copy)
                     findings = [*self._judge_copy(copy, history), *judge_history(copy, history)]
                 yield from findings
                 for watcher in self.watchers[copy]:
@@ -161,43 +162,40 @@ class SpaceRules(Rules):
                 sizes[copy.app].append([*(_KEY_BYTES + each for each in values), *(each.length for each in history)])
             for one, other in itertools.pairwise(contents):
                 if _can_link(one, other):
-                    yield (
-                        "space-converges",
-                        not (found := differences(contents[one], contents[other])),
-                        one,
-                        other,
-                        *found,
-                    )
+                    found = differences(contents[one], contents[other])
+                    yield Finding("space-converges", not found, [one, other, *found])
                 if histories[one].keys() == histories[other].keys():
-                    yield "event-history", [*histories[one]] == [*histories[other]], one, other
+                    yield Finding("event-history", [*histories[one]] == [*histories[other]], [one, other])
         for app in self.program.present():
             yield from self._judge_holdings(app, sizes[app])
 
     def _judge_copy(self, copy: Copy, history: Iterable[Append]) -> Iterator[Finding]:
         found = {*history, *(received := received_by(copy))}
         lost = [each for each in _unpruned(copy.has, copy.pruned_until()) if each not in found]
-        yield "space-kept", not lost, copy, *lost[:3]
+        yield Finding("space-kept", not lost, [copy, *lost[:3]])
         yield from judge_values(copy, received)
         for write, (name, content) in self.bulks.items():
             if write in found:
-                yield "space-map", dict(copy.space.map(name)) == content, copy, name
+                yield Finding("space-map", dict(copy.space.map(name)) == content, [copy, name])
         if follower := self.followers.get(copy):
-            yield "event-readers", not (lacking := follower.lacking(now())), copy, *lacking[:3]
+            lacking = follower.lacking(now())
+            yield Finding("event-readers", not lacking, [copy, *lacking[:3]])
 
     def _judge_holdings(self, app: App, sizes: list[list[int]]) -> Iterator[Finding]:
-        """sizes: of the keys and events in each of its open copies."""
+        """Judge a member's metrics. `sizes` has the sizes of the keys and events in each of its open copies."""
         with app.loop.entered():
             stats = app.mesh.get_stats()
         copies = [room.copy_of(app) for room in self.rooms]
         held = stats["spaces_held"]
         due = [each for each in copies if each.is_held_since(now()) or self._is_due_at_hub(each)]
-        yield "space-held", held >= len(due), f"{app} holds {held} spaces", *due
-        yield "space-private", held <= sum(each.may_be_held for each in copies), f"{app} holds {held} spaces"
-        yield "space-valid", not stats["spaces_invalid"], app
+        yield Finding("space-held", held >= len(due), [f"{app} holds {held} spaces", *due])
+        yield Finding("space-private", held <= sum(each.may_be_held for each in copies), [f"{app} holds {held} spaces"])
+        yield Finding("space-valid", not stats["spaces_invalid"], [app])
         least = sum(map(sum, sizes))
         writers = sum(len(room.copies) for room in self.rooms)
         most = least + _OVERHEAD_BYTES * (writers + sum(map(len, sizes))) if len(sizes) == held else math.inf
-        yield "space-quota", least <= stats["spaces_bytes"] <= most, app, (least, stats["spaces_bytes"], most)
+        is_in_range = least <= stats["spaces_bytes"] <= most
+        yield Finding("space-quota", is_in_range, [app, (least, stats["spaces_bytes"], most)])
 
     def _is_due_at_hub(self, copy: Copy) -> bool:
         present = self._present(copy.room)
@@ -208,9 +206,9 @@ class SpaceRules(Rules):
     def in_hindsight(self) -> Iterator[Finding]:
         for use in self.program.operations.values():
             if isinstance(use, Use):
-                yield "space-errors", use.error is None or self._is_excused(use), use
+                yield Finding("space-errors", use.error is None or self._is_excused(use), [use])
                 if use.was_removed and (isinstance(use, Entry) or use.verb == "sync"):
-                    yield "space-removed", not use.has_succeeded, use
+                    yield Finding("space-removed", not use.has_succeeded, [use])
         for room in self.rooms:
             yield from judge_appends(room)
         for watcher in itertools.chain(*self.watchers.values()):
@@ -218,10 +216,10 @@ class SpaceRules(Rules):
         for verb, delays in self._delays.items():
             if len(delays) >= _MIN_SAMPLES:
                 usual = statistics.quantiles(delays)[0]
-                yield (
+                yield Finding(
                     "space-prompt",
                     usual < _PROMPT_S,
-                    f"three in four of {verb} take {usual:.3f} s more than the line",
+                    [f"three in four of {verb} take {usual:.3f} s more than the line"],
                 )
 
     def _is_excused(self, use: Use) -> bool:
@@ -267,7 +265,8 @@ def _judge_tree(copies: list[Copy]) -> Iterator[Finding]:
         reached = len(_path_delays(links, next(iter(links))))
         count = sum(map(len, links.values())) / 2
         found = f"{count:g} links reach {reached} of {len(links)} holders"
-        yield "space-tree", reached == len(links) == count + 1, copies[0].room, found
+        is_spanning_tree = reached == len(links) == count + 1
+        yield Finding("space-tree", is_spanning_tree, [copies[0].room, found])
 
 
 def _unpruned(entries: Iterable[Entry], since: float) -> list[Entry]:

@@ -1,4 +1,13 @@
-"""The rules for how jobs end, for their hooks and owners, and for what a program asks of them."""
+"""The rules for how jobs end, for their hooks and owners, and for what a program asks of them.
+
+Every outcome that a program has seen must be explained by the recorded attempts, requests and faults. `jobs.py` has
+those records, `attempts.py` judges single attempts, and `job_deadlines.py` judges timeliness. `judge.py` defines the
+common terms, and promises.md states each rule in words.
+
+A job's *owner* is the member that schedules it, and another member can take it over through a shared database. A *loss*
+is a restore or a failover that rolls the stored job back. A loss or a `repeat` gives the job a *fresh start*, after
+which it may run, end and call its hook once more.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +25,7 @@ from tests.sim.mesh.judge.job_listings import JobListings
 from tests.sim.mesh.judge.jobs import (
     GIVES_UP,
     KILLS,
+    MAX_DEATHS,
     MAX_ERROR,
     MAX_INPUTS,
     NO_DATABASE,
@@ -24,11 +34,21 @@ from tests.sim.mesh.judge.jobs import (
     RAISES,
     TRAVEL_S,
     UNREACHABLE,
+    Attempt,
     Job,
     Jobs,
     Outcome,
 )
-from tests.sim.mesh.judge.judge import Finding, Rules, is_of_a_full_disk, is_own_doing, judge_period, was_postponed
+from tests.sim.mesh.judge.judge import (
+    SHARED_FAILURE_S,
+    TIMER_SLACK_S,
+    Finding,
+    Rules,
+    is_of_a_full_disk,
+    is_own_doing,
+    judge_period,
+    was_postponed,
+)
 from tests.sim.mesh.judge.records import KILLED, RAISED, RETURNED, Operation, Run, now
 
 if TYPE_CHECKING:
@@ -37,11 +57,21 @@ if TYPE_CHECKING:
 
 HOOK_GRACE_S = 2.0
 _HOOK_STARTS = 4
+"""A hook is given up after the process has died this many times while running it."""
 _SILENT_S = 29.0
+"""A running owner keeps its jobs for 30 s without the database. One second of that is tolerance."""
+_INPUT_OVERHEAD_BYTES = 100
+"""The allowance for the label and the encoding of each result that is passed to a dependent job."""
+_MIN_QUEUE_LENGTH = 5
+"""A shorter queue says too little about order and pace."""
+_PRIORITY_LEAD_S = 1.0
+"""A job competes for a slot only if it was stored at least this long before another job got the slot."""
+_MAX_MEDIAN_GAP_S = 0.6
+"""The limit of a slot's idle time between jobs. Pings alone would keep a queue going too, but at one job a second."""
 
 
 class Request(Operation):
-    """A "get", "cancel", "repeat", "submit" or "map" for a job that exists. seen: how the job has then ended."""
+    """A "get", "cancel", "repeat", "submit" or "map" for an existing job. `seen` is the outcome that followed."""
 
     def __init__(self, step: Step, verb: str, job: Job) -> None:
         super().__init__(step, f"{verb} of {job.id}")
@@ -51,45 +81,48 @@ class Request(Operation):
 
 
 class TaskRules(Rules):
-    """queues: jobs that were submitted together for a single slot."""
+    """Judges all jobs of a run. Each of the `queues` has jobs that were submitted together for a single slot."""
 
     def __init__(self, program: Program) -> None:
         super().__init__(program)
         self.jobs = Jobs(program)
         self.requests: list[Request] = []
         self.queues: list[list[Job]] = []
-        self.deadlines, self._attempts = Deadlines(self.jobs), AttemptRules(self.jobs)
+        self.deadlines = Deadlines(self.jobs)
+        self._attempts = AttemptRules(self.jobs)
         self.listings = JobListings(self.jobs, self.deadlines)
 
     def excuses_start(self, app: App, begun: float, error: Exception) -> bool:
-        return _is_of_a_cut(error, app, begun, now())
+        return _is_database_outage(error, app, begun, now())
 
     def at_rest(self) -> Iterator[Finding]:
         present = [app for app in self.program.present() if app.removed_at == math.inf]
         yield from self.listings.judge(present)
         for wait in self.jobs.waits:
             if wait.app in present:
-                yield "job-ends", not self.deadlines.can_end(wait.job), wait.job, f"{wait.app} has {wait.handle}"
+                # A program still waits for this job, which is right only if the running members cannot finish it.
+                cannot_end = not self.deadlines.can_end(wait.job)
+                yield Finding("job-ends", cannot_end, [wait.job, f"{wait.app} has {wait.handle}"])
         for job in self.jobs:
-            if job.outcomes and job.kind != "Errand" and not self.jobs.losses(job) and self.deadlines.heirs_of(job):
-                since = max((each.begun for each in job.repeats if each.seen), default=0)
-                ended = (each for each in job.hooks if each.outcome in (RETURNED, RAISED) and not was_postponed(each))
-                has_run = any(each.begun > since and each not in job.postponed_hooks for each in ended)
-                yield "hook-runs", has_run or self._is_hook_given_up(job), job
+            is_hook_due = job.outcomes and job.has_hooks and not self.jobs.losses(job)
+            if is_hook_due and self.deadlines.heirs_of(job):
+                yield Finding("hook-runs", _has_finished_hook(job) or self._is_hook_given_up(job), [job])
         for app in present:
             stats = app.mesh.tasks.get_stats()
-            yield "job-stats", stats["running"] == stats["working"] == stats["invalid"] == 0, app, stats
+            yield Finding("job-stats", stats["running"] == stats["working"] == stats["invalid"] == 0, [app, stats])
 
     def in_hindsight(self) -> Iterator[Finding]:
         for job in self.jobs:
-            if job.outcome:
-                yield "job-submit", not job.error or self._is_excused(job), job
+            if job.outcome:  # the call of `submit` has ended; `outcomes` are those of the job itself
+                yield Finding("job-submit", not job.error or self._is_excused(job), [job])
             if job.attempts:
                 yield from self._attempts.judge(job)
             for outcome, at in job.outcomes.items():
-                yield *self._judge_outcome(job, outcome, at), job, f"{outcome!s:.200} at {at:.3f}"
+                finding = self._judge_outcome(job, outcome, at)
+                yield finding._replace(about=[job, f"{outcome!s:.200} at {at:.3f}"])
+            # A LookupError only reports that the job was lost, and "job-kept" judges that.
             if outcomes := [f"{each!s:.200}" for each in job.outcomes if each.type != "LookupError"]:
-                yield "job-one-outcome", len(outcomes) <= 1 + self.jobs.fresh_starts(job), job, *outcomes
+                yield Finding("job-one-outcome", len(outcomes) <= 1 + self.jobs.fresh_starts(job), [job, *outcomes])
             yield from self._judge_hooks(job)
             yield from self._judge_takeovers(job)
         for request in self.requests:
@@ -98,53 +131,75 @@ class TaskRules(Rules):
             yield from self._judge_queue(queue)
 
     def _is_excused(self, operation: Operation) -> bool:
-        is_of_a_cut = _is_of_a_cut(operation.error, operation.app, operation.begun, operation.ended)
-        return is_of_a_cut or is_own_doing(operation) or is_of_a_full_disk(operation)
+        is_outage = _is_database_outage(operation.error, operation.app, operation.begun, operation.ended)
+        return is_outage or is_own_doing(operation) or is_of_a_full_disk(operation)
 
-    def _judge_outcome(self, job: Job, outcome: Outcome, at: float) -> tuple[str, bool]:
-        status, kind, text = outcome
+    def _judge_outcome(self, job: Job, outcome: Outcome, at: float) -> Finding:
+        """Judge whether anything that happened before `at` explains an outcome. Its kind selects the rule."""
         attempts = [each for each in job.attempts if each.run.ended < at]
-        if status == "done":
-            return "job-result", any(each.label == text and each.has_succeeded for each in attempts)
-        if status == "cancelled":
-            return "job-cancel", min([job.given_up_at, *(each.begun for each in job.cancels)]) < at
-        for each in job.after:  # nobody need have seen an input end, but it must have had cause to
-            inherited = Outcome("cancelled", kind, text) if kind == "TaskCancelled" else outcome
-            if self._judge_outcome(each, inherited, at)[1] or self._judge_outcome(each, outcome, at)[1]:
-                return "job-after", True
-        if kind == KILLS:
-            was_alone = any(each.number >= 3 and not self._attempts.beside(each) for each in attempts)
-            deaths = self._attempts.count_deaths(job)
-            is_last_unseen = self._attempts.may_have_died_unseen(job, at)
-            return "job-worker-died", (was_alone and deaths >= 3) or (is_last_unseen and deaths >= 2)
-        if kind == "LookupError":
-            return "job-kept", any(each < job.stored_at for each in self.jobs.losses(job))
-        if text.startswith("the inputs take"):
-            return "job-limits", sum(each.result_length + 100 for each in job.after) > MAX_INPUTS
-        # What fails while its worker stops is handed back, and uses up no retry.
+        if outcome.status == "done":
+            return Finding("job-result", any(each.label == outcome.text and each.has_succeeded for each in attempts))
+        if outcome.status == "cancelled":
+            first_cancelled_at = min([job.given_up_at, *(each.begun for each in job.cancels)])
+            return Finding("job-cancel", first_cancelled_at < at)
+
+        if any(self._may_pass_on(dependency, outcome, at) for dependency in job.after):
+            return Finding("job-after", True)
+        if outcome.type == KILLS:
+            return Finding("job-worker-died", self._has_killed_enough_workers(job, attempts, at))
+        if outcome.type == "LookupError":
+            return Finding("job-kept", self._is_submit_rolled_back(job))
+        if outcome.text.startswith("the inputs take"):
+            input_bytes = sum(each.result_length + _INPUT_OVERHEAD_BYTES for each in job.after)
+            return Finding("job-limits", input_bytes > MAX_INPUTS)
+
+        # An attempt that fails while its worker stops is handed back, and uses up no retry.
         failed = [each for each in attempts if each.failure and each.run.ended < each.run.app.stopping_at]
-        is_its_own = any(each.failure == kind and (kind != RAISES or each.text[:MAX_ERROR] == text) for each in failed)
-        if kind == GIVES_UP:
-            return "job-do-not-retry", is_its_own
+        is_from_an_attempt = any(_has_failed_with(each, outcome) for each in failed)
+        if outcome.type == GIVES_UP:
+            return Finding("job-do-not-retry", is_from_an_attempt)
         has_no_retry_left = sum(each.uses_a_retry for each in failed) > job.retries
-        return "job-failure", is_its_own and has_no_retry_left and kind != POSTPONES
+        return Finding("job-failure", is_from_an_attempt and has_no_retry_left and outcome.type != POSTPONES)
+
+    def _may_pass_on(self, dependency: Job, failure: Outcome, at: float) -> bool:
+        """Return whether a dependency had cause to end with this failure. Nobody need have seen it end."""
+        original = failure._replace(status="cancelled") if failure.type == "TaskCancelled" else failure
+        return any(self._judge_outcome(dependency, each, at).holds for each in (original, failure))
+
+    def _has_killed_enough_workers(self, job: Job, attempts: list[Attempt], at: float) -> bool:
+        """Return whether `WorkerDied` is justified: enough workers have died, and the job had one to itself."""
+        has_run_alone = any(each.number >= MAX_DEATHS and not self._attempts.beside(each) for each in attempts)
+        deaths = self._attempts.count_deaths(job)
+        if has_run_alone and deaths >= MAX_DEATHS:
+            return True
+        # The last attempt leaves no record if its worker died while it was on its way.
+        return deaths >= MAX_DEATHS - 1 and self._attempts.may_have_died_unseen(job, at)
+
+    def _is_submit_rolled_back(self, job: Job) -> bool:
+        return any(rolled_back_to < job.stored_at for rolled_back_to in self.jobs.losses(job))
 
     # -- hooks and owners
 
     def _judge_hooks(self, job: Job) -> Iterator[Finding]:
         starts = 1 + self.jobs.fresh_starts(job)
         if job.hooks:
-            yield "hook-once", sum(self._is_hook_stored(job, run) for run in job.hooks[:-1]) < starts, job
+            reruns_after_success = sum(self._is_hook_stored(job, run) for run in job.hooks[:-1])
+            yield Finding("hook-once", reruns_after_success < starts, [job])
         if killed := sum(run.outcome == KILLED for run in job.hooks):
-            yield "hook-given-up", killed <= _HOOK_STARTS * starts, job
+            yield Finding("hook-given-up", killed <= _HOOK_STARTS * starts, [job])
+
         for run, following in itertools.pairwise(job.hooks):
             is_undisturbed = following.app is run.app and starts == 1 and not self.jobs.has_moved(job)
             if run in job.postponed_hooks and is_undisturbed:
-                yield "hook-retry-later", following.begun > run.ended + job.postponement_s - 0.001, job
+                due_at = run.ended + job.postponement_s
+                yield Finding("hook-retry-later", following.begun > due_at - TIMER_SLACK_S, [job])
+
         for run in job.hooks:
-            yield "hook-on-owner", run.app.peer_id in (app.peer_id for app in self.jobs.owners(job, 0, run.begun)), job
+            owner_ids = [app.peer_id for app in self.jobs.owners(job, 0, run.begun)]
+            yield Finding("hook-on-owner", run.app.peer_id in owner_ids, [job])
             if run.outcome == RAISED and run.ended < min(run.app.removed_at, run.app.stopping_at):
-                yield "hook-error-logged", run.app.has_logged(f"job {job.key!r} failed", run.ended, logging.ERROR), job
+                is_logged = run.app.has_logged(f"job {job.key!r} failed", run.ended, logging.ERROR)
+                yield Finding("hook-error-logged", is_logged, [job])
             if run.begun < run.app.stopping_at and run.ended < run.app.removed_at:
                 yield from judge_period("hook-grace", run, HOOK_GRACE_S)
 
@@ -153,11 +208,17 @@ class TaskRules(Rules):
         if run in job.postponed_hooks:
             return False
         app = run.app
-        until = run.ended + TRAVEL_S
-        if was_postponed(run) or app.removed_at < until or (app.is_killed and app.ended_at < until):
+        stored_by = run.ended + TRAVEL_S
+        was_removed = app.removed_at < stored_by
+        was_killed = app.is_killed and app.ended_at < stored_by
+        if was_postponed(run) or was_removed or was_killed:
             return False
-        if self.jobs.store_faults(app.host, run.begun, until):
-            return not (self.jobs.has_moved(job, job.final_at - _SILENT_S) or job.hooks[-1].app is not app)
+
+        if self.jobs.store_faults(app.host, run.begun, stored_by):
+            # The write may have failed. That excuses a rerun only where the first run cannot be remembered.
+            has_changed_owner = self.jobs.has_moved(job, job.final_at - _SILENT_S)
+            has_changed_process = job.hooks[-1].app is not app
+            return not (has_changed_owner or has_changed_process)
         return True
 
     def _is_hook_given_up(self, job: Job) -> bool:
@@ -167,34 +228,50 @@ class TaskRules(Rules):
         return is_logged and deaths >= _HOOK_STARTS
 
     def _judge_takeovers(self, job: Job) -> Iterator[Finding]:
-        for (_, old_id), (at, new_id) in itertools.pairwise([] if self.jobs.losses(job) else self.jobs.tenures(job)):
+        if self.jobs.losses(job):
+            return
+        for (_, old_id), (at, new_id) in itertools.pairwise(self.jobs.tenures(job)):
             old = self.jobs.life_of(old_id, at)
             new = self.jobs.life_of(new_id, at)
             if new:
-                yield "takeover-needs-class", self.jobs.knows(new, job.kind), job
-            if old and new and new_id != job.app.peer_id:
-                is_gone = min(old.ended_at, old.removed_at) < at or hits(old.host, DOWN, at - TRAVEL_S, at)
-                is_silent = self.jobs.store_faults(old.host, at, at)
-                is_long = hits(old.host, [NO_DATABASE], at - _SILENT_S - TRAVEL_S, at - _SILENT_S)
-                is_due = is_gone or (is_silent and (is_long or between(old.host, new.host, at, at)))
-                yield "takeover-has-cause", is_due, job, f"from {old} to {new} at {at:.3f}"
+                yield Finding("takeover-needs-class", self.jobs.knows(new, job.kind), [job])
+            returns_to_author = new_id == job.app.peer_id  # which needs no other cause
+            if old and new and not returns_to_author:
+                has_cause = self._may_take_over(old, new, at)
+                yield Finding("takeover-has-cause", has_cause, [job, f"from {old} to {new} at {at:.3f}"])
+
+    def _may_take_over(self, old: App, new: App, at: float) -> bool:
+        """Return whether the old owner was gone, or was cut off from the store and could be taken for gone."""
+        has_ended = min(old.ended_at, old.removed_at) < at
+        was_just_down = hits(old.host, DOWN, at - TRAVEL_S, at)
+        if has_ended or was_just_down:
+            return True
+
+        if not self.jobs.store_faults(old.host, at, at):
+            return False
+        is_outage_long = hits(old.host, [NO_DATABASE], at - _SILENT_S - TRAVEL_S, at - _SILENT_S)
+        is_partitioned = between(old.host, new.host, at, at)
+        return bool(is_outage_long or is_partitioned)
 
     # -- requests
 
     def _judge_failure(self, request: Request) -> Iterator[Finding]:
         job = request.job
         error = request.error
-        losses = self.jobs.losses(request.job)
         if isinstance(error, KeyError):
-            yield "job-kept", job.stored_at > request.begun or any(at < job.stored_at for at in losses), request, job
+            was_not_yet_stored = job.stored_at > request.begun
+            yield Finding("job-kept", was_not_yet_stored or self._is_submit_rolled_back(job), [request, job])
         elif request.verb == "repeat" and isinstance(error, ValueError):
-            yield "job-repeat", job.final_at > request.begun or losses or len(job.repeats) > 1, request, job
+            had_not_ended = job.final_at > request.begun
+            may_have_restarted = self.jobs.losses(job) or len(job.repeats) > 1
+            yield Finding("job-repeat", had_not_ended or may_have_restarted, [request, job])
         elif request.verb == "repeat" and isinstance(error, TimeoutError):
-            yield "job-repeat", self._is_hindered(request), request, job
+            yield Finding("job-repeat", self._is_hindered(request), [request, job])
         else:
-            yield "job-submit", self._is_excused(request), request
+            yield Finding("job-submit", self._is_excused(request), [request])
 
     def _is_hindered(self, request: Request) -> bool:
+        """Return whether a fault of the store, the owner or the network may have delayed a request."""
         app = request.app
         span = (request.begun, request.ended)
         return bool(self.jobs.store_faults(app.host, *span)) or self.jobs.is_hindered(request.job, app, *span)
@@ -202,38 +279,55 @@ class TaskRules(Rules):
     def _judge_effect(self, request: Request) -> Iterator[Finding]:
         job = request.job
         seen = request.seen
-        if (
-            request.has_succeeded
-            and request.verb != "map"
-            and not (self._is_hindered(request) or self.jobs.losses(job))
-        ):
-            yield "job-request-is-quick", request.ended < request.begun + TRAVEL_S, request, job
-        if request.verb == "repeat" and seen and seen.status == "done" and not self.jobs.losses(job):
+        should_be_quick = request.has_succeeded and request.verb != "map"
+        if should_be_quick and not (self._is_hindered(request) or self.jobs.losses(job)):
+            yield Finding("job-request-is-quick", request.ended < request.begun + TRAVEL_S, [request, job])
+
+        is_successful_repeat = request.verb == "repeat" and seen and seen.status == "done"
+        if is_successful_repeat and not self.jobs.losses(job):
             fresh = [each.label for each in job.attempts if each.run.begun > job.repeats[0].begun]
-            yield "job-repeat", seen.text in fresh, request, job
+            yield Finding("job-repeat", seen.text in fresh, [request, job])
 
     def _judge_queue(self, queue: list[Job]) -> Iterator[Finding]:
+        """Judge the order and the pace of the jobs that ran exactly once, if one undisturbed worker ran them all."""
         queue = [job for job in queue if len(job.attempts) == 1 and job.has_succeeded and not job.repeats]
-        if len(queue) < 5:
+        if len(queue) < _MIN_QUEUE_LENGTH:
             return
+
         runs = sorted((job.attempts[0].run for job in queue), key=lambda run: run.begun)
         since = queue[0].begun
         until = runs[-1].begun
         worker = runs[0].app
         if self.jobs.is_hindered(queue[0], worker, since, until) or any(run.app is not worker for run in runs):
             return
+
         for earlier, later in itertools.combinations(runs, 2):
             one = earlier.operation
             other = later.operation
-            if other.stored_at + 1 < earlier.begun:
-                yield "job-priority", one.options["priority"] <= other.options["priority"], one, other
+            were_both_waiting = other.stored_at + _PRIORITY_LEAD_S < earlier.begun
+            if were_both_waiting:
+                yield Finding("job-priority", one.options["priority"] <= other.options["priority"], [one, other])
+
         if not any(hits(host, APART, since, until) for host in self.program.hosts):
-            # Pings would keep a queue going too, but only at one job a second.
             ends = [each.run.ended for each in self.jobs.attempts[worker] if each.job.kind == queue[0].kind]
             gaps = [run.begun - max(end for end in ends if end < run.begun) for run in runs[1:]]
-            yield "job-follows-at-once", statistics.median(gaps) < 0.6, queue[0], gaps
+            yield Finding("job-follows-at-once", statistics.median(gaps) < _MAX_MEDIAN_GAP_S, [queue[0], gaps])
 
 
-def _is_of_a_cut(error: BaseException | None, app: App, since: float, until: float) -> bool:
-    """A write shares the failure of one that has begun shortly before it."""
-    return UNREACHABLE in str(error) and bool(hits(app.host, OFF_THE_DATABASE, since - 1, until))
+def _has_failed_with(attempt: Attempt, outcome: Outcome) -> bool:
+    """Compare the types of the errors, and also the truncated message if the task itself has chosen it."""
+    if attempt.failure != outcome.type:
+        return False
+    return outcome.type != RAISES or attempt.text[:MAX_ERROR] == outcome.text
+
+
+def _has_finished_hook(job: Job) -> bool:
+    """Return whether a hook has run to its end, without being postponed, since the job was last repeated."""
+    repeated_at = max((each.begun for each in job.repeats if each.seen), default=0)
+    ended = (run for run in job.hooks if run.outcome in (RETURNED, RAISED) and not was_postponed(run))
+    return any(run.begun > repeated_at and run not in job.postponed_hooks for run in ended)
+
+
+def _is_database_outage(error: BaseException | None, app: App, since: float, until: float) -> bool:
+    """Return whether an error says that the database was unreachable, and it really was."""
+    return UNREACHABLE in str(error) and bool(hits(app.host, OFF_THE_DATABASE, since - SHARED_FAILURE_S, until))

@@ -36,13 +36,16 @@ _KEPT_S = 115.0
 _TRAVEL_S = 1.0
 _REPAIR_S = 8.0
 _AT_ONCE_S = 0.05
+_DEFAULT_GRACE_S = 1.0
 
 
 class Publication(Operation):
     """actor: the life whose handler does the script's work. If all did, the work would grow without end."""
 
     def __init__(self, step: Step, topic: str, *, qos: int = 0, retain: bool = False, deletes: bool = False) -> None:
-        kind = "deletion" if deletes else "retained message" if retain else "message"
+        kind = "retained message" if retain else "message"
+        if deletes:
+            kind = "deletion"
         super().__init__(step, f"{kind} on {topic} with qos {qos}", Script())
         self.topic = topic
         self.qos = qos
@@ -119,7 +122,7 @@ class TopicRules(Rules):
                 value = readers[0].value(topic)
                 for each in readers[1:]:
                     last = readers[0], *readers[0].values[topic][-3:], each, *each.values[topic][-3:]
-                    yield "retained-agrees", each.value(topic) is value, *last
+                    yield Finding("retained-agrees", each.value(topic) is value, last)
                 yield from self._judge_current(topic, value, present)
         for app in present:
             stats = app.mesh.topics.get_stats()
@@ -139,7 +142,7 @@ class TopicRules(Rules):
                 expected["lost"] = 0
             cancelled = [each.qos for each in made if each.outcome == CANCELLED]
             is_right = has_counts(stats, expected, published=len(cancelled), unconfirmed=sum(cancelled))
-            yield "topic-stats", is_right, app, expected, stats
+            yield Finding("topic-stats", is_right, [app, expected, stats])
 
     def _judge_current(self, topic: str, value: Publication | None, present: list[App]) -> Iterator[Finding]:
         """Nothing that a running member has seen may be later than the value on which all have ended."""
@@ -148,7 +151,7 @@ class TopicRules(Rules):
         if known:
             sources = [value] if value else [each for each in retained if each.deletes]
             is_current = any(not any(self._replaces(each, source) for each in known) for source in sources)
-            yield "retained-current", is_current, value or f"nothing on {topic}", known[-1]
+            yield Finding("retained-current", is_current, [value or f"nothing on {topic}", known[-1]])
 
     def _replaces(self, later: Publication, earlier: Publication) -> bool:
         if later.begun <= earlier.begun or later.app is earlier.app:
@@ -166,7 +169,7 @@ class TopicRules(Rules):
         for publication in itertools.chain(*self.publications.values()):
             yield from self._judge_call(publication, calm)
         for listener in self.listeners:
-            yield "topic-succeeds", not listener.error or is_own_doing(listener), listener
+            yield Finding("topic-succeeds", not listener.error or is_own_doing(listener), [listener])
             if listener.has_succeeded:
                 yield from self._judge_arrivals(listener)
                 for topic in (each for each in listener.topics if each in TOPICS):
@@ -180,25 +183,26 @@ class TopicRules(Rules):
         begun = publication.begun
         ended = publication.ended
         for run in publication.runs:
-            yield from judge_period("topic-grace", run, 1.0)
+            yield from judge_period("topic-grace", run, _DEFAULT_GRACE_S)
             if run.outcome == RAISED and run.ended + _AT_ONCE_S < end_of(run.app):
-                yield "topic-error-logged", run.app.has_logged("The handler of TopicMessage"), run
-        yield "topic-succeeds", not publication.error or is_own_doing(publication), publication
+                yield Finding("topic-error-logged", run.app.has_logged("The handler of TopicMessage"), [run])
+        yield Finding("topic-succeeds", not publication.error or is_own_doing(publication), [publication])
         if not publication.has_succeeded:
             return
-        yield "topic-confirmed", (publication.result is None) == (publication.qos == 0), publication
+        yield Finding("topic-confirmed", (publication.result is None) == (publication.qos == 0), [publication])
         if publication.result and not publication.meets_guest:
             others = (each for host in self.program.hosts for each in host.lives if each is not app)
-            yield "topic-confirmed", any(self._may_have(each, publication) for each in others), publication
+            yield Finding("topic-confirmed", any(self._may_have(each, publication) for each in others), [publication])
         if self._meets_flood(publication) or hits(app.host, STILL, begun, ended):
             return
         # A member without a neighbour first waits for one.
-        yield "topic-returns", ended - begun < _MAX_WAIT_S * (1 + publication.qos) + _TRAVEL_S, publication
+        yield Finding("topic-returns", ended - begun < _MAX_WAIT_S * (1 + publication.qos) + _TRAVEL_S, [publication])
         if calm.lasts(begun, ended) and ended < app.removed_at:
             resets = (each for each in self.program.faults if each.kind == RESET)
             is_redialling = any(begun - _TRAVEL_S < each.begun < ended for each in resets)
-            yield "topic-confirmed", publication.result is not False or is_redialling, publication
-            yield "topic-returns", ended - begun < (_TRAVEL_S if publication.qos else _AT_ONCE_S), publication
+            yield Finding("topic-confirmed", publication.result is not False or is_redialling, [publication])
+            is_prompt = ended - begun < (_TRAVEL_S if publication.qos else _AT_ONCE_S)
+            yield Finding("topic-returns", is_prompt, [publication])
 
     def _may_have(self, app: App, publication: Publication) -> bool:
         """Return whether a life may have had a message when the publisher got its confirmation."""
@@ -218,18 +222,18 @@ class TopicRules(Rules):
                 continue
             is_calm = lines.lasts(publication.begun, arrival.begun) and not self._meets_flood(publication)
             if arrival.retained:
-                yield "retained-flag", publication.retain, listener, arrival
+                yield Finding("retained-flag", publication.retain, [listener, arrival])
                 continue
             if before := last.get(publication.app):
-                yield "topic-once-in-order", before.begun < publication.begun, listener, before, arrival
+                yield Finding("topic-once-in-order", before.begun < publication.begun, [listener, before, arrival])
             last[publication.app] = publication
             if is_calm:  # a message seems younger by the time that it has spent on lines
                 slack = 0 if publication.app is listener.app else _TRAVEL_S
-                yield "topic-from-now", listener.begun < publication.ended + slack, listener, arrival
+                yield Finding("topic-from-now", listener.begun < publication.ended + slack, [listener, arrival])
         for arrivals in listener.values.values():
             for one, other in itertools.pairwise(arrivals):
                 if one.publication:
-                    yield "retained-once", one.publication is not other.publication, listener, one, other
+                    yield Finding("retained-once", one.publication is not other.publication, [listener, one, other])
 
     def _judge_first_value(self, listener: Listener, topic: str, calm: Calm) -> Iterator[Finding]:
         due = listener.idle_after(listener.ended + 2 * _TRAVEL_S)
@@ -243,7 +247,7 @@ class TopicRules(Rules):
         if is_in_reach and is_spread and is_last and due < min(listener.until, end_of(last.app)):
             got = [(each.publication, each.retained) for each in listener.values[topic] if each.begun < due]
             is_right = got == ([] if last.deletes else [(last, True)])
-            yield "retained-first", is_right, listener, last, *listener.values[topic][:3]
+            yield Finding("retained-first", is_right, [listener, last, *listener.values[topic][:3]])
 
     def _judge_delivery(self, publication: Publication, listener: Listener, calm: Calm) -> Iterator[Finding]:
         app = publication.app
@@ -262,7 +266,9 @@ class TopicRules(Rules):
                 if met < min(due, end_of(holder), publication.begun + _KEPT_S):
                     due = met
         if not self._meets_flood(publication, due) and (due := listener.idle_after(due)) < listener.until:
-            yield rule, listener.got.get(publication, math.inf) < due, f"due at {due:.3f}", listener, publication
+            yield Finding(
+                rule, listener.got.get(publication, math.inf) < due, [f"due at {due:.3f}", listener, publication]
+            )
 
     def _spreads_calmly(self, publication: Publication, calm: Calm) -> bool:
         """A clean stop of the publisher is no excuse, since it hands its last messages over."""

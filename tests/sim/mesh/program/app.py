@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from peercore import Mesh
+from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import KILLED, Killed, Operation, Provoked, Run, Script, Span, now
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ class App:
     def check(self, rule: str, holds: object, *about: object) -> None:
         """Enter a finding that can only be made on the spot."""
         if not self.is_killed:
-            self.program.judge.take([(rule, holds, *about)])
+            self.program.judge.take([Finding(rule, holds, about)])
 
     def moment(self, name: str) -> None:
         """Let a fault strike that is aimed at such a moment."""

@@ -10,6 +10,7 @@ from peercore.groups import BacklogFull, GroupError, InvalidToken
 from tests.sim.mesh.judge.faults import FULL_DISK, KILL, STOP
 from tests.sim.mesh.judge.group_lists import ADMIN, MEMBER, OWNER, VIEWER, Change, Chat, Token
 from tests.sim.mesh.judge.groups import Message
+from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import Operation, Script
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.drills import MAX_TEAM, away, cast
@@ -139,7 +140,7 @@ class GroupDrills:
                 holder.host.end(how)
                 await asyncio.sleep(5)
             await asyncio.sleep(40)
-            program.judge.take(("group-copies", each.is_handled_by(absent.peer_id), each) for each in messages)
+            program.judge.take(Finding("group-copies", each.is_handled_by(absent.peer_id), [each]) for each in messages)
         await program.until(lambda: sender.host.app.is_running, f"{sender.host} is back")
         await asyncio.sleep(20)
 
@@ -156,7 +157,9 @@ class GroupDrills:
                 sender.host.end(STOP)
                 await asyncio.sleep(5)
             await asyncio.sleep(40)
-            self._program.judge.take(("group-arrives", each.is_handled_by(absent.peer_id), each) for each in messages)
+            self._program.judge.take(
+                Finding("group-arrives", each.is_handled_by(absent.peer_id), [each]) for each in messages
+            )
         await self._program.until(lambda: holder.host.app.is_running, f"{holder.host} is back")
         await asyncio.sleep(20)
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from peercore import Mesh
 from peercore.errors import InvalidTicket
 from tests.sim.mesh.judge.faults import APART, DOWN, recovered_at
+from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.news import TRAVEL_S, is_calm
 from tests.sim.mesh.judge.records import now
 from tests.sim.mesh.network import Line
@@ -108,7 +109,7 @@ class Visit:
     def insist(self, rule: str, holds: object, *about: object) -> None:
         """Enter a finding that nothing excuses."""
         lists = [] if holds else [f"{each.name}: {each.mesh.members}" for each in self._guests if each.mesh]
-        self.program.judge.take([(rule, holds, f"in the visit {self.name}", *map(repr, about), *lists)])
+        self.program.judge.take([Finding(rule, holds, [f"in the visit {self.name}", *map(repr, about), *lists])])
         if not holds:
             raise Over
 

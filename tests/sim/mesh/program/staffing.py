@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from tests.sim.mesh.judge.admissions import Act, Ticket, judge_act
 from tests.sim.mesh.judge.faults import DISK_RETRY_S, FULL_DISK, hits
+from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import now
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.host import Host
@@ -172,7 +173,9 @@ class Staffing:
                 roster = act.app.mesh._roster
                 removal = roster.removal_against(app.mesh._roster.read_proof(app.peer_id, app.mesh.members.proof))
                 if removal and (removal.author, removal.peer_id) == (act.app.peer_id, act.target or act.argument):
-                    self._program.judge.take([("removal-hits-no-other", app.peer_id not in act.known, app, act)])
+                    self._program.judge.take(
+                        [Finding("removal-hits-no-other", app.peer_id not in act.known, [app, act])]
+                    )
                     app.void_at = act.begun
                     if app.host.folder or app.ended_at == math.inf:
                         self._give_up(app.host, act.begun)
