@@ -91,7 +91,7 @@ BREAKS = {
     "coupling-is-not-saved": Break("mesh/coupling.py", "[1, clock.wall(), values]", "[]", ("members", "stop")),
     "mail-never-uses-a-hub": Break("mesh/mail/route.py", "if hub != self._receiver]", "if False]", ("mail",)),
     "a-kill-loses-the-marks-of-mail": Break(
-        "mesh/mail/journal.py", "if version == _VERSION]", "if False]", ("mail", "stop")
+        "mesh/mail/journal.py", "if version == _VERSION:", "if False:", ("mail", "stop")
     ),
     "mail-is-handled-again": Break("mesh/mail/store.py", "self._guard.has_seen(sender, serial)", "False", ("mail",)),
     "marks-of-mail-are-not-synced": Break(
@@ -173,8 +173,8 @@ BREAKS = {
     "only-one-worker-is-asked": Break("mesh/tasks/search.py", "_GROWTH = 4", "_GROWTH = 1", ("tasks",)),
     "equal-needs-count-once": Break("mesh/tasks/room.py", "need * count", "need", ("tasks",)),
     "after-is-ignored": Break("mesh/tasks/tasks.py", "if after != ():", "if False:", ("tasks",)),
-    "an-heir-keeps-its-jobs": Break("mesh/tasks/heir.py", "_GIVE_UP_S = 10.0", "_GIVE_UP_S = 1e9", ("tasks",)),
-    "an-heir-takes-what-it-cannot-place": Break("mesh/tasks/heir.py", " if lane in admitted", "", ("tasks",)),
+    "an-heir-keeps-its-jobs": Break("mesh/tasks/orphaned_jobs.py", "_GIVE_UP_S = 10.0", "_GIVE_UP_S = 1e9", ("tasks",)),
+    "an-heir-takes-what-it-cannot-place": Break("mesh/tasks/orphaned_jobs.py", " if lane in admitted", "", ("tasks",)),
     "a-job-to-repeat-is-final": Break(
         "mesh/tasks/recovery.py", " if _is_to_repeat(record) else", " if False else", ("tasks",)
     ),
