@@ -1,4 +1,8 @@
-"""The arguments that only a node and its protocols take: queues, addresses, handlers and priorities."""
+"""Validates the arguments of `Node` and its protocols: queue policies, addresses, handlers and priorities.
+
+A `check_*` function only raises errors. A `read_*` function also returns the normalized value. The validators that
+other packages share are in `base/options.py`.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +17,7 @@ from peercore.identity import Identity
 PRIORITIES = {"critical": 0, "high": 1, "normal": 2, "low": 3, "background": 4, "urgent": 0}
 """The priorities, numbered as `Priority` in the core."""
 NORMAL = "normal"
+# The values of `queue_policy`, which decides what happens when a send queue is full.
 BLOCK = "block"
 ERROR = "error"
 SPILL = "spill"
@@ -38,7 +43,7 @@ def check_options(identity: object, queue_policy: str, queue: Any) -> None:
 
 
 def as_list(given: Any) -> list[Any]:
-    """Return an argument that is one text or several as a list."""
+    """Return the items of an iterable as a list. A string or any other single value becomes a list of one item."""
     return list(given) if isinstance(given, Iterable) and not isinstance(given, str) else [given]
 
 
@@ -52,7 +57,7 @@ def read_addresses(listen: Any) -> list[str]:
 
 
 def check_handler(handler: object) -> None:
-    """Raise TypeError unless the handler is a plain or async function."""
+    """Raise TypeError unless the handler is a synchronous or async function."""
     if not callable(handler):
         raise TypeError(f"handler must be callable, not {type(handler).__name__}")
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
@@ -68,7 +73,7 @@ def check_message_handler(message_type: str, handler: object, together: bool) ->
 
 
 def read_send_options(priority: str, compress: object) -> SendOptions:
-    """Raise ValueError for an unknown priority."""
+    """Return the options in the form that the core takes. Raises ValueError for an unknown priority."""
     if priority == NORMAL and compress is True:
         return DEFAULT_OPTIONS
     return SendOptions(

@@ -1,4 +1,8 @@
-"""A node inside a web server: messages from peers that speak v1.2, and links over WebSockets."""
+"""The ASGI application that `Node.asgi_app` returns, which makes a node reachable through a web server.
+
+v1.2 services cannot open links, so they post JSON to `/message`. The base class parses the request and calls `take`,
+which runs the node's handler. Other nodes can also open a link as a WebSocket at `/link`.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,7 @@ class NodeApplication(MessageApplication):
         if scope["type"] != "websocket":
             await super().__call__(scope, receive, send)
             return
-        from peercore.transports.websocket import SUBPROTOCOL  # few nodes need these
+        from peercore.transports.websocket import SUBPROTOCOL  # imported late, as few nodes use WebSockets
         from peercore.transports.websocket_asgi import serve_link
 
         if _path(scope) == LINK_PATH and SUBPROTOCOL in scope.get("subprotocols", ()):
@@ -58,6 +62,7 @@ class NodeApplication(MessageApplication):
             await serve_link(None, scope, receive, send)
 
     def _running_host(self) -> Host | None:
+        """Return the host that accepts links, or None if the node is not running on the server's event loop."""
         if self._runtime.core is not None and self._runtime.loop is asyncio.get_running_loop():
             return self._host
         if _refusals.admit() is not None:
@@ -80,6 +85,7 @@ class NodeApplication(MessageApplication):
             return 404, {"detail": str(error)}
 
     async def _take_from_v12(self, data: dict[str, Any], message: HttpMessage) -> tuple[int, Any]:
+        """Handle a v1.2 service's message, which may be one chunk of a larger message."""
         try:
             check_unencrypted(data)
             whole = self._chunks.add(message) if message.type == CHUNK else message
@@ -93,11 +99,13 @@ class NodeApplication(MessageApplication):
             return 200, {"status": "received", "handled": False}
 
     async def _handle(self, message: HttpMessage) -> tuple[int, Any]:
+        """Run the handler, and return the HTTP status and body. Raises NoHandler."""
         try:
             result = await self._handlers.request(message)
-            _core.json_body(result)  # failing later gives a plain-text 500, after which senders retry
+            # Check now that the result is JSON. A later failure would give a plain-text 500, which senders retry.
+            _core.json_body(result)
         except NoHandler:
             raise
-        except Exception as error:  # a handler's is logged there
+        except Exception as error:  # already logged by `Handlers` if the handler raised it
             return 500, {"detail": f"{HANDLING_FAILED}{type(error).__name__}: {error}"}
         return 200, {"status": "received"} if result is None else {"status": "received", "reply": result}

@@ -1,4 +1,8 @@
-"""A node's rate limits, and its measurements of the paths to its peers."""
+"""A node's bandwidth limits, and the measurements that `Node.bandwidth` returns.
+
+The core enforces the limits on links, but a new core is created at each start, and HTTP messages bypass it. `Limits`
+therefore keeps the settings, applies them to each new core, and delays HTTP messages itself.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +20,8 @@ from peercore.node.handlers import Handlers
 from peercore.node.send_queues import wait_until
 
 _HTTP_OVERHEAD_BYTES = 600
-"""About what headers and envelope add to a posted payload."""
-_HTTP_STEP_S = 0.01
+"""The approximate number of bytes that the headers and the envelope add to a posted payload."""
+_HTTP_STEP_S = 0.01  # an HTTP message is charged in portions that take this long at the allowed rate
 
 
 @dataclass(frozen=True)
@@ -50,7 +54,7 @@ class Bandwidth:
 
 
 class Limits:
-    """The limits and congestion callbacks of a node, which outlast its restarts. The core applies them to links."""
+    """A node's limits and congestion callbacks, which survive its restarts. Rates are in bytes a second."""
 
     def __init__(self, max_bandwidth: float | None, handlers: Handlers) -> None:
         self.max_rate = read_rate("max_bandwidth", max_bandwidth)

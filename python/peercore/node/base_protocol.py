@@ -1,4 +1,8 @@
-"""The life of a protocol on a node: its message types, timers and tasks, and the events that it gets.
+"""The lifecycle of a protocol on a node: its message types, timers and tasks, and the events that it gets.
+
+A protocol must leave nothing behind when it is detached or its node stops, and must run again after a restart.
+`BaseProtocol` tracks what a subclass starts, and cleans it up. Its own attributes have two leading underscores, so that
+they cannot collide with those of users' subclasses. `Node` drives it through these states:
 
 ======== ======================================================== =================================================
 State    The protocol                                             The state ends when
@@ -66,7 +70,7 @@ class Protocols:
         """Report that a link has opened or closed, first to the protocols and then to the application."""
         if up == (peer_id in self.linked):  # one link has replaced another, or a handshake has failed
             return
-        self.linked ^= {peer_id}
+        self.linked ^= {peer_id}  # adds the peer if the link is up, and removes it otherwise
         for protocol in list(self.attached):
             protocol._link_changed(peer_id, up)
         self.handlers.notify("on_link", self.link_callbacks, peer_id, up)
@@ -85,13 +89,13 @@ class BaseProtocol:
             self.__protocols = protocols
             self.__runtime = protocols.runtime
             self.__handlers = protocols.handlers
-        self.__claims: dict[str, tuple[Handler, bool]] = {}
+        self.__claims: dict[str, tuple[Handler, bool]] = {}  # message type -> the handler and `together`
         self.__timers: dict[Timer, asyncio.TimerHandle] = {}
         self.__tasks = TaskGroup()
-        self._undo_at_stop: list[Callable[[], object]] = []
+        self._undo_at_stop: list[Callable[[], object]] = []  # clean-ups, run in reverse order on becoming idle
         self.__running = False  # the protocol is not idle
         self.__started = False  # the protocol is in the state started
-        self._after_on_stop: list[Callable[[], object]] = []
+        self._after_on_stop: list[Callable[[], object]] = []  # run after `on_stop`, while sending still works
 
     # -- for subclasses to override
 
@@ -193,7 +197,8 @@ class BaseProtocol:
             self._node_stopped()
             self.__handlers.release(self)
 
-    # These call `async with`'s methods and not the reverse, since a subclass may have a `start` of another meaning.
+    # `start` and `stop` call `__aenter__` and `__aexit__`, and not the reverse, because a subclass may define a `start`
+    # with another meaning.
     async def start(self) -> None:
         """Attach and start the protocol, as entering ``async with`` does."""
         await self.__aenter__()
@@ -235,7 +240,7 @@ class BaseProtocol:
 
     def add_receive_hook(self, hook: _core.ReceiveHook) -> None:
         """Let a C++ ``ReceiveHook`` see and consume messages before they are decoded, until the protocol stops."""
-        self.__loop()
+        self.__loop()  # raises NodeClosed unless the protocol is running
         core = self.__runtime.core
         assert core is not None
         core.add_hook(hook)
@@ -303,7 +308,7 @@ class BaseProtocol:
         The hook may add that peer with `Node.add_peer`. The node may also call the hook for other peers, but does not
         always do so. The hook applies until the protocol stops.
         """
-        self.__loop()
+        self.__loop()  # raises NodeClosed unless the protocol is running
         self.__runtime.send_hooks.append(hook)
         self._undo_at_stop.append(lambda: self.__runtime.send_hooks.remove(hook))
 
@@ -364,6 +369,7 @@ class BaseProtocol:
         loop = self.__loop()
 
         def fire(last: asyncio.Task[None] | None) -> None:
+            # Schedule first, so that the callback can cancel the timer. The lambda sees the `last` assigned below.
             self.__timers[timer] = loop.call_later(interval, lambda: fire(last))
             if last is None or last.done():
                 last = self.__call(callback)
@@ -390,6 +396,7 @@ class BaseProtocol:
             logger.error("A task of %s failed", type(self).__name__, exc_info=error)
 
     def __call(self, callback: Callable[..., object], *arguments: object) -> asyncio.Task[None] | None:
+        """Run a callback and log its exception. If the callback is async, return the task that runs it."""
         try:
             result = self.__handlers.context.copy().run(callback, *arguments)
             if inspect.isawaitable(result):
@@ -405,6 +412,7 @@ class BaseProtocol:
         return self.__runtime.loop
 
     def _node_core(self) -> _core.Node:
+        """Return the node's core. Raises NodeClosed unless the protocol is running."""
         self.__loop()
         return self.__runtime.require_core()
 
@@ -445,11 +453,12 @@ class BaseProtocol:
     def _node_stopped(self) -> set[asyncio.Task[Any]]:
         """Cancel what is left, and return the tasks that have yet to end."""
         self._node_stopping()
-        was_running, self.__running = self.__running, False
+        was_running = self.__running
+        self.__running = False
         self.__cancel_timers()
         while self._undo_at_stop:
             self._undo_at_stop.pop()()
-        # A second cancellation would interrupt their clean-up.
+        # Cancel the tasks only once, because a second cancellation would interrupt their clean-up.
         return self.__tasks.cancel() if was_running else self.__tasks.others()
 
     def __cancel_timers(self) -> None:

@@ -1,4 +1,9 @@
-"""Reassembles the messages that v1.2 peers send in chunks: slices of one base64 text of the payload's JSON."""
+"""Reassembles the large messages that v1.2 services send as several HTTP requests.
+
+The sender encodes the payload as JSON and then as base64, and posts slices of that string as messages of type "chunk".
+`asgi.py` passes them here. They may be duplicated or out of order. Senders are not authenticated, so incomplete
+messages are limited in size and age.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +25,12 @@ _OVERHEAD_BYTES = 256
 
 @dataclass
 class _Transfer:
+    """The chunks of one message that have arrived so far."""
+
     message_type: str
-    total: int
+    total: int  # the number of chunks in the whole message
     expires_at: float
-    size: int = 0
+    size: int = 0  # the bytes that count towards the memory limits
     slices: dict[int, str] = field(default_factory=dict)
 
 
@@ -85,6 +92,7 @@ class Chunks:
 
 
 def _fields(payload: Any) -> tuple[str, int, int, str, str]:
+    """Validate a chunk's payload, and return its values in the order of `_FIELDS`. Raises InvalidMessage."""
     for name, kind in _FIELDS.items():
         if not isinstance(payload, dict) or type(payload.get(name)) is not kind:
             raise InvalidMessage(f"a chunk's payload needs {name} of type {kind.__name__}")

@@ -1,4 +1,11 @@
-"""What the native node leaves to Python when it connects: who is allowed, where a peer is, and other schemes."""
+"""The Python side of opening links: authorization, address discovery, and transports written in Python.
+
+The C++ core dials and accepts connections itself, but needs Python to evaluate `allow`, to ask protocols where a peer
+is, and to use schemes such as `ws://`. It calls the methods of `Connector` by name for that. `Node` calls `start` and
+`stop` to open and close the listeners.
+
+A *hint* is an untrusted address from `Protocol.learn_addresses`. A *search* calls `find_addresses` on the protocols.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +34,12 @@ Allow = Iterable[str] | Callable[[str], bool] | None
 NETWORK_KEY_BYTES = 32
 _MAX_LEARNED = 8
 """How many addresses of one peer are kept from hints, and again from each protocol's search."""
-_MAX_EXAMINED = 64
+_MAX_EXAMINED = 64  # how many entries of an untrusted list of addresses are read
 _MAX_HINTED_PEERS = 10_000
 
 
 def read_network_key(key: object) -> bytes | None:
-    """Return the key as bytes. Raises TypeError or ValueError, which show none of it."""
+    """Return the key as bytes. Raises TypeError or ValueError, whose messages never contain the key."""
     if key is None:
         return None
     if not isinstance(key, bytes | bytearray | memoryview):
@@ -66,18 +73,22 @@ class Connector:
         self.addresses = host._addresses  # the node's own, in one list that the transports change too
         self.transports = Transports(host)
         self.allows_all = allow is None
-        self.adds_quic = False
+        self.adds_quic = False  # whether to listen on QUIC at each TCP address too
         self.knock_responder: KnockResponder | None = None
         self._allow = read_allow(allow)
         self.protocols = protocols
-        self._hints: dict[str, list[str]] = {}  # the peer hinted at longest ago comes first
+        self._hints: dict[str, list[str]] = {}  # by peer id, the least recently updated first
         self._searching: set[str] = set()
         self._tasks = TaskGroup()
 
     # -- called by the node
 
     async def start(self, listen: list[str], make_core: Callable[[], _core.Node]) -> _core.Node:
-        """Listen everywhere or nowhere. The native node is made last, so that no link opens before the node runs."""
+        """Open all listeners and return the new core. If one listener fails, close the others.
+
+        The core is created after the last await, so that no link opens before the node is running. Connections that
+        arrive before then wait in `host._early`.
+        """
         host = self.host
         core = None
         early = host._early = []
@@ -95,7 +106,8 @@ class Connector:
             ]
             if self.adds_quic:
                 addresses += self.transports.listen_on_quic_too(addresses)
-            host._core, self.addresses[:] = core, list(dict.fromkeys(addresses + self.addresses))
+            host._core = core
+            self.addresses[:] = list(dict.fromkeys(addresses + self.addresses))
         except BaseException:
             if core is not None:
                 core.close()
@@ -141,7 +153,7 @@ class Connector:
         return usable
 
     def learn(self, peer_id: str, addresses: Iterable[str]) -> None:
-        """Keep hints, the newest first. Anybody may have made them up, so they may not name a Unix socket."""
+        """Store hints for a peer, the newest first. Hints are untrusted, so Unix sockets ("///") are skipped."""
         try:
             _core.Node.check_peer_id(peer_id)
         except (TypeError, ValueError):
@@ -161,7 +173,7 @@ class Connector:
     # -- called by the native node
 
     def allows(self, peer_id: str) -> bool:
-        """Return whether the peer may have a link; not if the application's function fails."""
+        """Return whether the peer may have a link. If the application's `allow` raises, the peer is rejected."""
         try:
             allowed: object = self._allow is None or self._allow(peer_id)
             if inspect.isawaitable(allowed):
@@ -202,6 +214,7 @@ class Connector:
     # -- tasks
 
     async def _dial(self, number: int, address: str, peer_id: str) -> None:
+        """Dial through a Python transport, and report the outcome to the core, which knows the dial by `number`."""
         core = self.host._core
         try:
             stream = await self.transports.dial(address, peer_id)
@@ -212,7 +225,7 @@ class Connector:
         except Exception as error:
             reason = f"cannot connect to {address}: {type(error).__name__}: {error}"
             if isinstance(error, ConnectionRefusedError | FileNotFoundError):
-                reason += f" ({os.strerror(errno.ECONNREFUSED)})"  # as a native dial says that nothing listens
+                reason += f" ({os.strerror(errno.ECONNREFUSED)})"  # the wording of a native dial when nothing listens
             if core is not None and core.running:
                 core.fail_dial(number, reason)
 
@@ -245,11 +258,13 @@ class Connector:
         return [each for each in running if getattr(each.find_addresses, "__func__", None) is not default]
 
     def _dialable(self, addresses: object) -> list[str]:
+        """Return the best few addresses of an untrusted value that are safe to dial."""
         if not isinstance(addresses, Iterable):
             return []
         given = [addresses] if isinstance(addresses, str) else itertools.islice(addresses, _MAX_EXAMINED)
         return nearest(list(dict.fromkeys(filter(self.transports.may_learn, given))), _MAX_LEARNED)
 
     def _pass_to_core(self, peer_id: str, addresses: list[str], found: bool) -> None:
+        """Give the core addresses of a peer. `found` is True for the result of a search, and False for hints."""
         if self.host._core is not None and self.host._core.running:
             self.host._core.learn(peer_id, addresses, found)

@@ -1,4 +1,11 @@
-"""Finds the handler of each arriving message, runs it, and sends its response."""
+"""Finds the handler of each arriving message, runs it, and sends its response.
+
+The core calls `Handlers.deliver` with batches of messages from links. That is the hot path: a synchronous handler needs
+no task, and an async handler starts eagerly. Messages that arrive by HTTP use `request`, and messages that a protocol
+has carried use `dispatch`.
+
+Peers can send faster than handlers finish, so `Handlers` also tells the core when to apply backpressure.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +37,7 @@ _SYNC_TYPES = frozenset({type(None), bool, int, float, str, bytes, list, tuple, 
 _NO_HANDLER = "the peer has no handler for messages of type {!r}"
 _CANCELLED = "the handler was cancelled"
 _GRACE_PERIOD_S = 5.0
-"""For so long after the start, messages wait for their handler: many nodes get theirs a moment later."""
+"""How long after the start a message may wait for its handler, since many programs set handlers after starting."""
 _MAX_WARNINGS = 100
 """How many types without a handler are logged, once each. Peers may invent any number of types."""
 
@@ -38,11 +45,14 @@ _MAX_WARNINGS = 100
 class Hold:
     """Levels of backpressure: which peers have to wait. Numbered as `Node::Hold` in the core."""
 
-    NONE, NOT_AWAITED, ALL_BUT_RESPONSES, ALL = range(4)
+    NONE = 0
+    NOT_AWAITED = 1  # all peers except those that owe a response
+    ALL_BUT_RESPONSES = 2  # those too, except on the urgent lane, which small responses then use
+    ALL = 3
 
 
 _LEVELS = ((Hold.ALL, 20_000), (Hold.ALL_BUT_RESPONSES, 5_000), (Hold.NOT_AWAITED, 0))
-"""The level that applies once so many handlers above `max_running` run."""
+"""Each level, strictest first, with the number of handlers above `max_running` at which it begins."""
 
 
 class NoHandler(LookupError):
@@ -58,7 +68,7 @@ class Handlers:
 
     def __init__(self, max_running: int) -> None:
         self._by_type: dict[str, Handler] = {}
-        self._together: dict[str, Handler] = {}
+        self._together: dict[str, Handler] = {}  # the handlers that take a list of messages
         self._owners: dict[str, object] = {}  # message type -> the protocol that has claimed it
         self.max_running = max_running
         self.context = copy_context()  # the context of the node's start; each call gets its own copy
@@ -78,7 +88,8 @@ class Handlers:
     def serve(self, core: _core.Node) -> None:
         """Begin to handle the messages of a node that has just started."""
         self.end_grace_period()
-        self.core, self._loop = core, asyncio.get_running_loop()
+        self.core = core
+        self._loop = asyncio.get_running_loop()
         self.context = copy_context()
         self._grace_period = asyncio.get_running_loop().call_later(_GRACE_PERIOD_S, self.end_grace_period)
 
@@ -93,7 +104,8 @@ class Handlers:
         if owner is not None:
             self._owners[message_type] = owner
         if self._awaiting_handler and self.core is not None and self.core.running:
-            waiting, self._awaiting_handler = self._awaiting_handler, []
+            waiting = self._awaiting_handler
+            self._awaiting_handler = []
             self.core.deliver_again(waiting)  # messages that still have no handler come back
             self._update_backpressure()
 
@@ -112,7 +124,8 @@ class Handlers:
         if self._grace_period is not None:
             self._grace_period.cancel()
             self._grace_period = None
-        waiting, self._awaiting_handler = self._awaiting_handler, []
+        waiting = self._awaiting_handler
+        self._awaiting_handler = []
         for message in waiting:
             self._refuse(message)
         self._update_backpressure()
@@ -125,7 +138,10 @@ class Handlers:
     # -- messages from links
 
     def deliver(self, messages: list[_core.Message], message_type: str | None) -> None:
-        """Run the handlers in order, async ones up to their first wait. A `message_type` is that of all messages."""
+        """Run the handlers in order. An async handler runs until it first suspends, and then continues as a task.
+
+        `message_type` is given only if all the messages have that type.
+        """
         if message_type is not None and (handler := self._together.get(message_type)) is not None:
             self._deliver_together(handler, messages)
             return
@@ -156,7 +172,7 @@ class Handlers:
                     context.run(self._spawn, self._await_and_respond(message, result))
                 elif message._request:
                     self._respond(message, result)
-        except BaseException:  # KeyboardInterrupt: if the loop goes on, so do the other messages
+        except BaseException:  # after a KeyboardInterrupt the loop may continue, so keep the remaining messages
             if left := list(rest):
                 asyncio.get_running_loop().call_soon(self.deliver, left, None)
             raise
@@ -302,6 +318,7 @@ class Handlers:
         self._awaiting_handler.clear()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Start an async handler at once, and count it towards backpressure if it suspends."""
         task = start_eagerly(work, self._loop)
         if not task.done():
             self._running.add(task)
@@ -313,6 +330,7 @@ class Handlers:
         self._update_backpressure()
 
     def _update_backpressure(self) -> None:
+        """Tell the core if the level has changed. A level ends at a lower count than it begins, to avoid flapping."""
         running = len(self._running) + len(self._awaiting_handler)  # a waiting message counts as a handler
         new = Hold.NONE
         for level, more in _LEVELS:
@@ -329,7 +347,7 @@ class Handlers:
     def _respond(self, message: _core.Message, result: Any) -> None:
         try:
             self._send_response(message, result)
-        except Exception as error:  # the result has no CBOR form, or its own code raised, such as a time zone's
+        except Exception as error:  # the result cannot be encoded, or its own code (such as a tzinfo) has raised
             self._fail(message, error)
 
     def _record_failure(self, message: Any, error: Exception) -> None:
@@ -387,7 +405,7 @@ class Handlers:
                 return None
             return True
 
-        # One at a time: if all tried whenever there is room, each would be encoded as often as there are others.
+        # Retry one response at a time. If all retried whenever there is room, the cost of encoding would be quadratic.
         with contextlib.suppress(NodeError):
             await self._response_queues.retry(core, message.sender, attempt, priority=message._priority)
 

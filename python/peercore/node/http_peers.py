@@ -1,9 +1,11 @@
-"""Peers that are reached by HTTP: v1.2 services, and nodes until a link with them is up.
+"""Sends messages to peers that were added with an HTTP URL, and upgrades to a link where possible.
 
-Messages are posted to `<url>/message`. Before the first one the peer is asked, with a message of type
-`capability_query`, what it speaks. A native node responds with the addresses of its listeners, and from then on a link
-carries what is sent to it. When that is lost and not back at once, the peer is asked again: it may listen elsewhere
-now, or have been replaced by a v1.2 service.
+A URL may lead to a v1.2 service or to another node. Before the first message, this node posts a `capability_query` to
+`<url>/message`. A node responds with the addresses of its listeners, and a link carries the messages from then on. If
+that link is lost and does not come back quickly, the query is repeated: the peer may listen elsewhere now, or have been
+replaced by a v1.2 service.
+
+`Node` calls `HttpPeers.linked` to choose between link and HTTP, and then `send` or `request` for HTTP.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ logger = get_logger("peercore.node")
 QUERY = "capability_query"
 RESPONSE = "capability_response"
 LINKS = "peercore link 1"
-"""What a node says it speaks, besides v1.2."""
+"""The key under which a node lists its link addresses in a capability response."""
 
 EVERYWHERE = ("//0.0.0.0:", "//[::]:")
 """The wildcard hosts, as they appear in a listener's address. Other machines cannot dial them."""
@@ -48,9 +50,11 @@ _POLL_DELAYS_S = (0.05, 1.0)
 
 @dataclass
 class _Peer:
+    """What this node has learned about the service at one URL."""
+
     url: str
-    query_at: float = 0.0
-    searches: int = 0
+    query_at: float = 0.0  # the earliest monotonic time of the next capability query
+    searches: int = 0  # finished searches for a link, so that concurrent senders can share one result
     searching: asyncio.Lock = field(default_factory=asyncio.Lock)
     retrying: asyncio.Lock = field(default_factory=asyncio.Lock)
     is_node: bool = False
@@ -81,10 +85,11 @@ class HttpPeers:
                 self._register(self._pool, peer_id, url)
 
     async def close(self) -> None:
-        """End the connections, and forget what the peers spoke."""
+        """Close the connections, and forget the peers' capabilities."""
         self.peers.update({peer_id: _Peer(peer.url) for peer_id, peer in self.peers.items()})
         if self._pool is not None:
-            pool, self._pool = self._pool, None
+            pool = self._pool
+            self._pool = None
             await pool.stop()
 
     def _find(self, peer_id: str) -> _Peer:
@@ -93,14 +98,14 @@ class HttpPeers:
         return self.peers[peer_id]
 
     def has_link(self, core: _core.Node, peer_id: str) -> bool:
-        """Whether a link with the peer is up. One that was lost is tried again, for the next time."""
+        """Return whether a link to the peer is open. If it was lost, begin to redial it for later messages."""
         if not core.knows(peer_id):
             return False
         attempt = core.await_link(peer_id)
         return attempt is None or not _cancel_unless_linked(attempt)
 
     async def linked(self, core: _core.Node, peer_id: str) -> bool:
-        """Whether a link is to carry what is sent to the peer now. Looks for one, unless it did a short while ago."""
+        """Return whether to send over a link instead of HTTP. Try to open one, unless that has failed recently."""
         peer = self._find(peer_id)
         searches = peer.searches
         async with peer.searching:  # keeps the order of the senders that wait for the link
@@ -120,7 +125,10 @@ class HttpPeers:
         return [_dialable(address, url) for address in await self._query_addresses(peer_id, _Peer(url)) or ()]
 
     async def _look_for_link(self, core: _core.Node, peer_id: str, peer: _Peer) -> bool:
-        """Whether there is a link now. A peer that had one and is silent may be restarting, so wait for it."""
+        """Try to open a link, and return whether that worked.
+
+        A peer that had a link and does not respond may be restarting, so it is polled for up to `give_up_after`.
+        """
         give_up_at = clock.monotonic() + self._give_up_after
         attempts = itertools.count()
         while True:
@@ -138,6 +146,7 @@ class HttpPeers:
             await asyncio.sleep(pause)
 
     async def _reconnects(self, core: _core.Node, peer_id: str) -> bool:
+        """Wait briefly for the core to restore the link, and return whether it did."""
         attempt = core.await_link(peer_id)
         if attempt is None:
             return True
@@ -168,7 +177,7 @@ class HttpPeers:
     async def _dial(self, core: _core.Node, peer_id: str, addresses: Iterable[str]) -> bool:
         for address in addresses:
             try:
-                # What is sent goes by HTTP meanwhile if it takes long. A link that opens later is used from then on.
+                # If the dial is slow, messages go by HTTP meanwhile. A link that opens later is used from then on.
                 await wait_for(core.dial(address, peer_id), _LINK_TIMEOUT_S)
             except (NodeError, OSError, ValueError, asyncio.TimeoutError):
                 continue  # for example, the address may work only on the peer's own machine
@@ -232,6 +241,7 @@ class HttpPeers:
             raise
         except MessageRefused as refusal:
             self.counts["http_failed"] += 1
+            # Status 422 may mean that the server accepts only objects as payloads, so try again with a wrapped one.
             if refusal.status == 422 and not wrap and not isinstance(payload, dict):
                 peer.needs_objects = True
                 return await self._post(peer_id, peer, message_type, payload)
@@ -258,7 +268,7 @@ class HttpPeers:
 
 
 def _dialable(address: str, url: str) -> str:
-    """Return where a listener of the machine that `url` leads to is to be dialled."""
+    """Replace the wildcard host in a listener's address with the host of `url`, so that it can be dialled."""
     host = parse_url(url).host if scheme_of(url) in ("http", "https") else None
     for everywhere in EVERYWHERE if host else ():
         address = address.replace(everywhere, f"//[{host}]:" if ":" in str(host) else f"//{host}:", 1)

@@ -1,4 +1,9 @@
-"""One `POST /message` in the form that both of v1.2's servers accept, and what its response means."""
+"""Posts one message to a v1.2 service, and turns the response into a result or an error.
+
+v1.2 has two server implementations, which validate messages and report errors differently. `envelope` builds a message
+that both accept. `post` tells an unreachable peer from a temporary or permanent rejection. Retries are left to callers
+such as `http_peers.py`.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,7 @@ HANDLING_FAILED = "Message handling failed: "
 """What v1.2's API server puts before the reason of a refusal, which it sends with status 500."""
 
 _HEADERS = {"Content-Type": "application/json"}
-_GATEWAY_ERRORS = (502, 504)
+_GATEWAY_ERRORS = (502, 504)  # a proxy has responded, but the peer behind it has not
 _MAX_REASON_CHARS = 500
 
 
@@ -39,12 +44,13 @@ class MessageRefused(RequestFailed):
 
 
 def envelope(sender_id: str, recipient_id: str, message_type: str, payload: Any, wrap: bool = True) -> dict[str, Any]:
-    """Return a message for one attempt: servers refuse a nonce that they have seen, and a time that is a minute old.
+    """Return the JSON body for one attempt. With `wrap`, a payload that is not a dict is wrapped in one.
 
-    With `wrap`, a payload that is no object is put into one.
+    Each retry needs a new envelope, because servers reject a nonce that they have seen and a timestamp that is a minute
+    old.
     """
     message = {
-        "version": "0.3",  # the only one that needs no session
+        "version": "0.3",  # the only version that needs no session
         "msg_type": message_type,
         "sender_id": sender_id,
         "recipient_id": recipient_id,
@@ -66,12 +72,14 @@ async def post(pool: PooledConnectionManager, peer_id: str, message: dict[str, A
     try:
         # A redirect may turn the POST into a GET, whose 200 would pass for a delivery.
         response = await pool.request_full(peer_id, "POST", PATH, data=body, headers=_HEADERS, allow_redirects=False)
-        status, content = response.status, response.content
+        status = response.status
+        content = response.content
     except Exception as error:  # the pool's errors of the network, HTTP and the circuit breaker share no base
         failure: Any = error
         if not isinstance(error, (await import_errors()).ServerError) or failure.status in _GATEWAY_ERRORS:
             raise LinkLost(f"the peer {peer_id} does not respond: {str(error) or type(error).__name__}") from error
-        status, content = failure.status, failure.body
+        status = failure.status
+        content = failure.body
         if breaker := pool._circuit_breakers.get(peer_id):  # a peer that refuses messages is up
             from peercore.pool.config import CircuitState  # the pool has imported the module by now
 

@@ -1,4 +1,9 @@
-"""Knocks: one request and one response on a connection of their own (docs/internals/formats/wire_format.md)."""
+"""Knocks: one request and one response on a separate, short-lived connection.
+
+A peer that `allow` rejects cannot open a link, but may still need to ask something, for example to join a mesh. A knock
+authenticates both sides and skips `allow`. This module implements `Protocol.knock` and `Protocol.answer_knocks`. The
+core owns each connection, and identifies it by a `number`. The format is in docs/internals/formats/wire_format.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""What a handler is given for a message that came by HTTP."""
+"""The message objects that handlers receive.
+
+The core creates a `Message` for what arrives over a link. `asgi.py` creates an `HttpMessage` with the same attributes
+from posted JSON, so that one handler serves both. Senders name the JSON fields in several ways, which are all accepted.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ Message = _core.Message
 
 WRAPPED = "payload_wrapped"
 VALUE = "value"
-"""A message with the key WRAPPED has its payload under VALUE in an object, since v1.2's API server takes no other."""
+"""v1.2's API server accepts only objects, so other payloads are sent as `{VALUE: payload}`, flagged with WRAPPED."""
 
 _ENCRYPTED = frozenset({"_encrypted_payload", "_e2e_encrypted", "encrypted_payload"})
 _ids = itertools.count(1)
@@ -50,7 +54,10 @@ class HttpMessage:
 
 
 def is_from_v12(data: dict[str, Any]) -> bool:
-    """Whether a v1.2 service sent this. Nodes add `sender`, and their types and payloads mean nothing special."""
+    """Return whether a v1.2 service sent this message. Nodes add the key `sender`.
+
+    Only a v1.2 service's messages are checked for chunks and encryption. A node may use any type and payload.
+    """
     return "sender" not in data and ("sender_id" in data or "from" in data)
 
 

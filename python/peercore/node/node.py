@@ -1,4 +1,11 @@
-"""peercore.Node: one participant in a network of agents, with encrypted links to its peers."""
+"""peercore.Node: one participant in a network of agents, with encrypted links to its peers.
+
+`Node` is the public facade. It validates arguments, starts and stops the other parts of this package in order, and
+decides whether a message goes over a link, by HTTP, or to the offline queue. Each start creates a new C++ core.
+
+Methods marked `@native` have a C++ fast path for the common case. Their Python bodies handle all other cases, so the
+two must behave alike.
+"""
 
 from __future__ import annotations
 
@@ -175,6 +182,7 @@ class Node(_core.NodeCalls):
     ) -> None:
         check_options(identity, queue_policy, queue)
         self._identity = identity
+        # "" is an invalid address, not None.
         self._listen = read_addresses(listen) if listen or listen == "" else []
         max_queue_bytes = read_count("max_queue_bytes", max_queue_bytes)
         connection_timeout = read_interval("connection_timeout", connection_timeout)
@@ -205,13 +213,15 @@ class Node(_core.NodeCalls):
         }
         self._queues = SendQueues(queue_policy == BLOCK, max_queue_bytes)
         self._http = HttpPeers(identity.peer_id, connection_timeout, give_up_after, has_queue=queue is not None)
-        self._http_peers, self._waiters = self._http.peers, self._queues.waiters  # for the native fast paths
+        # The native fast paths read these two dicts, so they must never be replaced.
+        self._http_peers = self._http.peers
+        self._waiters = self._queues.waiters
         self._spill: Spill | None = Spill(identity.peer_id, queue, self._send_now) if queue is not None else None
         self._is_onion_relay = read_flag("onion_relay", onion_relay)
         self._onion: OnionRouter | None = None
         self._runtime = Runtime()
-        self._starting: asyncio.Future[None] | None = None
-        self._stopping: asyncio.Future[None] | None = None
+        self._starting: asyncio.Future[None] | None = None  # done when the start in progress has opened its listeners
+        self._stopping: asyncio.Future[None] | None = None  # done when the stop in progress has closed everything
         self._protocols = Protocols(self._runtime, self._handlers, self._queues)
         self._gate = Gate()
         host = Host(identity.peer_id, connection_timeout, certificate, identity)
@@ -257,7 +267,7 @@ class Node(_core.NodeCalls):
         finally:
             self._starting = None
             started.set_result(None)
-        self._core = self._runtime.core = core  # the native fast paths read the first
+        self._core = self._runtime.core = core  # the native fast paths read `self._core`
         self._handlers.serve(core)
         self._limits.serve(core)
         try:
@@ -309,7 +319,7 @@ class Node(_core.NodeCalls):
             if core.running:
                 await asyncio.wait([core.leave()], timeout=max(end - loop.time(), 0.0))
             self._protocols.report_links_down()
-            await self._handlers.drain(end - loop.time())
+            await self._handlers.drain(end - loop.time())  # the `on_link` callbacks may have started tasks
         finally:
             core.close()
             self._core = self._runtime.core = self._handlers.core = None
@@ -486,7 +496,7 @@ class Node(_core.NodeCalls):
             return await self._send_now(peer_id, message_type, payload, options, clock.monotonic() + seconds)
         if self._spill is None:
             return await self._send_now(peer_id, message_type, payload, options)
-        if not self._spill.has_backlog(peer_id):
+        if not self._spill.has_backlog(peer_id):  # a new message must not overtake stored ones
             with contextlib.suppress(LinkLost, SendQueueFull):
                 return await self._send_now(peer_id, message_type, payload, options)
         await self._spill.store(peer_id, message_type, payload, options)
@@ -578,7 +588,7 @@ class Node(_core.NodeCalls):
         if timeout <= 0:
             raise ValueError(f"timeout must be above zero, or None for no limit, not {timeout:g}")
         end = clock.monotonic() + timeout
-        sent = None
+        sent = None  # once the request is queued: the response's future, and the id for `core.forget`
 
         def time_left() -> float:
             return max(end - clock.monotonic(), _MIN_TIMEOUT_S)
@@ -593,6 +603,7 @@ class Node(_core.NodeCalls):
             await self._limits.pace_http_post(core, peer_id, payload, end)
             return await self._http.request(peer_id, message_type, payload, time_left())
         try:
+            # Do not overtake senders that already wait for room.
             response = attempt(self._spin_s) if key_of(peer_id, options.priority) not in self._waiters else None
             if response is None:
                 response = await self._queues.retry_until(end, core, peer_id, attempt, options.priority)

@@ -1,7 +1,11 @@
-"""Messages of any size that reach a peer in the order in which they were posted.
+"""Delivers messages of any size to a peer in the order in which they were posted.
 
-A link keeps the order only within a size class, so a large message crosses it in pieces of the smallest class. All
-protocols share the lane of that class, so a stream puts only a window of bytes into it and keeps the rest.
+A link keeps messages in order only within a size class, so a small message can overtake a large one. `OrderedStream`
+therefore splits large messages into pieces of the smallest class. All protocols share that class's lane, so the stream
+limits its unacknowledged bytes to a window, and buffers the rest.
+
+A piece is either a whole encoded message as bytes, or `[tag, offset, total size, data]`. The random tag identifies the
+message that the piece belongs to.
 """
 
 from __future__ import annotations
@@ -22,11 +26,11 @@ from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, SendQue
 from peercore.node.protocol import Protocol, Timer
 
 PIECE_BYTES = 64_000
-_LARGE_BYTES = 128 << 10
+_LARGE_BYTES = 128 << 10  # larger messages are accepted only from peers that `accepts_large` approves
 _TAG_BYTES = 8
 _MAX_BACKLOG_BYTES = 64 << 20
 _OVERHEAD_BYTES = 100  # counted for each waiting piece, so that tiny ones are bounded too
-_STALE_S = 300.0
+_STALE_S = 300.0  # a partly received message is dropped after this long without a new piece
 _MIN_WINDOW_BYTES = 32_000
 _MAX_WINDOW_BYTES = 4 << 20  # more than a link's credit for a lane, so the link never runs dry
 _WINDOW_S = 0.25
@@ -36,20 +40,21 @@ _MAX_FLOWS = 1000  # idle flows are forgotten beyond this number
 
 @dataclass(slots=True)
 class _Flow:
-    """What is on its way to one peer.
+    """The send buffer and flow control for one peer.
 
-    The window is the minimum plus what the peer has lately acknowledged. So it holds about `_WINDOW_S` and two round
-    trips of data at any rate, and it is small again after a pause, in which the line may have become slow.
+    The window is the minimum plus what the peer has recently acknowledged. It therefore holds about `_WINDOW_S` plus
+    two round trips of data at any bandwidth. It shrinks again during a pause, in which the network may have become
+    slow.
     """
 
-    high_water: int  # the limit of `size`
+    high_water: int  # the `size` at which senders should wait
     waiting: dict[Hashable, deque[list[Any]]] = field(default_factory=dict)  # by key, each message as its pieces
     pieces: deque[Any] = field(default_factory=deque)  # the pieces of the messages whose turn has come
     size: int = 0  # the bytes in `waiting` and `pieces`
     task: asyncio.Task[None] | None = None  # the task that waits for room in the node's queue
     drained: asyncio.Event | None = None
     in_flight: int = 0  # the bytes in the node's queue whose acknowledgement is awaited
-    unwatched: int = 0  # the bytes that were queued after those in flight
+    unwatched: int = 0  # bytes sent on the fast path, which are added to the next batch in flight
     acknowledged: deque[tuple[float, int]] = field(default_factory=deque)  # when each widening ends, and its bytes
     widening: int = 0  # the sum of the bytes in `acknowledged`
     is_in_burst: bool = False  # messages were waiting at the last acknowledgement
@@ -178,6 +183,7 @@ class OrderedStream:
         flow = self._flows.get(peer_id) or self._add_flow(peer_id)
         if flow.size >= _MAX_BACKLOG_BYTES:
             raise SendQueueFull(f"{flow.size} bytes of type {self._type!r} wait for the peer {peer_id}")
+        # Fast path: if nothing is buffered, small amounts are sent without tracking their acknowledgement.
         unwatched = flow.unwatched + _size_of(data)
         is_slight = unwatched < _UNWATCHED_BYTES or (len(data) <= PIECE_BYTES and unwatched < flow.room() // 16)
         if is_slight and not flow.size and self._protocol.send_nowait(peer_id, self._type, data):
@@ -267,6 +273,7 @@ class OrderedStream:
             flow.wake()
 
     def _resume(self, peer_id: str, flow: _Flow) -> None:
+        """Continue sending, unless the flow is waiting for room in the node's queue."""
         if not self._protocol.running:
             self._drop_flow(peer_id, flow)
         elif flow.task is None:
@@ -310,6 +317,7 @@ class OrderedStream:
             self._on_invalid(peer_id, error)
 
     def _read(self, piece: Any) -> tuple[bytes, int, int, bytes]:
+        """Validate a piece, and return its tag, offset, total size and data. Raises ValueError."""
         match piece:
             case [bytes(tag), int(start), int(size), bytes(data), *_] if len(tag) == _TAG_BYTES:
                 if 0 <= start < size <= self._max_bytes and len(data) == min(PIECE_BYTES, size - start):
@@ -322,7 +330,7 @@ class OrderedStream:
         if start == 0 and (size <= _LARGE_BYTES or self._accepts_large(peer_id)):
             message = _Incomplete(tag, size)
         if message is None or (message.tag, len(message.data), message.size) != (tag, start, size):
-            return None  # not the sender's fault: the beginning may have gone to this node's predecessor
+            return None  # not the sender's fault: the first pieces may have arrived before this node restarted
         message.data += data
         if len(message.data) == size:
             return message.data

@@ -1,4 +1,8 @@
-"""The peers that a node knows, and the view of them that `Node.peers` returns."""
+"""The peers that a node knows, and the view of them that `Node.peers` returns.
+
+Peers are recorded in three places: `PeerTable.added` has the link addresses that the application gave, `HttpPeers` has
+the URLs, and the running core also knows the peers that dialled in. `PeerTable` keeps them consistent and merges them.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +32,7 @@ class PeerTable:
     def add(self, peer_id: str, address: str | Iterable[str]) -> None:
         """Do the work of `Node.add_peer`."""
         given = as_list(address)
+        # If any item is not a string, pass the whole argument, so that `check_text` raises TypeError for it.
         check_text(peer_id=peer_id, address="" if all(isinstance(each, str) for each in given) else address)
         addresses = read_addresses(given)
         if not addresses:
@@ -50,6 +55,7 @@ class PeerTable:
         self.added.pop(peer_id, None)
         self._connector.forget(peer_id)
         self._http.peers.pop(peer_id, None)
+        # The core returns True if `allow` now rejects the peer.
         if self._runtime.core is not None and self._runtime.core.remove_peer(peer_id):
             self._handlers.drop_from(peer_id)
 
@@ -94,5 +100,5 @@ class Peers(Mapping[str, str]):
 
 
 def _shown(address: str) -> str:
-    """An HTTP peer's URL is kept as it was given, with its password."""
+    """Return an address without its password. HTTP peers' URLs are stored with theirs."""
     return public_form(address) if "@" in address else address

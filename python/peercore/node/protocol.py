@@ -1,4 +1,8 @@
-"""The interface on which onion routing, and any other protocol, runs on a node."""
+"""`Protocol`, the public base class for components that run on a node, such as onion routing.
+
+The lifecycle, timers and tasks come from `base_protocol.py`. This class adds the operations that need the `Node` itself
+(addresses, links and knocks), so that subclasses need not touch the node's private attributes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""peercore.Relay: carries links between nodes that cannot reach each other."""
+"""peercore.Relay: carries links between nodes that cannot reach each other.
+
+The server is implemented in C++. This wrapper validates the options and manages its lifetime. The nodes' side is in
+`nat/`. In options and statistics, a "passage" is one forwarded link.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Whether a node runs, and on which event loop."""
+"""Tracks whether a node is running, and on which event loop.
+
+Each start creates a new core, possibly on another loop, so the parts of a node cannot keep either. They share one
+`Runtime` instead, which `Node.start` and `Node.stop` update.
+"""
 
 from __future__ import annotations
 

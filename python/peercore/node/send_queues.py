@@ -1,4 +1,9 @@
-"""Senders that find a peer's send queue full wait for room, first come, first served."""
+"""Backpressure for senders: waiting for room in a peer's send queue, in FIFO order.
+
+The send queues themselves are in the core, which declines a message that does not fit. If blocked senders all retried
+at once, their messages would be reordered. They therefore line up here, and only the first one retries. A new sender
+must check `SendQueues.waiters` before it tries the core.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +46,7 @@ class SendQueues:
         self._blocking = blocking
         self.max_bytes = max_bytes
         self.waiters: dict[str, WaitQueue] = {}  # by `key_of`; a queue without waiters has no entry
-        self.posting: Counter[str] = Counter()
+        self.posting: Counter[str] = Counter()  # the number of background posts, by peer id
         self._tasks: dict[asyncio.Task[bool], str] = {}  # the loop holds tasks only weakly
 
     def clear(self) -> None:
@@ -88,7 +93,7 @@ class SendQueues:
         self, end: float, core: _core.Node, peer_id: str, attempt: Callable[[], _Result | None], priority: int
     ) -> _Result:
         """As `retry`, but raises TimeoutError at `end`, as in `wait_until`."""
-        waiter = self.add(peer_id, priority)  # now: others may come before the task of `wait_for` runs
+        waiter = self.add(peer_id, priority)  # take a place now, as others may come before `wait_for`'s task runs
         try:
             return await wait_until(end, self.retry(core, peer_id, attempt, waiter, priority))
         finally:
@@ -128,7 +133,7 @@ class Batch:
         self._type = message_type
         self._payloads = payloads
         self._options = options
-        self._next = 0
+        self._next = 0  # the index of the first payload that is not queued yet
         self._futures: list[_core.LoopFuture] = []  # one for each lane and attempt
 
     async def send(self) -> bool:
@@ -152,6 +157,7 @@ class Batch:
         return task
 
     def _attempt(self, waits: bool = True) -> bool | None:
+        """Queue as many payloads as fit. Return True if all are queued, or else None, as `SendQueues.retry` expects."""
         futures, self._next = self._core.send_many(
             self._peer_id, self._type, self._payloads, self._next, *self._options, waits
         )
@@ -161,6 +167,7 @@ class Batch:
         return self._next == len(self._payloads) or None
 
     async def _finish(self, waiter: Waiter | None) -> bool:
+        """Queue the remaining payloads if there is a `waiter`, and then wait for all acknowledgements."""
         if waiter is not None:
             await self._queues.retry(self._core, self._peer_id, self._attempt, waiter, self._options.priority)
         for future in self._futures:

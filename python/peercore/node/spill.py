@@ -1,8 +1,10 @@
-"""A node's outbox on disk: messages that a link cannot take now are stored and sent later.
+"""Implements `queue_policy="spill"`: stores the messages that cannot be sent now, and sends them later.
 
-The file's payloads are JSON, which has neither bytes nor numbers as keys. So a payload is stored as
-`{"peercore cbor": its CBOR in base64}`. One that must not be compressed has `"compress": false` beside that. Older
-files hold the payload itself.
+`Node.send` calls `Spill.store` when a peer is offline or its send queue is full. The messages go into a
+`PersistentOfflineQueue`, from which a `DeliveryWorker` retries them.
+
+That queue stores JSON, which has neither bytes nor numeric keys, so a payload is stored as `{"peercore cbor": its CBOR
+in base64}`. If it must not be compressed, `"compress": false` is added. Older files hold the payload itself.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ _PROBE_INTERVAL_S = 5.0  # between checks whether a peer is back; the queue's ba
 _CLEANUP_S = 3600.0  # without a cleanup, delivered and expired messages would fill the disk
 _CBOR = "peercore cbor"
 _COMPRESS = "compress"
-_STORED_PRIORITIES = (1, 3, 5, 7, 9)  # from critical to background
+_STORED_PRIORITIES = (1, 3, 5, 7, 9)  # the queue's priority for each of the node's, from critical to background
 
 Send = Callable[[str, str, Any, SendOptions], Awaitable[bool]]
 
@@ -44,7 +46,7 @@ class Spill:
         self._own_id = own_id
         self._queue = queue
         self._send = send
-        self._backlog: Counter[str] = Counter()
+        self._backlog: Counter[str] = Counter()  # the number of stored messages, by peer id
         self._last: dict[str, tuple[int, str]] = {}  # peer -> priority and id of the message that will go last
         self._probing: set[str] = set()
         self._disk_was_full = False
@@ -65,7 +67,10 @@ class Spill:
         self._backlog = Counter((await self._queue.get_stats()).by_recipient)
 
     async def start(self, may_be_back: Callable[[str], bool]) -> None:
-        """Start to send, also what an earlier run has left. may_be_back: whether to try an absent peer again."""
+        """Start sending, including what an earlier run has left.
+
+        `may_be_back(peer_id)` returns whether an offline peer is worth retrying before its backoff has ended.
+        """
         self._may_be_back = may_be_back
         self._deleting = asyncio.Lock()  # on a full disk the journal has room for only a few rows
         for peer_id in self._backlog:
@@ -73,7 +78,7 @@ class Spill:
         await self._worker.start()
 
     async def stop(self, timeout: float) -> None:
-        """Leave the rest on disk. timeout: the grace period for sends in progress, in seconds."""
+        """Give the sends in progress `timeout` seconds to finish, and leave the other messages on disk."""
         with contextlib.suppress(asyncio.TimeoutError):
             await wait_for(self._worker.stop(), timeout)
         await self._worker.stop()  # a timeout has aborted it: wait for the end
@@ -102,7 +107,7 @@ class Spill:
         previous = self._last.get(peer_id, (DEFAULT_OPTIONS.priority, ""))
         if options.priority >= previous[0]:
             self._last[peer_id] = (options.priority, message_id)
-        self._backlog[peer_id] += 1
+        self._backlog[peer_id] += 1  # count it before the await, so that concurrent sends cannot overtake it
         try:
             await self._queue.enqueue(
                 self._own_id,
@@ -126,8 +131,10 @@ class Spill:
             raise
 
     async def _deliver(self, message: Any) -> bool:
+        """Send one stored message for the worker. `Undeliverable` gives it up, and other errors cause a retry."""
         payload = message.payload
         compress = True
+        # Map the stored priority back to the node's.
         priority = sum(each < message.priority for each in _STORED_PRIORITIES[:-1])
         try:
             if isinstance(payload, dict) and payload.keys() - {_COMPRESS} == {_CBOR}:
@@ -167,6 +174,7 @@ class Spill:
             asyncio.get_running_loop().call_later(_PROBE_INTERVAL_S, self._probe, peer_id)
 
     def _probe(self, peer_id: str) -> None:
+        """Wake the worker if the peer seems to be back, or else check again later."""
         self._probing.discard(peer_id)
         if not self.has_backlog(peer_id):
             return

@@ -1,4 +1,8 @@
-"""What reservations, port mappings and the clients of STUN and TURN have in common."""
+"""The base class of reservations, port mappings, and the clients of STUN and TURN servers.
+
+Each of them obtains an address in the background. `Traversal` waits briefly for their `tried` events, so that the
+addresses are usually known when `Node.start` returns.
+"""
 
 import asyncio
 

@@ -1,4 +1,8 @@
-"""What kind of NAT is between this host and a relay or a STUN server."""
+"""Diagnoses the NAT in front of this host, so that the command line can say whether direct links will work.
+
+`observe` and `observe_by_stun` ask several times for the outside address of one local port. `meaning` compares the
+results: if they differ, the NAT is symmetric.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ _SAMPLES = 3
 
 
 def meaning(observations: Sequence[Observation]) -> str:
-    """Return what it means that servers saw one local port at these outside addresses."""
+    """Return the diagnosis for several observations of one local port."""
     if all(seen.outside == seen.local for seen in observations):
         return NO_NAT
     if len(observations) == 1:

@@ -1,8 +1,9 @@
-"""Moving a relayed link to a direct connection, after libp2p's DCUtR.
+"""Moves a relayed link to a direct connection by hole punching, modelled on libp2p's DCUtR.
 
-The node that was called through its reservation makes an offer over the link, and the caller responds with its own.
-Each offer has the address at which the relay has seen a new local port; both nodes then dial the other's from that
-port, which is a simultaneous TCP open. If both listen on QUIC, they punch over UDP meanwhile (`udp_punch`).
+A NAT lets packets in only after its own side has sent some out, so two nodes behind NATs must dial each other at the
+same time. The callee sends an offer over the relayed link, and the caller responds with its own. Each offer has the
+outside address at which the relay has seen a new local port. Both nodes then dial the other's address from that port,
+which is a simultaneous TCP open. If both listen on QUIC, they also punch over UDP (`udp_punch.py`).
 """
 
 from __future__ import annotations
@@ -43,16 +44,16 @@ _OPEN_TIMEOUT_S = 2.5
 _SIGNAL_TIMEOUT_S = 5.0
 _LOCAL_HEAD_START_S = 0.25
 """The delay between the dials to two targets. Without it, the nodes might choose different connections."""
-_TCP_HEAD_START_S = 0.05
+_TCP_HEAD_START_S = 0.05  # delays the QUIC dial, since TCP is preferred if both work
 _FIRST_PROBE_S = 0.3
 """How much longer than the round trip the caller waits for a probe, before it sends its own."""
 _MAX_PUNCHING = 32
 _MIN_INTERVAL_S = 0.5
 """The shortest time between two attempts with one peer. An attempt counts as running for so long after its end."""
-_STABLE_S = 30.0
+_STABLE_S = 30.0  # a peer's backoff is reset if its link is still direct this long after the next attempt was due
 _CALLED_PORT_PERIOD = 2
 _CALLER_PORT_PERIOD = 3
-"""One punch in so many is from the usual UDP port, which may be the only open one, and the others from new ports.
+"""Every Nth punch uses the listener's UDP port, which may be the only open one. The others use new ports.
 
 The periods have no common factor, so every pairing comes up within six punches even if the two nodes' counts differ.
 """
@@ -60,7 +61,7 @@ _FAILURES = (OSError, ValueError, NodeError, asyncio.TimeoutError)
 
 
 def retry_delay(attempts: int) -> float:
-    """Return the seconds between a number of attempts and the next. In the end they let an unused link close."""
+    """Return the seconds until the next attempt. The final delay is long enough for an unused link to close as idle."""
     return backoff_delay(attempts - 1, 1.0, 20.0) if attempts < 20 else 600.0
 
 
@@ -92,7 +93,7 @@ class HolePunch(BaseProtocol):
         self._makes_offers = False
 
     def make_offers(self) -> None:
-        """Look for relayed links now and then until the node stops, since a link that moves is not reported."""
+        """Poll for relayed links until the node stops, because `on_link` does not report a move to a relay."""
         if not self._makes_offers:
             self._makes_offers = True
             self.every(_MIN_INTERVAL_S, self._scan)
@@ -105,6 +106,7 @@ class HolePunch(BaseProtocol):
             self._offer_if_due(peer_id)
 
     def _scan(self) -> None:
+        """Make the offers that are due, and reset the backoff of links that have stayed direct."""
         for peer_id, scheme in self._node_core().transports().items():
             if scheme == "relay":
                 self._offer_if_due(peer_id)
@@ -121,6 +123,7 @@ class HolePunch(BaseProtocol):
         return found[0] if found is not None and found[1] == dialled and _is_by_tcp(found[0]) else None
 
     def _begin(self, peer_id: str) -> bool:
+        """Reserve a slot for a punch. Return False if one with this peer is running, or too many are."""
         if peer_id in self._punching or len(self._punching) >= _MAX_PUNCHING:
             return False
         self._punching.add(peer_id)
@@ -137,6 +140,7 @@ class HolePunch(BaseProtocol):
         return at_new_port(self, self._host) if self._punches[peer_id] % period else nullcontext()
 
     async def _own_side(self, relay: str, seen: Observation, endpoint: Endpoint | None) -> Side | None:
+        """Return this node's side of the UDP punch, or None if it does not listen on QUIC."""
         if (endpoint := endpoint or outward_endpoint(self._host)) is None:
             return None
         port = self.stun_port_at(relay)
@@ -157,6 +161,7 @@ class HolePunch(BaseProtocol):
             self.spawn(self._offer(peer_id, relay))
 
     async def _offer(self, peer_id: str, address: str) -> None:
+        """Run one attempt as the callee. `address` is the relay's."""
         try:
             with RelayClient() as relay:
                 seen = await wait_for(relay.observe(address), _SIGNAL_TIMEOUT_S)
@@ -180,6 +185,8 @@ class HolePunch(BaseProtocol):
     async def _punch_as_callee(
         self, peer_id: str, listener: socket.socket, seen: Observation, own: Side | None, theirs: Offer
     ) -> None:
+        """Open a TCP connection and send UDP probes. It is the caller that then moves the link."""
+
         async def by_tcp() -> None:
             self._host.accept(await _open(listener, seen, theirs), "tcp")
 
@@ -201,6 +208,7 @@ class HolePunch(BaseProtocol):
     async def _respond(
         self, peer_id: str, address: str, offer: object, response: asyncio.Future[dict[str, Any] | None]
     ) -> None:
+        """Run one attempt as the caller. Set `response` to this node's offer once its sockets are ready."""
         try:
             theirs = read_offer(offer)
             with RelayClient() as relay, self._new_port_if_due(peer_id, _CALLER_PORT_PERIOD) as endpoint:
@@ -223,8 +231,9 @@ class HolePunch(BaseProtocol):
     async def _punch_as_caller(
         self, peer_id: str, listener: socket.socket, seen: Observation, probing: Probing | None, theirs: Offer
     ) -> None:
+        """Try TCP and UDP concurrently, and move the link to what works."""
         host = self._host
-        moving = asyncio.Lock()
+        moving = asyncio.Lock()  # only one transport at a time may move the link
         round_trip = theirs.round_trip + seen.round_trip
 
         async def by_tcp() -> None:

@@ -1,4 +1,9 @@
-"""What two nodes tell each other before they punch, and which of those addresses they dial."""
+"""Encodes and validates the offers that `hole_punch.py` exchanges, and selects the addresses to dial.
+
+An offer is untrusted: a peer could use it to make this node connect to internal services. `tcp_targets` and
+`udp_targets` filter such addresses out. Throughout, `theirs` is the peer's offer, and `seen` is the relay's observation
+of this node.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +15,7 @@ from typing import Any, NamedTuple
 from peercore.node.nat.relay_client import IpPort, Observation
 
 TOKEN_BYTES = 12
-_MAX_ROUND_TRIP_S = 1.0
+_MAX_ROUND_TRIP_S = 1.0  # caps the peer's value, which decides how long this node waits
 _FIRST_UNPRIVILEGED_PORT = 1024
 _PRIVATE = [
     ipaddress.ip_network(each)
@@ -58,7 +63,7 @@ def read_offer(offer: object) -> Offer:
     if (
         not isinstance(offer, dict)
         or not isinstance(seconds := offer.get("round_trip"), int | float)
-        or not seconds >= 0
+        or not seconds >= 0  # also rejects NaN
     ):
         raise ValueError("expected an offer with an address and a round trip")
     udp = _read_udp(offer["udp"]) if "udp" in offer else None
@@ -92,9 +97,10 @@ def udp_targets(udp: UdpOffer, theirs: Offer, seen: Observation) -> UdpTargets:
 
 
 def may_dial(target: IpPort, seen: Observation) -> bool:
-    """Return whether to dial an outside address that a peer has named, and that a relay may have made up.
+    """Return whether it is safe to dial an outside address that came from a peer or a relay.
 
-    Never this host or a well-known port; this host's own network, or a private one, only if the relay is in one too.
+    This host and well-known ports are never dialled. An address in this host's subnet is dialled only if the relay is
+    in that subnet too, and a private address only if the relay's address is private too.
     """
     ip = target.ip
     local = seen.local.ip
@@ -112,7 +118,7 @@ def _outside_target(target: IpPort | None, seen: Observation) -> IpPort | None:
 
 
 def _local_target(target: IpPort | None, theirs: Offer, seen: Observation) -> IpPort | None:
-    """A peer's local address counts only if the relay sees both nodes at one outside address."""
+    """Return the peer's local address if both nodes are behind the same NAT, that is, share an outside IP address."""
     return target if target and theirs.outside.ip == seen.outside.ip and _is_ordinary(target) else None
 
 
@@ -121,6 +127,7 @@ def _distinct(targets: Iterable[IpPort | None]) -> list[IpPort]:
 
 
 def _is_ordinary(target: IpPort) -> bool:
+    """Return whether the target is a routable unicast address with an unprivileged port."""
     ip = target.ip
     is_special = ip.is_loopback or ip.is_link_local or ip.is_multicast or ip.is_reserved or ip.packed[0] == 0
     return not is_special and target.port >= _FIRST_UNPRIVILEGED_PORT

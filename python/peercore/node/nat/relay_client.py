@@ -1,4 +1,9 @@
-"""What a node says to a relay itself (docs/internals/formats/wire_format.md, "Relays")."""
+"""The client of a relay's line-based control protocol (docs/internals/formats/wire_format.md, "Relays").
+
+Each connection begins with one request: "where" asks for its outside address, "lease" asks for a reservation, and
+"fetch" picks up a caller that the relay has announced. The client uses bare sockets, because hole punching reuses their
+local ports and the core takes over fetched connections.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ if TYPE_CHECKING:
 _MAX_LINE = 128
 _NEXT_ADDRESS_AFTER_S = 2.0
 _TOKEN = re.compile("[0-9a-f]{64}")
-NO_ARGUMENT = "0" * 64
+NO_ARGUMENT = "0" * 64  # fills the argument field of a request that needs none
 
 
 class Refused(ConnectionError):
@@ -44,7 +49,7 @@ class IpPort(NamedTuple):
 
     @classmethod
     def parse(cls, text: object) -> IpPort:
-        """Read what `str` gives. Raises ValueError, also for a host name."""
+        """Parse `1.2.3.4:5` or `[::1]:5`. Raises ValueError for anything else, including a host name."""
         parts = (
             re.fullmatch(r"(?:([0-9.]{7,15})|\[([0-9a-f:.]{2,45})\]):([0-9]{1,5})", text)
             if isinstance(text, str)
@@ -89,7 +94,7 @@ def check_address(address: object) -> str:
 
 
 def shared_socket(family: int, local: IpPort | None = None) -> socket.socket:
-    """Return a non-blocking socket whose local port others of its kind may bind too."""
+    """Return a non-blocking socket whose local port can be shared, so that a punch can listen and dial on one port."""
     made = socket.socket(family)
     try:
         made.setblocking(False)
@@ -136,7 +141,7 @@ class RelayClient:
             self._socket = await connect(socket.AF_UNIX, url.rest)
             return
         family = socket.AF_UNSPEC if local is None else local.family
-        try:  # without a thread, if it is no name
+        try:  # a numeric address needs no resolver thread
             found = socket.getaddrinfo(url.host, url.port, family, socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
         except socket.gaierror:
             found = await loop.getaddrinfo(url.host, url.port, family=family, type=socket.SOCK_STREAM)
@@ -185,7 +190,10 @@ class RelayClient:
 
     @contextmanager
     def ended_by_a_move(self) -> Iterator[None]:
-        """End a block that reads, without an error, when the host's address changes. TCP would only fall silent."""
+        """Abort the connection and leave the block without an error if the host's IP address changes.
+
+        TCP does not report such a change, so a read in the block would otherwise just hang.
+        """
         has_moved = False
 
         def end() -> None:
@@ -219,12 +227,14 @@ class RelayClient:
         while b"\n" not in self._input:
             if len(self._input) > _MAX_LINE:
                 raise ConnectionError("the response is not a relay's")
-            await asyncio.sleep(0)  # or a relay that never pauses would keep the loop
+            await asyncio.sleep(0)  # a relay that sends without pause must not starve the event loop
             if not (data := await self._receive()):
                 raise ConnectionError("the connection was closed: the relay has stopped, or is too old for this")
             self._input += data
         line, _, self._input = self._input.partition(b"\n")
         return line.decode("ascii", "replace")
+
+    # -- I/O, which `WebRelayClient` overrides
 
     async def _connect(self, address: str) -> None:
         await self.open(address)
@@ -263,5 +273,5 @@ def proof(identity: Identity, challenge: str, name: str) -> bytes:
 
 
 def request_for(verb: str, argument: str) -> bytes:
-    """Return what a client says to a relay first."""
+    """Return the request line with which a connection to a relay begins."""
     return f"peercore {verb} 1 {argument}\n".encode()

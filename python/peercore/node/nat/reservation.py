@@ -1,4 +1,9 @@
-"""A node's reservation at one relay."""
+"""Keeps a node reachable through one relay.
+
+The relay cannot dial a node behind a NAT, so the node keeps a control connection open, pings it, and reconnects with
+backoff. For each caller, the relay sends a token over that connection. The node then opens a second connection with the
+token, and accepts it like any incoming one. `Node.addresses` lists the relay while the reservation is held.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +44,7 @@ class Reservation(AddressHolder):
         """Begin to reserve."""
         self.tried = asyncio.Event()
         self._logged_reason = ""
-        self._relay_is_back = asyncio.Event()
+        self._relay_is_back = asyncio.Event()  # a subclass sets this to end the backoff early
         self._keeping = self.spawn(self._keep())
         for hole_punch in self.attached(HolePunch):
             hole_punch.make_offers()
@@ -51,7 +56,9 @@ class Reservation(AddressHolder):
             self._keeping.cancel()
 
     async def _keep(self) -> None:
-        # Not every success counts: two nodes with one identity take the reservation from each other.
+        """Reserve, serve callers, and start again after each failure, until cancelled."""
+        # The backoff is reset only by a reservation that lasts, because two nodes with the same identity keep taking it
+        # from each other.
         async for attempt in Attempts(
             _FIRST_RETRY_S, _MAX_RETRY_S, stable_s=2 * _MAX_RETRY_S, wake=self._relay_is_back
         ):
@@ -73,7 +80,7 @@ class Reservation(AddressHolder):
             self.tried.set()
 
     async def _choose_address(self) -> None:
-        """Set the address for the next attempt, if the relay has several. Raises OSError."""
+        """Let a subclass set `_address` for the next attempt, if its relay has several. May raise OSError."""
 
     async def _reserve(self, relay: RelayClient) -> None:
         await relay.reserve(self._address, self._host.identity)
@@ -85,7 +92,7 @@ class Reservation(AddressHolder):
         logger.warning("No reservation at %s, which is tried again: %s", self._address, reason)
 
     async def _serve(self, relay: RelayClient) -> None:
-        """Raises OSError or TimeoutError when the reservation is lost."""
+        """Fetch each caller that the relay announces. Raises OSError or TimeoutError when the reservation is lost."""
         fetching = TaskGroup()
         pinging = self.every(PING_INTERVAL_S, lambda: _ping(relay))
         try:
@@ -97,7 +104,8 @@ class Reservation(AddressHolder):
             pinging.cancel()
 
     async def _fetch(self, relay: RelayClient, token: str) -> None:
-        async def accept() -> None:  # as a result of `wait_for`, the socket would be lost to a late cancellation
+        # Accept inside the timed task. If `wait_for` returned the socket, a late cancellation would leak it.
+        async def accept() -> None:
             # With the relay as their source, its callers cannot crowd out the handshakes of others.
             self._host.accept(await relay.fetch(token, self._connector.transports), "relay", self._address)
 

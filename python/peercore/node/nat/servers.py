@@ -1,4 +1,8 @@
-"""The addresses of STUN and TURN servers (RFC 7064 and 7065), with a TURN server's user and password in front."""
+"""Parses the `stun=` and `turn=` options of a node.
+
+The addresses follow RFC 7064 and 7065, except that a TURN address has `USER:PASSWORD@` before the host. Error messages
+never quote an address, since it may contain a password.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +20,7 @@ _Server = TypeVar("_Server")
 _PORT = 3478
 _TLS_PORT = 5349
 _MAX_CREDENTIAL_BYTES = 508  # RFC 8489, section 14.3
+# The groups are the scheme, the user, the password, the host with its port, and the transport.
 _TURN = re.compile(r"(?i:(turns?)):([^:@]+):([^@]+)@([^@?]+)(?:\?(?i:transport=(udp|tcp)))?")
 _TURN_FORM = "turn:USER:PASSWORD@HOST:PORT, perhaps with ?transport=tcp, or turns: for TLS"
 
@@ -33,7 +38,7 @@ class StunServer:
 
 @dataclass(frozen=True)
 class TurnServer:
-    """A TURN server. `transport` is "udp", "tcp" or "tls". No text of it shows user or password."""
+    """A TURN server. `transport` is "udp", "tcp" or "tls". `str` and `repr` omit the user and the password."""
 
     host: str
     port: int
@@ -51,7 +56,7 @@ def read_stun(address: object) -> StunServer:
     scheme, _, rest = _text(address, "STUN").partition(":")
     if scheme.lower() == "stun" and (where := _host_and_port(rest, _PORT)):
         return StunServer(*where)
-    # It is not quoted, since it may be a TURN server's with a password.
+    # The address is not quoted, since it may be a TURN address with a password.
     raise ValueError("not the address of a STUN server: expected stun:HOST:PORT, without // and without a user")
 
 
@@ -97,12 +102,13 @@ def _host_and_port(text: str, default_port: int) -> tuple[str, int] | None:
         with suppress(ValueError):
             host = parse_url(f"udp://{parts[1]}").host
             port = int(parts[2] or default_port)
-            if 0 < port < 1 << 16 and host.encode("idna"):  # as the resolver will
+            if 0 < port < 1 << 16 and host.encode("idna"):  # raises now for a name that the resolver would reject
                 return host, port
     return None
 
 
 def _decoded(text: str) -> str | None:
+    """Percent-decode a user or password. Return None if it is malformed or too long."""
     with suppress(UnicodeError):
         plain = unquote(text, errors="strict")
         if not re.search("%(?![0-9A-Fa-f]{2})", text) and len(plain.encode()) <= _MAX_CREDENTIAL_BYTES:

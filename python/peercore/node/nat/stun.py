@@ -1,4 +1,10 @@
-"""STUN's binding requests (RFC 8489), which tell a QUIC endpoint its outside address."""
+"""STUN's binding requests (RFC 8489), which tell a QUIC endpoint its outside address.
+
+A NAT maps each socket separately, so the request must leave from the socket that QUIC uses. aioice encodes and
+retransmits the messages, and a temporary handler on the endpoint picks out the response. `ask` is the client, and
+`respond` is the server that hubs run. In a STUN header, bytes 4 to 7 are the magic cookie, and 8 to 19 the transaction
+id.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +24,7 @@ if TYPE_CHECKING:
     from peercore.transports.quic import Address, Endpoint
 
 RETRANSMISSIONS = 2
-"""After 0.5 and 1.5 s; the request fails after 3.5 s."""
+"""A request is sent again after 0.5 and 1.5 s, and fails after 3.5 s."""
 
 
 async def ask(endpoint: Endpoint, server: IpPort) -> IpPort:
@@ -50,7 +56,10 @@ async def ask(endpoint: Endpoint, server: IpPort) -> IpPort:
 
 
 def respond(endpoint: Endpoint, data: bytes, source: Address) -> bool:
-    """Be a server: a handler for `Endpoint.add_handler`. A response is at most 24 bytes longer than its request."""
+    """Respond to a binding request, and return whether `data` was one. This is a handler for `Endpoint.add_handler`.
+
+    A response is at most 24 bytes longer than its request, which limits amplification.
+    """
     request = _parsed(data)
     if request is None or (request.message_method, request.message_class) != (stun.Method.BINDING, stun.Class.REQUEST):
         return False
@@ -61,16 +70,19 @@ def respond(endpoint: Endpoint, data: bytes, source: Address) -> bool:
 
 
 async def resolve(server: StunServer, bound_ip: str, failures: int = 0) -> IpPort:
-    """Return a server's address for a socket, and after each failure its next. IPv4, where the NATs are, is first."""
+    """Return an address of the server that a socket bound to `bound_ip` can reach.
+
+    `failures` rotates through the server's addresses. IPv4 comes first, because that is where NATs are used.
+    """
     family = socket.AF_UNSPEC if bound_ip == "::" else socket.AF_INET6 if ":" in bound_ip else socket.AF_INET
     found = sorted(await addresses_of(server.host, server.port, family), key=lambda each: each.ip.version)
     return found[failures % len(found)]
 
 
 async def addresses_of(host: str, port: int, family: int = socket.AF_UNSPEC) -> list[IpPort]:
-    """Return at least one, in the system's order of preference. Raises OSError."""
+    """Resolve a host to at least one address, in the system's order of preference. Raises OSError."""
     options: dict[str, Any] = {"family": family, "type": socket.SOCK_DGRAM}
-    try:  # without a thread, if it is no name
+    try:  # a numeric address needs no resolver thread
         found = socket.getaddrinfo(host, port, flags=socket.AI_NUMERICHOST, **options)
     except socket.gaierror:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, **options)

@@ -1,4 +1,8 @@
-"""The parts that a node runs to get through NATs."""
+"""Turns a node's `relays`, `stun`, `turn` and `upnp` options into the protocols that implement them.
+
+`Node` creates one `Traversal`. The protocols then start and stop with the node. `HolePunch` is attached even without
+these options, because any node may call a peer through a relay and receive an offer.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""One allocation at a TURN server (RFC 8656), as a datagram transport."""
+"""One allocation at a TURN server (RFC 8656), as a datagram transport.
+
+When no direct UDP path exists, a TURN server lends the node a public address and forwards its datagrams. `Allocation`
+makes that address look like a UDP socket to a QUIC endpoint. `TurnAddress` in `udp_addresses.py` calls `open`, `keep`
+and `release`, in that order.
+"""
 
 from __future__ import annotations
 
@@ -24,16 +29,16 @@ from peercore.transports.addresses import is_loopback
 _Result = TypeVar("_Result")
 
 RENEW_INTERVAL_S = 20.0
-"""Far below the lifetime: it keeps the NAT's mapping, and shows soon that the server has forgotten the allocation."""
+"""Frequent renewals keep the NAT's mapping alive, and soon reveal that the server has lost the allocation."""
 RESPONSE_TIMEOUT_S = 5.0
 _HEAD_START_S = 1.0
-"""Of each address of a server. It is long, since two allocations count twice against the user's quota."""
+"""The delay before a server's next address is tried too. It is long, since each allocation uses the user's quota."""
 _MAX_REDIRECTS = 3
 _LIFETIME_S = 600
 _CHANNEL_RENEWAL_S = 120  # which also renews the permission, whose lifetime is 300 s
 _RELEASE_TIMEOUT_S = 0.5
 _MAX_WAITING = 256
-"""Datagrams that wait for the server to bind a channel."""
+"""How many datagrams may wait for the server to bind a channel."""
 _MAX_BUFFERED_BYTES = 256 << 10
 _RECEIVE_BUFFER_BYTES = 1 << 20
 
@@ -46,15 +51,15 @@ for _attribute in (
 
 
 class Allocation(asyncio.DatagramProtocol):
-    """A relayed address. What it sends to a peer also makes the server pass what comes from that IP address.
+    """A relayed address. Sending to a peer also makes the server forward what comes from that peer's IP address.
 
-    `receiver` is its protocol, from `open` on.
+    From `open` on, the allocation is the transport of the datagram protocol `receiver`.
     It uses aioice's client directly, because the transport that aioice wraps around it renews only after 500 s.
 
     Attributes
     ----------
     address
-        The relayed one, after `open`.
+        The relayed address, which `open` sets.
     """
 
     address: IpPort
@@ -68,7 +73,7 @@ class Allocation(asyncio.DatagramProtocol):
         self._tried: list[Any] = []  # the other clients that may have a connection
         self._server_ip = ""
         self._sending = TaskGroup()
-        self._in_doubt = asyncio.Event()
+        self._in_doubt = asyncio.Event()  # wakes `keep` to check the allocation at once
 
     async def open(self) -> None:
         """Allocate at the first of the server's addresses that grants that.
@@ -86,11 +91,13 @@ class Allocation(asyncio.DatagramProtocol):
 
         found = await addresses_of(self._server.host, self._server.port)
         client = await first_success(found, attempt, min(_HEAD_START_S, RESPONSE_TIMEOUT_S / len(found)))
-        if client is None:  # what a server has said tells more than an address at which there is none
+        if client is None:  # prefer an error from a server that responded to one from an unreachable address
             raise min(failures, key=lambda each: type(each) not in (ConnectionError, ssl.SSLCertVerificationError))
         self._tried.remove(client)
-        self._client, self._connection = client, client.transport
-        self._server_ip, self.address = client.server[0], IpPort.of(client.relayed_address)
+        self._client = client
+        self._connection = client.transport
+        self._server_ip = client.server[0]
+        self.address = IpPort.of(client.relayed_address)
         client.receiver = self
         await _release(self._tried)
         self._tried.clear()
@@ -122,7 +129,7 @@ class Allocation(asyncio.DatagramProtocol):
         self._in_doubt.set()
 
     async def release(self) -> None:
-        """Release the allocation, without waiting long for a server that is away."""
+        """Release the allocation, without waiting long for a server that is offline."""
         self._sending.cancel()
         await _release([*self._tried, *filter(None, [self._client])])
 
@@ -136,7 +143,7 @@ class Allocation(asyncio.DatagramProtocol):
         """Do nothing: whoever opened the allocation releases it."""
 
     def sendto(self, data: bytes, addr: tuple[Any, ...]) -> None:
-        """Send a datagram to a peer, or drop it as a full network does."""
+        """Send a datagram to a peer. Drop it if the buffers are full, as a congested network would."""
         is_full = len(self._sending) >= _MAX_WAITING or self._connection.get_write_buffer_size() > _MAX_BUFFERED_BYTES
         if not is_full and not self._connection.is_closing():
             task = start_eagerly(self._send(data, addr[:2]))
@@ -160,7 +167,7 @@ class Allocation(asyncio.DatagramProtocol):
             await self._client.send_data(data, addr)
 
     async def _allocate_from(self, where: IpPort) -> Any:
-        """Return a client with an allocation, there or where servers send it on to (RFC 8489, section 10)."""
+        """Allocate at `where`, following redirects (RFC 8489, section 10), and return the aioice client."""
         asked = set()
         name = self._server.host
         while True:
@@ -171,7 +178,8 @@ class Allocation(asyncio.DatagramProtocol):
                 return client
             except _TryAlternate as alternate:
                 client.transport.abort()
-                where, name = alternate.where, alternate.name or name
+                where = alternate.where
+                name = alternate.name or name
             if where in asked:
                 raise ConnectionError(f"its redirects lead back to {where}")
             if len(asked) > _MAX_REDIRECTS:
@@ -208,7 +216,10 @@ class _TryAlternate(ConnectionError):
 
 
 def _may_redirect(server: IpPort, to: IpPort, name: str) -> bool:
-    """A redirect need not be authenticated, so one from another host may not lead to this host's own services."""
+    """Return whether a redirect is safe to follow.
+
+    Redirects need not be authenticated, so a remote server must not be able to point at this host's own services.
+    """
     try:
         name.encode("idna")
     except UnicodeError:
@@ -220,6 +231,7 @@ def _may_redirect(server: IpPort, to: IpPort, name: str) -> bool:
 
 
 async def _transact(request: Coroutine[Any, Any, _Result]) -> _Result:
+    """Await a request to the server, and convert aioice's errors to ConnectionError or `_TryAlternate`."""
     try:
         return await wait_for(request, RESPONSE_TIMEOUT_S)
     except stun.TransactionError as error:

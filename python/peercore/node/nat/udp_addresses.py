@@ -1,4 +1,9 @@
-"""The addresses that a node's QUIC endpoint gets from STUN and TURN servers, and a hub's own STUN server."""
+"""The addresses that a node's QUIC endpoint gets from STUN and TURN servers, and a hub's own STUN server.
+
+NAT mappings and TURN allocations expire, and become useless when the host's address changes. Each configured server
+therefore gets a protocol that obtains an address, refreshes it, and retries with backoff. `udp_punch.py` puts the
+current addresses into offers. aioice is optional and slow to import, so it is imported only when needed.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +59,7 @@ class _ServerClient(AddressHolder):
         self._name = str(server)
 
     def on_start(self) -> None:
-        """Raises ModuleNotFoundError without the extra."""
+        """Begin to ask the server. Raises ModuleNotFoundError without the `quic` extra."""
         importlib.import_module("peercore.node.nat.stun")
         self.tried = asyncio.Event()
         if (endpoint := outward_endpoint(self._host)) is None:
@@ -134,7 +139,9 @@ class StunAddress(_ServerClient):
 
 
 class TurnAddress(_ServerClient):
-    """An allocation at one TURN server. Its address only goes into offers, since the server passes no strangers.
+    """An allocation at one TURN server.
+
+    Its address appears only in offers, because the server forwards nothing from peers that this node has not sent to.
 
     Attributes
     ----------

@@ -1,7 +1,9 @@
-"""The UDP half of an attempt at a direct link: this node's addresses, and probes until one path is open.
+"""Finds a UDP path between two nodes behind NATs, over which `hole_punch.py` can then open a QUIC connection.
 
-The node that was called probes first. The caller has only opened its own NAT by then, and dials where a probe has
-come from.
+`own_side` collects this node's addresses for its offer. `Probing` sends small datagrams (probes) along every candidate
+path. A probe carries the random token from the receiver's offer, and its arrival proves that the path is open.
+
+The callee probes first. By then the caller has only opened its own NAT. It dials the address that a probe came from.
 """
 
 from __future__ import annotations
@@ -25,12 +27,12 @@ if TYPE_CHECKING:
 
 PROBE_FOR_S = 4.0
 TURN_AFTER_S = 1.0
-"""A link does not leave a TURN server that works, so the direct paths come first."""
+"""The head start of the direct paths. They need one, because a link never leaves a TURN server that works."""
 _PROBE_INTERVAL_S = 0.2
 _STUN_TIMEOUT_S = 0.7  # for one retransmission
 _UNUSED_CHECK_S = 5.0
 _MAX_PATHS = 8
-_PAST_OWN_NAT_HOPS = 2
+_PAST_OWN_NAT_HOPS = 2  # a TTL that takes a probe through this node's NAT, but not to the peer's
 _PROBE = bytes.fromhex("0011 0000 2112a442")
 """A STUN binding indication, whose transaction id is the receiver's token."""
 
@@ -53,7 +55,7 @@ class Path(NamedTuple):
 
 @contextmanager
 def at_new_port(protocol: BaseProtocol, host: Host) -> Iterator[Endpoint | None]:
-    """Give a further endpoint, which lasts as long as the context and then as its connections, or else None.
+    """Yield a QUIC endpoint on a new port, or None. After the block, it closes once it has no connections.
 
     A dial that came too early, or a host's last address, can leave an entry in a NAT that blocks the way between two
     ports. The NAT may then map the port anew for all later peers, while STUN still sees the old mapping. Both would
@@ -81,7 +83,7 @@ def at_new_port(protocol: BaseProtocol, host: Host) -> Iterator[Endpoint | None]
 async def own_side(
     protocol: BaseProtocol, host: Host, endpoint: Endpoint, seen: Observation, hub: IpPort | None
 ) -> Side:
-    """Return this node's part. `hub` is a STUN server in place of `stun=`."""
+    """Collect this node's UDP addresses. `hub` is the STUN server to ask if none from `stun=` is responding."""
     ip, port = endpoint.address
     local = IpPort(seen.local.ip, port) if endpoint.is_wildcard else IpPort.of((ip.partition("%")[0], port))
     known = next((each for each in protocol.attached(StunAddress) if each.outside), None)
@@ -96,7 +98,7 @@ async def own_side(
     token = randomness.token(TOKEN_BYTES)
     for turn in protocol.attached(TurnAddress):
         if turn.allocation is not None:
-            turn.allocation.renew_now()  # so that a forgotten one spoils only this attempt
+            turn.allocation.renew_now()  # if the server has lost the allocation, only this attempt fails
             return Side(UdpOffer(outside, local, turn.allocation.address, token), endpoint, turn.endpoint)
     return Side(UdpOffer(outside, local, None, token), endpoint, None)
 
@@ -106,7 +108,7 @@ class Probing:
 
     def __init__(self, own: Side, targets: UdpTargets, peer_token: bytes) -> None:
         self._own = own
-        self._relayed = targets.turn and targets.turn.name
+        self._relayed = targets.turn and targets.turn.name  # the peer's address at its TURN server
         self._expected = _PROBE + own.offer.token
         self._probe = _PROBE + peer_token
         self._paths = [Path(own.endpoint, each.name, "quic") for each in targets.direct]
@@ -114,15 +116,15 @@ class Probing:
             self._paths.append(Path(own.endpoint, self._relayed, "turn"))
         if own.relayed is not None:
             self._paths += [Path(own.relayed, each.name, "turn") for each in (targets.outside, targets.turn) if each]
-        self._open: list[Path] = []
+        self._open: list[Path] = []  # the paths on which a probe has arrived
         self._heard = asyncio.Event()
         self._undo = ExitStack()
 
     def open_own_nat(self) -> None:
-        """Send probes that expire on the way.
+        """Create mappings in this node's NAT, with probes whose TTL expires before they reach the peer's NAT.
 
-        One that reached a NAT before its side had sent could leave an entry there, which makes that side use
-        another port.
+        A probe that arrived there before the peer had sent anything could leave an entry that forces the peer onto
+        another outside port.
         """
         for path in self._paths:
             if path.scheme == "quic":
@@ -145,6 +147,7 @@ class Probing:
             await is_set_within(self._heard, _PROBE_INTERVAL_S)
 
     def _on_datagram(self, endpoint: Endpoint, data: bytes, source: Address) -> bool:
+        """Record the path on which a probe has arrived. Return whether the datagram was the peer's probe."""
         if data != self._expected:
             return False
         # A symmetric NAT changes the port. The IP address must be one that was vetted.

@@ -1,4 +1,8 @@
-"""A port of the router that leads to the node, by UPnP IGD."""
+"""Asks the local router to forward a TCP port to the node, by UPnP IGD. This implements `Node(upnp=True)`.
+
+The miniupnpc library blocks, so `PortMapping` runs the calls of `Router` on a worker thread. It renews the mapping
+regularly, searches for the router again after a failure, and removes the mapping when the node stops.
+"""
 
 from __future__ import annotations
 
@@ -21,12 +25,12 @@ from peercore.transports.interfaces import interfaces
 logger = get_logger("peercore.node")
 
 RENEW_INTERVAL_S = 20.0
-"""Far below the lease: a router that restarts forgets its mappings, and may get another address."""
+"""This is far shorter than the lease, because a router that restarts loses its mappings and may change address."""
 LEASE_S = 600
 _DISCOVERY_MS = 1000
 _MAX_RETRY_S = 60.0
 _REMOVE_TIMEOUT_S = 3.0
-_MAX_PORTS = 8
+_MAX_PORTS = 8  # how many random outside ports are tried if the preferred one is rejected
 _FIRST_UNPRIVILEGED_PORT = 1024
 _FIRST_DYNAMIC_PORT = 49152
 
@@ -43,7 +47,7 @@ class Router:
         self._description = description
         self._device: Any = None
         self._ip: ipaddress.IPv4Address | None = None
-        self._port = 0  # the outside one; asked for again after a failure
+        self._port = 0  # the mapped outside port, which is requested again after a failure
 
     def find(self) -> str:
         """Search for the router, and return this host's address on its network."""
@@ -52,7 +56,7 @@ class Router:
         try:
             device.discover()
             device.selectigd()
-        except Exception:  # whose text is "Success" if nothing has responded
+        except Exception:  # miniupnpc's message is "Success" if nothing has responded
             raise ConnectionError("no router responds") from None
         self._device = device
         return str(device.lanaddr)
@@ -79,7 +83,7 @@ class Router:
                     lease = 0
                 elif "Miniupnpc" in str(error):  # the library's own errors: the router has not responded
                     raise
-                elif others:  # routers have many words for a port that is taken or forbidden
+                elif others:  # routers report a taken or forbidden port with many different errors
                     outside = others.pop()
                 else:
                     raise MappingRefused(f"the router maps no port to {port}: {error}") from None
@@ -102,7 +106,7 @@ class PortMapping(AddressHolder):
         self._address = self._listener = ""
 
     def on_start(self) -> None:
-        """Raises ModuleNotFoundError without the extra."""
+        """Begin to map a port. Raises ModuleNotFoundError without the `upnp` extra."""
         with needs_extra("upnp", "Node(upnp=True)"):
             import miniupnpc
         self.tried = asyncio.Event()
@@ -128,7 +132,7 @@ class PortMapping(AddressHolder):
                     continue
                 except Exception as error:
                     if isinstance(error, MappingRefused) and port < _FIRST_UNPRIVILEGED_PORT:
-                        min_port = _FIRST_UNPRIVILEGED_PORT  # the usual rule forbids these on the inside too
+                        min_port = _FIRST_UNPRIVILEGED_PORT  # routers usually forbid privileged internal ports too
                         continue
                     if not attempts.failures:
                         logger.warning("No port mapping by UPnP, which is tried again: %s", error)
@@ -154,7 +158,7 @@ class PortMapping(AddressHolder):
         for url in (parse_url(address) for address in self._connector.addresses if scheme_of(address) == "tcp"):
             if url.host in (ip, "0.0.0.0", "::") and url.port >= min_port:
                 return url.port
-        self._host.remove_address(self._listener)  # of an address that the host had before
+        self._host.remove_address(self._listener)  # an earlier listener may be on an address that the host has lost
         self._listener = self._connector.add_listener(self._node_core(), f"tcp://{ip}:0")
         return parse_url(self._listener).port
 

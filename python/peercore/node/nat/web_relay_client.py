@@ -1,4 +1,8 @@
-"""What a node says to a hub's relay over a WebSocket."""
+"""The relay client for networks in which a hub can be reached only by WebSocket, such as through a web proxy.
+
+The control protocol is that of `relay_client.py`. This subclass replaces the socket I/O with binary WebSocket messages.
+`reservation.client_for` selects it by the address's scheme.
+"""
 
 from __future__ import annotations
 
