@@ -1,4 +1,9 @@
-"""A node's addresses as others may see them: without passwords, and without wildcards."""
+"""Prepares addresses for other nodes and for logs.
+
+A configured address may contain a password, or a wildcard host such as 0.0.0.0 that nobody can dial. These helpers
+remove passwords from addresses and errors, replace wildcards with the host's real addresses, and rank addresses by how
+likely they are to work.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +22,7 @@ from peercore.transports.interfaces import interfaces
 WEB_RELAY_SCHEMES = ("relay+ws", "relay+wss")
 RELAY_SCHEMES = ("relay", *WEB_RELAY_SCHEMES)
 
+# The ranks of advertised addresses, best first.
 _USUAL, _UNLIKELY, _ON_THIS_HOST, _LOOPBACK = range(4)
 _WILDCARD = re.compile(r"(\w+://)(0\.0\.0\.0|\[::\])([:/].*|)", re.DOTALL)
 
@@ -25,7 +31,7 @@ def public_form(address: str) -> str:
     """Return an address without user and password, and with its scheme in lower case."""
     scheme = scheme_of(address)
     address = scheme + address[len(scheme) :]
-    if scheme in ("ws", "wss", *WEB_RELAY_SCHEMES, *HTTP_SCHEMES):  # whose path may have an "@"
+    if scheme in ("ws", "wss", *WEB_RELAY_SCHEMES, *HTTP_SCHEMES):  # here an "@" may be part of the path
         with suppress(ValueError):
             if not parse_url(address).userinfo and "password=" not in address.lower():
                 return address
@@ -33,11 +39,11 @@ def public_form(address: str) -> str:
 
 
 def without_password(error: Exception, address: str) -> Exception:
-    """Return the error, or if its traceback shows the address's password, one of its kind that does not."""
+    """Return the error, or a redacted copy if its message or traceback contains the address's password."""
     secrets = re.findall(r"(?i)[?&]\w*password=([^&]+)", address)
     if public_form(address).count("@") < address.count("@"):
         userinfo = address.partition("://")[2].rpartition("@")[0]
-        secrets.append(userinfo.split(":", 1)[-1])  # a name alone is a token
+        secrets.append(userinfo.split(":", 1)[-1])  # a user without a password is a token
     # A parser that stops at an unescaped delimiter quotes only a part.
     parts = [part for secret in secrets for part in re.split("[/?#@:]", secret) if len(part) > 2]
     secrets = [form for secret in secrets + parts for form in (secret, unquote(secret)) if form]
@@ -47,6 +53,7 @@ def without_password(error: Exception, address: str) -> Exception:
     text = str(error).replace(address, public_form(address))
     for secret in secrets:
         text = text.replace(secret, "***")
+    # Use the most specific class of the error that can be constructed from a message alone.
     for kind in type(error).__mro__:
         with suppress(Exception):
             if str(clean := kind(text)) == text and isinstance(clean, Exception):
@@ -55,7 +62,7 @@ def without_password(error: Exception, address: str) -> Exception:
 
 
 def is_wildcard(address: str) -> bool:
-    """Return whether its host is 0.0.0.0 or [::], which others cannot dial."""
+    """Return whether the address's host is 0.0.0.0 or [::], which others cannot dial."""
     return _WILDCARD.fullmatch(address) is not None
 
 

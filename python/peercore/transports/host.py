@@ -1,4 +1,8 @@
-"""The two sides of the interface between a node and a transport."""
+"""The two sides of the interface between a node and a transport.
+
+The node calls a `Transport` to listen and to dial. The transport calls the node's `Host` to hand over incoming streams
+and to publish addresses. `node/connector.py` sets the host's private attributes when the node starts and stops.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ if TYPE_CHECKING:
     from peercore.transports.quic.endpoint import Endpoint
 
 _MAX_EARLY = 1024
-"""Accepted streams that wait for the node to finish starting."""
+"""How many accepted streams may wait for the node to finish starting."""
 
 
 class Transport:
@@ -100,7 +104,7 @@ class Host:
         self.quic_endpoints: list[Endpoint] = []
         self._core: _core.Node | None = None
         self._addresses: list[str] = []
-        self._early: list[Callable[[], None]] | None = None  # a list while the node starts
+        self._early: list[Callable[[], None]] | None = None  # the deferred `accept` calls; None unless starting
 
     @property
     def identity(self) -> Identity:
@@ -166,7 +170,7 @@ class Host:
 
 
 def native_form(stream: Stream | socket.socket) -> Stream | int:
-    """Return what the native node takes: a socket gives up its descriptor."""
+    """Return a stream in the form that the core takes. A socket is detached, and its descriptor is returned."""
     if isinstance(stream, Stream):
         return stream
     if not isinstance(stream, socket.socket):

@@ -1,4 +1,8 @@
-"""The host's network interfaces as they are now, in the order in which other hosts are likely to reach them."""
+"""Lists the host's current IP addresses, with those first that other hosts are most likely to reach.
+
+A node that listens on a wildcard address must advertise real ones, and should not prefer a container bridge. The
+standard library cannot list them, so this module uses Linux's ioctls (see netdevice(7)) and /proc/net.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +22,13 @@ _SIOCGIFCONF = 0x8912
 _SIOCGIFFLAGS = 0x8913
 _SIOCGIFNETMASK = 0x891B
 _SIOCETHTOOL = 0x8946
+# In a `struct ifreq`, bytes 0 to 15 are the device's name, and 20 to 23 an IPv4 address or netmask.
 _IFREQ_BYTES = struct.calcsize("16sLLHBBB0L")
 _IFF_RUNNING = 0x40
 _ETHTOOL_GDRVINFO = 3
 _DRVINFO_BYTES = 196
 _GUEST_NAMES = ("docker", "cali", "cilium", "flannel", "kube-", "nodelocaldns", "tunl", "vboxnet", "vmnet")
-"""Of devices for containers and virtual machines, most of which are no bridges."""
+"""Name prefixes of devices for containers and virtual machines. Most are not bridges, so `_is_bridge` misses them."""
 
 
 class Interface(NamedTuple):
@@ -38,6 +43,7 @@ class Interface(NamedTuple):
 def interfaces() -> tuple[Interface, ...]:
     """Return the host's addresses, apart from IPv6's link-local ones. Raises OSError without a free descriptor."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        # The first call returns the size of the table of IPv4 addresses, and the second fills it.
         size = struct.unpack("iP", fcntl.ioctl(probe, _SIOCGIFCONF, struct.pack("iP", 0, 0)))[0]
         table = array.array("B", bytes(size + _IFREQ_BYTES))
         filled = fcntl.ioctl(probe, _SIOCGIFCONF, struct.pack("iP", len(table), table.buffer_info()[0]))
@@ -46,8 +52,8 @@ def interfaces() -> tuple[Interface, ...]:
 
 @lru_cache(maxsize=1)
 def _describe(ipv4_table: bytes, _second: int) -> tuple[Interface, ...]:
-    """Asks the system about each device, so the result serves for a second unless the IPv4 addresses change."""
-    default_routes = {row[0] for row in _rows("route") if row[1] == row[7] == "00000000"}
+    """Query each device. The result is cached until the IPv4 addresses or the current `_second` change."""
+    default_routes = {row[0] for row in _rows("route") if row[1] == row[7] == "00000000"}  # destination and netmask
     named: list[tuple[bytes, IPv4Interface | IPv6Interface]] = []
     found = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
@@ -89,7 +95,7 @@ def _is_up(probe: socket.socket, device: bytes) -> bool:
 
 
 def _is_bridge(probe: socket.socket, device: bytes) -> bool:
-    """Ask for the driver's name, since /sys may show the devices of another network namespace."""
+    """Return whether the device's driver is "bridge". /sys is not used, as it may show another network namespace."""
     info = array.array("B", struct.pack("I", _ETHTOOL_GDRVINFO).ljust(_DRVINFO_BYTES, b"\0"))
     with suppress(OSError):  # loopback has no driver
         fcntl.ioctl(probe, _SIOCETHTOOL, struct.pack("16sP", device, info.buffer_info()[0]).ljust(_IFREQ_BYTES, b"\0"))

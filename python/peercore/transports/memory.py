@@ -1,4 +1,8 @@
-"""``memory://NAME``: between the nodes of one process, on any of its event loops."""
+"""The ``memory://NAME`` transport, which links nodes within one process without opening a port.
+
+Listeners register their name in a process-wide table. A dial creates a socket pair, and hands one end to the listener
+on its own event loop, which may run in another thread.
+"""
 
 from __future__ import annotations
 
@@ -15,17 +19,18 @@ _listeners: dict[str, tuple[asyncio.AbstractEventLoop, Host]] = {}
 _lock = threading.Lock()
 
 
-def _forget_the_parents() -> None:
+def _reset_after_fork() -> None:
+    """Drop the parent's listeners, and replace the lock, which another thread may have held during the fork."""
     global _lock
     _lock = threading.Lock()
     _listeners.clear()
 
 
-os.register_at_fork(after_in_child=_forget_the_parents)
+os.register_at_fork(after_in_child=_reset_after_fork)
 
 
 class MemoryTransport(Transport):
-    """A pair of sockets, which the two nodes leave for shared memory when the link is busy."""
+    """Connects two nodes by a socket pair. The core switches to shared memory when the link is busy."""
 
     def check(self, address: str) -> None:
         _name_of(address)

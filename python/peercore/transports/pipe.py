@@ -1,4 +1,8 @@
-"""``pipe://NAMESPACE/NAME``: between one user's processes on one host, by a Unix socket in a private folder."""
+"""The ``pipe://NAMESPACE/NAME`` transport, which links one user's processes on one host by name.
+
+Each name is a Unix socket in a directory that only this user can write to, so that other users cannot take it over. A
+listener replaces a socket file that a killed process has left behind, and removes its own when it closes.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ from peercore.base.variables import unquoted
 from peercore.transports.host import Host, Transport
 
 _BASE_VARIABLE = "PEERCORE_PIPE_BASE"
-_PART = r"(?!\.\.?(?:/|$))[^/\\@%\x00-\x1f]+"
+_PART = r"(?!\.\.?(?:/|$))[^/\\@%\x00-\x1f]+"  # one path component, other than "." and ".."
 _MAX_PART_BYTES = 80
 _BACKLOG = 1024
 _ACCEPT_PAUSE_S = 0.1
@@ -48,7 +52,7 @@ class PipeTransport(Transport):
         listener = _new_socket()
         try:
             with _private_folder(path) as (folder, short_path):
-                fcntl.flock(folder, fcntl.LOCK_EX)  # of two that find the same stale socket, only one replaces it
+                fcntl.flock(folder, fcntl.LOCK_EX)  # if two processes find a stale socket, only one replaces it
                 if _is_stale(short_path):
                     os.unlink(short_path)
                 listener.bind(short_path)
@@ -76,7 +80,9 @@ class PipeTransport(Transport):
         for listener, path, status in self._listeners:
             if self._loop is not None and not self._loop.is_closed():
                 self._loop.remove_reader(listener)
-            with suppress(OSError):  # while it still listens, nobody takes it for stale
+            # Unlink before closing, so that nobody replaces the socket as stale in between. Leave the file alone in a
+            # forked child, and if it is no longer ours.
+            with suppress(OSError):
                 if os.getpid() == self._process and os.path.samestat(path.lstat(), status):
                     path.unlink()
             listener.close()
@@ -92,6 +98,7 @@ class PipeTransport(Transport):
             pass
         except OSError as error:
             log_accept_failure(address, error.errno)
+            # Pause, since an error such as a lack of descriptors would recur at once.
             asyncio.get_running_loop().remove_reader(listener)
             asyncio.get_running_loop().call_later(_ACCEPT_PAUSE_S, self._watch, listener, address)
 
@@ -110,7 +117,10 @@ def _path_of(address: str) -> Path:
 
 @contextmanager
 def _private_folder(path: Path) -> Iterator[tuple[int, str]]:
-    """Yield the descriptor of a socket's folder, and a path by it that fits into a socket address."""
+    """Open a socket's directory, check that it is private, and yield its descriptor and a short path to the socket.
+
+    The path goes through /proc, because the real one may be too long for a socket address.
+    """
     folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         status = os.fstat(folder)

@@ -1,4 +1,10 @@
-"""Which transport serves a scheme, and the transports of one node."""
+"""Finds the transport for an address's scheme, and calls it on behalf of `node/connector.py`.
+
+Transports may need optional libraries, so each is imported at its first use, from `BUILT_IN` or an entry point.
+
+Passwords must not reach peers or logs. The rest of the node therefore sees only the public form of an address.
+`Transports` remembers the full form, passes it to the transport, and removes the password from any error.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +50,7 @@ _MAX_LEARNED_LENGTH = 512
 _CLOSE_TIMEOUT_S = 5.0
 
 _listening: dict[Transports, asyncio.AbstractEventLoop] = {}
-"""Until they are closed: a node that outlives its loop has to give its names and ports to the next one."""
+"""The listening nodes' transports. If a loop closes before its node stops, the next listener frees their ports."""
 
 
 def is_native(address: str) -> bool:
@@ -58,7 +64,7 @@ def _public(address: str) -> str:
 
 
 def _without_options(address: str) -> str:
-    """The options of a Redis address name this host's files and weaken TLS, so peers neither see nor set them."""
+    """Remove a Redis address's options. They name local files and can weaken TLS, so peers may not see or set them."""
     return re.sub(r"\?\w+=.*", "", address) if scheme_of(address) in REDIS_SCHEMES else address
 
 
@@ -112,7 +118,7 @@ class Transports:
             return False
 
     async def listen(self, address: str) -> str:
-        """Listen on an address that is not native; return the public form of where."""
+        """Listen on an address that is not native, and return the public form of the bound address."""
         self.check(address)
         await self.prepare_to_listen()
         return _public(await self._call(address, lambda transport: transport.listen(address)))
@@ -131,7 +137,7 @@ class Transports:
             try:
                 added.append(cast("QuicTransport", self.load(address)).listen_now(address))
             except ModuleNotFoundError:
-                break  # without the extra, nobody expects it
+                break  # the `quic` extra is not installed, which deserves no warning
             except OSError as error:
                 logger.warning("This node goes on without QUIC there: %s", error.strerror)
         return added
@@ -155,7 +161,8 @@ class Transports:
 
     async def close(self) -> None:
         """Close all transports; a failure is logged."""
-        loaded, self._loaded = self._loaded, {}
+        loaded = self._loaded
+        self._loaded = {}
         _listening.pop(self, None)
         if not loaded:
             return
@@ -165,6 +172,7 @@ class Transports:
                 logger.warning("Closing %s:// failed with %s", scheme, type(error).__name__)
 
     async def _call(self, address: str, operation: Callable[[Transport], Awaitable[_Result]]) -> _Result:
+        """Run an operation on the address's transport with a timeout, and remove the password from its error."""
         timeout = self._host.connection_timeout
         try:
             return await wait_for(operation(self.load(address)), timeout)

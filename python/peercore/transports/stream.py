@@ -1,4 +1,8 @@
-"""The node's end of a byte stream that Python carries."""
+"""Connects a byte stream that is implemented in Python to a link in the C++ core.
+
+The core can use sockets directly, but not WebSockets, QUIC streams or broker channels. For those, both sides share a
+`_core.StreamBuffers`: `data_received` fills its input, and `_serve` writes its output to the transport.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +81,7 @@ class Stream(asyncio.Protocol):
             transport.close()
 
     def _serve(self, _: object = None) -> None:
-        """Do what the link wants of the transport."""
+        """Write the link's pending output, resume reading if there is room, and close if the link has closed."""
         if self._transport is None:
             return
         output, is_full, is_closed = self._buffers.take()
@@ -87,7 +91,7 @@ class Stream(asyncio.Protocol):
             if not (self._is_reading or is_full or self._is_closed):
                 self._is_reading = True
                 self._transport.resume_reading()
-        except Exception as error:  # its text may have a password
+        except Exception as error:  # log only the type, since the message may contain a password
             logger.warning("A stream of %s failed with %s", type(self._transport).__name__, type(error).__name__)
             is_closed = True
         if is_closed:

@@ -1,4 +1,8 @@
-"""The proxy that the environment names, as a second way to a link's WebSocket."""
+"""Opens a link's WebSocket through the HTTP proxy in `HTTPS_PROXY` or `HTTP_PROXY`, if a direct connection fails.
+
+A configured proxy may be the only way out, or may be unable to reach the peer. `websocket.py` therefore races a direct
+connection against a CONNECT tunnel. The direct attempt starts first, unless the proxy won the last race to that host.
+"""
 
 from __future__ import annotations
 
@@ -31,11 +35,11 @@ _MAX_RESPONSE_BYTES = 16 << 10
 _UNAUTHORIZED = b"407", b"401"  # tinyproxy sends the second for a wrong password
 
 _proxied: dict[tuple[str, int], None] = {}
-"""The hosts and ports that the proxy has reached last. A relayed link takes two dials, and each would wait again."""
+"""The hosts and ports for which the proxy won last. Without this, both dials of a relayed link would be delayed."""
 
 
 class _Busy(ConnectionError):
-    """The proxy has refused with a status that may pass."""
+    """The proxy has responded with a temporary error (429 or 5xx), so the attempt is retried."""
 
 
 async def directly_or_by_proxy(
@@ -48,7 +52,7 @@ async def directly_or_by_proxy(
     if not (variable := _variable_for(url)):
         return await connect(None)
     place = (url.host, url.port)
-    causes = {False: "no response", True: "no response"}
+    causes = {False: "no response", True: "no response"}  # why each attempt has failed, by `is_proxied`
 
     async def open_socket(to: Url) -> socket.socket:
         if is_excluded(to):  # as the target of a redirect may be
@@ -71,7 +75,7 @@ async def directly_or_by_proxy(
         if first := await wait_for(first_success((was_proxied, not was_proxied), attempt, head_start), timeout):
             _remember(place, first[0])
             return first[1]
-    # No ConnectionRefusedError, which would say that the node has ended: a firewall refuses just so.
+    # Never raise ConnectionRefusedError. It would mean that the peer is gone, but a firewall rejects in the same way.
     raise ConnectionError(f"directly: {causes[False]}; through the proxy of {variable}: {causes[True]}")
 
 
@@ -88,7 +92,7 @@ def _read(variable: str) -> str:
 
 
 def _spelling(variable: str) -> str:
-    """As for curl and pip, the name in lower case comes first, even if its value is empty."""
+    """Return the spelling of an environment variable to use. As in curl and pip, lower case wins, even if empty."""
     return variable.lower() if variable.lower() in os.environ else variable
 
 
@@ -106,6 +110,7 @@ def is_excluded(url: Url) -> bool:
 
 
 def _matches(entry: str, url: Url) -> bool:
+    """Return whether an entry of `NO_PROXY` (a domain, an IP network or "*", with an optional port) covers a URL."""
     if with_port := re.fullmatch(r"([^:]+|\[.+\]):([0-9]{1,5})", entry):
         return int(with_port[2]) == url.port and _matches(with_port[1], url)
     with suppress(ValueError):

@@ -1,4 +1,8 @@
-"""``ws://`` and ``wss://``: a link's bytes in binary messages, under the subprotocol `peercore`."""
+"""The ``ws://`` and ``wss://`` transports, for links that have to pass through web proxies and load balancers.
+
+The link's bytes are sent as binary messages under the subprotocol `peercore`. `peercore.wire` implements WebSockets.
+Here, `_Connection` passes incoming messages to a `Stream`, and `_Writer` sends what the stream writes.
+"""
 
 from __future__ import annotations
 
@@ -29,13 +33,13 @@ _WebSocket = TypeVar("_WebSocket", bound=WebSocketConnection)
 
 SUBPROTOCOL = "peercore"
 MAX_MESSAGE_BYTES = 32_000
-"""Of what is sent. Servers take 1 MiB or more, some cloud gateways 32 KiB."""
+"""The largest message that is sent. Most servers accept 1 MiB or more, but some cloud gateways only 32 KiB."""
 PING_INTERVAL_S = 25.0
-"""Whatever the link's own keep-alive is: proxies cut a connection that is silent for 30 or 60 s."""
+"""Pings are independent of the link's keep-alive, because proxies close connections after 30 or 60 s of silence."""
 _CLOSE_TIMEOUT_S = 1.0
 _SHARE_OF_TIMEOUT = 0.95
 """A dial with a proxy ends before the node would end it, so that the error has the proxy's reason."""
-_ANY_PORT = re.compile(r"^(\w+://[^/?#]*):0(?![^/?#])")  # which the URL parser refuses
+_ANY_PORT = re.compile(r"^(\w+://[^/?#]*):0(?![^/?#])")  # matches port 0, which the URL parser rejects
 
 
 class WebSocketTransport(Transport):
@@ -85,7 +89,7 @@ class WebSocketTransport(Transport):
         if any(each._loop.is_closed() for each in self._connections):
             return
         try:
-            # The links are closing them, after their last bytes.
+            # Give the links a moment to deliver their last bytes and close their connections.
             if ends := [asyncio.ensure_future(each.wait_closed()) for each in self._connections]:
                 await asyncio.wait(ends, timeout=_CLOSE_TIMEOUT_S)
         finally:
@@ -108,7 +112,7 @@ class WebRelayTransport(WebSocketTransport):
         super().check(websocket_of(address))
 
     async def listen(self, address: str) -> str:
-        return await Transport.listen(self, address)
+        return await Transport.listen(self, address)  # raises, since this scheme can only dial
 
     async def dial(self, address: str, peer_id: str) -> Stream:
         return await self.request(address, f"peercore relay 1 {peer_id}\n".encode())
@@ -178,7 +182,10 @@ class _Writer:
 
 
 async def open_websocket(make: Callable[[], _WebSocket], address: str, timeout: float | None = None) -> _WebSocket:
-    """Return a connection from `make` that a node has accepted. Raises OSError. `timeout` is for the use of a proxy."""
+    """Open a WebSocket to a node, using connection objects from `make`. Raises OSError.
+
+    If a proxy is configured, two attempts race, the loser is aborted, and `timeout` applies.
+    """
     url, headers = websocket_client.split_user(address)
     headers.append(("User-Agent", f"peercore/{_core.__version__}"))  # web firewalls refuse a request without one
     made: list[_WebSocket] = []
@@ -225,7 +232,7 @@ def _server_tls(certificate: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     if certificate:
         try:
-            context.load_cert_chain(certificate, password="")  # or it would be asked for on the terminal
+            context.load_cert_chain(certificate, password="")  # without a password, OpenSSL would prompt for one
         except OSError as error:
             raise ValueError(f"tls_certificate {certificate!r} is no PEM file with chain and key: {error}") from None
         return context
@@ -237,7 +244,11 @@ def _server_tls(certificate: str) -> ssl.SSLContext:
 
 @contextmanager
 def _in_pipe(data: bytes) -> Iterator[str]:
-    """Yield a path at which up to 4 KB can be read once, and reach no disk. conda's Python has no `os.memfd_create`."""
+    """Yield a path from which `data`, at most 4 KB, can be read once.
+
+    The ssl module loads keys only from paths, and a pipe keeps them off the disk. conda's Python lacks
+    `os.memfd_create`.
+    """
     reader, writer = os.pipe()
     with open(reader, "rb"):
         with open(writer, "wb") as file:

@@ -1,4 +1,8 @@
-"""A link on a WebSocket that an ASGI server holds."""
+"""Accepts a link on a WebSocket of an ASGI server, so that a node can share a web application's port.
+
+`node/asgi.py` calls `serve_link` for each such WebSocket. A `Stream` makes synchronous calls, while ASGI's `send` and
+`receive` must be awaited, so `_Carrier` bridges the two with a reader task and a writer task.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,8 @@ class _Carrier:
         self._has_work = asyncio.Event()
         self._may_read = asyncio.Event()
         self._may_read.set()
-        self.pause_reading, self.resume_reading = self._may_read.clear, self._may_read.set
+        self.pause_reading = self._may_read.clear
+        self.resume_reading = self._may_read.set
         self.tasks = [asyncio.create_task(self._read(receive)), asyncio.create_task(self._write(send))]
 
     def write(self, data: bytes) -> None:
@@ -66,12 +71,12 @@ class _Carrier:
             task.cancel()
 
     async def _read(self, receive: Receive) -> None:
-        while (data := (await receive()).get("bytes")) is not None:  # not text, and not the end
+        while (data := (await receive()).get("bytes")) is not None:  # a text message or a disconnect ends the loop
             self._stream.data_received(data)
             await self._may_read.wait()
 
     async def _write(self, send: Send) -> None:
-        with suppress(Exception):  # each server has its own for a client that has gone
+        with suppress(Exception):  # each ASGI server raises its own exception for a disconnected client
             while not self._is_closing:
                 await self._has_work.wait()
                 while self._unsent:

@@ -1,4 +1,8 @@
-"""``SCHEME://[user:password@]HOST[:PORT]/NAME``."""
+"""Parses broker addresses of the form ``SCHEME://[user:password@]HOST[:PORT]/NAME``.
+
+The server, the credentials and the name are returned separately. Equivalent spellings of a server give equal `Broker`
+objects, so that the transport can reuse its login and connection for the addresses that peers advertise.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ _PLACES = {
     "sentinel": (r"[^/@?#]+/[^/@?#]+", "HOST[:PORT][,HOST[:PORT]...]/SERVICE"),
     "unix": (r"/[^@?#]+", "/SOCKET"),
 }
-"""By the end of the scheme: the pattern of what comes before the name, and what an error says is expected."""
+"""For each scheme suffix after "+": the pattern of the server part, and its description for error messages."""
 _DEFAULT_PORTS = {"redis": 6379, "rediss": 6379, "nats": 4222, "amqp": 5672, "amqps": 5671}
 _MAX_SUBJECT_LENGTH = 255
 """AMQP's limit for a routing key."""
@@ -24,7 +28,7 @@ _MAX_SUBJECT_LENGTH = 255
 
 @dataclass(frozen=True)
 class Broker:
-    """Where a login is valid."""
+    """Identifies a broker, as the key under which logins and connections are kept."""
 
     scheme: str
     host: str
@@ -41,7 +45,7 @@ class Broker:
 
 @dataclass(frozen=True)
 class Login:
-    """Empty where an address has none. A single word before the ``@`` is a password, or a token."""
+    """A broker's credentials, with empty strings for missing parts. A single word before the ``@`` is the password."""
 
     user: str = field(default="", repr=False)
     password: str = field(default="", repr=False)
@@ -69,7 +73,7 @@ def parse(address: str) -> tuple[Broker, Login, str]:
         raise refusal(f'{scheme}:// takes no option{" but ?vhost=" * is_amqp}; write %3F for "?" in a name')
     if without_credentials(name) != name:
         raise refusal('its name seems to hold a password, which belongs before the host as ":password@"')
-    if is_redis and re.search("(^|&)(host|port|path)=", query):  # peers would not learn it
+    if is_redis and re.search("(^|&)(host|port|path)=", query):  # options are removed from advertised addresses
         raise refusal(f"expected the server as {form}, not in an option")
     if kind == "sentinel" and re.search("@.*,", userinfo):
         raise refusal("expected one login, before the first sentinel; the sentinels' own is ?sentinel_password=")

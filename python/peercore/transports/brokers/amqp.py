@@ -1,4 +1,8 @@
-"""``amqp://`` and ``amqps://``, by aio-pika."""
+"""Adapts aio-pika to the `Client` interface, for ``amqp://`` and ``amqps://``.
+
+Subjects are routing keys on the built-in direct exchange. Publisher confirms and consumer acknowledgements are off,
+because `channel.py` retransmits lost data itself.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ class _AmqpClient(Client):
     _connection: aio_pika.Connection | None = None
 
     async def connect(self, broker: Broker, login: Login) -> None:
-        # Reading the system's authorities takes tens of milliseconds.
+        # Loading the system's CA certificates takes tens of milliseconds.
         tls = await asyncio.to_thread(ssl.create_default_context) if broker.scheme == "amqps" else None
         # The socket is our own, since the library has no way to abort one.
         reader, writer = await asyncio.open_connection(broker.host, broker.port, ssl=tls)
@@ -80,7 +84,8 @@ class _AmqpClient(Client):
         self.on_message(message.body)
 
     def _on_closed(self, _: object, error: BaseException | None) -> None:
-        if limit := _SIZE_LIMIT.search(str(error)):  # RabbitMQ tells it only so
+        # RabbitMQ reveals its size limit only in this error.
+        if limit := _SIZE_LIMIT.search(str(error)):
             self.max_message_bytes = int(limit[1])
         self.fail(error or ConnectionError("the server closed the channel"))
 

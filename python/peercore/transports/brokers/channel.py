@@ -1,4 +1,11 @@
-"""One end of an ordered byte stream over messages that may be lost or repeated: go-back-N with a receive window."""
+"""One end of a reliable, ordered byte stream over broker messages, which may be lost or duplicated.
+
+The protocol is go-back-N with a receive window. The sender buffers bytes until they are acknowledged. A receiver that
+sees a gap drops the frame and sends RESEND, and the sender starts again at the first unacknowledged byte.
+
+A broker may silently drop messages above an unknown size. The sender therefore halves its frame size after repeated
+losses, and later tries larger frames again. `Multiplexer` creates the channels and passes them their frames.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +18,7 @@ from peercore.transports.brokers.frames import ACK, CLOSE, DATA, OVERHEAD, POLL,
 from peercore.transports.stream import Stream
 
 FIRST_WINDOW = 16 << 10
-"""It grows with what is received, so that idle streams hold little of the budget."""
+"""The initial receive window. It grows with the received bytes, so that idle streams use little of the budget."""
 MAX_WINDOW = 512 << 10
 WINDOW_BUDGET = 4 << 20
 """Shared by a connection's streams. Redis drops a subscriber that is 8 MiB behind for a minute, or 32 MiB at all."""
@@ -19,15 +26,15 @@ _MAX_DATA_BYTES = 64 << 10
 _MIN_DATA_BYTES = 128
 _FRAMES_IN_FLIGHT = 16
 _POLL_DELAYS_S = 0.1, 1.0
-_POLLS_BEFORE_FINDING = 3
+_POLLS_BEFORE_FINDING = 3  # unanswered polls after which a dialer checks whether its listener has restarted
 _MAX_POLLS_WHILE_CLOSING = 5
 
 
 class Channel:
-    """The transport of a `Stream`. Offsets count bytes, so that what is sent again can be cut into smaller frames.
+    """Acts as the asyncio transport of a `Stream`. `first` is the peer's OPEN or ACK frame that opened the stream.
 
-    Only the receiver asks for a repetition. A sender that hears nothing just polls, so nothing piles up in a broker
-    that is frozen.
+    Offsets count bytes, so retransmitted data can be cut into smaller frames. Data is retransmitted only at the
+    receiver's request. A sender that gets no response only polls, so that nothing piles up in a frozen broker.
     """
 
     def __init__(
@@ -42,7 +49,7 @@ class Channel:
     ) -> None:
         self.stream = stream
         self.find: tuple[str, bytes] | None = None
-        """A dialer's subject and message that ask whether its listener has been started anew."""
+        """On the dialling side, the subject and the FIND message that ask whether the listener has restarted."""
         self._inbox = inbox
         self._publish = publish
         self._counts = counts
@@ -54,20 +61,21 @@ class Channel:
         self._timer: asyncio.TimerHandle | None = None
         self._is_closing = self._has_ended = False
 
-        self._buffer = bytearray()  # from `_acked` on
+        self._buffer = bytearray()  # the unacknowledged and unsent bytes, from the offset `_acked` on
+        # Offsets: acknowledged by the peer, next to send, highest ever sent, and the end of the last POLL.
         self._acked = self._sent = self._max_sent = self._polled = 0
-        self._limit = first.window
+        self._limit = first.window  # the offset up to which the peer allows sending
         self._is_writing = True
-        self._losses = 0  # of the frame at `_acked`
-        self._size = self._max_size = min(_MAX_DATA_BYTES, max_message_bytes - OVERHEAD)
-        self._proven_size = 0  # of the largest frame that has arrived
-        self._trial_size = self._trial_end = 0  # of the largest one in flight
+        self._losses = 0  # how often in a row the frame at `_acked` was lost
+        self._size = self._max_size = min(_MAX_DATA_BYTES, max_message_bytes - OVERHEAD)  # data bytes per frame
+        self._proven_size = 0  # the size of the largest frame that the peer has acknowledged
+        self._trial_size = self._trial_end = 0  # the size and end offset of the largest frame in flight
         self._grow_at = 0  # the offset from which a larger size is tried
         self._frames_before_growing = 2
 
-        self._received = 0
-        self._granted = FIRST_WINDOW
-        self._reported_gap = -1
+        self._received = 0  # the bytes received in order
+        self._granted = FIRST_WINDOW  # the offset up to which the peer may send
+        self._reported_gap = -1  # the offset for which RESEND was last sent
         self._is_reading = True
 
     # -- called by the stream
@@ -103,7 +111,7 @@ class Channel:
         kind, _, _, offset, received, window, data = frame
         if kind == CLOSE:
             self._end(None)
-        elif received > self._max_sent or offset + len(data) > self._granted:
+        elif received > self._max_sent or offset + len(data) > self._granted:  # impossible for the real peer
             self._counts["broker_foreign_messages"] += 1
         elif received < self._acked or (data and offset + len(data) <= self._received):
             self._counts["broker_stale_messages"] += 1
@@ -131,7 +139,7 @@ class Channel:
 
     def _on_data(self, offset: int, data: bytes, wants_response: bool) -> None:
         if offset > self._received:
-            # Once for all that was in flight behind the gap; and for each bare poll, in case that report was lost.
+            # Report a gap once, not for every frame after it. Repeat it for an empty poll, in case it was lost.
             if self._reported_gap != self._received or not data:
                 self._reported_gap = self._received
                 self.send(RESEND)
@@ -146,7 +154,9 @@ class Channel:
 
     def _on_acknowledged(self, received: int) -> None:
         del self._buffer[: received - self._acked]
-        self._acked, self._sent, self._losses = received, max(self._sent, received), 0
+        self._acked = received
+        self._sent = max(self._sent, received)
+        self._losses = 0
         if received >= self._trial_end:
             self._proven_size = max(self._proven_size, self._trial_size)
         if self._size < self._max_size and received >= self._grow_at:  # the losses may have been chance
@@ -156,23 +166,27 @@ class Channel:
             self.stream.resume_writing()
 
     def _go_back(self) -> None:
+        """Handle RESEND: rewind to the first unacknowledged byte, and shrink the frames if they seem too large."""
         self._counts["broker_resends"] += 1
         self._losses += 1
         lost_size = min(self._size, self._sent - self._acked)
-        if self._losses > 1 and lost_size > max(self._proven_size, _MIN_DATA_BYTES):  # a size limit that nobody told
+        # The broker may have a size limit that it has not announced.
+        if self._losses > 1 and lost_size > max(self._proven_size, _MIN_DATA_BYTES):
             if self._proven_size:
                 self._frames_before_growing *= 4
             self._resize(max(lost_size // 2, self._proven_size, _MIN_DATA_BYTES))
-        if self._losses % 3 == 0:  # breaks step with a broker that drops every Nth message
+        if self._losses % 3 == 0:  # an extra message shifts the pattern if the broker drops every Nth one
             self.send(ACK)
         self._sent = self._polled = self._acked
         self._trial_size = 0
         self._stop_timer()
 
     def _resize(self, size: int) -> None:
-        self._size, self._grow_at = size, self._acked + size * self._frames_before_growing
+        self._size = size
+        self._grow_at = self._acked + size * self._frames_before_growing
 
     def _send_data(self) -> None:
+        """Send what the window allows, and ask for an acknowledgement after each quarter of the window."""
         if self._has_ended:
             return
         acked = self._acked
@@ -189,7 +203,8 @@ class Channel:
                 kind = POLL
                 self._polled = stop
             self.send(kind, self._buffer[self._sent - acked : stop - acked])
-            self._sent, self._max_sent = stop, max(self._max_sent, stop)
+            self._sent = stop
+            self._max_sent = max(self._max_sent, stop)
         if self._is_closing and self._sent == written:
             self.abort()
         elif self._timer is None:
@@ -200,6 +215,7 @@ class Channel:
         self._timer = self._loop.call_later(delay, self._on_timer, self._acked, polls)
 
     def _on_timer(self, acked_before: int, polls: int) -> None:
+        """Poll the peer, with exponential backoff, if it has acknowledged nothing since the timer was set."""
         self._timer = None
         if not self._buffer:
             return

@@ -1,4 +1,8 @@
-"""What a broker's library has to do for us."""
+"""The interface that hides the differences between the client libraries of Redis, NATS and AMQP.
+
+`Connection` creates a new `Client` for each attempt to connect, uses it until `failure` is set, and then closes it.
+Subclasses implement the library calls. This base class manages background tasks and shutdown.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ class Client(ABC):
     max_message_bytes
         The broker's limit, once it has told one; else 0.
     transports
-        Its sockets. They are aborted in the end, or the library would wait for a frozen broker to read the rest.
+        The client's sockets. `close` aborts them, or the library would wait for a frozen broker to read the rest.
     """
 
     rights: ClassVar[str]
@@ -86,7 +90,7 @@ class Client(ABC):
             self.failure.set_result(error)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run `work` as long as the connection lasts, which its exception ends."""
+        """Run `work` as a task until the client closes. An exception in the task fails the connection."""
 
         def on_done(task: asyncio.Task[None]) -> None:
             if not task.cancelled() and (error := task.exception()):

@@ -1,4 +1,9 @@
-"""A node's connection to one broker, for all its links there: kept up while the node listens, else while it is used."""
+"""A node's connection to one broker, which all its streams through that broker share.
+
+Brokers restart, freeze and lose subscriptions. A background task (`_run`) therefore creates a `Client`, monitors it by
+publishing messages to its own inbox, and replaces it with backoff when it fails. The task runs for as long as the node
+listens at the broker. If the node only dials, the task ends once the connection is unused.
+"""
 
 from __future__ import annotations
 
@@ -20,11 +25,11 @@ from peercore.transports.stream import Stream
 logger = get_logger("peercore.transports")
 
 HEARTBEAT_INTERVAL_S = 10.0
-"""Also how long a connection is kept that nothing uses."""
+"""The time between health checks, and also how long an unused connection is kept."""
 _RECONNECT_DELAYS_S = 0.05, 1.0
 _CLOSE_TIMEOUT_S = 1.0
 _MAX_QUEUED = 20_000
-"""Messages that wait for the client. Streams send again what is dropped."""
+"""How many messages may wait to be published. The oldest are dropped beyond that, and streams retransmit them."""
 
 
 class Connection:
@@ -36,11 +41,12 @@ class Connection:
         self._login = login
         self._kind = kind
         self._streams = Multiplexer(host.peer_id, self._publish, counts)
-        self._names: list[str] = []
+        self._names: list[str] = []  # the subjects on which the node listens
         self._queue: deque[tuple[str, bytes]] = deque(maxlen=_MAX_QUEUED)
         self._has_queued = asyncio.Event()
-        self._client: Client | None = None  # while it works
+        self._client: Client | None = None  # set only while connected and subscribed
         self._loop = asyncio.get_running_loop()
+        # The outcome of the current or next attempt to connect. `_is_wanted` means that a caller waits for it.
         self._attempt: asyncio.Future[Client | OSError] = self._loop.create_future()
         self._task: asyncio.Task[None] | None = None
         self._is_wanted = self._is_subscribing = False
@@ -49,7 +55,7 @@ class Connection:
 
     @property
     def is_idle(self) -> bool:
-        """Whether it holds nothing and does nothing."""
+        """Whether the background task has ended, so that this object can be discarded."""
         return self._task is not None and self._task.done()
 
     async def listen(self, subject: str) -> None:
@@ -62,14 +68,14 @@ class Connection:
                 return await self._subscribe(client, subject)
             except Exception as error:
                 failure = self._explain(client, error)
-            raise failure
+            raise failure  # outside the handler, so that the library's error is not chained to it
 
     async def dial(self, subject: str, peer_id: str) -> Stream:
         """Return a stream to the listener at a subject. Raises OSError."""
         try:
             await self._connected()
         except PermissionError as error:
-            if self._login != Login():  # messages for the peer fail with it only after `give_up_after`
+            if self._login != Login():  # log it now, since messages for the peer fail only after `give_up_after`
                 self._warn(error)
             raise
         return await self._streams.dial(subject, peer_id)
@@ -83,12 +89,14 @@ class Connection:
                 channel.abort()
             if self._client is not None:
                 with suppress(OSError, asyncio.TimeoutError):
+                    # The echo is queued behind the CLOSE frames, so its return shows that they have been published.
                     await wait_for(self._streams.echo(inbox_subject(self._streams.inbox)), _CLOSE_TIMEOUT_S)
         finally:
             self._task.cancel()
             await asyncio.wait([self._task])
 
     async def _connected(self) -> Client:
+        """Return the working client, waiting for one attempt to connect if necessary. Raises OSError."""
         if self._client is not None:
             return self._client
         self._is_wanted = True
@@ -191,7 +199,7 @@ class Connection:
         return PermissionError(f"{self._broker} refused: {self._text_of(error)}; a user needs {self._kind.rights}")
 
     def _explain(self, client: Client, error: BaseException) -> OSError:
-        """Return an error of ours, which has neither the password nor a chain to the library's."""
+        """Convert a library's error to an OSError that contains neither the password nor the original as its cause."""
         if isinstance(error, PermissionError):
             return PermissionError(self._text_of(error))
         if client.is_about_login(error):
@@ -203,7 +211,8 @@ class Connection:
 
     def _text_of(self, error: BaseException) -> str:
         text = str(error) or ("no response" if isinstance(error, asyncio.TimeoutError) else type(error).__name__)
-        text = text.partition(", with args")[0]  # Redis quotes those of an unknown command, such as AUTH
+        # Redis quotes the arguments of an unknown command, such as AUTH.
+        text = text.partition(", with args")[0]
         return text.replace(self._login.password, "***") if self._login.password else text
 
     def _warn(self, error: OSError) -> None:

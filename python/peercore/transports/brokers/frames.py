@@ -1,4 +1,8 @@
-"""The messages that nodes publish, and their subjects."""
+"""Encodes the frames that nodes publish to a broker, and names their subjects.
+
+Anybody may publish to a subject, so a frame has a magic prefix and a checksum, and `decode` rejects everything else.
+The format is specified in docs/internals/formats/brokers.md.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +11,8 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 from zlib import crc32
 
+# The kinds of frame. POLL asks for an ACK and may carry data. RESEND reports a gap. ECHO is sent to oneself to test a
+# subscription. FIND asks whether a listener has restarted.
 OPEN, DATA, POLL, ACK, RESEND, CLOSE, ECHO, FIND = range(8)
 
 ID_BYTES = 8
@@ -19,14 +25,14 @@ OVERHEAD = _HEADER.size + _CHECKSUM_BYTES
 
 
 class Frame(NamedTuple):
-    """One message. `offset` is that of `data` in the sender's bytes; `received` and `window` concern the other's."""
+    """One decoded broker message."""
 
     kind: int
-    sender: bytes
-    stream: bytes
-    offset: int
-    received: int
-    window: int
+    sender: bytes  # the sender's inbox
+    stream: bytes  # the stream's random id
+    offset: int  # the position of `data` in the sender's byte stream
+    received: int  # how many bytes the sender has received in order
+    window: int  # how many more bytes the sender is willing to receive
     data: bytes
 
 
@@ -55,7 +61,7 @@ def decode(message: bytes) -> Frame | None:
 
 
 def name_subject(name: str) -> str:
-    """Return where a listener is dialled. No character is left that a broker reads as a separator or a wildcard."""
+    """Return the subject for a listener's name, escaping what a broker would read as a separator or a wildcard."""
     return "peercore.name." + quote(unquote_to_bytes(name), safe="").replace(".", "%2E")
 
 

@@ -1,4 +1,8 @@
-"""The streams of one node on one broker: how they open, and whose a message is. Knows no client and no socket."""
+"""Runs many streams over one node's subscriptions at a broker.
+
+All incoming messages arrive through one callback. `Multiplexer` performs the OPEN/ACK handshake of new streams, and
+routes other frames to their `Channel`. It does no I/O: `Connection` calls `on_message` and supplies `publish`.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +31,11 @@ from peercore.transports.stream import Stream
 
 _RETRY_DELAYS_S = 0.02, 0.5
 _OPENS_FOR_ONE_PEER = 7
-"""After these (1.6 s) any listener may respond, so that the handshake tells who has the name."""
+"""After this many OPENs (1.6 s) any listener may respond, so that the link's handshake reveals who has the name."""
 
 
 class Multiplexer:
-    """Belongs to the node's event loop.
+    """Opens streams and routes their frames. It belongs to the node's event loop.
 
     Attributes
     ----------
@@ -82,6 +86,7 @@ class Multiplexer:
         elif channel := self.channels.get((frame.sender, frame.stream)):
             channel.on_frame(frame)
         elif not (frame.kind == ACK and self._resolve(frame)) and frame.kind != CLOSE:
+            # The stream is unknown, and the frame is not the response to a dial. Tell the sender to close it.
             self.counts["broker_stale_messages"] += 1
             if frame.stream not in self.waiters:  # else it may be from the listener that `dial` is about to take
                 self.publish(inbox_subject(frame.sender), encode(CLOSE, self.inbox, frame.stream))
@@ -99,6 +104,7 @@ class Multiplexer:
             channel.abort(error)
 
     async def _ask(self, subject: str, request: Callable[[bytes, int], bytes]) -> Frame:
+        """Publish `request(id, attempt)` with backoff until a frame with that id arrives, and return the frame."""
         request_id = randomness.token(ID_BYTES)
         attempts = itertools.count()
         response: asyncio.Future[Frame] = asyncio.get_running_loop().create_future()
@@ -126,19 +132,23 @@ class Multiplexer:
             channel.send(ACK)
         elif self.accept is None:
             self.counts["broker_foreign_messages"] += 1
-        elif self._is_meant(frame, frame.data):
+        elif self._is_addressed_to_us(frame, frame.data):
             channel = self._open(frame)
             channel.send(ACK)
             self.accept(channel.stream, frame.sender.hex())
 
     def _on_find(self, frame: Frame) -> None:
-        """End a stream in the name of our predecessor, whose inbox nobody reads since it was killed."""
+        """Close a stream that the dialer had with this node before a restart.
+
+        Nobody reads the old inbox any more, so the CLOSE is sent with that inbox as its sender.
+        """
         inbox = frame.data[:ID_BYTES]
         tag = frame.data[ID_BYTES:]
-        if self.accept is not None and inbox != self.inbox and self._is_meant(frame, tag):
+        if self.accept is not None and inbox != self.inbox and self._is_addressed_to_us(frame, tag):
             self.publish(inbox_subject(frame.sender), encode(CLOSE, inbox, frame.stream))
 
-    def _is_meant(self, frame: Frame, tag: bytes) -> bool:
+    def _is_addressed_to_us(self, frame: Frame, tag: bytes) -> bool:
+        """Return whether a frame comes from another node, and is addressed to this peer or to any."""
         return frame.sender != self.inbox and tag in (b"", _tag(frame.stream, self._peer_id))
 
     def _open(self, first: Frame) -> Channel:
@@ -149,5 +159,5 @@ class Multiplexer:
 
 
 def _tag(stream_id: bytes, peer_id: str) -> bytes:
-    """Names a peer only to those who know its id already. Empty for any peer."""
+    """Return a hash that identifies a peer only to those who already know its id. An empty tag means any peer."""
     return hashlib.sha256(stream_id + peer_id.encode()).digest()[:ID_BYTES] if peer_id else b""

@@ -1,4 +1,8 @@
-"""``nats://``, by nats-py."""
+"""Adapts nats-py to the `Client` interface, for ``nats://``.
+
+The library's own reconnection is off, because `Connection` replaces a client that has failed. A few of its private
+attributes are used to survive malformed messages and to shut down cleanly.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ class _NatsClient(Client):
 
     async def connect(self, broker: Broker, login: Login) -> None:
         self._library = library = Library()
-        # Its own method decodes headers and the reply subject, and a stranger's malformed ones would end its reader.
+        # The original method decodes headers and the reply subject, so anybody could crash it with malformed ones.
         library._process_msg = self._process_message  # type: ignore[method-assign]
         secrets: dict[str, Any] = {"token": login.password or None}
         if login.user:
@@ -30,7 +34,7 @@ class _NatsClient(Client):
                 str(broker),
                 error_cb=self._on_error,
                 closed_cb=self._on_closed,
-                allow_reconnect=False,  # which also keeps the login from the other servers that this one names
+                allow_reconnect=False,  # this also keeps the credentials from other servers that this one names
                 max_reconnect_attempts=1,
                 reconnect_time_wait=0,
                 connect_timeout=3600,  # the caller has the timeout
@@ -50,13 +54,13 @@ class _NatsClient(Client):
         await self._library.publish(subject, message)
 
     async def disconnect(self) -> None:
-        self._library._pending_data_size = 0  # or it fails to write them, and leaves the rest undone
+        self._library._pending_data_size = 0  # otherwise `close` fails to flush, and skips the rest of its clean-up
         for subscription in self._library._subs.values():  # an older version leaves their tasks after a lost connection
             subscription._stop_processing()
         await self._library.close()
 
     def is_about_login(self, error: BaseException) -> bool:
-        return "authorization" in str(error).lower()  # at the handshake it has no class of its own
+        return "authorization" in str(error).lower()  # a failed login has no exception class of its own
 
     async def _process_message(self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
         self.on_message(data)

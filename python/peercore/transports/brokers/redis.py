@@ -1,4 +1,8 @@
-"""``redis://`` and its relatives, by redis-py."""
+"""Adapts redis-py to the `Client` interface, for Redis and Valkey, including TLS, Sentinel and Unix sockets.
+
+Commands are written in Redis's wire format (RESP) without waiting for replies, which one task per socket reads. Other
+tasks detect a silent server or a failover. They raise an error, so that `Connection` creates a new client.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ logger = get_logger("peercore.transports")
 
 _SENTINEL_TIMEOUT_S = 1.0
 _PING_TIMEOUT_S = 5.0
-"""For a health check in a URL without a `socket_timeout`: redis-py's default for that."""
+"""The timeout of a health check if the URL has no `socket_timeout`. It matches redis-py's default."""
 
 
 @lru_cache(maxsize=64)  # the next client then asks the sentinels in the order that worked
@@ -52,10 +56,12 @@ class _RedisClient(Client):
     async def connect(self, broker: Broker, login: Login) -> None:
         self._url = url = _url(broker, login)
         self._unanswered: set[Connection] = set()  # silent since their last command
-        self._overdue: set[Connection] = set()
+        self._overdue: set[Connection] = set()  # silent since before the current sleep of `_expect_responses`
         location = await self._locate()
         address = await self._find_primary()
-        self._sockets = self._subscriber, self._publisher = url.connection(address), url.connection(address)
+        self._subscriber = url.connection(address)
+        self._publisher = url.connection(address)
+        self._sockets = (self._subscriber, self._publisher)
         for connection in self._sockets:
             await connection.connect()  # type: ignore[no-untyped-call]
             if writer := getattr(connection, "_writer", None):
@@ -70,7 +76,7 @@ class _RedisClient(Client):
             self.spawn(self._ping(url.health_check_interval))
         if timeout := url.options["socket_timeout"] or (url.health_check_interval > 0 and _PING_TIMEOUT_S):
             self.spawn(self._expect_responses(timeout))
-        if self._server.get(b"mode") != b"cluster":  # where every node passes messages on to all others
+        if self._server.get(b"mode") != b"cluster":  # in a cluster, every node forwards messages to all others
             self.spawn(self._follow_primary(broker, location))
 
     async def subscribe(self, subject: str) -> None:
@@ -116,6 +122,7 @@ class _RedisClient(Client):
                 has_warned = True
             await asyncio.sleep(redis_url.CHECK_INTERVAL_S)
             if self._server:
+                # `_read` stores the reply, which has the server's current role, in `_server`.
                 await self._send(self._publisher, b"*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n")
             if (now := await self._locate()) and location and now.isdisjoint(location):
                 raise ConnectionError("the primary has moved to another address")
@@ -128,7 +135,10 @@ class _RedisClient(Client):
                 await self._send(connection, b"*1\r\n$4\r\nPING\r\n")
 
     async def _expect_responses(self, timeout: float) -> None:
-        """Raise once a command has had no response during a whole sleep. A clock would blame a busy loop on Redis."""
+        """Raise if a command gets no response during a whole sleep.
+
+        Comparing timestamps instead would blame Redis for the delays of a busy event loop.
+        """
         while True:
             self._overdue = set(self._unanswered)
             await asyncio.sleep(timeout)
@@ -145,7 +155,7 @@ class _RedisClient(Client):
         return False
 
     async def _send(self, connection: Connection, command: bytes) -> None:
-        if not connection.is_connected:  # it would connect again, without its subscriptions
+        if not connection.is_connected:  # redis-py would silently reconnect, without the subscriptions
             raise ConnectionError("the server closed the connection")
         self._unanswered.add(connection)
         await connection.send_packed_command(command, check_health=False)
@@ -155,7 +165,7 @@ class _RedisClient(Client):
             try:
                 response = await connection.read_response(disconnect_on_error=False)
             except NoPermissionError as error:
-                if "'ping'" not in str(error):  # which has shown that the server is there
+                if "'ping'" not in str(error):  # even a rejected PING shows that the server is alive
                     self.on_refusal(error)
             else:
                 if isinstance(response, list) and response[0] == b"message":

@@ -1,4 +1,8 @@
-"""What the transports of all brokers share: logins, and one connection for each broker."""
+"""The base class of the broker transports, which keeps a node's logins and its connections.
+
+Peers advertise broker addresses without credentials. To dial them, a node reuses the login that it was given for the
+same broker in any other address. All streams with the same broker and login share one `Connection`.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +20,11 @@ from peercore.transports.stream import Stream
 BROKER_COUNTERS = ("broker_foreign_messages", "broker_stale_messages", "broker_resends", "broker_disconnects")
 
 _logins: weakref.WeakKeyDictionary[Host, dict[Broker, Login]] = weakref.WeakKeyDictionary()
-"""By node, since a node that is started again has new transports but keeps its peers."""
+"""Each node's logins. They are kept here because a restarted node gets new transports, but keeps its peers."""
 
 
 class BrokerTransport(Transport):
-    """An address without a login, as peers publish it, gets the one that this node was given for the same broker."""
+    """A transport over a message broker. A subclass sets `client` to the adapter for its library."""
 
     client: ClassVar[type[Client]]
 
@@ -60,7 +64,7 @@ class BrokerTransport(Transport):
         await asyncio.gather(*(connection.close() for connection in self._connections.values()))
 
     def _prefer(self, broker: Broker, login: Login) -> None:
-        """A login that has worked replaces one that was only given."""
+        """Remember a login that has worked, in place of one that may be untested."""
         if login != Login():
             self._logins[broker] = login
 

@@ -1,4 +1,9 @@
-"""Who may begin a handshake: only a source that has sent back a Retry token (RFC 9000, 8.1.2). No I/O and no clock."""
+"""Validates a client's address before a QUIC handshake may use any memory (RFC 9000, section 8.1.2).
+
+UDP source addresses can be forged. `Endpoint` therefore responds to a first Initial packet with a Retry that holds a
+token, and accepts only clients that send the token back. A token is an HMAC, so nothing is stored for it. This module
+parses the headers and handles the tokens. It does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +14,9 @@ from peercore.base import randomness
 from peercore.transports.quic.udp import Address
 
 DATAGRAM_BYTES = 1200
-"""What every QUIC path must carry, and the least for a client's Initial. With IPv6's headers it is 1,248."""
+"""The size that every QUIC path must carry, and the minimum of a client's Initial. With IPv6's headers it is 1,248."""
 ID_BYTES = 8
-"""Of this side's connection ids."""
+"""The length of the connection ids that this side issues."""
 
 _VERSION_1 = b"\0\0\0\1"
 _MAX_ID_BYTES = 20
@@ -29,11 +34,14 @@ class Initial(NamedTuple):
 
 def destination_id(datagram: bytes) -> bytes:
     """Return what would be the connection id, if the datagram were QUIC for this side."""
+    # The top bit marks a long header, in which the version and the id's length come before the id.
     return datagram[6 : 6 + ID_BYTES] if datagram[:1] >= b"\x80" else datagram[1 : 1 + ID_BYTES]
 
 
 def read_initial(datagram: bytes) -> Initial | None:
     """Return the header if the datagram can open a connection of QUIC version 1 (RFC 9000, 17.2.2)."""
+    # The layout is: flags (0xC_ for an Initial), version, destination id, source id, token. Each id follows a length
+    # byte. The token's length is a variable-length integer, whose top two bits give its own size.
     if len(datagram) < DATAGRAM_BYTES or datagram[0] >> 4 != 0xC or datagram[1:5] != _VERSION_1:
         return None
     source_at = 7 + datagram[5]

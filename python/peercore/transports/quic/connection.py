@@ -1,4 +1,14 @@
-"""One QUIC connection, on qh3's sans-I/O classes, as the transport of one `Stream`."""
+"""Drives one qh3 connection, and acts as the asyncio transport of one `Stream`.
+
+qh3 does no I/O. The `Endpoint` passes datagrams to `receive`, and `transmit` sends what qh3 has produced. This module
+also adds three things:
+
+- Backpressure. qh3 grants credit whether or not the link reads, so each side sends pause and resume bytes on a
+  unidirectional control stream: number 2 from the dialer, and number 3 from the listener.
+- Failure detection. A watchdog timer (`_watch`) sends keep-alives, and ends a connection whose peer is silent.
+- Address changes. The dialer migrates (`_migrate`), and the listener follows it (`_follow`). Where qh3 cannot do that,
+  the connection ends, and the link resumes on a new one.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +35,7 @@ if TYPE_CHECKING:
 
 PAUSE_AT_BYTES = 256 << 10
 MAX_UNREAD_BYTES = 16 << 20
-"""Arrivals for a link that does not read, at which the peer is asked to pause, and at which it is cut off."""
+"""While the link does not read, the peer is asked to pause at the first limit, and is disconnected at the second."""
 KEEP_ALIVE_S = 15.0
 """NATs forget a UDP mapping after 30 s."""
 SILENCE_S = 4.0
@@ -62,21 +72,21 @@ class Connection:
         self.stream = Stream()
         self.opened: asyncio.Future[Exception | None] = self._loop.create_future()
         self.ids: set[bytes] = set()
-        self.minds_refusals = True
+        self.minds_refusals = True  # whether ICMP's "port unreachable" ends the connection
         self._local = local  # a listener sends from the address that was dialled; a dialer only watches its own
-        self._source = remote  # of the last datagram, which qh3 may not have believed
+        self._source = remote  # the source of the last datagram, which qh3 may have rejected
         self._paths: set[Address | str] = {local if self.is_dialer else remote}  # where the dialer has been
         self._has_route = True
-        self._pings_wanted = 0
-        self._sent_id = b""
+        self._pings_wanted = 0  # how many more pings must be acknowledged to confirm the peer's move
+        self._sent_id = b""  # the connection id in the last sent datagram, for checking ICMP errors
         self._is_open = self._is_closing = self._has_ended = False
         self._is_writing = True
-        self._is_held = False
-        self._unread: int | None = None  # a number while the link does not read
+        self._is_held = False  # whether the peer has asked this side to pause
+        self._unread: int | None = None  # the bytes that have arrived since `pause_reading`, or None while reading
         self._has_asked_to_pause = self._is_expecting = False
         self._heard_at = clock.monotonic()
         self._moved_at = self._expecting_since = 0.0
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None  # for qh3's own deadlines
         self._timer_at = 0.0
         self._watchdog: asyncio.TimerHandle | None = None
         self._quic = QuicConnection(
@@ -126,7 +136,7 @@ class Connection:
             self.end(ConnectionError(f"QUIC has failed: {error}"))
             return
         due = self._quic.get_timer()
-        if due is not None and (self._timer is None or due < self._timer_at):  # an early one is set again
+        if due is not None and (self._timer is None or due < self._timer_at):  # a timer that fires early is set again
             if self._timer is not None:
                 self._timer.cancel()
             self._timer = self._loop.call_later(due - now, self._on_timer)
@@ -136,7 +146,7 @@ class Connection:
             (self.stream.resume_writing if is_writing else self.stream.pause_writing)()
 
     def on_refused(self, quoted: bytes) -> None:
-        """Nothing listens at `remote`, says ICMP. Only somebody on the path can quote the connection id."""
+        """Handle ICMP's "port unreachable". It must quote the connection id, which off-path attackers do not know."""
         if self.is_dialer and self.minds_refusals and destination_id(quoted) == self._sent_id:
             self.end(ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED)))
 
@@ -225,6 +235,7 @@ class Connection:
         return path not in self._paths and len(self._paths) < _MAX_PATHS
 
     def _follow(self, source: Address, now: float) -> None:
+        """On the listener, notice that the dialer sends from a new address, and confirm the move or give up."""
         is_new = source != self._source
         self._source = source
         if source == self.remote:
@@ -237,7 +248,10 @@ class Connection:
             self._confirm_move(now + MOVE_TIMEOUT_S)
 
     def _confirm_move(self, deadline: float) -> None:
-        """Ping, since qh3 repeats what went to the old address only then. After a loss it may also never move."""
+        """Ping until the new path is confirmed, or end the connection at `deadline`.
+
+        Only a ping makes qh3 retransmit what went to the old address. After a loss, qh3 may never switch paths.
+        """
         if self._pings_wanted <= 0:
             return
         if clock.monotonic() > deadline:
@@ -247,7 +261,9 @@ class Connection:
         self._ping()
 
     def _migrate(self) -> None:
-        had_route, self._has_route = self._has_route, False
+        """On the dialer, continue from the host's new source address after the routes have changed."""
+        had_route = self._has_route
+        self._has_route = False
         try:
             local = routes.source_toward(self._dialled[0])
         except OSError:
@@ -343,6 +359,7 @@ class Connection:
         self.transmit()
 
     def _expect_response(self) -> None:
+        """Start the timeout for the peer's response, unless one is already running."""
         if self._expecting_since <= self._heard_at:
             self._expecting_since = clock.monotonic()
         if not (self._is_expecting or self._is_closing or self._has_ended):
@@ -350,13 +367,17 @@ class Connection:
             self._watch_in(SILENCE_S)
 
     def _watch_in(self, delay: float | None, check: Callable[..., None] | None = None, *arguments: float) -> None:
+        """Set the watchdog to call `check`, by default `_watch`, after `delay` seconds. None turns it off."""
         if self._watchdog is not None:
             self._watchdog.cancel()
         callback: Callable[..., None] = check or self._watch
         self._watchdog = None if delay is None else self._loop.call_later(delay, callback, *arguments)
 
     def _watch(self) -> None:
-        """UDP has no reset, so a dialer finds out by silence that the listener has moved or restarted."""
+        """Send a keep-alive, end a silent connection, or check again later.
+
+        UDP has no reset, so silence is how a dialer finds out that the listener has moved or restarted.
+        """
         now = clock.monotonic()
         quiet = now - self._heard_at
         self._is_expecting = self._expecting_since > self._heard_at or self._quic.should_wait_for_ack(now)

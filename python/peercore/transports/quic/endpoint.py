@@ -1,4 +1,9 @@
-"""One UDP port with its QUIC connections, which STUN and hole punching may share."""
+"""One UDP port with its QUIC connections, which STUN and hole punching may share.
+
+All traffic must use the same port for a NAT's mapping to apply to it. `Endpoint` therefore demultiplexes incoming
+datagrams: a known connection id goes to its `Connection`, a QUIC Initial may open a new one, and non-QUIC datagrams go
+to the registered handlers. An endpoint runs on its own socket, or on a datagram transport such as a TURN allocation.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,7 @@ logger = get_logger("peercore.transports")
 Handler = Callable[[bytes, Address], bool]
 
 MAX_HANDSHAKES = 256
-"""Incoming ones in progress. A further one displaces the oldest of the source that has most."""
+"""The limit on incoming handshakes in progress. One more evicts the oldest of the source that has the most."""
 _FIRST_QUIC_BYTE = b"\x40"
 
 
@@ -53,12 +58,12 @@ class Endpoint(asyncio.DatagramProtocol):
         self.by_id: dict[bytes, Connection] = {}
         self.connections: set[Connection] = set()
         self._tokens = admission.Tokens() if listens else None
-        self._handshakes: dict[Connection, str] = {}  # to their sources, the oldest first
+        self._handshakes: dict[Connection, str] = {}  # incoming handshakes and their sources, the oldest first
         self._handlers: list[Handler] = []
         self._socket: UdpSocket | None = None
-        self._carrier: Any = None  # in place of the socket
+        self._carrier: Any = None  # a datagram transport that is used in place of the socket
         self._unwatch: Callable[[], None] | None = None
-        self._receiving: dict[Connection, None] = {}
+        self._receiving: dict[Connection, None] = {}  # an ordered set of those that got datagrams in this batch
         self._asked: tuple[Address, str] | None = None  # while a handler runs: the source, and the local address
 
     # -- for the node's protocols
@@ -137,7 +142,8 @@ class Endpoint(asyncio.DatagramProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Begin to send through `transport`."""
-        self._carrier, self.address = transport, transport.get_extra_info("sockname")[:2]
+        self._carrier = transport
+        self.address = transport.get_extra_info("sockname")[:2]
 
     def datagram_received(self, data: bytes, addr: Address) -> None:
         """Take a datagram from the transport."""
@@ -174,16 +180,16 @@ class Endpoint(asyncio.DatagramProtocol):
                 self._carrier.sendto(datagram, address)
 
     def is_receiving(self, connection: Connection) -> bool:
-        """Return whether the connection is about to be told to transmit."""
+        """Return whether the connection is in the current batch of arrivals, after which it will transmit anyway."""
         return connection in self._receiving
 
     def on_open(self, connection: Connection) -> None:
-        """A handshake is complete."""
+        """Hand an incoming connection to the node, now that its handshake is complete."""
         if (source := self._handshakes.pop(connection, None)) is not None:
             self.host.accept(connection.stream, self.scheme_of_source.get(connection.remote, self.scheme), source)
 
     def forget(self, connection: Connection) -> None:
-        """A connection has ended."""
+        """Remove a connection that has ended."""
         self.connections.discard(connection)
         self._handshakes.pop(connection, None)
         for connection_id in connection.ids:
@@ -196,10 +202,11 @@ class Endpoint(asyncio.DatagramProtocol):
 
     def _add(self, connection: Connection) -> None:
         self.connections.add(connection)
-        if self._unwatch is None and self._socket is not None:  # already now, since a handshake cannot migrate
+        if self._unwatch is None and self._socket is not None:  # from the start, since a handshake cannot migrate
             self._unwatch = routes.watch(self._on_routes_changed)
 
     def _on_arrivals(self, arrivals: list[Arrival]) -> None:
+        """Route a batch of datagrams, and then let each affected connection transmit once."""
         receiving = self._receiving
         try:
             for datagrams, source, local in arrivals:

@@ -1,4 +1,8 @@
-"""How qh3 is set up for a node."""
+"""Configures qh3, the QUIC library, for `connection.py`.
+
+QUIC requires TLS, but the link inside it authenticates the peer itself. A listener therefore uses an ephemeral
+self-signed certificate, and a dialer does not verify it.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ _WINDOW_BYTES = 2 << 20
 """What the peer may send ahead. qh3 grants more as bytes arrive, whether the link reads them or not."""
 _IDLE_TIMEOUT_S = 60.0
 
-# qh3 logs each ordinary close as a warning, and a stranger's every mistake. The stream's end has the cause.
+# Qh3 logs a warning for every normal close and every protocol error of a peer. The stream reports the cause anyway.
 logging.getLogger("quic").addFilter(lambda record: not str(record.msg).startswith(("Native peer", "Native protocol")))
 
 
@@ -28,6 +32,7 @@ def retry_packet(initial: Initial, retry_id: bytes, token: bytes) -> bytes:
 
 @cache
 def configuration_for(is_client: bool) -> QuicConfiguration:
+    """Return the configuration that all dialers, or all listeners, of this process share."""
     configuration = QuicConfiguration(
         is_client=is_client,
         alpn_protocols=[ALPN],
@@ -42,5 +47,5 @@ def configuration_for(is_client: bool) -> QuicConfiguration:
     )
     if not is_client:
         certificate, begin, key = _core.ephemeral_certificate().partition(b"-----BEGIN PRIVATE KEY")
-        configuration.load_cert_chain(certificate, begin + key)  # given both in one, qh3 misreads some
+        configuration.load_cert_chain(certificate, begin + key)  # qh3 misreads some combined PEM files
     return configuration

@@ -1,4 +1,8 @@
-"""The scheme ``quic://``: its addresses, and the endpoints of one node."""
+"""The `Transport` for ``quic://``, which parses and resolves addresses, and owns a node's UDP endpoints.
+
+Each listening address gets an `Endpoint`. A dial reuses one of them if it can reach the peer, and otherwise uses a
+dial-only endpoint, of which there is at most one for each IP version.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,7 @@ class QuicTransport(Transport):
         return self.listen_now(address)
 
     def listen_now(self, address: str) -> str:
-        """Do what `listen` does. A name is resolved in place, as for TCP."""
+        """Listen without awaiting. Resolving a host name blocks, as it does for TCP listeners."""
         endpoint = Endpoint(self.host, self._counts)
         try:
             endpoint.bind(_in_order(socket.getaddrinfo(*_split(address), type=socket.SOCK_DGRAM))[0])
@@ -71,7 +75,7 @@ class QuicTransport(Transport):
         endpoints = [*self.host.quic_endpoints, *self._dial_only.values()]
         self.host.quic_endpoints.clear()
         try:
-            # The links are closing them, after their last bytes.
+            # Give the links a moment to deliver their last bytes and close their connections.
             await poll_until(lambda: not any(each.is_busy for each in endpoints), _CLOSE_TIMEOUT_S, 0.002)
         finally:
             for endpoint in endpoints:
@@ -94,6 +98,7 @@ class QuicTransport(Transport):
 
 
 def _split(address: str) -> tuple[str, int]:
+    """Return the host and port of an address. Raises ValueError."""
     problem = ""
     try:
         url = parse_url(re.sub(r":0/?$", ":1", address))  # the parser refuses the port 0

@@ -1,4 +1,9 @@
-"""A UDP socket with what asyncio's lacks: batches, the local address of each datagram, and ICMP's refusals."""
+"""A UDP socket for `Endpoint`, with three Linux features that asyncio's datagram transport lacks.
+
+- Segmentation offload (GSO and GRO) sends or receives many datagrams in one system call.
+- PKTINFO tells a wildcard socket which local address a datagram was sent to, so that it can reply from there.
+- The error queue reports ICMP's "port unreachable", so that a dial to a closed port fails quickly.
+"""
 
 from __future__ import annotations
 
@@ -28,13 +33,13 @@ _IPV6_RECVERR = 25
 _MAPPED = "::ffff:"
 _BUFFER_BYTES = 4 << 20
 _MAX_RUN = 50
-"""Equal datagrams that one system call sends. With a shorter one they must fit into 64 KiB."""
+"""How many equal-sized datagrams one system call sends. Together with a shorter last one, they must fit into 64 KiB."""
 _MAX_READS = 32
-"""In one iteration of the loop."""
+"""The limit on reads in one iteration of the event loop."""
 
 
 class UdpSocket:
-    """Belongs to the running event loop. What cannot be sent at once is lost, as it may be on the path.
+    """A non-blocking socket on the running event loop. It drops what it cannot send at once, as the network may.
 
     `on_refused` gets the destination and the beginning of a datagram for which "port unreachable" came back.
     """
@@ -56,14 +61,15 @@ class UdpSocket:
         try:
             self._set_options(is_wildcard=address[0] in ("0.0.0.0", "::"))
             self._socket.bind(self._native(address))
-            self._poller = select.epoll(1)  # uvloop stops watching a descriptor that reports an error itself
+            # The loop watches this epoll and not the socket, since uvloop drops a descriptor that reports an error.
+            self._poller = select.epoll(1)
         except OSError:
             self._socket.close()
             raise
         self.address: Address = self._socket.getsockname()[:2]
         self._poller.register(self._socket, select.EPOLLIN)
         self._loop.add_reader(self._poller.fileno(), self._read)
-        reset_after_fork(self, UdpSocket._release)  # or a child would keep the port from a restart
+        reset_after_fork(self, UdpSocket._release)  # or a forked child would keep the port in use
 
     def send(self, datagrams: list[bytes], address: Address, local: str = "") -> None:
         """Send datagrams, from the IP address `local` if that is given."""
@@ -76,7 +82,7 @@ class UdpSocket:
             segments = (socket.SOL_UDP, _UDP_SEGMENT, struct.pack("H", len(run[0])))
             if self._send(b"".join(run), [*source, segments], address) in (errno.EIO, errno.EINVAL, errno.EMSGSIZE):
                 failures = [self._send(datagram, source, address) for datagram in run]
-                self._may_segment = any(failures)  # else it was the segments that the device or the path refused
+                self._may_segment = any(failures)  # if single sends work, segmentation was the problem: turn it off
 
     def send_nearby(self, datagram: bytes, address: Address, hops: int) -> None:
         """Send a datagram with a time to live."""
@@ -115,11 +121,13 @@ class UdpSocket:
             self._may_segment = False
 
     def _native(self, address: Address) -> tuple[str | int, ...]:
+        """Return an address in the form that this socket's address family needs."""
         if "%" in address[0]:  # a zone is a field of its own
             return socket.getaddrinfo(*address, flags=socket.AI_NUMERICHOST)[0][4]  # type: ignore[return-value]
         return (_MAPPED + address[0], address[1]) if self._is_ipv6 and ":" not in address[0] else address
 
     def _source_option(self, local: str) -> tuple[int, int, bytes]:
+        """Return the ancillary data for `sendmsg` that sets the source address to `local`."""
         if not self._is_ipv6:
             return socket.SOL_IP, _IP_PKTINFO, bytes(4) + socket.inet_aton(local) + bytes(4)
         ip, _, device = local.partition("%")
@@ -127,7 +135,10 @@ class UdpSocket:
         return socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, packed + struct.pack("i", int(device or 0))
 
     def _send(self, data: bytes, options: list[tuple[int, int, bytes]], address: Address) -> int:
-        """Return 0 or an errno. It tries twice, since a call also fails to report ICMP about an earlier datagram."""
+        """Send, and return 0 or an errno.
+
+        Try twice, since a failure may only report an earlier datagram's ICMP error.
+        """
         for _ in range(2):
             try:
                 self._socket.sendmsg([data], options, 0, self._native(address))
@@ -149,7 +160,7 @@ class UdpSocket:
             datagrams = [data]
             local = ""
             for level, kind, value in options:
-                if level == socket.SOL_UDP:
+                if level == socket.SOL_UDP:  # the kernel has joined several datagrams of this size
                     size = struct.unpack("i", value)[0]
                     datagrams = [data[start : start + size] for start in range(0, len(data), size)]
                 elif kind == _IP_PKTINFO:
