@@ -1,4 +1,8 @@
-"""The background tasks of a component whose event loop was closed before the component was stopped."""
+"""Cleans up peercore's background tasks when a program ends its event loop without stopping a component.
+
+Such tasks can never finish, and Python would print "Task was destroyed but it is pending" and tracebacks for them.
+`loop_io.py` calls `silence_tasks` when it closes the loop's driver.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 _PACKAGES = ("peercore", "nats", "aiormq", "aio_pika")
-"""Ours, and the broker clients that start tasks for us."""
+"""The packages whose tasks are silenced: peercore, and the broker libraries that start tasks on its behalf."""
 _MAX_CLOSES = 8
 
 
@@ -29,7 +33,10 @@ def silence_tasks(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _close(work: Coroutine[Any, Any, Any]) -> None:
-    """On a closed loop its clean-up code fails, or starts what never runs. If that awaits, it is closed again."""
+    """Close a coroutine, ignoring the errors that its clean-up code raises on a closed loop.
+
+    Clean-up code that awaits suspends the coroutine again, so one call of `close` may not be enough.
+    """
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "coroutine .* was never awaited")
         for _ in range(_MAX_CLOSES):

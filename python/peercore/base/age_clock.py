@@ -1,4 +1,11 @@
-"""The clock by which stored things age. A step of the wall clock does not move it (docs/internals/formats/mesh.md)."""
+"""A persistent clock for expiring stored data, which a jump of the wall clock does not affect.
+
+With wall-clock timestamps, setting the clock forward would expire mail, events and jobs early. The boot clock never
+jumps, but starts again at each reboot. `AgeClock` combines the two, and keeps its state in the database that holds the
+timestamps (docs/internals/formats/mesh.md).
+
+The owner calls `load` once, stamps data with `now`, expires it with `cutoff` or `left`, and calls `save` regularly.
+"""
 
 from __future__ import annotations
 
@@ -12,39 +19,47 @@ from typing import Any
 from peercore.base import clock
 
 CHECK_S = 5.0
-"""How often its owner calls `AgeClock.save`. A crash sooner after a step leaves the step to count as time."""
+"""How often the owner calls `AgeClock.save`. A jump that is not saved before a crash counts as elapsed time."""
 MAX_LAG_S = 60.0
 """How far a stored time may be ahead of the stored reading. Pass it to `AgeClock.save` when storing one."""
 
-# It is made with its first row and without a new version, so that 0.7.0 can still open the file.
+# The table is created at the first write, without a new schema version, so that 0.7.0 can still open the file.
 _TABLE = "age_clocks (name PRIMARY KEY, reading REAL NOT NULL, lead REAL NOT NULL, since REAL NOT NULL) WITHOUT ROWID"
 _WRITE = "REPLACE INTO age_clocks VALUES (?, ?, ?, ?)"
 _NO_ROW = -math.inf, 0.0, -math.inf
-_STEP_S = 1.0
+_STEP_S = 1.0  # a smaller change of the lead does not count as a jump
 
 _Transact = Callable[[Callable[[sqlite3.Connection], Any]], "asyncio.Future[Any]"]
 _Newest = Callable[[sqlite3.Connection], float | None]
 
 
 def moved(column: str) -> str:
-    """Return the assignment for the `move` of `AgeClock.load`. What 0.7.0 has stored must not land in the future."""
+    """Return the SQL assignment that shifts a timestamp column, for the `move` statement of `AgeClock.load`.
+
+    It adds the lead (?1), but never beyond the current wall time (?2), because 0.7.0 stores wall-clock times.
+    """
     return f"{column} = min({column} + ?1, max({column}, ?2))"
 
 
 class AgeClock:
-    """Seconds that equal the wall clock's until that is stepped, and that never go back. Make one for each run.
+    """Seconds that never go back, and that equal the wall clock until that jumps. Create one for each run.
 
-    Within a run it follows the boot clock. Only the time between two runs is taken from the wall clock, for which a
-    row in the database remembers the wall clock's *lead* over this one. The next start that finds the lead again
-    moves the stored times by it, so that they are the wall clock's again, as 0.7.0 reads them.
+    During a run, this clock follows the boot clock. Only the downtime between runs is taken from the wall clock. For
+    that, a database row stores:
 
-    If the wall clock is behind at a start, it may as well have been ahead before. So new things get the higher time,
-    and old ones expire by the lower, or by the seconds that the boot clock has counted since the last jump.
+    - `reading`: this clock's time when the row was written.
+    - `lead`: how far the wall clock was ahead of this clock. If a start finds it still that far ahead, `load` can add
+      the lead to the stored timestamps. They are then wall-clock times again, which is how 0.7.0 reads them.
+    - `since`: the time of the last start at which this clock skipped ahead. The boot clock has measured all time since.
 
-    A run never lowers the lead that it began with. A clock that went back may be the wrong one, and its correction
-    would then pass for time. The price is that as much of the time between runs does not count.
+    If the wall clock is behind the stored times at a start, it is either wrong now or was wrong before. To expire
+    nothing early, new data gets the later of the two times. Old data expires by the earlier one, or once enough time
+    has been measured after `since`.
 
-    `transact` is that of the `Database` with the stored times, and `name` tells the clocks of one file apart.
+    A run never lowers the lead that it began with. A wall clock that went back may be wrong, and its correction would
+    then count as elapsed time. The price is that the same amount of downtime is not counted.
+
+    `transact` is the method of the `Database` with the timestamps. `name` distinguishes the clocks in one file.
     """
 
     _saved: tuple[float, float]  # the reading and the lead in the row
@@ -66,9 +81,12 @@ class AgeClock:
             query = "SELECT reading, lead, since FROM age_clocks WHERE name = ?"
             wall = clock.wall()
             reading, lead, since = (has_table and db.execute(query, [self._name]).fetchone()) or _NO_ROW
+            # Shift the timestamps if the wall clock has jumped ahead, and has not been set back since.
             if move and _STEP_S < lead <= wall - reading + _STEP_S:
                 db.execute(move, (lead, wall))
-                reading, lead, since = reading + lead, 0.0, since + lead
+                reading = reading + lead
+                lead = 0.0
+                since = since + lead
                 db.execute(_WRITE, (self._name, reading, lead, since))
             return reading, lead, since, newest(db)
 
@@ -87,7 +105,7 @@ class AgeClock:
         return cutoff if cutoff >= self._since else cutoff - self._doubt
 
     def left(self, expires: float, keep: float) -> float:
-        """Return the seconds until a stored time has surely come. It was stored up to `keep` seconds before."""
+        """Return the seconds until `expires` has certainly passed. It was stored at most `keep` seconds in advance."""
         return min(expires + self._doubt, max(expires, self._since + keep)) - self.now()
 
     def save(self, max_lag_s: float = math.inf) -> None:
@@ -113,9 +131,11 @@ class AgeClock:
         self._transact(write).add_done_callback(on_done)
 
     def _begin(self, reading: float, lead: float, since: float, newest: float | None = None) -> None:
+        """Start the clock from the stored row and the newest stored timestamp."""
         self._saved = (reading, lead)
         self._first_lead = lead
-        lower = clock.wall() - lead
+        lower = clock.wall() - lead  # the current time, if the wall clock is right
         start = max(lower, reading, -math.inf if newest is None else newest)
-        self._offset, self._doubt = start - clock.uptime(), start - lower
+        self._offset = start - clock.uptime()
+        self._doubt = start - lower  # by how much this clock may be ahead of the true time
         self._since = since if start <= reading + MAX_LAG_S else start

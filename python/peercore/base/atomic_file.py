@@ -1,4 +1,8 @@
-"""Writing a file so that it is there whole or not at all, also after a crash."""
+"""Writes a file atomically, so that neither a reader nor a crash ever finds it half written.
+
+The content goes to a temporary file in the same directory, which is synced and then renamed. The directory is synced
+last, to make the new name durable.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +60,7 @@ def atomic_write(
     except OSError as error:
         if error.filename != temporary and not (error.filename is None and error.errno in DISK_FULL):
             raise
-        raise OSError(error.errno, error.strerror, name) from None
+        raise OSError(error.errno, error.strerror, name) from None  # name the caller's path, not the temporary one
     finally:
         with suppress(OSError):
             os.unlink(temporary)
@@ -64,7 +68,7 @@ def atomic_write(
 
 
 def sync_folder(folder: str) -> None:
-    """Make the names in a folder last through a loss of power."""
+    """Sync a directory, so that its entries survive a power failure."""
     try:
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         try:

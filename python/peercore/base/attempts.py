@@ -1,4 +1,8 @@
-"""The loop that connects, registers or starts something again for as long as it takes."""
+"""A retry loop with exponential backoff, for tasks that keep a connection, a registration or a process alive.
+
+Each iteration (a "round") connects, calls `succeeded`, and then serves until the connection is lost. The first round
+starts at once. A success resets the backoff.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ class Attempts:
     first_s, max_s
         The shortest and the longest wait.
     stable_s
-        How long a success has to last to count. Without it, a peer that accepts and then closes is never spared.
+        How long a success must last to reset the backoff, in case a peer accepts connections and closes them at once.
     wake
         Ends a wait early. It is cleared when a round begins.
 

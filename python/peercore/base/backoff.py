@@ -1,4 +1,4 @@
-"""Exponential back-off."""
+"""Computes retry delays: exponential backoff with a cap and optional jitter. `attempts.py` wraps it in a loop."""
 
 from __future__ import annotations
 

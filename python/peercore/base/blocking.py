@@ -1,4 +1,8 @@
-"""Names a plain function of the application that keeps the event loop from running."""
+"""Warns when a synchronous function of the application blocks the event loop.
+
+A blocked loop cannot respond to peers, which then consider the process dead. That symptom does not point to its cause,
+so components wrap the application's callbacks in a timer that logs the slow function's name.
+"""
 
 from __future__ import annotations
 

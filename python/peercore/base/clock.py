@@ -1,6 +1,7 @@
-"""Where the mesh and the layers under it read the time, so that the simulator can give them its own.
+"""The clocks that the mesh and the layers below it use, in one place so that the simulator can replace them.
 
-Look the functions up in this module at each use, as in ``clock.monotonic()``.
+Always call them through the module, as in ``clock.monotonic()``. A function imported by name would miss the
+replacement.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ uptime: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 """Seconds that never go back and go on during a suspend, for the age of what others may have changed meanwhile."""
 
 
-# An application's tests may replace `time.time`, and expect tickets and records to follow it.
+# These are wrappers and not aliases, because an application's tests may patch `time.time`.
 def wall() -> float:
     """Return the seconds since the epoch, for what files and other hosts see. They may step in either direction."""
     return time.time()

@@ -1,4 +1,8 @@
-"""The one warning about wall clocks that disagree. Either of the two may be the wrong one."""
+"""Warns when another host's wall clock disagrees with this host's. Either of the two may be wrong.
+
+Signed records expire by the wall clock, so clock skew can keep nodes from finding each other without any error. All
+components report skew here, so that they share one message and one rate limit.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ _REPEAT_S = 3600.0
 _MAX_REMEMBERED = 1000
 
 _throttle = LogThrottle(10, 60.0)
-_warned: dict[str, float] = {}  # about whom, and when
+_warned: dict[str, float] = {}  # the monotonic time of the last warning about each host
 
 
 def check_clock_offset(other: str, offset_s: float) -> None:

@@ -1,4 +1,9 @@
-"""An SQLite file that is read and written on a thread of its own."""
+"""Gives asyncio code durable SQLite transactions without blocking the event loop.
+
+A commit waits for the disk, so all work runs in order on one background thread. Callers pass a function to
+`Database.transact`. Functions that queue up meanwhile share the next transaction and its sync (group commit). "The log"
+is SQLite's write-ahead log, which `log_mark.py` protects against a mismatched restore.
+"""
 
 from __future__ import annotations
 
@@ -33,12 +38,12 @@ _LOG_SETTINGS = (
 
 
 class Database:
-    """A file with mode 0600, which several processes may have open. With the path None all is in memory.
+    """An SQLite file with mode 0600, which several processes may open. With the path None, it is kept in memory.
 
     Parameters
     ----------
     version
-        Of the format. A file of a later version is refused.
+        The schema version. A file with a later version is rejected.
     tables
         What follows ``CREATE TABLE`` for each table of a new file, or a whole ``CREATE`` statement.
     has_log
@@ -86,7 +91,8 @@ class Database:
 
     def close(self) -> None:
         """Finish all work, and close the file. Safe to call at any time."""
-        thread, self._thread = self._thread, None
+        thread = self._thread
+        self._thread = None
         if thread is not None:
             thread.shutdown()
             self._db.close()
@@ -104,7 +110,7 @@ class Database:
             future.set_exception(self.unusable("it is closed"))
         else:
             self._waiting.append((work, future))
-            if len(self._waiting) == 1:
+            if len(self._waiting) == 1:  # otherwise a pending or running `_drain` will pick it up
                 self._thread.post(self._drain)
         return future
 
@@ -148,6 +154,7 @@ class Database:
             raise self.unusable(error) from error
 
     def _drain(self) -> None:
+        """Run the waiting work in batches of one transaction each. This runs on the database's thread."""
         while self._waiting:
             works, futures = zip(*[self._waiting.popleft() for _ in range(len(self._waiting))], strict=True)
             changes = self._db.total_changes
@@ -156,6 +163,7 @@ class Database:
                     outcomes: list[_Outcome] = [(work(self._db), None) for work in works]
             except Exception:
                 outcomes = [self._run_alone(work) for work in works]
+            # Count the commits that wrote something, and renew the log's mark at intervals.
             if self.path and self._db.total_changes != changes and not outcomes[-1][1]:
                 if self._commits % RENEW_COMMITS == 0:
                     renew_mark(self.path, self._db)
@@ -164,6 +172,7 @@ class Database:
                 futures[0].get_loop().call_soon_threadsafe(_settle, futures, outcomes)
 
     def _run_alone(self, work: _Work) -> _Outcome:
+        """Repeat one function of a failed batch in its own transaction, so that it cannot fail the others."""
         with suppress(sqlite3.Error):
             self._db.rollback()  # before Python 3.11, a failed commit may leave its transaction open
             # On a full disk the log cannot grow. Once it is copied to the database, its room is used again.
@@ -178,13 +187,14 @@ class Database:
             return None, error
 
     def _release_log(self) -> None:
-        """Give back the room that a write has taken before it failed. That may be all the room on the disk."""
+        """Truncate a log that a failed write has enlarged, since it may occupy all the free disk space."""
         with suppress(sqlite3.Error, OSError):
             if self.path and Path(f"{self.path}-wal").stat().st_size > 2 * _LOG_BYTES:
                 self._db.rollback()
                 self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def _prepare(self, db: sqlite3.Connection) -> None:
+        """Check the schema version, create the tables of a new file, and set up the log."""
         (version,) = db.execute("PRAGMA user_version").fetchone()
         if version > self._version:
             raise ValueError(

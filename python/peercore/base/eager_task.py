@@ -1,4 +1,8 @@
-"""Tasks that take their first step where they are made: a handler that never waits costs no loop iteration."""
+"""Starts a task immediately, so that a handler that never suspends costs no iteration of the event loop.
+
+Python 3.12 has `eager_start` for this. On older versions it is emulated: the task is created on a fake loop that
+captures its first step, is then bound to the real loop, and that step is run by hand.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +16,12 @@ Work = Coroutine[Any, Any, Any]
 
 
 def start_eagerly(work: Work, loop: asyncio.AbstractEventLoop | None = None) -> asyncio.Task[Any]:
-    """Return a Task of `work` that has run up to where it first waits, and may be done.
+    """Return a task that has run `work` up to its first suspension, and may already be done.
 
-    It is the current task meanwhile and has a copy of the context, as any other. Where the application has a task
-    factory, which may be what traces or counts its tasks, that one makes the Task and decides when it begins.
+    Like any task, it is the current task while it runs, and has a copy of the context. If the application has set a
+    task factory, for example for tracing, that factory creates the task and decides when it starts.
     """
-    loop = loop or asyncio.get_running_loop()  # which costs a system call before CPython 3.12
+    loop = loop or asyncio.get_running_loop()  # this call costs a system call before CPython 3.12
     return _stepped(work, loop) if loop.get_task_factory() is None else loop.create_task(work)
 
 
@@ -44,10 +48,10 @@ else:
         # Stepping the bare coroutine would not do: `asyncio.timeout`, TaskGroup and anyio need a Task from the start.
         first: Any = _FirstStep()
         task = asyncio.Task(work, loop=first)
-        asyncio.Future.__init__(task, loop=loop)
+        asyncio.Future.__init__(task, loop=loop)  # rebinds the task to the real loop
         caller = asyncio.current_task(loop)
         if caller is not None:
-            asyncio._leave_task(loop, caller)
+            asyncio._leave_task(loop, caller)  # asyncio allows only one current task
         try:
             first.context.run(first.step)
         finally:

@@ -1,4 +1,4 @@
-"""Optional libraries, which are imported where they are used."""
+"""Turns the failed import of an optional library into an error that says which pip extra to install."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ def needs_extra(extra: str, feature: str) -> Iterator[None]:
 
 
 def _outdated_mcp() -> str | None:
-    """Many frameworks bring an older SDK, whose missing parts would look like a missing extra."""
+    """Return the version of the installed MCP SDK if it is too old, or else None.
+
+    Many frameworks install an older SDK, whose missing modules would look like a missing extra.
+    """
     from importlib import metadata
 
     with suppress(metadata.PackageNotFoundError, ValueError):

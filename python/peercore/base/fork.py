@@ -1,4 +1,8 @@
-"""Resetting state in the child of a fork, where the parent's other threads and event loops do not exist."""
+"""Resets objects in the child of a fork, where the parent's other threads and event loops do not exist.
+
+A lock that another thread held, for example, would stay locked forever. Hooks of `os.register_at_fork` cannot be
+removed and would keep their objects alive, so this module registers one hook and refers to the objects weakly.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,10 @@ _resets: dict[int, tuple[ref[Any], Callable[[Any], object]]] = {}
 
 
 def reset_after_fork(owner: _Owner, reset: Callable[[_Owner], object]) -> None:
-    """Have a forked child call `reset(owner)`, for as long as `owner` lives. It is not kept alive for this."""
+    """Have a forked child call `reset(owner)` while `owner` is alive. Each owner can have one such function.
+
+    `reset` must not refer to `owner`, as a bound method does, or it would keep the owner alive.
+    """
     key = id(owner)
     _resets[key] = ref(owner, lambda _, forget=_resets.pop: forget(key, None)), reset  # type: ignore[misc]
 

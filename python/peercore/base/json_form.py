@@ -1,4 +1,7 @@
-"""CBOR's values in JSON, for output."""
+"""Converts decoded CBOR payloads for output as JSON, as on the command line and in the HTTP gateway.
+
+CBOR has bytes, sets, datetimes and non-string keys, which JSON lacks. The conversion is lossy, and has no inverse.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from typing import Any
 
 
 def as_json(value: Any, *, allow_nan: bool = True) -> Any:
-    """Return a value with what CBOR has and JSON has not in a form of JSON's. Without `allow_nan`, NaN is None."""
+    """Return a copy of `value` for `json.dumps`. Without `allow_nan`, NaN and the infinities become None."""
     if isinstance(value, dict):
         return {_as_key(key): as_json(of, allow_nan=allow_nan) for key, of in value.items()}
     if isinstance(value, (list, tuple, set, frozenset)):
@@ -22,6 +25,6 @@ def as_json(value: Any, *, allow_nan: bool = True) -> Any:
 
 
 def _as_key(value: Any) -> str:
-    """Return the text that stands for a map's key: its own, or else that of its JSON."""
+    """Return a map's key as a string. A key that does not convert to a string is serialized as JSON."""
     form = as_json(value)
     return form if isinstance(form, str) else json.dumps(form)

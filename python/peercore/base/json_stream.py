@@ -1,4 +1,8 @@
-"""Reads JSON text from a file one value at a time, so that memory does not grow with the size of the file."""
+"""Reads JSON text from a file one value at a time, so that memory does not grow with the size of the file.
+
+The caller walks the outer arrays and objects with `members`, `peek` and `take`, and reads each element with `value`.
+That uses the standard decoder on a buffer, and parses again with more input if the value may have been cut off.
+"""
 
 from __future__ import annotations
 
@@ -82,10 +86,11 @@ class JsonStream:
         self._position = position
 
     def _read_more(self) -> bool:
+        """Drop the consumed text, and extend the buffer. Return False if the end of the file was already reached."""
         if self._ended:
             return False
         rest = self._text[self._position :]
-        data = self._file.read(max(_CHUNK_BYTES, 3 * len(rest)))  # a long value is parsed a few times only
+        data = self._file.read(max(_CHUNK_BYTES, 3 * len(rest)))  # grow geometrically, to limit reparsing
         self._ended = not data
         try:
             more = self._decoder.decode(self._head + data, self._ended)

@@ -1,4 +1,8 @@
-"""Inspects the application's code. From Python 3.14 on, `inspect` raises if an annotation names something undefined."""
+"""Versions of `inspect.signature` and `inspect.get_annotations` that are safe to use on the application's code.
+
+From Python 3.14 on, annotations are evaluated lazily, and `inspect` raises NameError if one names something undefined,
+such as an import under `TYPE_CHECKING`. These versions return a forward reference instead.
+"""
 
 from __future__ import annotations
 

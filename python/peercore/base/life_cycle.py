@@ -14,13 +14,13 @@ class _Service(Protocol):
 _Self = TypeVar("_Self", bound=_Service)
 
 
-# Functions and no base class, which would get in the way of a subclass's own bases, and of the native ones.
+# These are functions, because a mixin class could conflict with users' base classes and with the native ones.
 async def enter(self: _Self) -> _Self:
-    """Start it. A class assigns this to `__aenter__`."""
+    """Start the service and return it. A class assigns this function to `__aenter__`."""
     await self.start()
     return self
 
 
 async def leave(self: _Service, *exception: object) -> None:
-    """Stop it. A class assigns this to `__aexit__`."""
+    """Stop the service. A class assigns this function to `__aexit__`."""
     await self.stop()

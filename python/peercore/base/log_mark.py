@@ -1,8 +1,11 @@
-"""Whether a write-ahead log belongs to the database beside it (docs/internals/formats/mesh.md).
+"""Detects a write-ahead log that belongs to another copy of an SQLite database (docs/internals/formats/mesh.md).
 
-SQLite applies any log that it finds, and a backup that is copied over a crash leaves the crash's log in place. So each
-opening gives the database file a random number, and a *mark* beside the log names that number. The mark lives as long
-as the log, so the backup of a stopped member has neither. A log without a mark is trusted.
+A crash leaves the log in place. If a backup is then copied over the database, SQLite applies the old log to it and
+corrupts it. To prevent that, each opening stores a random number in the database file, and writes the same number to a
+*mark* file next to the log. `database.py` calls `check_log` to compare the two before it opens the file.
+
+The mark also holds the log's salt, which shows whether it describes this log at all. It is deleted with the log, so the
+backup of a stopped member has neither. A log without a mark is trusted.
 """
 
 from __future__ import annotations
@@ -20,9 +23,11 @@ from peercore.base.owners import open_for_owner
 _VERSION = 1
 _MARK = struct.Struct(">BiI")  # the version, the database's number, and the log's first salt
 _SALT = struct.Struct(">16xI12x")  # in the log's header
-_MAX_RESTARTS = 1 << 10  # of a log. Each adds one to the salt, and a new log has a random one.
+# Each restart of a log adds one to its salt, and a new log has a random salt. A log whose salt is further than this
+# from the mark's is therefore taken for another log.
+_MAX_RESTARTS = 1 << 10
 RENEW_COMMITS = 32
-"""How often a writer calls `renew_mark`. A commit restarts the log at most once."""
+"""The number of commits between a writer's calls of `renew_mark`. A commit restarts the log at most once."""
 
 
 def check_log(database: Path) -> None:
@@ -50,20 +55,20 @@ def mark_log(database: Path, db: sqlite3.Connection) -> None:
         if db.execute("PRAGMA journal_mode").fetchone() != ("wal",):
             return
         files.callback(os.close, folder := os.open(database.parent, os.O_RDONLY))
-        fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)  # or another process is making the mark
+        fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)  # fails if another process is writing the mark
         files.callback(os.close, file := open_for_owner(mark))
-        if os.fstat(file).st_size:  # no crash may leave a mark that the database has outrun
+        if os.fstat(file).st_size:  # clear the old mark first, or a crash could leave it with an outdated number
             os.ftruncate(file, 0)
             os.fsync(file)
         number = int.from_bytes(randomness.token(4), "big") >> 1
         db.execute(f"PRAGMA application_id = {number}")
         _, written, copied = db.execute("PRAGMA wal_checkpoint").fetchone()
-        if written == copied > 0:
+        if written == copied > 0:  # the number has reached the database file itself
             os.write(file, _MARK.pack(_VERSION, number, _salt_of(log)))
 
 
 def renew_mark(database: Path, db: sqlite3.Connection) -> None:
-    """Mark a log again if an attempt has failed, also in another process, or if the log is about to outrun its mark."""
+    """Write the mark again if it is missing or incomplete, or if the log's salt is getting too far from it."""
     log, mark = _files_of(database)
     with suppress(OSError, struct.error):
         if _restarts_of(log, _MARK.unpack(mark.read_bytes())[2]) <= _MAX_RESTARTS // 2:
@@ -93,7 +98,10 @@ def _salt_of(log: Path) -> int:
 
 
 def _number_in(database: Path) -> int:
-    """Read the file without its log. SQLite does it, since closing a descriptor would drop this process's locks."""
+    """Return the number in the database file, ignoring the log.
+
+    The file is read through SQLite, because closing a descriptor of our own would drop this process's POSIX locks.
+    """
     with closing(sqlite3.connect(f"{database.absolute().as_uri()}?mode=ro&immutable=1", uri=True)) as db:
         db.execute("PRAGMA writable_schema = ON")  # a crash in a checkpoint leaves a size that would be refused
         return int(db.execute("PRAGMA application_id").fetchone()[0])

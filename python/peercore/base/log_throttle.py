@@ -1,4 +1,7 @@
-"""A bound on log lines that others can cause."""
+"""Rate-limits log lines, so that a peer or a repeating error cannot flood the log.
+
+A caller logs only if `throttle.admit() is not None`. A result of 0 also means that the line may be logged.
+"""
 
 from __future__ import annotations
 
@@ -35,5 +38,6 @@ class LogThrottle:
                 self._suppressed += 1
                 return None
             self._written += 1
-            suppressed, self._suppressed = self._suppressed, 0
+            suppressed = self._suppressed
+            self._suppressed = 0
             return suppressed

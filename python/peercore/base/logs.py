@@ -1,4 +1,8 @@
-"""Keeps text from peers and users from forging log lines or controlling a terminal."""
+"""Keeps text from peers and users from forging log lines or controlling a terminal.
+
+Modules get their logger from `get_logger`. It adds a filter that escapes newlines and control characters in messages
+and tracebacks. The filter never drops a record.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ def get_logger(name: str) -> logging.Logger:
 
 
 def _escape(record: logging.LogRecord) -> bool:
-    if not record.pathname.startswith(_PACKAGE):  # the loggers have v1.2's names, so the stack may use them too
+    if not record.pathname.startswith(_PACKAGE):  # the application may use the same v1.2 logger names
         return True
     try:
         message = record.getMessage()
@@ -39,7 +43,7 @@ def _escape(record: logging.LogRecord) -> bool:
 
 
 def _escape_traceback(record: logging.LogRecord, error: BaseException) -> None:
-    """Exception messages quote what peers sent. Formatters print `exc_text`, where it is set, as the traceback."""
+    """Escape a traceback, whose messages may quote peers. Formatters print `exc_text` in its place if that is set."""
     parts = traceback.format_exception(error)
     escaped = [_escape_part(part) for part in parts]
     if escaped != parts:

@@ -1,4 +1,4 @@
-"""One native I/O driver for each event loop: its sockets, its timers, its DNS lookups.
+"""Runs the C++ core's sockets, timers and DNS lookups on asyncio, through one native driver for each event loop.
 
 The driver has an epoll set of its own, which the loop watches through a single `add_reader`, and one timerfd for
 all its deadlines. Everything happens on the loop's thread (docs/internals/runtime.md).
@@ -14,7 +14,9 @@ import threading
 import weakref
 
 from peercore import _core
-from peercore.base import clock, open_files  # noqa: F401  # a driver needs it when no file can be opened any more
+
+# `open_files` is imported early, because a driver needs it just when no more files can be opened.
+from peercore.base import clock, open_files  # noqa: F401
 from peercore.base.abandoned_tasks import silence_tasks
 
 _Key = weakref.ref[asyncio.AbstractEventLoop]
@@ -71,7 +73,7 @@ def sweep() -> None:
 
 def _close(driver: _core.LoopIo, loop: asyncio.AbstractEventLoop | None) -> None:
     if loop is not None:
-        silence_tasks(loop)  # first: the driver keeps the nodes alive, and they their tasks
+        silence_tasks(loop)  # before `close`, which lets the nodes and their tasks be garbage collected
     driver.close()
 
 
@@ -79,6 +81,7 @@ _prepared = False
 
 
 def _prepare() -> None:
+    """Register the fork and exit hooks, once."""
     global _prepared
     if not _prepared:
         _prepared = True

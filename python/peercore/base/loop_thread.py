@@ -1,4 +1,8 @@
-"""An event loop on a thread of its own, for callers that cannot await."""
+"""Runs an event loop on a background thread, so that synchronous code such as `SyncMesh` can call async code.
+
+`LoopThread.call` posts a function to the loop, and blocks until it has a result. Every call must end exactly once, even
+if the loop stops meanwhile. Whoever removes a call from `_calls` therefore sets its outcome.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +26,14 @@ logger = get_logger("peercore.mesh")
 _inherited: list[object] = []
 """In the child of a fork, the parent's tasks. If they were collected, their clean-up would act on shared files."""
 _threads: WeakSet[threading.Thread] = WeakSet()
-"""Those of all `LoopThread`s. A subclass could not mark them, since gevent may replace the class after the import."""
+"""The threads of all `LoopThread`s. A Thread subclass would not do, as gevent may replace Thread after the import."""
 
 
 def user_errors(*more: type[BaseException]) -> tuple[type[BaseException], ...]:
-    """Return what to catch around the application's code. On a `LoopThread` an exit is a failure like any other."""
+    """Return the exception types to catch around the application's code.
+
+    On a `LoopThread` they include SystemExit and KeyboardInterrupt, which cannot end the program from there.
+    """
     can_exit = threading.current_thread() not in _threads
     return (Exception, *more) if can_exit else (Exception, SystemExit, KeyboardInterrupt, *more)
 
@@ -42,7 +49,7 @@ class _Executor(ThreadPoolExecutor):
 
 
 class _Call:
-    """One caller's wait. Its lock is free once there is an outcome."""
+    """One pending call. The caller blocks on the lock `ended`, which is released once there is an outcome."""
 
     task: asyncio.Task[None] | None = None
     result: Any = None
@@ -96,7 +103,8 @@ class LoopThread:
 
         An exception that ends the wait, such as that of Ctrl-C, cancels the work.
         """
-        self._calls.add(call := _Call())  # first, so that the thread's end finds it unless the check below fails
+        # Register before checking `_is_open`, so that a concurrent shutdown cannot miss this call.
+        self._calls.add(call := _Call())
         try:
             if not (self._is_open and self._post(self._begin, call, function, arguments)):
                 self._end(call, None, self._failure or self._stopped())
@@ -110,7 +118,8 @@ class LoopThread:
 
     def stop(self) -> None:
         """Cancel what still runs, and wait for the thread's end."""
-        was_open, self._is_open = self._is_open, False
+        was_open = self._is_open
+        self._is_open = False
         if was_open:
             self._post(self._stop_serving)
         self._thread.join()
@@ -146,7 +155,7 @@ class LoopThread:
     def _end(self, call: _Call, result: Any, error: BaseException | None) -> None:
         try:
             self._calls.remove(call)
-        except KeyError:  # it has its outcome
+        except KeyError:  # the call has already ended
             return
         call.result = result
         call.error = error

@@ -1,4 +1,9 @@
-"""A lock that knows whether this thread has it, also in a signal handler that has interrupted it."""
+"""A reentrant lock that can tell whether the current thread is using it, even from a signal handler.
+
+A signal handler interrupts the main thread at any point. If it then waits for work that needs a lock which the
+interrupted code holds, it deadlocks. Each thread therefore *marks* itself before it acquires this lock, and unmarks
+itself after releasing it, so that a handler can check `mine` first.
+"""
 
 from __future__ import annotations
 
@@ -24,21 +29,17 @@ def sleep(seconds: float) -> None:
 
 
 class MarkedLock:
-    """A reentrant lock, which keeps greenlets apart even if it was made before gevent's patch. Used with ``with``.
-
-    A signal handler runs in the middle of the main thread: what it waits for there must not need a lock that the
-    interrupted call holds. `mine` tells; it is true from before the lock is taken until after it is given back.
-    """
+    """A lock for use with ``with``. It also excludes greenlets if it was created before gevent's monkey-patching."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
-        self._get_ident = threading.get_ident
-        self._marked: set[int] = set()  # threads inside
+        self._get_ident = threading.get_ident  # differs from `threading.get_ident` after a later monkey-patch
+        self._marked: set[int] = set()  # the threads that hold the lock or wait for it
         self.entries: list[int | None] = []
-        """One for each time that the holder has taken the lock: the mark that this entry has set, if any."""
+        """One item for each nested acquisition: the thread's id for the outermost one, and None for the others."""
 
     def mine(self) -> bool:
-        """Whether this thread is inside."""
+        """Return whether the current thread holds the lock, or is acquiring or releasing it."""
         return threading.get_ident() in self._marked
 
     def __enter__(self) -> None:
@@ -65,9 +66,10 @@ class MarkedLock:
             self._marked.discard(mark)
 
     def _poll(self, outermost: bool) -> None:
-        """Take the lock after gevent's patch, since when it would let in all greenlets of a thread at once.
+        """Acquire the lock after gevent's patch, when the real RLock no longer excludes greenlets of the same thread.
 
-        A lock of gevent's cannot replace it: a thread from before the patch would deadlock with the greenlets.
+        If `entries` shows that another greenlet is inside, release the lock and try again. A gevent lock cannot replace
+        it, because a thread from before the patch would deadlock with the greenlets.
         """
         while True:
             if self._lock.acquire(blocking=False):

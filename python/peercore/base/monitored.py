@@ -1,4 +1,8 @@
-"""How ``run --metrics`` finds the components of a program that knows nothing of it."""
+"""Lets ``peercore run --metrics`` find the components of an unmodified program.
+
+The command sets an environment variable. If it is set at import time, the `monitored` decorator wraps a class's
+constructor to register each instance with the metrics collector. Otherwise the decorator costs nothing.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ _Class = TypeVar("_Class", bound=type[Any])
 
 
 def monitored(component: _Class) -> _Class:
-    """Have the objects of a class reported below ``run --metrics``. Elsewhere the class stays as it is."""
+    """Decorate a class so that its instances report their metrics under ``run --metrics``."""
     if collector := os.environ.get(COLLECTOR):
         construct = component.__init__
 

@@ -1,4 +1,4 @@
-"""Methods that the native core performs."""
+"""Replaces frequently called Python methods with fast paths in the C++ core, while keeping their signatures."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ _Method = TypeVar("_Method", bound=Callable[..., Any])
 
 
 def native(operation: str) -> Callable[[_Method], _Method]:
-    """Decorator: the function, plain or async, is performed by the native `operation`.
+    """Return a decorator that makes the named native `operation` handle the calls of a synchronous or async method.
 
-    The function supplies the signature and the docstring. Its body runs only for calls that the operation does not
-    handle, so it merely raises where the operation handles every valid call.
+    The Python function supplies the signature and the docstring. Its body is the fallback for calls that the operation
+    does not handle. If the operation handles every valid call, the body only needs to raise.
     """
     return cast("Callable[[_Method], _Method]", functools.partial(_core.NativeMethod, operation))
 
 
 def steps_of(coroutine: Awaitable[Any]) -> Generator[Any, None, Any]:
-    """Return what `__await__()` of a native coroutine returns. The `await` statement does not come here."""
+    """Return the generator for an explicit `__await__()` call on a native coroutine. `await` itself bypasses this."""
 
     async def run() -> Any:
         return await coroutine

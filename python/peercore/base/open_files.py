@@ -1,6 +1,7 @@
-"""The limit on open files, which bounds a server's connections.
+"""Raises the limit on open files for servers, and handles running out of descriptors while accepting connections.
 
-The usual soft limit of 1,024 protects programs that use `select`. So a server raises it only for itself.
+The usual soft limit of 1,024 is too low for a server, but protects programs that use `select`. A server therefore
+raises it only for itself, and restores it for its child processes.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from peercore.base.logs import get_logger
 logger = get_logger("peercore.node")
 
 _failures = LogThrottle(1, 10.0)
-_inherited: tuple[int, int] | None = None
+_inherited: tuple[int, int] | None = None  # the original limits, if `raise_limit` has changed them
 
 
 def raise_limit() -> None:
@@ -40,7 +41,7 @@ def limit_restorer() -> Callable[[], None] | None:
 
 
 def restore_limit_of(pid: int) -> None:
-    """Undo `raise_limit` for a child that waits for orders. A `preexec_fn` would run the application's fork hooks."""
+    """Undo `raise_limit` for a started, still idle child. A `preexec_fn` would run the application's fork hooks."""
     if _inherited:
         with suppress(OSError):  # it has ended already
             resource.prlimit(pid, resource.RLIMIT_NOFILE, _inherited)
@@ -57,7 +58,7 @@ def log_accept_failure(address: str, number: int | None) -> None:
 
 
 class LoopListener(socket.socket):
-    """Takes over a listening socket for asyncio, which then tries only once a second while files are lacking.
+    """A listening socket that makes asyncio retry only once a second while the process is out of descriptors.
 
     asyncio would repeat a failed accept as often as the backlog is long, each time with a traceback and a new timer.
     """
@@ -68,7 +69,7 @@ class LoopListener(socket.socket):
         self._has_raised = False
 
     def accept(self) -> tuple[socket.socket, Any]:
-        """As for any socket, but the call after a failure finds no client, which ends asyncio's round."""
+        """Accept a client. The call after a failure raises BlockingIOError, which ends asyncio's accept loop."""
         if self._has_raised:
             self._has_raised = False
             raise BlockingIOError

@@ -1,4 +1,8 @@
-"""Who gets a new file. What root creates in a user's folder must stay usable for that user's service."""
+"""Gives the files that root creates in another user's directory to that user.
+
+If an administrator runs a command with sudo on a service's state directory, root-owned files would lock the service
+out. To "hand over" a file is to give it the owner of its directory, which happens only when running as root.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def give_owner_of(model: os.stat_result, fd: int) -> None:
-    """Give a new file the user and the group of another, or else only the group, or else neither."""
+    """Give an open file the user and group of `model`. If that is not permitted, try the group alone, then give up."""
     for user in (model.st_uid, -1):
         with suppress(OSError):
             os.fchown(fd, user, model.st_gid)
@@ -48,7 +52,7 @@ def open_for_owner(path: Path) -> int:
 
 
 def _hand_over_opened(path: Path, flags: int, mode: int = 0) -> None:
-    # By descriptor: the user could meanwhile put a link to any file in its place.
+    # Change the owner by descriptor, because the user could replace the path with a symlink to any file.
     fd = os.open(path, flags | os.O_RDONLY | os.O_CLOEXEC, mode)
     try:
         hand_over(fd, path.parent)

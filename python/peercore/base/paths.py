@@ -1,4 +1,9 @@
-"""The paths that users give for our files and folders."""
+"""Validates and expands the file and directory paths that users pass as options.
+
+Paths from configuration files have not been through a shell, so ``~`` and ``$HOME`` arrive unexpanded. Users also pass
+database URLs by mistake. Taken literally, either would silently create a wrong file, perhaps with a password in its
+name. `user_path` expands the first kind, and rejects the second by heuristics. A leading ``./`` bypasses them.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +26,12 @@ _WITH_PASSWORD = re.compile(
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
 )
 _URL = re.compile(rf"[^/]*\w://|jdbc:|{_DATABASES}:/", re.IGNORECASE)
+# Connection strings such as "host=db user=app", and "host:5432".
 _WITHOUT_SCHEME = re.compile(
     rf"(?:[^/]*[\s;:])?{_KEYWORDS}\s*=|(?://)?(?:[^/]*[@,])?{_HOST}:\d{{2,5}}(?:[/?]|$)", re.IGNORECASE
 )
 _FILE_IN_FOLDER = re.compile(r"[^\s;]*[^\s;=]/[^\s;/=]+\.\w+")
-"""Such as user=alice/queue.db and 10.0.0.1:8000/queue.db."""
+"""Real paths that `_WITHOUT_SCHEME` also matches, such as user=alice/queue.db and 10.0.0.1:8000/queue.db."""
 _HOME_VARIABLE = re.compile(r"^\$(?:HOME|\{HOME})(?=/|$)")
 _UNEXPANDED = re.compile(r"\$[A-Za-z_{(][^/]*|~[^/]+(?=/)")
 """A first component that a shell would have replaced: a variable, or the home folder of a user."""

@@ -1,4 +1,8 @@
-"""Trying several candidates for one goal, as Happy Eyeballs (RFC 8305) does."""
+"""Races staggered attempts against each other, as Happy Eyeballs (RFC 8305) does.
+
+Trying addresses one by one is slow if the first does not respond, and trying all at once is wasteful. Each attempt
+therefore gets a head start before the next one joins it. An attempt reports failure by returning None.
+"""
 
 from __future__ import annotations
 

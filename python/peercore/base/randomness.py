@@ -1,6 +1,6 @@
-"""Where the mesh and the layers under it draw random numbers, so that the simulator can replay a run.
+"""The random source of the mesh and the layers below it, in one place so that the simulator can replay a run.
 
-Look `source` up in this module at each use. Only a test may replace it, since keys are drawn from it.
+Always use it through the module, as ``randomness.source``. Only tests may replace it, since keys are drawn from it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ source: Random = SystemRandom()
 
 
 def token(size: int) -> bytes:
-    """Return so many bytes that nobody can guess."""
+    """Return `size` cryptographically secure random bytes."""
     return source.randbytes(size)
 
 

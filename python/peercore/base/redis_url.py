@@ -1,4 +1,9 @@
-"""Reads the URL of a Redis server and finds its primary, for the rate limiter and the broker transport."""
+"""Reads the URL of a Redis server and finds its primary, for the rate limiter and the broker transport.
+
+redis-py has no URL form for Sentinel, misreads some malformed URLs, and may quote passwords in its errors. `RedisUrl`
+validates a URL first, lets redis-py parse the options, and creates single connections. Pooling and retries are left to
+the callers.
+"""
 
 from __future__ import annotations
 
@@ -35,12 +40,12 @@ _FORMS = {
     "sentinel": (r"/(?P<service>[^/@]+)/?(?P<db>\d*)/?", "HOST[:PORT][,HOST[:PORT]...]/SERVICE[/DB]"),
     "unix": (r"/.+", "/PATH"),
 }
-"""By the end of the scheme: the pattern of the path, and what an error says is expected."""
+"""For each scheme suffix after "+": the pattern of the path, and the expected form for error messages."""
 _OBJECTS = re.compile(
     "retry|credential_provider|redis_connect_func|command_packer|event_dispatcher|driver_info|"
     "socket_keepalive_options|socket_type|ssl_ocsp_context|.*_(class|config|handler|registry)"
 )
-"""Options for which redis-py takes a URL's text, and fails only when it connects."""
+"""Options that need a Python object. redis-py accepts a string for them in a URL, and fails only when it connects."""
 _FILES = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
 _SENTINEL_PORT = 26379
 _MAX_SENTINELS = 16
@@ -91,7 +96,7 @@ class RedisUrl:
     options
         The arguments of a connection, without its host and port.
     address
-        The server's. With sentinels or a Unix socket it only stands for the server.
+        The server's host and port. With sentinels or a Unix socket, it is only a placeholder.
     health_check_interval, max_connections, pool_timeout
         Options that are left to the caller, as redis-py leaves them to its pool; 0, 0 and None if the URL has none.
     """
@@ -116,6 +121,7 @@ class RedisUrl:
                 raise refusal
             self._service = unquote(path["service"])
             self.sentinels = read_sentinels(hosts)
+            # Options that begin with "sentinel_" are for the sentinels. TLS and socket options apply to both.
             fields = query.split("&")
             query = "&".join(field for field in fields if not field.startswith("sentinel_"))
             own = [field.removeprefix("sentinel_") for field in fields if field.startswith("sentinel_")]
@@ -135,7 +141,8 @@ class RedisUrl:
         self.pool_timeout: float | None = self.options.pop("timeout", None)
         try:
             self.address: Address = self.options.pop("host", "localhost"), int(self.options.pop("port", 6379))
-            with suppress(FileNotFoundError):  # it may be there by the time it is needed
+            # Creating a connection object validates the options. A missing TLS file may still appear later.
+            with suppress(FileNotFoundError):
                 self.connection(self.address)
             with suppress(FileNotFoundError):
                 if self.sentinels:
@@ -173,7 +180,8 @@ class RedisUrl:
                 self.sentinels = sorted(self.sentinels, key=sentinel.__eq__)  # it is asked last from now on
                 reason = reason_of(error)
                 if is_about_password(error):
-                    reason, kind = "?sentinel_password= is wrong, missing or not wanted", redis.AuthenticationError
+                    reason = "?sentinel_password= is wrong, missing or not wanted"
+                    kind = redis.AuthenticationError
                 reasons.append(f"{sentinel[0]}:{sentinel[1]}: {reason}")
         raise kind(f"no sentinel names a primary for {self._service!r}: {'; '.join(sorted(reasons))}")
 
@@ -206,6 +214,7 @@ class RedisUrl:
         return connection
 
     def _ask(self, sentinel: Address, timeout: float) -> Address:
+        """Ask one sentinel for the address of the primary."""
         connection = self._sentinel(sentinel, timeout)
         try:
             connection.send_command("SENTINEL", "MASTER", self._service)
@@ -254,6 +263,7 @@ def error_class(response: str) -> type[Exception]:
 
 
 def _read_options(url: str, refusal: ValueError) -> dict[str, Any]:
+    """Return the connection options in a URL. Raises `refusal` where redis-py's error might quote the password."""
     try:
         options = dict(redis.connection.parse_url(url))  # type: ignore[no-untyped-call]
     except ValueError as error:

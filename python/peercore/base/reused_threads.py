@@ -1,6 +1,8 @@
-"""Threads for the application's plain functions. They are reused, since libraries keep a connection for each thread.
+"""Runs the application's synchronous functions on threads, so that they do not block the event loop.
 
-An executor would make work wait for a free thread, and would hold up the process's exit.
+A ThreadPoolExecutor would make work wait for a free thread, and would delay the process's exit. This pool is unbounded
+and uses daemon threads. It reuses them, because libraries often keep a connection for each thread. A caller takes a
+thread with `ReusedThreads.lease`, and runs functions on it with `Lease.call`.
 """
 
 from __future__ import annotations
@@ -33,12 +35,12 @@ class Lease:
         self.has_raised = self.is_busy = False
 
     def submit(self, function: Callable[..., Any], *arguments: Any) -> Future[Any]:
-        """Have a function run after the earlier ones, without a wait."""
+        """Queue a function behind the earlier ones, and return without waiting."""
         self.is_busy = True
         return self._thread.submit(partial(self._context.run, _call, function, arguments))
 
     async def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Return what a function returns on the thread."""
+        """Run a function on the thread and return its result. Cancellation waits for it, unless `may_abandon()`."""
         loop = asyncio.get_running_loop()
         ended = asyncio.Event()
         cancellation = None
@@ -61,7 +63,8 @@ class Lease:
         try:
             if cancellation:
                 raise cancellation
-            if failure is not None:  # `result` overlooks an exception whose length is 0
+            # `Future.result` overlooks an exception that is falsy.
+            if failure is not None:
                 raise failure
             return outcome.result()
         finally:
@@ -86,10 +89,13 @@ class ReusedThreads:
 
     @contextmanager
     def lease(self) -> Iterator[Lease]:
-        """Take a thread for the block. One on which a function has raised then ends: it may hold a dead connection."""
+        """Reserve a thread for the block.
+
+        It is not reused if a function has raised, as it may hold a dead connection.
+        """
         loop = asyncio.get_running_loop()
         if self._idle:
-            thread, expiry = self._idle.popitem()  # the last one used, so that those of a burst expire
+            thread, expiry = self._idle.popitem()  # the most recently used, so that surplus threads expire
             expiry.cancel()
         else:
             try:
@@ -116,7 +122,7 @@ class ReusedThreads:
 
 
 def _call(function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
-    # Much plain code makes an event loop unless its thread has one, and closes it afterwards.
+    # Synchronous code often creates an event loop and closes it. The next function must not inherit the closed loop.
     with suppress(RuntimeError):
         if asyncio.get_event_loop().is_closed():
             asyncio.set_event_loop(None)

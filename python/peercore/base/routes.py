@@ -1,4 +1,9 @@
-"""Which of the host's addresses leads where, and when that changes."""
+"""Detects changes of the host's IP addresses and routes, as when a laptop switches networks.
+
+Connections from the old address just go silent, and timeouts are slow to notice that. QUIC and NAT traversal therefore
+subscribe to Linux's netlink notifications here. The notifications are not parsed: each watcher checks for itself
+whether it is affected.
+"""
 
 from __future__ import annotations
 
@@ -13,15 +18,15 @@ from weakref import WeakValueDictionary
 from peercore.base.fork import reset_after_fork
 
 _GROUPS = 0x1 | 0x10 | 0x40 | 0x100 | 0x400
-"""Of rtnetlink(7): devices, and the addresses and routes of IPv4 and IPv6."""
+"""The rtnetlink(7) groups to subscribe to: devices, and the addresses and routes of IPv4 and IPv6."""
 _SETTLE_S = 0.005
-"""One change of network is a burst of notices."""
+"""The debounce delay. One change of network causes a burst of notifications."""
 
 
 def source_toward(ip: str) -> str:
     """Return the address from which the host would now send to `ip`. Sends nothing. Raises OSError without a route."""
     with _probe(ip) as probe:
-        probe.connect(socket.getaddrinfo(ip, 9, flags=socket.AI_NUMERICHOST)[0][4])
+        probe.connect(socket.getaddrinfo(ip, 9, flags=socket.AI_NUMERICHOST)[0][4])  # any port will do
         return str(probe.getsockname()[0])
 
 
@@ -40,9 +45,9 @@ def _probe(ip: str) -> socket.socket:
 
 
 def watch(on_change: Callable[[], None]) -> Callable[[], None]:
-    """Call `on_change` on the running loop when addresses or routes have changed. Returns what ends that.
+    """Call `on_change` on the running loop when addresses or routes change. Return a function that unsubscribes.
 
-    It never wakes otherwise. Where netlink is forbidden, nothing is called.
+    Nothing is polled. Where netlink is forbidden, `on_change` is never called.
     """
     loop = asyncio.get_running_loop()
     try:
@@ -55,13 +60,14 @@ def watch(on_change: Callable[[], None]) -> Callable[[], None]:
 
 @contextmanager
 def on_move(ip: str, callback: Callable[[], None]) -> Iterator[None]:
-    """Meanwhile, call `callback` whenever the host begins to send to `ip` from another address."""
+    """During the block, call `callback` whenever the host's source address for reaching `ip` changes."""
     source = ""
 
     def check() -> None:
         nonlocal source
         with suppress(OSError):  # without any route, the old address may still come back
-            last, source = source, source_toward(ip)
+            last = source
+            source = source_toward(ip)
             if last not in ("", source):
                 callback()
 
@@ -119,4 +125,4 @@ class _Netlink:
 
 
 _netlinks: WeakValueDictionary[int, _Netlink] = WeakValueDictionary()
-"""By the id of their loop."""
+"""The netlink socket of each event loop, by the loop's `id`."""

@@ -1,4 +1,8 @@
-"""A thread that does work in order. Unlike an executor's, it still takes work once the main thread has ended."""
+"""A worker thread that runs functions in the order in which they were submitted.
+
+A ThreadPoolExecutor rejects work once the main thread has ended, when a component may still have to write to disk. This
+thread keeps accepting work. It ends on request, or when its `SerialThread` is garbage collected.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +20,13 @@ _Item = Callable[[], None] | None
 
 
 class SerialThread:
-    """It does not hold up the process's exit, so its owner awaits whatever has to be done by then."""
+    """A daemon thread with a work queue. It does not delay exit, so its owner must wait for work that has to finish."""
 
     def __init__(self, name: str) -> None:
         self._queue: queue.SimpleQueue[_Item] = queue.SimpleQueue()  # looked up now, since gevent may replace it
         self._thread = threading.Thread(target=_serve, args=(self._queue,), name=name, daemon=True)
         self._thread.start()
+        # None tells the thread to end.
         weakref.finalize(self, self._queue.put, None).atexit = False
 
     def submit(self, work: Callable[[], _Result]) -> Future[_Result]:
@@ -48,7 +53,7 @@ def _serve(items: queue.SimpleQueue[_Item]) -> None:
     while work := items.get():
         with suppress(BaseException):  # later work must not wait for ever
             work()
-        del work  # it may refer to the owner, whose end is to end this thread
+        del work  # it may refer to the owner, which must be collectable while this thread waits
 
 
 def _fulfil(future: Future[Any], work: Callable[[], Any]) -> None:
@@ -57,4 +62,4 @@ def _fulfil(future: Future[Any], work: Callable[[], Any]) -> None:
             future.set_result(work())
     except BaseException as error:
         future.set_exception(error)
-        del future, work  # the error's traceback has this frame
+        del future, work  # break the reference cycle through the error's traceback

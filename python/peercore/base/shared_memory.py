@@ -1,4 +1,7 @@
-"""Files in shared memory, which the workers of one user map."""
+"""Safely opens the files in /dev/shm through which one user's worker processes share memory.
+
+Anybody can create files there, so another user could plant a file or a symlink under the expected name.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ FOLDER = "/dev/shm"
 
 @contextlib.contextmanager
 def private_file(path: str, *, create: bool = True, advice: str = "remove it") -> Iterator[int]:
-    """Open a file there. Raises PermissionError if another user could write to it: anybody may create files there."""
+    """Yield a descriptor of the file. Raises PermissionError, ending in `advice`, unless it is private to this user."""
     fd = os.open(path, os.O_RDWR | os.O_NOFOLLOW | (os.O_CREAT if create else 0), 0o600)
     try:
         status = os.fstat(fd)

@@ -1,4 +1,7 @@
-"""A package's modules as its attributes, imported on first use: ``import peercore; peercore.cbor.encode(1)``."""
+"""Imports a package's modules lazily, so that ``import peercore`` is fast and ``peercore.cbor`` still works.
+
+A package calls these functions from its module-level ``__getattr__`` and ``__dir__`` (PEP 562).
+"""
 
 from __future__ import annotations
 

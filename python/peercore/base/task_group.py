@@ -1,4 +1,4 @@
-"""The background tasks of a component."""
+"""Tracks a component's background tasks, so that they stay alive and can be cancelled together when it stops."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _Result = TypeVar("_Result")
 
 
 class TaskGroup(set["asyncio.Task[Any]"]):
-    """The tasks that are still running. The event loop itself would let a waiting task be garbage collected.
+    """A set of running tasks. The event loop holds tasks only weakly, so they need this reference.
 
     Unlike in `asyncio.TaskGroup`, a task that fails ends no other, and the group can be used again after `stop`.
     """

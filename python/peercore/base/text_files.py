@@ -1,4 +1,8 @@
-"""Reads the text files that users save, whichever editor or shell wrote them."""
+"""Reads the text files that users save, whichever editor or shell wrote them.
+
+Windows tools often write UTF-16, a byte order mark or CRLF. `json.detect_encoding` recognizes the encoding from the
+first bytes, which also works for files that are not JSON.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Spans for OpenTelemetry, if the program has set a tracer provider. Without one, nothing here imports the package.
+"""Creates OpenTelemetry spans if the program has set a tracer provider. Otherwise OpenTelemetry is never imported.
 
-A context travels and is stored as a short text: W3C's ``traceparent``, and after a space any ``tracestate``. Spans
-hold no payloads, and therefore no error messages, which often quote them.
+To continue a trace in another process, its *context* is serialized as a short string: W3C's ``traceparent``, followed
+by a space and the ``tracestate`` if there is one. Spans contain no payloads, and no error messages either, since those
+often quote payloads.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _MAX_NAME_CHARS = 256
 
 
 def provider() -> Any:
-    """Return the program's tracer provider, or None. A path that every call takes asks this before it uses `span`."""
+    """Return the program's tracer provider, or None. Hot paths check this first, to avoid the cost of `span`."""
     # `get_tracer_provider` searches the environment each time, which every user of the MCP SDK would pay for.
     return getattr(sys.modules[_API], "_TRACER_PROVIDER", None) if _API in sys.modules else None
 
@@ -58,10 +59,11 @@ def current_span() -> Any:
 
 
 def fail(failed: Any, cause: Exception | str) -> None:
-    """End a span now, even if its block goes on. A text is the name of an error's type."""
+    """Mark a span as failed and end it, even if its block continues. `cause` is an error, or the name of its type."""
     if failed is not None and failed.is_recording():
         if not isinstance(cause, str):
-            code = getattr(cause, "status" if hasattr(cause, "request_info") else "code", None)  # aiohttp's code warns
+            # Aiohttp's errors, which have `request_info`, warn when their `code` is read.
+            code = getattr(cause, "status" if hasattr(cause, "request_info") else "code", None)
             cause = str(code) if type(code) is int else type(cause).__qualname__
         failed.set_attribute("error.type", cause)
         failed.set_status(sys.modules[_API].StatusCode.ERROR)
@@ -87,7 +89,7 @@ def of_headers(headers: Mapping[str, str]) -> str:
     if provider() is None or not (given := _join(headers)):
         return ""
     current = _capture()  # the server's own instrumentation may have opened a span for this request
-    return current if current.split("-")[1:2] == given.split("-")[1:2] else given
+    return current if current.split("-")[1:2] == given.split("-")[1:2] else given  # compares the trace ids
 
 
 def as_fields(context: object) -> dict[str, str]:
@@ -103,6 +105,7 @@ def _join(fields: Mapping[str, str]) -> str:
 
 
 def _capture() -> str:
+    """Return the current span's context as a string."""
     _propagator().inject(fields := dict[str, str]())
     return _join(fields)
 
@@ -113,7 +116,7 @@ def _extract(context: object) -> Any:
 
 @lru_cache(1)
 def _propagator() -> Any:
-    """Not the global one, which may add baggage of any size, and may differ from member to member."""
+    """Return the W3C propagator. The global one may add baggage of any size, and may differ between members."""
     return import_module(f"{_API}.propagation.tracecontext").TraceContextTextMapPropagator()
 
 

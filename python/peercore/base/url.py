@@ -1,4 +1,8 @@
-"""URLs and node addresses, read by the same parser that the native client connects with (RFC 3986)."""
+"""Parses URLs and node addresses (RFC 3986), and removes their credentials for logs and error messages.
+
+Parsing uses the C++ core's parser and not urllib, so that Python checks the same host that the native client connects
+to. Redaction uses regular expressions, because it must also work on malformed URLs.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +22,9 @@ _IDNA_DEVIATIONS = frozenset("\u00df\u1e9e\u03c2\u200c\u200d")
 _SECRET_OPTION = re.compile(
     r"(?i)([?&,;](?:\w*password|pass|pwd|auth|oauth_client_secret|scram_\w+_key)=)[^&]*(?:&[^&=]+(?![^&]))*"
 )
-"""Also as other clients spell it, and with the rest of a password that has an unescaped ``&``."""
+"""Matches a password option in any client's spelling, including the part after an unescaped ``&``."""
 _TICKET = re.compile(r"^(\W*peercore\d+_)[^:/]+$")
-"""A mesh's ticket, given by mistake where the layers below the mesh take an address."""
+"""Matches a mesh's ticket, which is a secret and may be passed by mistake in place of an address."""
 
 
 class Url(NamedTuple):
@@ -64,6 +68,7 @@ def without_credentials(text: str) -> str:
     Everything up to the last ``@`` goes, since a password may have been written with ``/`` or ``#`` unescaped.
     """
     text = _SECRET_OPTION.sub(r"\1***", _TICKET.sub(r"\1***", text))
+    # Keep the scheme, if there is one. In `scheme:///path`, an "@" belongs to the path and stays.
     return re.sub(r"(?s)^(\s*[\w+.-]+://(?!/)|(?!\s*[\w+.-]+://)).*@", r"\1", text)
 
 
@@ -74,7 +79,7 @@ def url_for_log(url: object) -> str:
 
 
 def with_escaped_options(text: str) -> str:
-    """Return a database's URL with ``%40`` for an ``@`` in an option such as ``?user=``, where it ends no password."""
+    """Escape ``@`` in a database URL's options, such as ``?user=``, so that it is not read as the end of a password."""
     options = r"(?<=[?&])(?:user|\w*username|\w*password|\w+_name|options|host|ssl\w+)=[^&]*"
     return re.sub(options, lambda option: option[0].replace("@", "%40"), text)
 
@@ -98,6 +103,7 @@ def ascii_url(text: str) -> str:
 
 
 def _idna(host: str) -> str:
+    """Encode a host with the optional idna package, or with Python's codec where that gives the same host."""
     try:
         import idna
     except ImportError:

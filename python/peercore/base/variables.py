@@ -1,4 +1,4 @@
-"""The values of environment variables, as users mean them."""
+"""Cleans up the values of environment variables that were set without a shell to remove their quotes."""
 
 from __future__ import annotations
 

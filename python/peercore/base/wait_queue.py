@@ -1,4 +1,8 @@
-"""A first come, first served queue of tasks that wait for the same thing."""
+"""A fair queue for tasks that wait for the same resource, such as room in a send queue.
+
+A task calls `add`, awaits `Waiter.wait` until it is first, and uses the resource. It must then call `remove`, also
+after an error, to let the next task proceed.
+"""
 
 from __future__ import annotations
 
