@@ -1,4 +1,8 @@
-"""The types that v1.2's frames carry beyond those of `peercore.cbor`, as the cbor2 package writes and reads them."""
+"""Encodes and decodes the extra CBOR types in v1.2's frames, such as dates, decimals and UUIDs.
+
+v1.2 uses the cbor2 package, which supports more types than `peercore.cbor`. To stay compatible with it, the encoder
+falls back to `convert`, and the decoder to `TAGS`.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime
 from typing import Any
 
+# Registered CBOR tag numbers.
 _TIME = 0
 _DECIMAL = 4
 _UUID = 37
@@ -43,7 +48,7 @@ def _decimal(content: Any) -> Any:
 
     if not isinstance(content, (list, tuple)) or [type(each) for each in content] != [int, int]:
         raise ValueError("a decimal fraction is an array of two integers")
-    # Through text, whose length Python limits: converting an integer of any size takes quadratic time.
+    # Convert through a string, whose length Python limits. Converting a huge integer directly takes quadratic time.
     return Decimal(f"{content[1]}E{content[0]}")
 
 
@@ -56,4 +61,4 @@ def _uuid(content: Any) -> Any:
 
 
 TAGS: dict[int, Callable[[Any], Any]] = {_DECIMAL: _decimal, _UUID: _uuid, _DATE: date.fromisoformat}
-"""Each raises ValueError, TypeError or ArithmeticError for content that does not fit."""
+"""The decoder for each tag. It raises ValueError, TypeError or ArithmeticError for invalid content."""

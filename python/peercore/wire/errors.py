@@ -1,4 +1,4 @@
-"""What a WebSocket fails with. The connection pool has classes of the same names that derive from aiohttp's."""
+"""The errors of a WebSocket. The connection pool has classes of the same names that derive from aiohttp's."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""A TCP connection to the first address of a host that takes one: Happy Eyeballs (RFC 8305), on any event loop.
+"""Connects to whichever address of a host responds first, by Happy Eyeballs (RFC 8305).
 
-asyncio's `create_connection` has it too, uvloop's has not. The native HTTP client has its own.
+Staggered parallel attempts keep one dead address, often an IPv6 one, from delaying the connection. asyncio's
+`create_connection` can do this, but uvloop's cannot. The native HTTP client has its own implementation.
 """
 
 from __future__ import annotations

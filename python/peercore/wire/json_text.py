@@ -1,4 +1,4 @@
-"""JSON text of the values that the native writer leaves to Python."""
+"""The fallback for values that the C++ JSON encoder does not handle. It uses the standard library."""
 
 from __future__ import annotations
 

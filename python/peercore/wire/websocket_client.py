@@ -1,4 +1,8 @@
-"""Opening a WebSocket to a URL: connect, TLS, handshake."""
+"""The client's side of opening a WebSocket: TCP, TLS, the HTTP upgrade, and redirects.
+
+The caller creates a `WebSocketConnection` and passes it to `connect`. A temporary asyncio protocol, `_Opening`,
+performs each handshake. On success it hands the transport over, with any bytes that followed the response.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from peercore.wire.errors import HandshakeError
 from peercore.wire.websocket_connection import WebSocketConnection
 
 MAX_HANDSHAKES = 10
-"""For one connection, the redirected ones included: as many as the `websockets` package makes."""
+"""The limit on handshakes for one connection, including redirects. It matches the `websockets` package."""
 _ORIGIN_BOUND_HEADERS = {"authorization", "cookie", "host", "proxy-authorization"}
 
 OpenSocket = Callable[[Url], Awaitable[socket.socket]]
@@ -96,13 +100,14 @@ def _redirected(url: str, refused: _core.WebSocketHandshake) -> tuple[str, _core
 
 @functools.lru_cache(maxsize=1)
 def _default_context() -> ssl_module.SSLContext:
-    """Return the one for all connections: reading the system's authorities takes tens of milliseconds."""
+    """Return a shared TLS context, since loading the system's CA certificates takes tens of milliseconds."""
     return ssl_module.create_default_context()
 
 
 async def _connected(
     opening: _Opening, url: Url, ssl: ssl_module.SSLContext | None, open_socket: OpenSocket | None
 ) -> None:
+    """Connect to `url`, and wait until `opening` has completed its handshake."""
     context = (ssl or await asyncio.to_thread(_default_context)) if url.scheme == "wss" else None
     connected = await (open_socket(url) if open_socket else happy_eyeballs.connect(url.host, url.port))
     name = None if context is None else url.server_name
@@ -135,8 +140,9 @@ class _Opening(asyncio.Protocol):
         except Exception as error:
             self.done.set_exception(error)
             return
-        if size:
-            transport, self._transport = self._transport, None
+        if size:  # the length of the response, or 0 while it is incomplete
+            transport = self._transport
+            self._transport = None
             self._connection.begin(transport, bytes(self._received[size:]))
             self.done.set_result(None)
 
@@ -146,9 +152,9 @@ class _Opening(asyncio.Protocol):
             self.done.set_exception(exc or closed)
 
     def abort(self) -> None:
-        """End it, unless the transport has been handed over."""
+        """Abort the connection, unless its transport has been handed over."""
         if self._transport is not None:
             self._transport.abort()
         self.done.cancel()
         if self.done.done() and not self.done.cancelled():
-            self.done.exception()  # seen: it is raised, or the caller was cancelled
+            self.done.exception()  # mark it as retrieved, so that asyncio does not log it

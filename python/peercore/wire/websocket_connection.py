@@ -1,4 +1,11 @@
-"""One WebSocket on an asyncio transport: RFC 6455 over the native stream, for asyncio and uvloop."""
+"""An open WebSocket (RFC 6455) on an asyncio or uvloop transport.
+
+The C++ base class `_core.WebSocketStream` handles the hot path: framing, `send`, `receive`, and the methods used here
+but not defined, such as `_attach` and `_end`. This subclass adds pings, backpressure and closing.
+
+A connection ends in two steps. First `_error` is set, which makes `closed` true and stops sending. Then the transport
+is lost, which resolves `_over`.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +32,7 @@ _MESSAGE_TOO_BIG = 1009
 _PING = 9
 CLOSE_TIMEOUT_S = 5.0
 
-# One for all connections of a loop: a transport fills it and has it read before it turns to the next connection.
+# All connections of a loop share one read buffer. Each read is consumed before the loop serves the next connection.
 _buffers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, memoryview] = weakref.WeakKeyDictionary()
 
 
@@ -43,17 +50,18 @@ def close_lost(transport: asyncio.Transport | None) -> None:
 
 
 class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
-    """Either side of a WebSocket, opened by `connect` or by a `WebSocketListener`. Used on its loop only.
+    """Either side of a WebSocket, opened by `connect` or by a `WebSocketListener`. It belongs to its event loop.
 
-    send(str | bytes), send_json(object), receive() -> str | bytes, receive_json() -> object are awaited, as are `ping`
-    and `close`. A message is on its way when `send` returns; awaiting it waits for a peer that reads slowly. Tasks that
-    wait for messages get one each, in order; one that is cancelled loses none. With `on_message` every message goes to
-    that callback instead, which is called on the loop and must not block. It responds to pings itself.
+    `send` and `receive` carry str or bytes, and `send_json` and `receive_json` carry JSON values. All four are awaited.
+    Calling `send` already queues the message, and awaiting it applies backpressure. Tasks that wait to receive get one
+    message each, in order, and a cancelled task loses none. With `on_message`, every message goes to that callback
+    instead, which runs on the loop and must not block. The connection responds to pings itself.
 
-    subprotocol: str, what the server chose, "" for none. closed: bool.
-    When it is over, the methods raise WebSocketClosed (with `code` and `reason`), or WebSocketError if the peer broke
-    the protocol or sent a message above the limit; both are taken from the module `errors`. Messages that came before
-    are received first. permessage-deflate is not supported.
+    `subprotocol` is the one that the server chose, or "". permessage-deflate is not supported.
+
+    After the connection has closed, messages that arrived earlier can still be received. Then the methods raise
+    WebSocketClosed, which has `code` and `reason`, or WebSocketError if the peer broke the protocol or exceeded the
+    size limit. Both classes are taken from the module passed as `errors`.
     """
 
     def __init__(
@@ -73,10 +81,10 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         self._over = loop.create_future()
         self._may_write = asyncio.Event()
         self._may_write.set()
-        self._pings: dict[bytes, tuple[float, asyncio.Future[float]]] = {}
+        self._pings: dict[bytes, tuple[float, asyncio.Future[float]]] = {}  # payload -> send time, pong's future
         self._pings_sent = 0
-        self._drains = 0
-        self._cut_off: asyncio.TimerHandle | None = None
+        self._drains = 0  # how often the write buffer has drained, as a sign of progress
+        self._cut_off: asyncio.TimerHandle | None = None  # aborts a close that takes too long
         self._error: Exception | None = None
         self.subprotocol = ""
         if on_message is not None:
@@ -120,10 +128,10 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
     def send_nowait(self, message: str | bytes) -> None:
         """Send without backpressure, for a subclass that applies its own in `pause_writing`."""
         drained: Any = self.send(message)
-        drained.close()
+        drained.close()  # the message is queued already, so discard the awaitable
 
     async def ping(self) -> float:
-        """Send a ping and wait for its pong; seconds between the two. Raises WebSocketClosed if none comes any more."""
+        """Send a ping, and return the seconds until its pong. Raises WebSocketClosed if the connection closes first."""
         self._pings_sent += 1
         payload = self._pings_sent.to_bytes(8, "big")
         pong: asyncio.Future[float] = self._loop.create_future()
@@ -186,7 +194,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
     # -- what the transport calls
 
     def begin(self, transport: asyncio.Transport, received: bytes) -> None:
-        """The handshake is done: take over `transport`, on which `received` came behind it."""
+        """Take over `transport` after the handshake. `received` holds the bytes that followed the handshake."""
         self._transport = transport
         transport.set_protocol(self)
         plain = transport.get_extra_info("ssl_object") is None and transport.get_extra_info("socket")
@@ -205,7 +213,8 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         if not self._over.done():
             self._over.set_result(None)
         self._may_write.set()
-        on_closed, self._on_closed = self._on_closed, None
+        on_closed = self._on_closed
+        self._on_closed = None
         if on_closed is not None:
             on_closed(self)
 
@@ -232,7 +241,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
             raise self.error
 
     def _dumps(self, message: Any) -> str:
-        """JSON text of what the native writer does not know, or its error."""
+        """Serialize a value that the native JSON encoder does not handle."""
         return json_text(message, (",", ":"))
 
     def _on_pong(self, _code: int, payload: bytes) -> None:
@@ -246,7 +255,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         self._finish(self._errors.WebSocketClosed(code, reason.decode()), cut=True)
 
     def _on_error(self, code: int, text: bytes) -> None:
-        self._send_close(code, text[:120])
+        self._send_close(code, text[:120])  # a close reason has at most 123 bytes
         self._finish(self._errors.WebSocketError(text.decode()), cut=code != _MESSAGE_TOO_BIG)
         if code == _MESSAGE_TOO_BIG and self._transport is not None:
             # The rest is read and dropped. Closing now would reset a peer that is still sending, before it reads why.
@@ -261,7 +270,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         self._loop.call_exception_handler(context)
 
     def _finish(self, error: Exception, *, cut: bool) -> None:
-        """Stop sending and wake all waiters. cut: close the transport, once all has gone out."""
+        """Stop sending and wake all waiters. With `cut`, also close the transport once its buffer is flushed."""
         error = self._error = self._error or error
         self._end(error)
         for _, pong in self._pings.values():

@@ -1,4 +1,8 @@
-"""Accepting WebSockets on a port: TLS, then the handshake."""
+"""The server's side of opening WebSockets: it listens on a port, and performs the TLS and HTTP handshakes.
+
+Clients that never finish a handshake must not exhaust the server, so pending handshakes are limited in number and
+duration. After a successful handshake, the transport belongs to the `WebSocketConnection` that `accept` returned.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from peercore.wire.websocket_connection import WebSocketConnection, close_lost
 
 HANDSHAKE_TIMEOUT_S = 10.0
 MAX_PENDING_HANDSHAKES = 512
-"""One more cuts the oldest, so that silent connections cannot keep others out."""
+"""One more handshake aborts the oldest, so that silent connections cannot keep others out."""
 _BACKLOG = 1024
 
 Request = _core.WebSocketServerHandshake
@@ -47,14 +51,15 @@ class WebSocketListener:
             lambda: _TlsHandshake(self, ssl) if ssl else _Handshake(self), host, port, backlog=_BACKLOG
         )
         ports: list[int] = [each.getsockname()[1] for each in server.sockets]
-        if len(set(ports)) > 1:  # each address got a free port of its own
+        if len(set(ports)) > 1:  # each address got a different free port, so start again with one for all
             await self.stop()
             return await self.start(host, ports[0], ssl)
         return ports[0]
 
     async def stop(self) -> None:
         """Stop listening and cut the handshakes in progress. Open connections are their owner's to close."""
-        server, self._server = self._server, None
+        server = self._server
+        self._server = None
         for handshake in list(self._pending):
             self._cut(handshake)
         if server is None:
