@@ -1,4 +1,9 @@
-"""A PostgreSQL URL, read as libpq reads it: see "Connection Strings" and "Parameter Key Words" in its manual."""
+"""Parses a PostgreSQL URL as libpq does. See "Connection Strings" and "Parameter Key Words" in its manual.
+
+Users bring URLs that work with psql, but asyncpg understands only some of their parameters. `parse_url` sorts them into
+those for asyncpg, those that `server.py` implements, and settings for the server. It rejects security requirements that
+cannot be met. Error messages never quote a password.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +20,7 @@ EXAMPLE = "postgresql://user:password@host:5432/database"
 
 _URL = re.compile(r"(?:(?P<login>[^@/]*)@)?(?P<hosts>[^@/?]*)(?:/(?P<dbname>[^@?]*))?(?:\?(?P<query>[^@]*))?")
 _HOST = re.compile(r"(?:\[([^]]*)]|([^:\[\]]*))(?::(\d{0,5}))?")
+# "-c name=value" or "--name=value" in `options`.
 _OPTION = re.compile(r"(?<!\S)(?:-c\s*|--)([\w.-]+)=((?:\\.|\S)*)")
 
 _FILES = ("passfile", "sslcert", "sslkey", "sslrootcert", "sslcrl")
@@ -30,6 +36,7 @@ _WITHOUT_EFFECT = (
     *("client_encoding", "sslcompression", "sslsni", "sslkeylogfile", "gssdelegation", "max_protocol_version"),
     *("oauth_scope", "service"),
 )
+# The supported values of each parameter. An empty tuple rejects the parameter altogether.
 _CHOICES = {
     "target_session_attrs": ("any", "read-write", "read-only", "primary", "standby", "prefer-standby"),
     "load_balance_hosts": ("disable", "random"),
@@ -49,10 +56,10 @@ class Host(NamedTuple):
     """Where a server is. None leaves a field to the environment and the defaults."""
 
     name: str | None
-    """Or a socket's folder."""
+    """The host name, or the directory of a Unix socket."""
     port: int | None
     address: str | None = None
-    """To connect to. The name is still what the certificate and the password file must have."""
+    """The IP address to connect to. The certificate and the password file are still matched against `name`."""
 
     def __str__(self) -> str:
         return f"{self.name}:{self.port or 5432}" + (
@@ -62,7 +69,7 @@ class Host(NamedTuple):
 
 @dataclass(frozen=True, repr=False)
 class Parameters:
-    """What a URL says, by who has to act on it."""
+    """A URL's parameters, grouped by the component that applies them."""
 
     hosts: list[Host]
     shuffles_hosts: bool
@@ -118,6 +125,8 @@ def read_url(rest: str) -> Parameters:
         raise ValueError(f"{bad[0]} in a queue's URL must be an integer")
     if "fallback_application_name" in given:
         given.setdefault("application_name", given.pop("fallback_application_name"))
+
+    # Every parameter that libpq does not define is a server setting, as are the assignments in `options`.
     options = given.pop("options", "")
     settings = {name.replace("-", "_"): re.sub(r"\\(.)", r"\1", value) for name, value in _OPTION.findall(options)}
     known = (*_FOR_ASYNCPG, *_NUMBERS, *_WITHOUT_EFFECT, *_CHOICES)
@@ -138,7 +147,8 @@ def read_url(rest: str) -> Parameters:
 
 
 def _keywords(rest: str) -> dict[str, str]:
-    # Part of such a password would be taken for the host, and be sent to a name server.
+    """Split a URL without its scheme into libpq's keywords and their decoded, non-empty values."""
+    # With an unescaped "@", "/" or "?", part of a password would be taken for the host and sent to a DNS server.
     if not (url := _URL.fullmatch(rest)) or re.search(r"\?.*=", url["login"] or ""):
         raise ValueError("a queue's URL is ambiguous: percent-encode @ / ? in user and password (@ is %40)")
     hosts = [_HOST.fullmatch(each) for each in url["hosts"].split(",")]
@@ -159,7 +169,7 @@ def _keywords(rest: str) -> dict[str, str]:
     for name, _, value in options:
         if not value or (name == "database" and url["dbname"]):  # asyncpg's name, which yields to the path
             continue
-        # To libpq a plus is no blank, but urlencode() writes the blanks of `options` so.
+        # Libpq does not decode "+" as a space, but urlencode() writes the spaces in `options` that way.
         given["dbname" if name == "database" else unquote(name)] = (
             unquote if name in (*_FOR_ASYNCPG, "host") else unquote_plus
         )(value)
@@ -167,6 +177,7 @@ def _keywords(rest: str) -> dict[str, str]:
 
 
 def _service(name: str) -> dict[str, str]:
+    """Return the keywords of a service from the user's or the system's pg_service.conf."""
     own = os.environ.get("PGSERVICEFILE") or os.path.expanduser("~/.pg_service.conf")
     for path in (own, os.path.join(os.environ.get("PGSYSCONFDIR", "/etc/postgresql-common"), "pg_service.conf")):
         services = configparser.ConfigParser(interpolation=None, strict=False, delimiters="=")
@@ -180,7 +191,7 @@ def _service(name: str) -> dict[str, str]:
 
 
 def _translate_tls(given: dict[str, str]) -> None:
-    """Replace the forms that asyncpg does not know."""
+    """Rewrite, in place, the TLS parameters that asyncpg does not understand."""
     if given.pop("requiressl", "0") == "1":
         given.setdefault("sslmode", "require")
     if given.get("ssl") == "true":

@@ -1,4 +1,9 @@
-"""Finds the host of a URL that suits, and learns whether a pooler stands before it."""
+"""Connects to a suitable PostgreSQL server, and detects whether a pooler is in front of it.
+
+A URL may name several hosts, each with several addresses, and a failover changes which one is the primary.
+`Server.connect` tries them in turn and asks each for its role. A pooler shows itself by announcing another process id
+than the backend's real one. The sessions of one queue share a `Server`, and learn of a failover from its `started`.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +43,7 @@ _TCP_OPTIONS = {
     "tcp_user_timeout": socket.TCP_USER_TIMEOUT,
 }
 _LAST_DATA_RECEIVED_MS = struct.Struct("52xI")  # in Linux's `struct tcp_info`
-# The server also tells its role at the login, but a pooler repeats what it heard long ago.
+# The server also reports its role at login, but a pooler replays a cached value that may be outdated.
 _STATE = """SELECT pg_backend_pid(), pg_postmaster_start_time(), pg_is_in_recovery(),
     current_setting('transaction_read_only')::bool"""
 _WAS_RESET = "EXISTS (SELECT FROM pg_stat_activity WHERE pid = {} AND query ILIKE 'DISCARD ALL%')"
@@ -89,7 +94,7 @@ class Backend:
     """Each transaction may get another process, which serves other clients afterwards."""
 
     def silence_s(self) -> float:
-        """Return how long ago the last bytes arrived. asyncpg tells nothing of a response until it is whole."""
+        """Return the seconds since bytes last arrived, or infinity if unknown. asyncpg hides partial responses."""
         if channel := self.connection._transport.get_extra_info("socket"):
             with contextlib.suppress(OSError, struct.error):  # such as on a Unix socket
                 info = channel.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED_MS.size)
@@ -110,7 +115,7 @@ class Server:
         seconds = url.parameters.numbers.get("connect_timeout", CONNECT_TIMEOUT_S)
         self.timeout = seconds if seconds > 0 else None
         self.started: datetime | None = None
-        """Identifies the server of the latest connection."""
+        """The start time of the server that was last connected to, which serves as that server's identity."""
 
     async def connect(self) -> Backend:
         """Return a connection to the first host that suits, beginning with the last that did. Raises Unavailable."""
@@ -123,18 +128,19 @@ class Server:
             for host in list(self._hosts):
                 if backend := await self._first_that_suits(host, wanted, reasons):
                     self._hosts.sort(key=lambda each: each != host)
-                    self.started, self._last_address = backend.server_started, backend.host.address
+                    self.started = backend.server_started
+                    self._last_address = backend.host.address
                     return await self._with_pool_mode(backend) if backend.is_pooled else backend
         each = [f"{host}: {why}" if len(reasons) > 1 else why for host, why in reasons.items()]
         raise Unavailable(f"cannot connect to {self.url}: {'; '.join(each)}")
 
     async def follow_name(self) -> None:
-        """Update `started` whenever the host's name has moved to another primary. The old one may still take writes."""
+        """Poll DNS, and update `started` when the name points to a new primary. The old one may still accept writes."""
         while not self.read_only:
             await asyncio.sleep(_LOOKUP_INTERVAL_S)
             host = self._hosts[0]
             address = self._last_address
-            with contextlib.suppress(OSError, asyncio.TimeoutError, Unavailable):  # the present server has to do
+            with contextlib.suppress(OSError, asyncio.TimeoutError, Unavailable):  # keep using the current server
                 if address not in (None, host.name) and address not in await self._addresses(host):
                     (await self.connect()).connection.terminate()
 
@@ -164,7 +170,7 @@ class Server:
         return None
 
     async def login(self, host: Host, *, prepares: bool = False, timeout: float = 2**31) -> Any:
-        """Return a plain connection. prepares: it keeps named statements on the server.
+        """Return an asyncpg connection. With `prepares`, it caches named prepared statements on the server.
 
         `timeout` applies if the URL has switched `connect_timeout` off.
         """
@@ -189,6 +195,7 @@ class Server:
         return connection
 
     async def _attempt(self, host: Host, wanted: str) -> Backend:
+        """Log in, and check that the server has the `wanted` role. Raises Unavailable if it does not."""
         connection = await self.login(host, prepares=True)
         try:
             try:
@@ -206,7 +213,10 @@ class Server:
         return Backend(connection, host, process_id, started, is_pooled=process_id != connection.get_server_pid())
 
     async def _with_pool_mode(self, backend: Backend) -> Backend:
-        """No pooler tells its mode. Unless the process proves to be ours alone, it is taken to be shared."""
+        """Find out whether a pooled backend is shared, and if so reconnect without prepared statements.
+
+        Poolers do not report their mode, so a backend counts as shared unless a test proves otherwise.
+        """
         try:
             with contextlib.suppress(Exception):  # such as a pool without room for a second client
                 if await wait_for(self._has_a_session(backend), _POOL_TEST_TIMEOUT_S):
@@ -247,6 +257,7 @@ class Server:
         return False
 
     def _reason(self, error: Exception) -> str:
+        """Describe a failure to connect, without revealing the password."""
         is_safe = isinstance(error, (OSError, asyncpg.ClientConfigurationError))  # about certificates and options
         if isinstance(error, (ValueError, IndexError, OverflowError)) and not is_safe:  # it may quote the password
             return "check the URL's host, port and parameters"
@@ -262,7 +273,8 @@ class Server:
 
 
 async def _state_of(connection: Any) -> Any:
-    await connection.execute("BEGIN")  # and a statement without a name, so that nothing stays in a pool
+    """Return the backend's process id, the server's start time, and whether it is a standby and is read-only."""
+    await connection.execute("BEGIN")  # a transaction and an unnamed statement leave nothing behind in a pooler
     state = await (await connection.prepare(_STATE, name="")).fetchrow()
     await connection.execute("COMMIT")
     return state

@@ -1,4 +1,11 @@
-"""A connection to PostgreSQL that is made again when needed, knows the server's time, and notices a silent server."""
+"""Runs operations on a PostgreSQL connection, and tells a slow server from a dead one.
+
+A fixed timeout would either abort long queries or notice failures late. `Session.run` instead starts a watchdog, which
+asks over a second connection whether the server is still working on the operation. If not, it drops the connection and
+raises `Unavailable`. The owner calls `open` again when `is_open` is False.
+
+The session also tracks the server's clock, and converts asyncpg's errors to sqlite3's.
+"""
 
 from __future__ import annotations
 
@@ -23,16 +30,17 @@ _STALL_S = 1.0
 """An operation that takes longer makes us ask, on another connection, whether the server is working on it."""
 _IDLE_TIMEOUT_S = 7.0
 _MIN_BYTES_PER_S = 100_000
-"""For a request to reach a server that is there. After that only this connection is dead, as behind a firewall."""
+"""The slowest upload that is waited for. After that the connection counts as dead, as when a firewall drops it."""
 
 _SETTINGS = {
     "default_transaction_isolation": "read committed",
     "timezone": "UTC",
     "jit_above_cost": "-1",  # not `jit`, which asyncpg sets for the whole session to the value that it finds
 }
-_MAX_IDLE, _MAX_IDLE_MS = "idle_in_transaction_session_timeout", 30_000  # a host that vanishes must not keep its locks
+_MAX_IDLE = "idle_in_transaction_session_timeout"
+_MAX_IDLE_MS = 30_000  # a host that vanishes must not keep its locks
 _DURABLE = "CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"
-# Only the user who logged in sees the state, not a role that it has taken. A shared process is known by a lock.
+# The role is reset because only the login user may see the backend's state. `_HOLDER` finds a shared backend.
 _IS_WORKING = """BEGIN; SET LOCAL ROLE NONE; SELECT FROM pg_stat_activity WHERE pid IN ({})
     AND (state NOT LIKE 'idle%' OR state_change > now() - interval '1 s')"""
 _HOLDER = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid::int8 << 32 | objid::int8 = {}"
@@ -52,7 +60,7 @@ class Session:
 
     _serial_key: str
     """The constraint that an insert violates if the main table's sequence is behind."""
-    _sequence_remedy: str
+    _sequence_remedy: str  # the advice that is added to that error
 
     def __init__(self, server: Server, settings: dict[str, str], lock_timeout_s: float) -> None:
         self._server = server
@@ -63,10 +71,10 @@ class Session:
         self.connection: Any = None
         self.backend: Backend
         self._begin = ""  # sets each operation's transaction up, if the backend is shared
-        self._tag = random.SystemRandom().getrandbits(62)
-        self.clock_offset = time.time() - time.monotonic()
+        self._tag = random.SystemRandom().getrandbits(62)  # the advisory lock that identifies our shared backend
+        self.clock_offset = time.time() - time.monotonic()  # the server's time minus the local monotonic time
         self._last_contact: datetime | None = None
-        self._outage_since: datetime | None = None
+        self._outage_since: datetime | None = None  # the last contact before a stall or reconnect, for subclasses
 
     @property
     def is_open(self) -> bool:
@@ -111,7 +119,7 @@ class Session:
             await self.run(self.connection.execute(f"{sql}; SET {_MAX_IDLE} = {_MAX_IDLE_MS}"))
 
     async def _run_optional(self, operation: Coroutine[Any, Any, None], purpose: str) -> None:
-        """Run an optional operation. Only warn if the user lacks the right or a table is in use."""
+        """Run an optional operation. Only warn if the user lacks the permission or a table is in use."""
         try:
             await self.run(operation)
         except Unavailable:
@@ -120,7 +128,7 @@ class Session:
             logger.warning("The queue cannot %s: %s", purpose, error)
 
     async def _refuse_subscriber(self, table: str, advice: str) -> None:
-        """A row of ours would collide with one of the publisher's, which stops the whole subscription."""
+        """Raise Unavailable if logical replication fills the table. A conflicting row would stop the subscription."""
         if subscription := await self.connection.fetchval(_SUBSCRIPTION.format(table)):
             raise Unavailable(
                 f"{self.url} is a copy that logical replication fills. {advice}; "
@@ -128,7 +136,7 @@ class Session:
             )
 
     async def _advance_sequences(self, column: str, *tables: str) -> None:
-        """Logical replication copies rows but no sequences, so a former subscriber would reuse ids."""
+        """Move the tables' sequences past their highest ids. Logical replication copies rows, but not sequences."""
         if await self.connection.fetchval(_IS_BEHIND.format(table=tables[0], column=column)):
             async with self.transaction():
                 await self.connection.execute(f"LOCK {tables[0]} IN EXCLUSIVE MODE")
@@ -156,7 +164,7 @@ class Session:
         """
         if self._begin or max_idle_ms:
             task = asyncio.ensure_future(self._in_transaction(operation, max_idle_ms or _MAX_IDLE_MS))
-            task.add_done_callback(lambda _: operation.close())  # the task may end before it has begun that
+            task.add_done_callback(lambda _: operation.close())  # the task may end without having awaited it
         else:
             task = asyncio.ensure_future(operation)
         watchdog = asyncio.ensure_future(self._until_silent(_IDLE_TIMEOUT_S + size / _MIN_BYTES_PER_S))
@@ -178,7 +186,7 @@ class Session:
     async def _in_transaction(self, operation: Coroutine[Any, Any, Any], max_idle_ms: int) -> Any:
         begin = f"BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL {_MAX_IDLE} = {max_idle_ms}; {self._begin}"
         try:
-            if await self.connection.execute(begin) == "SELECT 0":
+            if await self.connection.execute(begin) == "SELECT 0":  # the server's start time in `_begin` did not match
                 await self.connection.execute("ROLLBACK")
                 self.abort()
                 raise ServerReplaced(f"{self.url}: the server behind the pooler has changed")
@@ -191,6 +199,7 @@ class Session:
         return result
 
     async def _until_silent(self, idle_timeout_s: float) -> None:
+        """Return once the current operation should be given up. This is the watchdog of `run`."""
         last_working = time.monotonic()
         while True:
             await asyncio.sleep(_STALL_S)
@@ -199,16 +208,16 @@ class Session:
                 return
             asked = time.monotonic()
             try:
-                # The server counts as idle once its response is in the buffers of a slow line.
+                # On a slow network, the server is already idle while its response is still arriving.
                 is_working = self.backend.silence_s() < _STALL_S / 2 or await self._is_working()
             except asyncpg.TooManyConnectionsError:
-                continue  # a response, at least
+                continue  # the server is at least alive
             except asyncpg.PostgresError:  # such as a password that has changed, or a pooler's limit on clients
                 is_working = None
             except Exception:
                 if not self.is_open or self.backend.silence_s() > time.monotonic() - asked:
                     return
-                is_working = True  # the response may have left no room on the line for a second connection
+                is_working = True  # bytes still arrive, and may have left no bandwidth for the second connection
             # While nobody can tell, the operation may be waiting for a lock.
             limit_s = idle_timeout_s if is_working is False else max(idle_timeout_s, self._lock_timeout_s + 2)
             if is_working:
@@ -237,6 +246,7 @@ class Session:
     def _translated(self, error: Exception) -> sqlite3.Error:
         """Return the matching error of sqlite3, whose classes the callers catch for a file too."""
         text = f"{self.url}: {getattr(error, 'message', None) or error}"
+        # Classes of SQLSTATE: 08 connection, 22 data, 23 constraint, 25 transaction state, 54 limit, 57P shutdown.
         state = getattr(error, "sqlstate", None) or "08"
         if isinstance(error, asyncpg.LockNotAvailableError):
             return sqlite3.OperationalError(f"database is locked: {text}")
@@ -248,7 +258,7 @@ class Session:
             text += f"; its sequence is behind, as after logical replication: {self._sequence_remedy}"
         if state.startswith("23"):
             return sqlite3.IntegrityError(text)
-        # Also a server that has become a standby, and tables that were dropped: a new connection may mend both.
+        # Reconnecting may also fix a server that has become a standby (25), and dropped tables (42P01).
         if state.startswith(("08", "25", "57P", "42P01")) or not self.is_open:
             self.abort()
             return Unavailable(text)
@@ -262,7 +272,7 @@ class Session:
         if is_read_only and not self.read_only:  # a connection that never writes would stay on it for ever
             self.abort()
             raise Unavailable(f"{self.url}: the server has become read-only")
-        if (took := time.monotonic() - asked) < 0.1:
+        if (took := time.monotonic() - asked) < 0.1:  # a slow round trip would give an imprecise offset
             self.clock_offset = now.timestamp() - asked - took / 2
         self._last_contact = now
         return now
