@@ -6,7 +6,17 @@ Both give the same module object, ``peercore.services.<name>``.
 Two services have no module of their own in v1.2, but are a part of ``peer_service``. On request, the overlay replaces
 their names inside that module. ``replay_protection`` likewise replaces one method inside ``crypto``.
 
-The overlay loads no native code until a service is imported. docs/internals/decisions/0003-overlay.md says why.
+An import of ``services.rate_limiter`` is redirected in these steps:
+
+1. `install` looks the service up in ``catalog.py``, and puts the finder first on ``sys.meta_path``.
+2. ``finder.py`` responds to the import with peercore's module.
+3. If the module is only patched, it is loaded as usual, and ``grafts.py`` then replaces names in it. Such a patch is
+   a *graft*, and the patched module is its *host*. ``replay.py`` and ``replay_check.py`` implement one graft.
+4. ``children.py`` and ``startup/sitecustomize.py`` repeat the installation in child interpreters.
+
+A *stack* is the user's application with its own copy of v1.2's services. *Native* objects are peercore's replacements.
+
+The overlay loads no C++ code until a service is imported. docs/internals/decisions/0003-overlay.md says why.
 """
 
 from __future__ import annotations
@@ -33,7 +43,7 @@ class OverlayError(RuntimeError):
 
 
 class _Before(NamedTuple):
-    """What one spelling stood for before it was taken; `_ABSENT` where there was nothing."""
+    """What an import name referred to before the overlay replaced it. `_ABSENT` stands for nothing."""
 
     module: Any  # sys.modules entry
     attribute: Any  # attribute of the parent package
@@ -86,6 +96,7 @@ def install(*modules: str, bare: bool = True, force: bool = False, compat: str |
     names = _checked(modules, (*SERVICES, *(name for name, graft in GRAFTS.items() if graft.automatic)))
     check_compat(compat)
     with _lock:
+        # First do the checks and imports that can fail, so that an error leaves everything unchanged.
         wanted = _spellings(names, bare)
         grafts = _grafts(names, bare)
         targets = {name: _target(SERVICES[name]) for name in names if name in SERVICES}
@@ -100,6 +111,8 @@ def install(*modules: str, bare: bool = True, force: bool = False, compat: str |
         natives = {spelling: importlib.import_module(targets[_name(spelling)].module) for spelling in imported}
         for host, graft in grafts:
             importlib.import_module(graft.module) if (host, graft) in changed else _target(graft.module)
+
+        # Then record what `uninstall` must restore, and make the changes.
         _release([each for each in _spellings(names, True) if each not in wanted], _grafts(names, True) - grafts)
         for spelling in new:
             submodules = _take_submodules(spelling) if spelling in imported else {}
@@ -161,6 +174,7 @@ def installed() -> dict[str, tuple[str, ...]]:
 
 
 def _checked(modules: tuple[str, ...], default: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the distinct service names, with `default` for "all" or for none. Raises ValueError for unknown ones."""
     unknown = [name for name in modules if name not in (*SERVICES, *GRAFTS, ALL)]
     if unknown:
         known = ", ".join(sorted((*SERVICES, *GRAFTS)))
@@ -183,6 +197,7 @@ def _name(spelling: str) -> str:
 
 
 def _target(module: str) -> Target:
+    """Locate one of peercore's modules without importing it. Raises ModuleNotFoundError."""
     spec = importlib.util.find_spec(module)
     if spec is None:
         raise ModuleNotFoundError(f"No module named {module!r}", name=module)
@@ -198,12 +213,13 @@ def _v12_module(spelling: str) -> ModuleType | None:
 
 
 def _v12_host(spelling: str, graft: Graft) -> ModuleType | None:
-    """Return the imported module that `spelling` stands for, if it is one of v1.2 with v1.2's objects under names."""
+    """Return the v1.2 module that is imported as `spelling`, if the graft is not yet fully applied to it."""
     module = sys.modules.get(spelling)
     return module if module and not all(are_native(module, graft)) and _is_of_v12(spelling, module) else None
 
 
 def _is_of_v12(spelling: str, module: ModuleType) -> bool:
+    """Return whether a module is v1.2's: imported from ``services``, or located next to other v1.2 services."""
     if "." in spelling:
         return True
     file = getattr(module, "__file__", None)
@@ -232,6 +248,7 @@ def _parent_attribute(spelling: str) -> Any:
 
 
 def _swap(spelling: str, native: ModuleType) -> None:
+    """Replace an imported module, both in ``sys.modules`` and as an attribute of its package."""
     old = sys.modules[spelling]
     sys.modules[spelling] = native
     if _parent_attribute(spelling) is old:
@@ -239,7 +256,7 @@ def _swap(spelling: str, native: ModuleType) -> None:
 
 
 def _release(released: list[str], grafts: set[tuple[str, Graft]]) -> None:
-    """Restore what the taken ones among `released` and `grafts` stood for; the last one takes the finder with it."""
+    """Undo the given replacements and grafts. Remove the finder if none are left."""
     taken = [spelling for spelling in released if spelling in _before]
     _finder.targets = {spelling: target for spelling, target in _finder.targets.items() if spelling not in taken}
     for spelling in taken:
@@ -272,6 +289,7 @@ def _restore(spelling: str, before: _Before) -> None:
 
 
 def _resolves(spelling: str, target: Target) -> bool:
+    """Return whether importing `spelling` now would give peercore's module."""
     present = sys.modules.get(spelling)
     if present is not None:
         return present is sys.modules.get(target.module)
@@ -279,6 +297,7 @@ def _resolves(spelling: str, target: Target) -> bool:
 
 
 def _is_grafted(spelling: str, graft: Graft) -> bool:
+    """Return whether the graft is applied to the module `spelling`, or will be when that is imported."""
     if (spelling, graft) not in _finder.grafts.wanted:
         return False
     module = sys.modules.get(spelling)

@@ -1,4 +1,8 @@
-"""What there is to replace: the services that exist here, the modules of a v1.2 stack, and how to tell its folder."""
+"""Lists the services that the overlay can replace, and recognizes a directory of v1.2 services.
+
+A bare name such as ``registry`` may just as well belong to an unrelated library, which must not be replaced. A module
+counts as v1.2's only if other v1.2 modules are in the same directory.
+"""
 
 from __future__ import annotations
 
@@ -31,16 +35,16 @@ SERVICES: dict[str, str] = {
 """Service name -> the module that replaces it. A new service joins the overlay by its line here."""
 
 SUBMODULES = {"dht": ("discovery", "kbucket", "node", "router", "routing")}
-"""Of the services that are packages."""
+"""The submodules of the services that are packages."""
 
 
 class Graft(NamedTuple):
-    """A service that is no module of its own in v1.2: names inside another module, which stays v1.2's."""
+    """A service that replaces some names inside a v1.2 module, and leaves the rest of that module alone."""
 
-    module: str  # full name of the module in peercore that has them
+    module: str  # the full name of the peercore module with the replacements
     host: str  # v1.2 module that they are replaced in
     names: tuple[str, ...]
-    owners: tuple[str, ...] = ()  # classes of the host whose methods they are; none for names of the module itself
+    owners: tuple[str, ...] = ()  # the host's classes whose methods `names` are; empty for module-level names
     # The graft changes only the speed, also of existing objects. So it is part of `ALL`, and may be applied late. Its
     # module has a function `replacement(owner)`, which returns the method for a class, or None to leave it alone.
     automatic: bool = False
@@ -61,7 +65,7 @@ GRAFTS: dict[str, Graft] = {
         automatic=True,
     ),
 }
-"""Service name -> what replaces it where. It changes a module of the stack's own, so most are only on request."""
+"""The grafts by service name. They modify the application's own modules, so most are applied only on request."""
 
 ALL = "all"
 """Stands for every service in `SERVICES`, and for the automatic grafts."""
@@ -89,7 +93,7 @@ V12_MODULES = frozenset(
         "websocket_transport",
     }
 )
-"""Module names of a v1.2 services folder; two of them side by side are what makes a folder one."""
+"""The names of v1.2's modules. A directory with at least two of them counts as a services directory."""
 
 _DHT_MODULES = frozenset({"dht", "dht_node", "kademlia_dht"})
 _INSTALLATION_FOLDERS = ("site-packages", "dist-packages")

@@ -1,4 +1,4 @@
-"""How the overlay reaches the Python processes that a program starts: two variables and a start-up folder.
+"""Passes the overlay on to the Python processes that a program starts, through environment variables.
 
 `export` writes the choice of services to the environment and puts the start-up folder at the head of PYTHONPATH; a
 child interpreter then finds our ``sitecustomize`` there, which calls `install_from_environment`. Forked children need
@@ -23,14 +23,17 @@ BARE = "PEERCORE_BARE"
 _NO = ("0", "false", "no", "off")
 
 COMPAT = "PEERCORE_COMPAT"
-"""``v1.2`` gives all objects of the services v1.2's side of each changed default; unset or empty for the native one."""
+"""``v1.2`` selects v1.2's defaults for all services. Unset or empty selects peercore's."""
 
 STARTUP_FOLDER = os.path.join(os.path.dirname(os.path.abspath(__file__)), "startup")
 """Folder that holds our sitecustomize.py and nothing else."""
 
 
 def choice(environ: MutableMapping[str, str] = os.environ) -> tuple[tuple[str, ...], bool] | None:
-    """Return the services the environment asks for (empty: all of them) and whether bare names count; None for none."""
+    """Return the services that the environment selects, and whether to replace their bare names too.
+
+    An empty tuple means all services. The result is None if the environment selects none.
+    """
     names = [name.strip() for name in unquoted(environ.get(MODULES, "")).split(",") if name.strip()]
     if not names:
         return None

@@ -1,4 +1,9 @@
-"""The meta-path finder for the replaced names, and the loader that hands out the one module object."""
+"""The import hook that redirects the names of v1.2's services to peercore's modules.
+
+A module that ran once for each of its names would have duplicate classes and singletons. `OverlayFinder` therefore
+returns an alias spec, whose `OverlayLoader` imports peercore's module under its real name and returns that same object.
+The finder also has the hosts of grafts patched, and supplies an empty ``services`` package if the program has none.
+"""
 
 from __future__ import annotations
 
@@ -71,6 +76,7 @@ class OverlayFinder:
         return self._search(name, None, None)
 
     def _search(self, name: str, path: Sequence[str] | None, target: Any) -> ModuleSpec | None:
+        """Return the first spec that another finder on ``sys.meta_path`` has for `name`."""
         for finder in sys.meta_path:
             find_spec = getattr(finder, "find_spec", None)
             if finder is self or find_spec is None:
@@ -118,7 +124,7 @@ class OverlayLoader:
         module.__spec__ = _own_specs[self._target.module]
 
     def is_package(self, fullname: str) -> bool:
-        """As the replacing module."""
+        """Return whether peercore's module is a package."""
         return self._target.spec.submodule_search_locations is not None
 
     def get_code(self, fullname: str) -> CodeType | None:

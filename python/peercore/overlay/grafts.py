@@ -84,6 +84,7 @@ def are_native(module: ModuleType, graft: Graft) -> list[bool]:
 
 
 def _is_native(value: Any, attribute: str, graft: Graft) -> bool:
+    """Return whether `value` is peercore's replacement. An automatic graft's closures are known by their globals."""
     native = vars(sys.modules[graft.module]) if graft.module in sys.modules else {}
     return getattr(value, "__globals__", None) is native if graft.automatic else value is native.get(attribute)
 

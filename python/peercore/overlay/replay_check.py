@@ -1,4 +1,9 @@
-"""Checks that a class of ``crypto`` remembers nonces as v1.2's does, before ``replay_protection`` changes it."""
+"""Checks that a class of ``crypto`` remembers nonces as v1.2's does, before ``replay_protection`` changes it.
+
+Users may have edited their copy, and replacing an edited clean-up method could weaken their replay protection.
+`replay.py` therefore calls `check_class`, which inspects the names that the method's code uses, and then runs copies of
+the methods against a table of expected results.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +21,12 @@ METHODS = {
     "CryptoManager": ("check_and_record_nonce",),
 }
 _WINDOWS = {"ReplayProtector": "max_age_seconds", "CryptoManager": "REPLAY_WINDOW_SECONDS"}
+# The names that an unmodified clean-up method may use.
 _SCAN_NAMES = {
     *(TIMES, "_seen_nonces", "time", "list", "tuple", "set", "len", "logger", "debug", "info"),
     *("items", "keys", "get", "copy", "append", "add", "discard", "remove", "pop", "difference_update"),
 }
-_WINDOW_S = 1000  # not a default, so that a window from another source shows
+_WINDOW_S = 1000  # unlike any default, to expose a method that takes its window from elsewhere
 
 
 class _Silent:
@@ -77,6 +83,7 @@ def _trial_object(owner: type, now: float) -> Any:
 
 
 def _try_methods(owner: type) -> None:
+    """Run each method on a known set of nonces. Raise ValueError if its result or effect differs from v1.2's."""
     now = float(int(time.time()))
     trial = _trial_object(owner, now)
     recent = now - 5
@@ -101,7 +108,8 @@ def _try_methods(owner: type) -> None:
     ]
     for name, arguments, result, after in calls:
         if name in (CLEANUP, *METHODS[owner.__name__]):
-            trial._seen_nonces, trial._nonce_timestamps = set(before), dict(before)
+            trial._seen_nonces = set(before)
+            trial._nonce_timestamps = dict(before)
             if getattr(trial, name)(*arguments) != result:
                 raise ValueError(f"{name}{arguments} does not return {result}")
             if (trial._seen_nonces, trial._nonce_timestamps) != (set(after), after):

@@ -1,7 +1,8 @@
-"""Start-up module of the interpreters below ``python -m peercore run``: installs the overlay, then steps aside.
+"""Installs the overlay at the start of each interpreter that runs under ``python -m peercore run``.
 
-PYTHONPATH reaches every Python below, also another version or an environment without peercore: those start as if this
-file were not there. It hides the sitecustomize of the environment, so it runs that one first.
+`children.py` puts this directory on PYTHONPATH, from where Python imports ``sitecustomize`` automatically. That shadows
+the environment's own ``sitecustomize``, so this file runs that one first. Other Python versions and environments
+without peercore inherit PYTHONPATH too, and must start as if this file did not exist.
 """
 
 import importlib
