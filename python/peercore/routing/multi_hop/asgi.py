@@ -1,7 +1,8 @@
-"""A multi-hop router's receiving side over HTTP.
+"""The ASGI application through which a router receives `POST /message`.
 
-v1.2 peers look at the status only: 200 for a message that was taken. Native ones read `results`, the outcome of each
-message, and `together`, this node's maximum batch size.
+A body is one routed message (with the key `forward`), a batch (`bundle`), a route advertisement, or a message for the
+application. v1.2 peers read only the response's status, where 200 means accepted. Native peers also read `results`, the
+outcome of each message, and `together`, this node's maximum batch size.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class HopApplication(MessageApplication):
         self._on_message = on_message
 
     async def take(self, data: Any) -> tuple[int, Any] | None:
-        """See MessageApplication."""
+        """Return the status and JSON of the response to a posted body, or None to leave the request to `app`."""
         message = data if isinstance(data, dict) else {}
         bundle = message.get("bundle")
         if isinstance(bundle, list) and len(bundle) <= MAX_BATCH_SIZE and not message.get("forward"):

@@ -1,4 +1,8 @@
-"""The router's messages in a PersistentOfflineQueue: on disk before they are acknowledged."""
+"""Mirrors the router's in-memory queue in a PersistentOfflineQueue, so that accepted messages survive a crash.
+
+This implements the `queue` option. `store` writes a message before it is acknowledged or sent. `flush` later marks the
+messages that have left the in-memory queue (`forwarding.gone()`), and `load` restores the unmarked ones at the start.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ class Backlog:
         self._dispatcher = dispatcher
         self._finished: dict[str, str] = {}  # the final statuses that the queue does not have yet, by message id
         self._flushing: asyncio.Task[None] | None = None
-        self._failing = False
+        self._failing = False  # whether the last flush failed, so that the warning is logged once
         self._loading = False
 
     async def store(self, message_id: str) -> bool:
@@ -74,6 +78,7 @@ class Backlog:
         return outcome
 
     async def _enqueue(self, message_id: str) -> bool:
+        """Write a message to the queue. Return False if the queue shows that it was already forwarded."""
         stored = json.loads(self._forwarding.stored_message(message_id))
         try:
             await self._queue.enqueue(

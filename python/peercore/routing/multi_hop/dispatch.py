@@ -1,4 +1,8 @@
-"""Runs a task for each next hop that has messages waiting, and one timer for all."""
+"""Schedules a router's sending: one task for each next hop with due messages, so that a slow hop delays no other.
+
+`wake` claims the due lanes with `forwarding.serve()`, and starts a task for each. A task that fails must release its
+lane, or nothing would be sent to that hop again. A single timer fires at the core's next deadline.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,8 @@ class HopDispatcher:
         self._pid = os.getpid()
         self._timer: asyncio.TimerHandle | None = None
         self._tasks = TaskGroup()
-        self._paused: dict[str, bool] = {}  # by next hop: whether `wake` has claimed its lane meanwhile
+        # The hops whose task was cancelled, each with whether `wake` has claimed its lane since.
+        self._paused: dict[str, bool] = {}
 
     @property
     def running(self) -> bool:
@@ -46,7 +51,8 @@ class HopDispatcher:
         self._cancel_timer()
         self._serve = serve
         self._after_tick = after_tick
-        self._loop, self._pid = asyncio.get_running_loop(), os.getpid()
+        self._loop = asyncio.get_running_loop()
+        self._pid = os.getpid()
         for hop in list(self._paused):  # their timers may be on a loop that no longer runs
             self._resume(hop)
         self.wake()
@@ -94,6 +100,7 @@ class HopDispatcher:
         return task is not None and task in self._tasks and not task.done()
 
     async def _run_lane(self, serve: Serve, hop: str) -> None:
+        """Send a lane's messages. After an error or a cancellation, release the lane and wake up a second later."""
         try:
             await serve(hop)
         except GeneratorExit:  # a task whose loop has closed: the next `start` has given the lane to another

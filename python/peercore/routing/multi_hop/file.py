@@ -1,7 +1,8 @@
-"""The queue's JSON file, in v1.2's layout: validated on reading, and replaced atomically off the event loop.
+"""Saves the router's queue to the JSON file `storage_path`, in v1.2's format, and restores it after a restart.
 
-Beside it lie `<name>.bak`, the version before, which is read when the file itself is damaged, and a lock file. A
-damaged file is kept as `<name>.corrupt-<time>`.
+The file may be large, so it is parsed and serialized in short time slices, and replaced atomically on a thread. The
+previous version is kept as `<name>.bak`, and is read if the file is damaged. A damaged file is kept as
+`<name>.corrupt-<time>`. A lock file keeps writers apart.
 """
 
 from __future__ import annotations
@@ -45,11 +46,12 @@ class HopFile:
         self.path = Path(user_path("storage_path", path))
         self._backup = self.path.with_name(f"{self.path.name}.bak")
         self._forwarding = forwarding
-        self._damage: str | None = None
+        self._damage: str | None = None  # what was wrong with the file, until the next save sets it aside
         self._saved_version: int | None = None
         self._errno: int | None = 0  # the last save's error, or 0 if that save worked
         # The fast path is off until the file is loaded, so that new messages wait for the stored ones.
-        self._had_fast_path, forwarding.direct = forwarding.direct, False
+        self._had_fast_path = forwarding.direct
+        forwarding.direct = False
         self._load_lock = threading.Lock()  # metrics read from other threads
         self._load_steps = self._restore_all(max_retries)
         self.loaded = False
@@ -67,9 +69,10 @@ class HopFile:
         if not self.loaded:
             end = time.thread_time() + seconds
             with self._load_lock:
-                if any(time.thread_time() > end for _ in self._load_steps):
+                if any(time.thread_time() > end for _ in self._load_steps):  # each step restores one message
                     return False
-            self.loaded, self._forwarding.direct = True, self._had_fast_path
+            self.loaded = True
+            self._forwarding.direct = self._had_fast_path
         return True
 
     def _restore_all(self, max_retries: int) -> Iterator[None]:
@@ -164,7 +167,7 @@ class HopFile:
                 os.chmod(self.path, _PRIVATE)
 
     def _keep_backup(self) -> None:
-        """Give the present version a second name: it stays whole whatever happens to the next one."""
+        """Hard-link the current file as the backup, which stays intact whatever happens to the next version."""
         link = f"{self._backup}.new"
         with contextlib.suppress(OSError):  # the file does not exist yet, or the file system has no hard links
             with contextlib.suppress(FileNotFoundError):

@@ -1,6 +1,8 @@
-"""Advertisements of routes between neighbours: messages of v1.2's shape, ignored by peers that do not know them.
+"""Implements `learn_routes`: neighbours advertise their routes to each other, so that none need be configured.
 
-Which routes are accepted and advertised is decided in `cpp/src/routing/route_learning.cpp`.
+This module schedules, signs and sends the advertisements, and rejects replayed ones. They are shaped like v1.2
+messages, and peers that do not know them ignore them. `cpp/src/routing/route_learning.cpp` decides which routes are
+accepted and advertised.
 """
 
 from __future__ import annotations

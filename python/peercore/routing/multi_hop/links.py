@@ -1,7 +1,8 @@
-"""Sends messages to the next hop over a `peercore.Node`'s encrypted links, or to their destination over onion relays.
+"""Sends the router's messages over a `peercore.Node` instead of HTTP, when the `transport` option is set.
 
-A message of type `multi_hop` is a request: its payload is a list of the forwarded messages, JSON texts as bytes, and
-the response a list of what became of each, as `results` has it over HTTP. `multi_hop_private` is the same over relays.
+`HopLinks` uses the node's encrypted link to the next hop. `PrivateHops` uses onion relays to the destination. Both have
+the interface of `HopTransport`, and also register the handler that receives. A batch is one request, whose payload is a
+list of JSON messages as bytes. The reply lists their outcomes, like `results` over HTTP.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class HopLinks:
         return MAX_BATCH_SIZE if self._node.speaks_links(hop) else self._http.max_batch_size(hop)
 
     async def send(self, hop: str, messages: Sequence[bytes]) -> list[str]:
-        """Do what `HopTransport.send` does."""
+        """Send a batch of JSON messages, and return the hop's response to each."""
         if not self._node.speaks_links(hop):
             return await self._http.send(hop, messages)
         outcomes = await _request(self._node.request, hop, TYPE, messages, self._routerless)
@@ -74,7 +75,7 @@ class PrivateHops:
         return MAX_BATCH_SIZE
 
     async def send(self, hop: str, messages: Sequence[bytes]) -> list[str]:
-        """Do what `HopTransport.send` does."""
+        """Send a batch of JSON messages to their destination, `hop`, and return its response to each."""
         return await _request(self._onion.request, hop, PRIVATE_TYPE, messages, self._routerless)
 
     async def close(self) -> None:
@@ -91,7 +92,10 @@ async def _request(
     messages: Sequence[bytes],
     routerless: set[str],
 ) -> list[str]:
-    """Send messages and read the result of each. `routerless`: nodes that have no router, each logged once."""
+    """Send a batch, and return the response to each message.
+
+    `routerless` holds the nodes that have responded but run no router, so that each is logged only once.
+    """
     from peercore.node.errors import MessageTooLarge, NodeError, RequestFailed
 
     try:

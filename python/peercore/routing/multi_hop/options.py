@@ -1,4 +1,8 @@
-"""The options of a MultiHopRouter."""
+"""Validates the options of `MultiHopRouter`, whose docstring describes each of them.
+
+Several defaults depend on `compat` or on other options. The router calls `HopOptions.resolved` once to fill them in,
+and its parts share the result. A new option belongs in both `HopKeywords` and `HopOptions`.
+"""
 
 from __future__ import annotations
 
@@ -154,7 +158,7 @@ class HopOptions:
             "keep_forwarded": self.keep_forwarded,
             "has_copies": self.queue is not None,
             "sign_confirmations": self.signer is not None,
-            # A signature is good until the message's own deadline, which a replay keeps.
+            # A signed message can be replayed until it expires, so its id must be remembered for longer.
             "remember": max(_SIGNED_REMEMBERED_S if self.verifier is not None else _REMEMBERED_S, default_ttl),
             "v1_2": self.v1_2,
         }

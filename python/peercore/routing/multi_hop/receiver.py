@@ -1,4 +1,8 @@
-"""Receives the batches of messages that a transport brings."""
+"""Processes the batches of messages that arrive by HTTP (`asgi.py`) or over a node (`links.py`).
+
+The C++ fast path first queues the messages that only pass through. The rest go to the router's Python code. The sender
+waits for the outcomes, so handlers run as tasks, and are awaited only briefly.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,10 @@ _HANDLER_GRACE_S = 1.0
 
 @dataclass(frozen=True)
 class HopReceiver:
-    """One transport's way into a router. It belongs to that transport, and keeps the router alive."""
+    """The router's callbacks that one transport needs.
+
+    The transport holds this object, which keeps the router alive.
+    """
 
     entity_id: str
     dispatcher: HopDispatcher

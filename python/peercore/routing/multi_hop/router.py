@@ -165,7 +165,7 @@ class MultiHopRouter(_core.HopRouter):
         self._start_stop_lock: tuple[asyncio.AbstractEventLoop, asyncio.Lock] | None = None
         self._shutdown_task: asyncio.Task[None] | None = None
         self._stopped = False
-        self._handling = 0
+        self._handling = 0  # the number of handlers that are running
         if storage_path:  # few routers have a file, and pathlib is slow to import
             from peercore.routing.multi_hop.file import HopFile
 
@@ -333,6 +333,7 @@ class MultiHopRouter(_core.HopRouter):
     ) -> tuple[str | None, str | None]:
         if self._file is not None:
             await self._file.load()
+        # V1.2 treats a ttl of 0 as not given.
         given = ttl if ttl is not None and (ttl or not self._options.v1_2) else self.default_ttl
         seconds = max(min(math.ceil(given), _MAX_TTL_S), 0)
         if isinstance(destination, str) and self._prepare_route(destination):
@@ -440,6 +441,7 @@ class MultiHopRouter(_core.HopRouter):
         )
 
     def _relay_natively(self, messages: list[Any], over_link: bool) -> list[str]:
+        """Queue what the fast path can relay. Return the outcomes, with "" for each message that is left to Python."""
         if self._forwarding.direct and not self._stopped and not _METHODS.overridden(self, "get_route"):
             return self._forwarding.pass_on(messages, over_link)
         return [""] * len(messages)
@@ -455,6 +457,7 @@ class MultiHopRouter(_core.HopRouter):
         self._wake()
 
     async def _process_incoming(self, sender: Any, data: Any, over_link: bool) -> str:
+        """Verify one message, and handle, queue or drop it. Return its outcome, or "" if it is not for a router."""
         forwarding = self._forwarding
         if isinstance(data, dict) and not data.get("forward"):
             return "" if self._learner is None else await self._learner.receive(sender, data)

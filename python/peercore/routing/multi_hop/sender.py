@@ -1,4 +1,9 @@
-"""Hands queued messages to their next hops, and records the responses."""
+"""Hands queued messages to their next hops, and records the responses.
+
+The dispatcher's task for a hop normally runs `send_batches`. If the application has overridden v1.2's `_send_to_peer`
+or `_forward_message`, it runs `send_singly`, so that the override sees every message. Either way, messages are claimed
+with `forwarding.take` or `take_one`, and `forwarding.settle` then decides from the response whether to retry.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +58,7 @@ class HopSender:
         forwarding = self._forwarding
         while (message_id := forwarding.first_waiting(hop)) is not None:
             accepted = await forward(message_id)
+            # If `forward` bypassed `send_one`, the message still waits, and its result must be recorded here.
             if forwarding.first_waiting(hop) == message_id and forwarding.take_one(message_id) is not None:
                 self._record_responses(hop, [message_id], ["accepted" if accepted else "unreachable"])
 

@@ -1,10 +1,11 @@
-"""Signatures of a message's original sender, which every node on the path can verify.
+"""Signs and verifies messages, so that a node on the path cannot forge or change them.
 
-Signed is the JSON text `[id, sender, destination, deadline, digest]`: `expires_at` as it travels, and the SHA-256 of
-the payload's JSON with sorted keys and no spaces. v1.2 nodes do not pass signatures on.
+The original sender signs the JSON array `[id, sender, destination, deadline, digest]`. The deadline is the `expires_at`
+string as it is sent, and the digest is the SHA-256 of the payload's JSON with sorted keys and no spaces. Every node on
+the path can verify that, but v1.2 nodes do not pass signatures on.
 
-An advertisement of routes is signed by the neighbour that sends it: its own JSON with sorted keys and no spaces, in
-which `to`, the node that it is for, stands in the place of `signature`.
+A neighbour signs a route advertisement's whole JSON, in the same canonical form. The key `to`, with the recipient's id,
+takes the place of `signature`, so that the advertisement cannot be replayed to another node.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class Signatures:
     def sign(self, forwarding: _core.HopForwarding, message_id: str) -> None:
         """Sign a message that was submitted just now."""
         if self._signer is not None and (stored := forwarding.stored_message(message_id)):
-            message = json.loads(stored)  # as others read it: keys that were numbers are sorted as texts
+            message = json.loads(stored)  # sign what receivers will parse, where numeric keys sort as strings
             sender = message["original_sender"]
             destination = message["final_destination"]
             text = signed_text(message_id, sender, destination, message["expires_at"], message["payload"])
@@ -70,7 +71,7 @@ class Signatures:
 
 
 def signed_text(message_id: str, sender: str, destination: str, expires_at: str, payload: Any) -> bytes:
-    """Return what a signature is over."""
+    """Return the bytes that a message's signature covers."""
     canonical = json.dumps(payload, sort_keys=True, separators=(",", ":"))
     digest = hashlib.sha256(canonical.encode()).hexdigest()
     return json.dumps([message_id, sender, destination, expires_at, digest]).encode()

@@ -1,4 +1,9 @@
-"""Puts this node's own messages into the queue, and reports how they end."""
+"""Puts this node's own messages into the queue, and reports how they end.
+
+The router calls `submit` for messages that the C++ fast path does not handle. A message that cannot be signed or stored
+is withdrawn again. The core only collects results, so `report_outcomes` fetches them after each send, receive and
+timer.
+"""
 
 from __future__ import annotations
 

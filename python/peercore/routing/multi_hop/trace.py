@@ -1,4 +1,7 @@
-"""Records what happened to recent messages at this node, for debugging routes."""
+"""Records what happened to recent messages at this node, for debugging routes.
+
+This implements the `trace` and `last_result` options. `MultiHopRouter.trace` returns the events.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from peercore.routing.multi_hop.options import HopOptions
 
 logger = get_logger("services.multi_hop_router")
 
-_MAX_EVENTS = 100
+_MAX_EVENTS = 100  # for each message
 
 
 class HopTrace:

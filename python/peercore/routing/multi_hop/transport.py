@@ -1,7 +1,7 @@
-"""Sends messages to the next hop by HTTP: `POST /message` over kept connections.
+"""Finds a next hop's URL, and sends messages to it by `POST /message` over pooled connections.
 
-One message goes as v1.2 sends it. A native node's response says how many it accepts at once; from then on its
-messages are batched, as `{"bundle": [message, …]}`.
+A hop may run v1.2, so messages are first sent one at a time in v1.2's format. A native node's response says how many it
+accepts at once (`together`). From then on its messages are batched, as `{"bundle": [message, …]}`.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Endpoints:
         return url if isinstance(url, str) and url else None
 
     def on_unreachable(self, peer_id: str) -> None:
-        """The peer may have moved: try it in turn at the registry's endpoint and at its configured address."""
+        """Alternate between the registry's endpoint and the configured address, since the peer may have moved."""
         if self.fixed is not None or self._has_resolver:
             return
         address = _registered(peer_id, create=False)

@@ -1,4 +1,8 @@
-"""The multi-hop router's public types, and conversions of routes and stored messages."""
+"""The multi-hop router's public types, and conversions to and from the core's form of a message.
+
+`MessageStatus`, `RoutingEntry` and `QueuedMessage` match v1.2's classes. The real state is in the C++ core, so the
+router returns copies. `file.py` and `backlog.py` use `restore` to load stored messages.
+"""
 
 from __future__ import annotations
 
@@ -88,7 +92,8 @@ class DeliveryConfirmation:
         if self.delivered is None:
             self.delivered = delivered
             self.reason = reason
-            waiting, self._waiting = self._waiting, []
+            waiting = self._waiting
+            self._waiting = []
             for future in waiting:
                 with contextlib.suppress(RuntimeError):  # the waiter's loop has closed
                     future.get_loop().call_soon_threadsafe(_resolve, future, delivered)
@@ -134,7 +139,7 @@ def time_of(microseconds: int) -> datetime:
 
 
 def message_of(fields: tuple[Any, ...]) -> QueuedMessage:
-    """Return a queued message as v1.2 shows it: a copy."""
+    """Convert one tuple from `HopForwarding.messages` to v1.2's `QueuedMessage`."""
     (message_id, sender, destination, payload, path, hop_count, max_hops, ttl, *times, status, tries, max_tries) = (
         fields
     )
@@ -167,6 +172,7 @@ def restore(forwarding: _core.HopForwarding, stored: Any, max_retries: int) -> b
 
 
 def _restore(forwarding: _core.HopForwarding, stored: Any, max_retries: int) -> bool:
+    """Rebuild a stored message's wire form, and pass it to the core. Missing optional fields get defaults."""
     forward = {
         "original_sender": stored["original_sender"],
         "final_destination": stored["final_destination"],
