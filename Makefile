@@ -110,7 +110,7 @@ test:  ## the quick tests of every component, which need no server and no root
 	$(call step,All quick tests have passed. Other targets run what they leave out)
 	@$(HELP) | grep -E '^(test-(integration|releases|lowest|outside|long)|sanitize) '
 
-test-changed: test-package deps  ## the tests of what differs from origin/main, and of its users
+test-changed: test-package $(STAMPS)/extra-examples,typecheck deps  ## the tests of what differs from origin/main, and of its users
 	@$(VENV_PYTHON) .ci/changed_tests.py $(BASE) -- $(WORKERS) $(PYTEST_ARGS)
 
 test-changed-cpp: cpp-tests
@@ -134,7 +134,7 @@ test-integration-cpp: cpp-tests
 	$(call step,C++ simulations and fuzz regressions)
 	.ci/ctest build/unit -R $(INTEGRATION_CTESTS)
 
-test-integration-python: test-package $(STAMPS)/extra-examples deps build/mcp-proxy/bin/mcp-proxy
+test-integration-python: test-package $(STAMPS)/extra-examples,typecheck deps build/mcp-proxy/bin/mcp-proxy
 	$(call step,Python integration tests)
 	$(VENV_PYTHON) -m pytest $(WORKERS) -p tests.plugins.slowest_files \
 	  -m "(integration or slow) and $(ON_EVERY_CHANGE)" $(PYTEST_ARGS)
@@ -326,8 +326,8 @@ deps-check: deps  ## those of bench, lint, sanitize and fuzz as well
 
 # What the stages of CI share. pip mostly waits or uses one core, so it works beside the compiler.
 prepare-ci: deps-check
-	@$(MAKE) -j 3 $(STAMPS)/extra-test,examples,lint,docs,dist package unit-tests build/mcp-proxy/bin/mcp-proxy
-	@touch $(addprefix $(STAMPS)/extra-,test examples lint docs dist demo,mcp)
+	@$(MAKE) -j 3 $(STAMPS)/extra-test,examples,typecheck,lint,docs,dist package unit-tests build/mcp-proxy/bin/mcp-proxy
+	@touch $(addprefix $(STAMPS)/extra-,test examples,typecheck lint docs dist demo,mcp)
 
 $(STAMPS)/tools: FORCE
 	@$(PYTHON) -c 'import sys; print(sys.base_prefix, sys.version, sys.argv[1:])' $(BUILD_TOOLS) | { $(keep); }

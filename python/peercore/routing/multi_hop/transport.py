@@ -19,6 +19,7 @@ from peercore.routing.stack import find_peer_service, find_registry
 
 if TYPE_CHECKING:
     from peercore.pool.manager import PooledConnectionManager
+    from peercore.pool.options import PeerKeywords
 
 logger = get_logger("services.multi_hop_router")
 
@@ -27,7 +28,7 @@ MAX_BATCH_SIZE = 64
 MAX_BATCH_BYTES = 2**20
 """Maximum size of a request with several messages."""
 
-_SETTINGS = {
+_SETTINGS: PeerKeywords = {
     "max_connections": 100,  # a hop has one request at a time, but all of them may have the same URL
     "max_retries": 1,  # the core retries and backs off, so the pool's retries and breaker are off
     "failure_threshold": 10**9,
