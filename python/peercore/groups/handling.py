@@ -98,7 +98,7 @@ class Handling:
         return replica.offer_response(newest, busy=author in self.tasks, is_wanted=is_wanted)
 
     def _is_ready_for(self, author: str) -> bool:
-        return author not in self.tasks and self._intake.is_accepting and self._intake.gate.takes_more
+        return author not in self.tasks and self._intake.is_accepting and self._intake.gate.accepts_work
 
     async def _poll(self, author: str) -> None:
         """Wait briefly for the author's task, so that the response can already acknowledge its messages."""
@@ -132,7 +132,7 @@ class Handling:
             await intake.has_handler.wait()
         await self._catch_up()  # the author may have been removed while this node was not running
         for message in messages:
-            if not (intake.is_accepting and intake.gate.takes_more and replica.may_speak(author, message.batch)):
+            if not (intake.is_accepting and intake.gate.accepts_work and replica.may_speak(author, message.batch)):
                 break
             if not await intake.call_handler(group, author, message.data):
                 break

@@ -627,7 +627,7 @@ class Mesh(Participant):
 
         def call_soon(member: Member) -> None:
             # While the address book starts, it loads the members that it has saved. Those are not changes.
-            if self._address_book.running and self._gate.takes_more:
+            if self._address_book.running and self._gate.accepts_work:
                 self._callbacks.keep(self._guard.spawn(call(copy.copy(member))))
 
         check_handler(callback)

@@ -99,7 +99,7 @@ class Gate:
         # Plain attributes, since every call and every message reads one.
         self.is_starting = stage in (Stage.STARTING, Stage.PREPARING)
         self.is_closed = stage is Stage.CLOSED
-        self.takes_more = stage not in (Stage.FINISHING, Stage.CLOSED)
+        self.accepts_work = stage not in (Stage.FINISHING, Stage.CLOSED)
         self.is_stopping = stage in (Stage.DRAINING, Stage.FINISHING, Stage.CLOSED)
         self.accepts_callbacks = stage is not Stage.CLOSED
         """Whether other members' callbacks and topic messages are accepted. `finish` ends that."""

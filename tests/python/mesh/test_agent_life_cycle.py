@@ -58,7 +58,7 @@ async def test_code_that_awaits_the_stop_is_not_waited_for(kind, tmp_path):
 async def test_code_that_only_begins_the_stop_finishes_and_can_send_to_its_own_member(kind):
     async def code():
         stops.append(asyncio.create_task(mesh.stop()))
-        await poll_until(lambda: not mesh._gate.takes_more)
+        await poll_until(lambda: not mesh._gate.accepts_work)
         await mesh.send(mesh.name, "note")
         return "done"
 

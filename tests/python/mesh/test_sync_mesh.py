@@ -505,7 +505,7 @@ def test_a_plain_handler_may_stop_the_mesh_and_use_it_during_the_stop(tmp_path):
     def handle(message):
         if message.type == "quit":
             mesh.stop()
-            wait_until(lambda: not mesh.run(lambda inner: inner._gate.takes_more))
+            wait_until(lambda: not mesh.run(lambda inner: inner._gate.accepts_work))
             mesh.start()
             mesh.register_agent("late", print)
         seen.append(mesh.space("log").append(message.type).kind)

@@ -188,7 +188,7 @@ class Dispatcher:
         """Return whether a handler may start for a message of this sender."""
         if not self._is_open or self._members.own.is_removed:
             return False
-        return self._gate.takes_more or (self._is_lost_at_stop(sender_id) and not self._gate.is_closed)
+        return self._gate.accepts_work or (self._is_lost_at_stop(sender_id) and not self._gate.is_closed)
 
     def turn(self, sender_id: str) -> asyncio.Lock:
         """Return the lock that lets a sender's messages run one at a time. Await `until_ready` after acquiring it."""
@@ -220,7 +220,7 @@ class Dispatcher:
             result = await self._result_of(delivery, delivery.attempt)
         while isinstance(result, _Retry):
             await self._wait_for_retry(delivery, result.delay)
-            if self._is_lost_at_stop(delivery.sender_id) and not self._gate.takes_more:
+            if self._is_lost_at_stop(delivery.sender_id) and not self._gate.accepts_work:
                 return await self._give_up(delivery, result.error)
             # The handler may have modified the payload.
             delivery.message = replace(delivery.message, payload=cbor.decode(delivery.letter.payload))
@@ -287,7 +287,7 @@ class Dispatcher:
     async def _wait_for_retry(self, delivery: Delivery, delay: float) -> None:
         retry_at = clock.monotonic() + delay
         await asyncio.sleep(0)  # even `retry_delay=0` must let other code run
-        while self._gate.takes_more and self._is_wanted(delivery) and (left := retry_at - clock.monotonic()) > 0:
+        while self._gate.accepts_work and self._is_wanted(delivery) and (left := retry_at - clock.monotonic()) > 0:
             await is_set_within(self._closed, min(left, _CHECK_INTERVAL_S))
             self._warn_if_postponed(delivery)
 

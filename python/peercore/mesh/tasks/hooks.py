@@ -100,7 +100,7 @@ class Hooks:
 
     def _must_wait_for_restart(self) -> bool:
         """Return whether to leave hooks to the next run, late in a shutdown. An ephemeral member has no next run."""
-        return not self._gate.takes_more and self._has_folder
+        return not self._gate.accepts_work and self._has_folder
 
     async def _run(self, job: JobState, may_have_begun: bool) -> None:
         """Call a job's hook until it is no longer due, and then settle the job."""

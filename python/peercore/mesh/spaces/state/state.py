@@ -275,7 +275,7 @@ class State:
         Rejected changes are pulled after the next start, and reach the handlers then. During the grace period, merging
         continues until the handlers first fall behind, and after that only for a `sync`.
         """
-        if (gate := self._frame.gate).takes_more or not self._subscriptions:
+        if (gate := self._frame.gate).accepts_work or not self._subscriptions:
             return False
         self._was_behind_at_stop |= self.count_unhandled() > 0
         return gate.is_closed or (self._was_behind_at_stop and not is_for_sync)
