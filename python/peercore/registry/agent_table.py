@@ -1,4 +1,17 @@
-"""The agents of a `ServiceRegistry`, merged with the file that other processes write too."""
+"""Loads and saves the agents of a `ServiceRegistry` without losing what other processes have written.
+
+Several processes write the same ``registry.json``, and v1.2 processes do not use the shared log. A save therefore
+merges the file into memory first, and starts again if another process replaces the file meanwhile. `BackgroundSaves`
+decides when to save.
+
+The base class in `shared_agents` holds the agents and follows the log. The attributes of it that matter here are:
+
+- `follows` says whether the table is synchronized with other processes. It is the registry's `auto_save`.
+- `heard` has the log's latest heartbeat for each agent, and `backlog` has log records that are not applied yet.
+- `_base` has the agents as last saved. It is the common ancestor in a three-way merge.
+- `_announced` has the changes that are in the log but not in the file yet.
+- `_known` identifies the last version of the file whose content is known, perhaps only through the log.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +42,7 @@ _MAX_ATTEMPTS = 3  # times that a read or a save starts again because another pr
 
 
 class AgentTable(SharedAgents):
-    """Adds the file to the agents that workers share.
+    """The agents that the workers share, with persistence in ``registry.json``.
 
     A save says in the log whether the new file holds anything that the log does not, so other workers seldom read it.
     Writers without the log are known only by their versions of the file, which are merged. A save always merges the
@@ -54,7 +67,7 @@ class AgentTable(SharedAgents):
         self._listed: set[str] = set()
         self._damage: str | None = None
         self.on_unsaved: Callable[[int], object] = lambda position: None
-        """Told the log's position when a call finds unsaved records there. Their writer may have ended."""
+        """Called with a log position when unsaved records are found up to there. Their writer may have exited."""
 
     @property
     def path(self) -> Path:
@@ -66,6 +79,7 @@ class AgentTable(SharedAgents):
         self._file.after_fork()
 
     def catch_up(self) -> bool:
+        """Apply the log's new records, and merge the file if a check is due and the file has changed."""
         if not super().catch_up():
             return False
         if self.follows and self.file_is_due:
@@ -80,7 +94,7 @@ class AgentTable(SharedAgents):
         return True
 
     def report_unsaved(self) -> None:
-        """Call `on_unsaved` if there is a reason."""
+        """Call `on_unsaved` if the log has records that no worker has saved."""
         if self.follows and (position := self.last_unsaved()):
             self.on_unsaved(position)
 
@@ -102,12 +116,14 @@ class AgentTable(SharedAgents):
         return self._file.is_locked()
 
     def load(self) -> None:
-        """Have what the file and the log hold, and nothing else. What cannot be read is logged and left out."""
+        """Replace the agents with those in the file and the log. Unreadable entries are logged and skipped."""
         with self.lock:
             self._renew_log()
             log = self._log
             last_saved = self.last_saved()
-        journal = Journal(self.path)  # both first: a save moves their changes to the file
+        # The journal and the log position are read before the file, because a concurrent save moves their changes into
+        # the file.
+        journal = Journal(self.path)
         try:
             found = self._file.read()
         except OSError as error:
@@ -119,7 +135,7 @@ class AgentTable(SharedAgents):
             self.seek(last_saved if self._log is log else self.last_saved())
             self.read_log()
             self.services.update(found.services)
-            self._know(found)
+            self._set_base(found)
             # The file can be newer than what a killed worker has left.
             for entity_id in self.heard.keys() & found.services.keys():
                 self._put(found.services[entity_id])
@@ -140,7 +156,8 @@ class AgentTable(SharedAgents):
                 finally:
                     self._writing = False
         except Exception as error:  # not only OSError: callers can give agents values that JSON does not have
-            was_full, self.disk_full = self.disk_full, isinstance(error, OSError) and error.errno in DISK_FULL
+            was_full = self.disk_full
+            self.disk_full = isinstance(error, OSError) and error.errno in DISK_FULL
             self.save_error = f"{type(error).__name__}: {error}"
             if not (was_full and self.disk_full):  # it is tried again every second
                 logger.error("Saving %d agents to %s failed: %s", len(self), self.path, self.save_error)
@@ -150,6 +167,7 @@ class AgentTable(SharedAgents):
             self.disk_full = False
 
     def _save(self) -> None:
+        """Merge the file, replace it, and record the save in the log. The caller holds the file's lock."""
         journal = Journal(self.path)
         with self.lock:
             self._renew_log()
@@ -169,8 +187,11 @@ class AgentTable(SharedAgents):
                 logged = self._base | {each: record for each, (_, record) in self._announced.items()}
             content = FileContent(services, logged)
             records = content.records
-            unreadable = [entry for entry in self._unreadable if not _is_of(entry, records)]
-            left_out = [*self._left_out, *({"services": [each]} for each in self._unreadable if _is_of(each, records))]
+            unreadable = [entry for entry in self._unreadable if not _has_id_in(entry, records)]
+            left_out = [
+                *self._left_out,
+                *({"services": [each]} for each in self._unreadable if _has_id_in(each, records)),
+            ]
             written = self._file.replace(content.as_json(unreadable, self.now()), self._seen, self._damage, left_out)
             if written is not None:
                 break
@@ -179,10 +200,12 @@ class AgentTable(SharedAgents):
                 f"{self.path} was replaced by another process during each of {_MAX_ATTEMPTS} attempts to save"
             )
         content.mark_written()
-        versions = [self._seen, written] if self.follows and self._is_all_in(logged, content, services) else None
+        versions = (
+            [self._seen, written] if self.follows and self._is_covered_by_log(logged, content, services) else None
+        )
         with self.lock:
             self._confirm(position)
-            self._know(Document(entries=records, unreadable=unreadable, stamp=written))
+            self._set_base(Document(entries=records, unreadable=unreadable, stamp=written))
             for entity_id, until in removed.items():
                 if self._removed.get(entity_id) == until:
                     del self._removed[entity_id]
@@ -191,10 +214,10 @@ class AgentTable(SharedAgents):
         if content.refused:
             raise ValueError(f"all changes were saved but those of {'; '.join(content.refused)}")
 
-    def _is_all_in(
+    def _is_covered_by_log(
         self, logged: Mapping[str, Record | None], content: FileContent, agents: Mapping[str, ServiceInfo]
     ) -> bool:
-        """Whether `content` holds nothing but what the other workers know from the last version and the log."""
+        """Return whether other workers can derive `content` from the previous file and the log, and skip reading it."""
         for entity_id, written in content.heartbeats.items():
             heard = self.heard.get(entity_id)
             if heard is None or (agents[entity_id].last_heartbeat is not heard and written > heard.isoformat()):
@@ -203,7 +226,7 @@ class AgentTable(SharedAgents):
         return kept and sum(map(bool, logged.values())) == len(content.records)
 
     def _merge(self, seen: Stamp | None) -> bool:
-        """Take in the file, unless another version has been taken in since `seen`, or written; whether it did."""
+        """Merge the file into memory. Return False instead if another version was merged or written since `seen`."""
         theirs = self._file.read()
         with self.lock:
             if self.follows:
@@ -215,15 +238,15 @@ class AgentTable(SharedAgents):
                 del self.services[entity_id]
             for entity_id, info in changes.adopted.items():
                 self._put(info)
-                # Else the next save would put the outdated record into the base.
+                # Otherwise the next save would put the outdated record into the base.
                 if unsaved := self._addresses.get(entity_id) or self._announced.get(entity_id):
                     self._announced[entity_id] = unsaved[0], entry_of(info)
             for entity_id, heard in changes.heard.items():
                 self.services[entity_id].last_heartbeat = heard
-            if theirs.merged is None:  # the next look decides about those that are missing
+            if theirs.merged is None:  # its writer may still be saving, so the next read decides on missing agents
                 self._base = {**self._base, **theirs.entries}
             else:
-                self._know(theirs)
+                self._set_base(theirs)
             if theirs.merged:
                 self._removed = {
                     each: until
@@ -247,11 +270,14 @@ class AgentTable(SharedAgents):
             else:
                 self._apply(change)
 
-    def _know(self, found: Document) -> None:
+    def _set_base(self, found: Document) -> None:
+        """Record `found` as the current version of the file, which is the base of the next merge."""
         self._base = found.entries
         self._saved_heartbeats = {}
         self._seen = self._known = found.stamp
-        self._unreadable, self._left_out, self._damage = found.unreadable, found.left_out, found.damage
+        self._unreadable = found.unreadable
+        self._left_out = found.left_out
+        self._damage = found.damage
         self._listed = found.listed
 
     def _is_news(self, change: Change) -> bool:
@@ -259,6 +285,6 @@ class AgentTable(SharedAgents):
         return (change.entity_id in self._listed and change.kind != HEARTBEAT) or super()._is_news(change)
 
 
-def _is_of(entry: Any, agents: Mapping[str, Record]) -> bool:
-    """Whether a damaged entry is that of an agent which is here, sound, by now."""
+def _has_id_in(entry: Any, agents: Mapping[str, Record]) -> bool:
+    """Return whether an unreadable entry has the id of one of the valid `agents`."""
     return isinstance(entry, dict) and isinstance(entry.get("entity_id"), str) and entry["entity_id"] in agents

@@ -1,4 +1,14 @@
-"""When the agents are saved, and by which thread: by the caller, or, off an event loop, by one in the background."""
+"""Decides when a `ServiceRegistry` is saved, and on which thread.
+
+A save rewrites the whole file. That is too slow for an event loop, and too expensive for every heartbeat. There are
+therefore three ways to save:
+
+- A caller that is not on an event loop saves on its own thread, with `save_now`.
+- A caller on an event loop uses `submit` or `run`. A background thread makes one save for all queued requests.
+- A timer thread saves heartbeats, retries on a full disk, and saves changes that a dead worker left in the shared log.
+
+Hooks at the end of the module also save before a fork and at exit.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +36,13 @@ logger = get_logger("services.registry")
 
 HEARTBEAT_SAVE_INTERVAL_S = 1.0
 """Heartbeats cause at most one save in this time."""
-_SAVE_TIMES = 20  # nor more than one in this many times a save's CPU time, for large registries
-_GRACE_INTERVALS = 2  # of the time above, which a worker that still runs gets to save its own records
-_MAX_SMALL_AGENTS = 1000  # a save of more costs too much to make one for each change
-_PAUSE_S = 1.0
-_FULL_PAUSE_AGENTS = 10_000  # fewer get a shorter pause, because an exit by a signal leaves its changes unsaved
+# In large registries, the interval grows to this multiple of the CPU time of a save.
+_SAVE_TIMES = 20
+_GRACE_INTERVALS = 2  # how many save intervals another worker gets to save its own log records
+_MAX_SMALL_AGENTS = 1000  # larger registries pause between saves, since one for each change costs too much
+_PAUSE_S = 1.0  # the longest pause between two saves
+# Smaller registries pause for proportionally less, because a process that a signal kills leaves its changes unsaved.
+_FULL_PAUSE_AGENTS = 10_000
 _EXIT_POLL_S = 0.05
 
 
@@ -51,14 +63,14 @@ class _Request(NamedTuple):
 
 
 class BackgroundSaves:
-    """Saves a table, and reads it again: one at a time, and one save for all changes that wait for it.
+    """Runs the saves and reloads of one table, one at a time.
 
-    The background thread lives only while there is something to do, and the interpreter does not end before that is
-    done. Thread-safe. A signal handler may call anything here: where it has interrupted a call on the same table it
-    waits for nothing, and the thread does the work after that call.
+    The background thread exists only while it has work, and the interpreter waits for it before exiting. The class is
+    thread-safe. If a signal handler interrupts a call on the same table, its own calls do not wait, and the background
+    thread does their work afterwards.
 
-    retries: whether a save that found the disk full is repeated until there is room.
-    pauses: whether a large registry pauses between saves that nobody waits for.
+    With `retries`, a save that found the disk full is repeated until it succeeds. With `pauses`, a large registry
+    pauses between saves that nobody waits for.
     """
 
     def __init__(self, table: AgentTable, *, retries: bool, pauses: bool) -> None:
@@ -67,11 +79,13 @@ class BackgroundSaves:
         self._pauses = pauses
         self._renew()
         _live[id(self)] = self
-        watch = weakref.WeakMethod(self._watch)  # a circle would keep the table in the log until the next collection
+        # A reference cycle would keep the table attached to the log until the next garbage collection.
+        watch = weakref.WeakMethod(self._watch)
         table.on_unsaved = lambda position: None if (method := watch()) is None else method(position)
         reset_after_fork(self, BackgroundSaves._after_fork)
 
     def _renew(self) -> None:
+        """Initialize the state that belongs to threads, which a forked child must not inherit."""
         self._save_lock = MarkedLock()
         self._waiting: list[_Request] = []
         self._thread: threading.Thread | None = None
@@ -79,8 +93,9 @@ class BackgroundSaves:
         self._save_cpu_s = 0.0
         self._pause_ends = 0.0
         self._pause_gate: threading.Lock | None = None  # released to end the pause early
-        self._timer: object | None = None  # stands for the timer's thread
-        self._watched, self._watch_ends = 0, 0.0  # a position in the log, and when it must have been saved
+        self._timer: object | None = None  # a token that identifies the current timer thread
+        self._watched = 0  # a log position that its writer is expected to save, or 0
+        self._watch_ends = 0.0  # when this process stops waiting for that, and saves it
 
     @property
     def path(self) -> Path:
@@ -108,7 +123,7 @@ class BackgroundSaves:
                 self._start_timer()
 
     def _start_timer(self) -> bool:
-        """Have what waits saved after the interval; whether it will be. Needs the table's lock."""
+        """Start the timer thread if necessary, and return whether it runs. The caller holds the table's lock."""
         if self._timer is None:
             self._timer = object()
             try:
@@ -135,6 +150,7 @@ class BackgroundSaves:
                     self._timer = None
 
     def _is_overdue(self) -> bool:
+        """Return whether the watched log records are still unsaved after their grace period, which ends the watch."""
         if not self._watched or time.monotonic() < self._watch_ends:
             return False
         position, self._watched = self._watched, 0
@@ -155,9 +171,9 @@ class BackgroundSaves:
     # -- in the background thread
 
     def submit(self, task: Task, finish: Callable[[bool], None] = lambda saved: None) -> None:
-        """Have `task` done soon, and `finish` called, in that thread, with whether the file has everything.
+        """Queue `task` for the background thread, which then calls `finish` with whether all changes are saved.
 
-        A save in progress does not count: it may not have the last change.
+        A save in progress does not satisfy the request, because it may lack the latest change.
         """
         with self._table.lock:  # also while the thread is started, so that no signal handler waits for it meanwhile
             self._waiting.append(_Request(task, finish))
@@ -177,7 +193,7 @@ class BackgroundSaves:
         self._work()
 
     async def run(self, task: Task) -> bool:
-        """Have `task` done and wait for it; whether the file has everything. When cancelled it is done all the same."""
+        """Queue `task`, wait for it, and return whether all changes are saved. Cancelling does not stop the task."""
         loop = asyncio.get_running_loop()
         done: asyncio.Future[bool] = loop.create_future()
 
@@ -206,6 +222,7 @@ class BackgroundSaves:
             pass
 
     def _work(self, may_pause: bool = False) -> None:
+        """Perform the queued requests in batches, until the queue is empty."""
         while True:
             if may_pause and len(self._table) > _MAX_SMALL_AGENTS:
                 self._pause()
@@ -223,10 +240,11 @@ class BackgroundSaves:
                 each.finish(saved)
 
     def _perform(self, tasks: set[Task]) -> bool:
-        """Do what is among `tasks`; whether the file has everything then, whatever others begin afterwards."""
+        """Perform `tasks`, and return whether all changes were saved at the moment when they finished."""
         with self._save_lock:
             if tasks & {Task.SAVE, Task.SAVE_SOON}:
-                self.heartbeats_unsaved, began = False, time.thread_time()
+                self.heartbeats_unsaved = False
+                began = time.thread_time()
                 self._table.save()
                 self._save_cpu_s = time.thread_time() - began
                 self._pause_ends = time.monotonic() + _PAUSE_S * min(1.0, len(self._table) / _FULL_PAUSE_AGENTS)
@@ -240,7 +258,7 @@ class BackgroundSaves:
     # -- in the caller's thread
 
     def save_now(self) -> bool:
-        """Save in this thread; whether it worked. Where that would deadlock, save in the background."""
+        """Save on this thread, and return whether it succeeded. If that would deadlock, save in the background."""
         if not self._inside():
             return self._perform({Task.SAVE})
         self.submit(Task.SAVE)
@@ -252,7 +270,10 @@ class BackgroundSaves:
         self._perform({Task.RELOAD})
 
     def before_fork(self) -> None:
-        """Save the changes that ended children have left. A server's master makes no call, but it replaces them."""
+        """Save the changes that exited children left in the log.
+
+        The master process of a pre-forking server never calls the registry, but it does fork to replace its workers.
+        """
         if on_event_loop() or self._inside() or not self._table.log_has_unsaved_changes():
             return
         if not self._table.is_being_saved():  # a fork must not wait for another writer
@@ -268,7 +289,7 @@ class BackgroundSaves:
         gate.acquire()
 
     def flush(self) -> bool:
-        """Wait for the background, then save heartbeats and what failed; whether the file has everything."""
+        """Wait for background work, save what is still unsaved, and return whether the file is up to date."""
         self.wait()
         if not self._inside():
             with self._save_lock:  # the timer may be saving
@@ -282,6 +303,7 @@ class BackgroundSaves:
         self._table.close()
 
     def _inside(self) -> bool:
+        """Return whether this thread holds one of the locks, as in a signal handler. Waiting would then deadlock."""
         return self._save_lock.mine() or self._table.lock.mine()
 
     def _after_fork(self) -> None:
@@ -300,11 +322,11 @@ def on_event_loop() -> bool:
 
 
 _live: weakref.WeakValueDictionary[int, BackgroundSaves] = weakref.WeakValueDictionary()
-"""By `id`. A WeakSet cannot be iterated while another thread adds to it."""
+"""All instances by `id`. A WeakSet cannot be iterated while another thread adds to it."""
 
 
 def others_on(path: Path) -> list[BackgroundSaves]:
-    """Return what saves this file in this process: to be waited for before the file is read."""
+    """Return this process's instances that save to `path`. Wait for them before reading the file."""
     return [saves for saves in _all() if saves.path == path]
 
 

@@ -26,11 +26,11 @@ from peercore.registry import json_text
 FILE_VARIABLE = "PEERCORE_BOOTSTRAP_FILE"
 PEERS_VARIABLE = "PEERCORE_BOOTSTRAP_PEERS"
 STACK_LISTS = ("bootstrap_servers", "local_bootstrap")
-"""Of `bootstrap_nodes.json`."""
+"""The keys under which v1.2's ``bootstrap_nodes.json`` lists its seeds."""
 
 MAX_FILE_BYTES = 2**20
 MAX_PEERS = 10_000
-"""Of one source. A hand-written list is far shorter; gossip finds the rest."""
+"""The limit for the file, and for the environment variable. Hand-written lists are far shorter."""
 MAX_NODE_ID_CHARS = 256
 MAX_ENDPOINT_CHARS = 2048
 
@@ -108,7 +108,12 @@ def read_peers(path: str | os.PathLike[str]) -> list[BootstrapPeer]:
     document, text = read_document(path)
     if not has_peers(document):
         return []
-    entries, where = (document.get("peers"), "peers") if isinstance(document, dict) else (document, "")
+    if isinstance(document, dict):
+        entries = document.get("peers")
+        where = "peers"
+    else:
+        entries = document
+        where = ""
     if not isinstance(entries, list):
         raise BootstrapError(f"{source}: a list of peers, or an object with a list `peers`, is expected")
     found = []
@@ -151,7 +156,7 @@ def _without_repeated_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _merged(source: str, found: list[tuple[str, Any, Any]]) -> list[BootstrapPeer]:
-    """Check (place, node id, endpoint) of each peer and leave repetitions out. Raises BootstrapError."""
+    """Validate each (location, node id, endpoint), and return the peers without duplicates. Raises BootstrapError."""
     if len(found) > MAX_PEERS:
         raise BootstrapError(f"{source}: {len(found)} peers, more than {MAX_PEERS}")
     peers: dict[str, BootstrapPeer] = {}

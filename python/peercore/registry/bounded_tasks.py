@@ -1,4 +1,8 @@
-"""Coroutines that a registry begins and does not wait for: bounded in number and in time."""
+"""Runs background coroutines with limits on their number and duration.
+
+`DistributedRegistry` starts gossip callbacks and signature checks without awaiting them. Without limits, a stuck
+callback or a flood of messages would pile up tasks.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +20,10 @@ _GRACE_S = 1.0
 
 
 class BoundedTaskSet:
-    """Runs coroutines as tasks of the running loop, or, where no loop runs, before `run` returns.
+    """Runs coroutines as tasks of the running event loop. Without a loop, `run` blocks until the coroutine ends.
 
-    max_size: limit on the sum of their sizes. A larger one may still run alone.
+    The caller gives each task a size, such as its number of entries. `max_size` limits the sum of the sizes, but a
+    single larger task may run alone.
     """
 
     def __init__(self, max_size: int) -> None:
@@ -35,7 +40,7 @@ class BoundedTaskSet:
         return not self._total or self._total + size <= self._max_size
 
     def run(self, work: Coroutine[Any, Any, None], size: int = 1) -> None:
-        """Start it. The caller has checked `has_room`."""
+        """Start `work`. The caller has checked `has_room`."""
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
@@ -57,7 +62,7 @@ class BoundedTaskSet:
         current = asyncio.current_task()
         self._ending.add(current)
         try:
-            await asyncio.sleep(0)  # each has begun then: Python complains of coroutines that never ran
+            await asyncio.sleep(0)  # lets every task start, since Python warns about coroutines that never ran
             while (tasks := self._tasks_of(loop)) and (left := deadline - loop.time()) > 0:
                 await asyncio.wait(tasks, timeout=left)
             for task in tasks:

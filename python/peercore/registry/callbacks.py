@@ -1,4 +1,8 @@
-"""Hands gossip to the callbacks of a registry, plain and async ones."""
+"""Passes outgoing gossip to the application's callbacks, which may be synchronous or async.
+
+`DistributedRegistry` leaves the transport to these callbacks. One that fails or hangs must not stop the gossip, so
+errors are logged, and async calls are limited in number and duration.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ GossipCallback = Callable[[str, dict[str, Any]], Any]
 """Takes the destination's node id and a message. What it returns may be awaitable."""
 
 MAX_CALLS = 1000
-"""Async calls in progress: as many messages as a million entries take. A later round makes up for dropped ones."""
+"""The limit on concurrent async calls, enough for a million entries. A later round makes up for dropped messages."""
 
 
 class GossipCallbacks:
@@ -37,7 +41,7 @@ class GossipCallbacks:
                 result = callback(node_id, message)
             except (KeyboardInterrupt, SystemExit, GeneratorExit):
                 raise
-            except BaseException as error:  # neither a panic in Rust nor what a cancelled future says is an Exception
+            except BaseException as error:  # Rust panics and CancelledError do not derive from Exception
                 logger.error("Gossip callback failed: %s", error, exc_info=True)
                 continue
             if not inspect.isawaitable(result):

@@ -1,4 +1,8 @@
-"""One change of a `ServiceRegistry`, as its workers tell each other of it."""
+"""The record that describes one change to a `ServiceRegistry`.
+
+Workers must see each other's changes before the file is saved. `shared_agents` encodes each change as JSON for the
+shared log, and the other workers parse it.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +17,16 @@ HEARTBEAT = "heartbeat"
 ADDRESS = "address"
 REMOVED = "removed"
 DAMAGED = (KeyError, TypeError, ValueError, RecursionError)
-"""What `Change.parse` raises."""
+"""The exceptions that `Change.parse` raises for a corrupt record."""
 
 
 class Change(NamedTuple):
-    """What has happened to one agent.
+    """One change to one agent. The meaning of `time` and `value` depends on `kind`.
 
-    time: of the registration or the heartbeat. For an address it is that of the agent's registration, and for a removal
-    that of the last heartbeat which it covers. value: the agent's entry for a registration, or the new address.
+    - REGISTERED: the time of the registration, and the agent's entry.
+    - HEARTBEAT: the time of the heartbeat.
+    - ADDRESS: the time of the registration that the change applies to, and the new Solana address.
+    - REMOVED: the time of the last heartbeat that the removal overrides.
     """
 
     kind: str
@@ -30,7 +36,7 @@ class Change(NamedTuple):
 
     @classmethod
     def parse(cls, fields: list[Any]) -> Change:
-        """Return the change that `encoded` gave these fields for."""
+        """Validate the decoded JSON array of `encoded`, and return it as a change."""
         kind, entity_id, time, value = fields
         if kind == REGISTERED:
             ServiceInfo.from_dict(value)
@@ -45,7 +51,7 @@ class Change(NamedTuple):
         return json.dumps([self.kind, self.entity_id, self.time.isoformat(), self.value]).encode()
 
     def applied_to(self, known: ServiceInfo | None) -> ServiceInfo | None:
-        """Return the agent after this change, or `known` itself if that is newer. For changes of unknown age."""
+        """Return the agent after a change that may be outdated. If it has no effect, return `known` itself."""
         if self.kind == REGISTERED:
             is_news = known is None or self.time > aware(known.registered_at)
             return ServiceInfo.from_dict(self.value) if is_news else known

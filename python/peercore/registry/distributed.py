@@ -1,4 +1,12 @@
-"""The distributed registry of one node."""
+"""`DistributedRegistry`, one node's replica of the cluster's list of agents.
+
+Nodes must find each other's agents without a central server. They exchange digests periodically, and then send the
+entries that differ. `_core.EntryTable` stores and merges the entries, and builds the messages. This module adds v1.2's
+interface, signatures and the background tasks.
+
+Programs written for v1.2 override methods and use private attributes. The registry therefore takes a slower Python path
+when a method is overridden, and exposes the native state under v1.2's private names.
+"""
 
 from __future__ import annotations
 
@@ -448,7 +456,7 @@ class DistributedRegistry(_core.DistributedRegistry):
     # -- v1.2's private methods, which callers use
 
     async def _do_gossip_round(self) -> None:
-        """One round: a digest to up to `max_gossip_peers` known nodes, and to those whose entries expire soon."""
+        """Send a digest to up to `max_gossip_peers` known nodes, and to those whose entries expire soon."""
         self._gossip_round += 1
         self._signatures.renew()
         if self._links is not None:
@@ -463,11 +471,12 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._send(messages)
 
     async def _do_anti_entropy(self) -> None:
-        """A full digest to one known node, whatever is known of it."""
+        """Send a full digest to one known node, even if it is believed to be up to date."""
         self._signatures.renew()
         self._send(self._table.anti_entropy(self._clock(), _seed()))
 
     def _request_updates(self, from_node: str, their_digest: Dict[str, int]) -> None:  # noqa: UP006
+        """Send a node the entries that its digest lacks. Despite v1.2's name, this requests nothing."""
         entries = self.get_entries_since(their_digest)
         if entries:
             message = {"type": "gossip_entries", "entries": [entry.to_dict() for entry in entries]}
@@ -569,6 +578,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         return links
 
     def _queries(self) -> _core.EntryTable | ScanningQueries:
+        """Return the native table, or its slower substitute if the application overrides `is_expired`."""
         return self._scanning if EXPIRY.is_overridden(RegistryEntry) else self._table
 
     def _send(self, messages: list[tuple[str, dict[str, Any]]]) -> None:
@@ -594,10 +604,12 @@ class DistributedRegistry(_core.DistributedRegistry):
             self._send(self._table.on_gossip(from_node, message, self._clock()))
 
     def _take_entries(self, from_node: str, wire: list[Any]) -> None:
+        """Merge received entries. If their signatures must be checked, do that in a background task."""
         size = max(1, list.__len__(wire))  # a subclass could report any length
         if not self._gate.enabled:
             self._merge_each(self._table.decode(wire))
-        elif self._checks.has_room(size - self._table.size()):  # or copies of known entries would crowd out the rest
+        # The table's size is extra allowance. Otherwise copies of known entries would crowd out new ones.
+        elif self._checks.has_room(size - self._table.size()):
             self._checks.run(self._verify_and_merge(from_node, self._table.decode(wire)), size)
         else:
             self._table.count_rejected("too_many_entries")
@@ -606,7 +618,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         for entry in entries:
             try:
                 self.merge_entry(entry)
-            except Exception as error:  # of an override
+            except Exception as error:  # raised by an overriding method
                 logger.error("Entry %r not merged: %s", entry.entity_id, error, extra={"entity_id": entry.entity_id})
 
     async def _verify_and_merge(self, from_node: str, entries: list[RegistryEntry]) -> None:
@@ -632,6 +644,6 @@ class DistributedRegistry(_core.DistributedRegistry):
 _METHODS = Originals(
     DistributedRegistry, "merge_entry", "get_entries_since", "get_digest", "_request_updates", "_update_hlc"
 )
-"""Those that this module calls natively, or not at all, unless they are overridden."""
+"""The methods that the native code bypasses, unless the application overrides them."""
 _UPDATE_HLC = DistributedRegistry._update_hlc
 """`register_local` compares with this directly, because asking `_METHODS` would take a tenth of its time."""

@@ -1,4 +1,8 @@
-"""What a registry stores about an agent."""
+"""`RegistryEntry`, the record that a `DistributedRegistry` stores and gossips for each agent.
+
+v1.2's callers expect a dataclass whose fields they can assign, but the registry's table is in C++. The class is
+therefore a dataclass with a native base, and the end of this module replaces its fields with native descriptors.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from peercore.registry.own_expiry import ExpiryMethod
 from peercore.registry.vector_clock import VectorClock
 
 _EXTRAS = ("public_key", "signature_v2")
-"""What signed entries have beside v1.2's fields."""
+"""The attributes that signed entries have in addition to v1.2's fields."""
 
 
 class EntryStatus(Enum):
@@ -156,7 +160,7 @@ class RegistryEntry(_core.RegistryEntry):
         return winner
 
     def __reduce_ex__(self, protocol: Any) -> Any:
-        """As with protocol 2 at least: the older ones know no classes with a base in C."""
+        """Pickle with protocol 2 or later, because the older protocols reject classes with a native base."""
         return super().__reduce_ex__(max(2, protocol))
 
     def __getstate__(self) -> dict[str, Any]:
@@ -172,7 +176,7 @@ class RegistryEntry(_core.RegistryEntry):
 
 EXPIRY: ExpiryMethod = RegistryEntry.__dict__["is_expired"]
 
-# Only now, or the dataclass would have taken them for the fields' defaults.
+# The descriptors are installed after the class is created, or `dataclass` would treat them as default values.
 for _name, _descriptor in _core.ENTRY_FIELDS.items():
     setattr(RegistryEntry, _name, _descriptor)
 del _name, _descriptor

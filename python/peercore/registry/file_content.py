@@ -1,4 +1,9 @@
-"""What a save writes to `registry.json`. It is made in slices, so that no step holds the GIL for long."""
+"""Serializes the agents for a save of ``registry.json``.
+
+Encoding a large registry in one call would hold the GIL and stall the event loop, even from a background thread. The
+agents are therefore encoded in slices, which are joined into the same JSON that v1.2 writes. `AgentTable` creates one
+`FileContent` for each attempt to save.
+"""
 
 from __future__ import annotations
 
@@ -11,20 +16,21 @@ from typing import Any
 from peercore import _core
 from peercore.registry.service_info import Record, ServiceInfo, entry_of
 
-_SLICE = 1000  # agents, which take a millisecond or two
+_SLICE = 1000  # agents per slice, which take a millisecond or two to encode
 
 
 class FileContent:
-    """The entries of the agents, and their text.
+    """The agents as dicts (`records`) and as JSON.
 
-    An agent keeps its record of `before` if at most its heartbeat has changed, since thousands of new records would
-    start a full garbage collection. So does an agent with a value that cannot be written, which `refused` names.
+    `before` has each agent's previous record. That dict is reused if only the heartbeat has changed, since thousands of
+    new dicts would trigger a full garbage collection. An agent that cannot be serialized also keeps its previous
+    record, and is listed in `refused`.
     """
 
     def __init__(self, agents: Mapping[str, ServiceInfo], before: Mapping[str, Record | None]) -> None:
         self.records: dict[str, Record] = {}
         self.heartbeats: dict[str, str] = {}
-        """Those that the text has and `records` lack until `mark_written`."""
+        """The new heartbeats by agent id. The JSON has them already, and `mark_written` adds them to `records`."""
         self.refused: list[str] = []
         self._texts: list[bytes] = []
         items = iter(agents.items())
@@ -37,7 +43,8 @@ class FileContent:
             entry = record = before.get(entity_id)
             try:
                 if (current := entry_of(info)) != record:
-                    entry, heard = current, current["last_heartbeat"]
+                    entry = current
+                    heard = current["last_heartbeat"]
                     if record and {**record, "last_heartbeat": heard} == current:
                         self.heartbeats[entity_id] = heard
                     else:

@@ -1,4 +1,8 @@
-"""`registry.journal`, in which workers of release 0.6.0 keep the changes that wait for a save. It is only read."""
+"""Reads ``registry.journal``, in which workers of release 0.6.0 keep their unsaved changes.
+
+Later releases use `shared_log` instead. So that an upgrade loses no changes, `AgentTable` applies any journal that it
+finds, and deletes it after a save. Each line is a JSON array of the version, the writer's id and a `Change`.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +19,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _VERSION = 1
-# Cannot occur inside a line, whose texts escape their quotes. A full disk cuts a line off, and the next one follows
-# right behind what was written of it.
+# A full disk can truncate a line, and the next record then follows without a newline. This pattern finds its start. It
+# cannot match inside a record, because JSON strings escape their quotes.
 _LINE_START = re.compile(rb'(?=\[\d+, "[0-9a-f]{12}", )')
 
 

@@ -1,4 +1,7 @@
-"""JSON files that people edit: where a syntax error is, and the line on which an entry starts."""
+"""Locates errors in hand-edited JSON files, so that messages can name the line.
+
+The `json` module keeps no positions for parsed values. `registry_file` and `bootstrap` use this module to find them.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ def syntax_error(error: Exception) -> str:
 
 
 def entry_lines(text: str, key: str, entries: list[Any]) -> list[int]:
-    """Return the line of each of `entries`, which are the list under `key` in `text`, or all of it for ""."""
+    """Return the line number of each of `entries`, the list under `key`. An empty key means the top-level list."""
     start = re.search(rf'"{key}"\s*:\s*\[' if key else r"\[", text)
     position = start.end() if start else 0
     counted = 0

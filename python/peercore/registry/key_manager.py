@@ -1,4 +1,8 @@
-"""Private keys by entity, and what is taken for one."""
+"""Holds the private keys that sign registry entries.
+
+Applications have their Ed25519 keys as bytes, as base64 or as objects of various libraries. `signing_identity` converts
+them all to an `Identity`. `KeyManager` is v1.2's in-memory key store.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Gossip over the encrypted links of a `peercore.Node`: its peers are the nodes of the cluster."""
+"""Sends the gossip of a `DistributedRegistry` over the encrypted connections (*links*) of a `peercore.Node`.
+
+A node starts out knowing only its bootstrap peers, which may go offline. This module then *introduces* other peers to
+it, with addresses from the registry's entries. An introduced peer that has lost both its link and its entry has
+*departed*, and is removed again. `moves` makes the changes to the node's peer table.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +25,10 @@ if TYPE_CHECKING:
 logger = get_logger("services.distributed_registry")
 
 TYPE = "gossip"
-"""Of the messages; the payload is what a registry's callbacks are given."""
+"""The node's message type for gossip. The payload is the dict that the gossip callbacks receive."""
 
 _MAX_WAITING = 16
-"""Messages that wait for a node, beyond one copy of the registry. A later round makes up for dropped ones."""
+"""How many messages may wait for one node, beyond a full copy of the registry. Later rounds make up for drops."""
 _ENTRIES_PER_MESSAGE = 1000
 _MAX_DEPARTED = 16
 """Removed peers that are still probed, one each round, so that a partitioned cluster joins again."""
@@ -33,10 +38,10 @@ _GetAllEntries = Callable[[], list[RegistryEntry]]
 
 
 class LinkGossip:
-    """Sends a registry's messages, and keeps the node's peers in step with its entries.
+    """Sends a registry's messages, and keeps the node's peers in sync with the registry's entries.
 
-    bootstrap: node ids and `BootstrapPeer`s; the node learns where the latter are, unless it knows it. Raises
-    ValueError for an endpoint that a node cannot reach.
+    `bootstrap` has node ids and `BootstrapPeer` objects. The latter are added to the node, unless it has an address for
+    them already. An endpoint that a node cannot use raises ValueError.
     """
 
     def __init__(self, table: _core.EntryTable, node_id: str, node: Node, bootstrap: Iterable[Any]) -> None:
@@ -66,6 +71,7 @@ class LinkGossip:
         self._remove_departed()
 
     def _follow(self, peer: str, address: str) -> None:
+        """Give the node a peer's address from the registry, and record whether that introduced the peer."""
         if moves.follow(self._node, peer, address) or self._departed.get(peer) == address:
             self._departed.pop(peer, None)
             if address.startswith(moves.LINK_SCHEMES):
@@ -101,9 +107,9 @@ class LinkGossip:
         return addresses
 
     def _lacks_links(self) -> bool:
-        """Whether a peer, such as the seed, may be gone.
+        """Return whether the node has no links, or a peer without a link.
 
-        Until then the node gets no further peers: its broadcasts go to all of them.
+        Peers are introduced only then, because each new peer also receives all of the node's broadcasts.
         """
         links = self._node.links
         return not links or any(peer not in links for peer in self._node.peers)
@@ -113,6 +119,7 @@ class LinkGossip:
         self._sending.cancel()
 
     async def send(self, node_id: str, message: dict[str, Any]) -> None:
+        """Send one gossip message, or drop it if too many are waiting for that node."""
         if self._waiting[node_id] >= _MAX_WAITING + self._table.size() // _ENTRIES_PER_MESSAGE:
             return
         task = asyncio.current_task()

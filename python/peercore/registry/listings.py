@@ -1,4 +1,8 @@
-"""The key `listings` of `registry.json`, which a marketplace writes. v1.2 loads each listing as an agent."""
+"""Converts marketplace listings to agent entries.
+
+A marketplace may write a ``listings`` key into ``registry.json``. v1.2 loads each listing as an agent, so
+`registry_file` does the same.
+"""
 
 from __future__ import annotations
 

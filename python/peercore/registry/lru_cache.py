@@ -1,4 +1,4 @@
-"""A dict that forgets what was not used for longest."""
+"""A least-recently-used cache with v1.2's interface. `ownership` uses it to bound the keys that it remembers."""
 
 from __future__ import annotations
 

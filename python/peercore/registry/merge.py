@@ -1,4 +1,8 @@
-"""What a version of `registry.json` that another process wrote changes among the agents in memory."""
+"""The three-way merge between the agents in memory and a ``registry.json`` that another process wrote.
+
+Overwriting the file would lose the other process's changes, and reloading it would lose ours. `merge` compares both
+sides with the previous version of the file, and `AgentTable` applies the result.
+"""
 
 from __future__ import annotations
 
@@ -14,20 +18,21 @@ from peercore.registry.service_info import Record, ServiceInfo, agent_of, aware,
 _FIELDS = operator.attrgetter("entity_name", "endpoint", "capabilities", "registered_at", "solana_address")
 _BUT_ADDRESS = operator.attrgetter("entity_name", "endpoint", "capabilities", "registered_at")
 _ALIVE = timedelta(seconds=60)
+"""A heartbeat this much newer than the saved one means that the other process saw a live agent as stale."""
 
 
 @dataclass
 class Changes:
-    """What the file of another process changes here: agents to take over by id, agents to drop, agents to keep."""
+    """The result of a merge. `adopted` has the agents to take from the file, and `dropped` the ids to remove."""
 
     adopted: dict[str, ServiceInfo] = field(default_factory=dict)
     heard: dict[str, datetime] = field(default_factory=dict)
     """Agents that stay as they are here, with a later heartbeat."""
     dropped: list[str] = field(default_factory=list)
     kept: list[str] = field(default_factory=list)
-    """Not in the file, though they were: its writer may never have known them."""
+    """Agents that vanished from the file but stay in memory, because its writer may never have known them."""
     overruled: list[str] = field(default_factory=list)
-    """Changed here and there: the change here stays."""
+    """Agents that both sides changed. The local change wins."""
 
 
 def merge(
@@ -38,15 +43,15 @@ def merge(
     announced: Container[str] = (),
     saved_heartbeats: Mapping[str, datetime] = MappingProxyType({}),
 ) -> Changes:
-    """Decide agent by agent, from what stood in the file before (`base`), what is here and what is in the file now.
+    """Compare the agents in memory (`ours`) and in the file (`theirs`) with the previous file (`base`).
 
-    Whatever only one side has changed stands, and so does the later heartbeat. Changed by both: the later registration,
-    else ours. removed: agents removed here, by id, with the time up to which a heartbeat in the file is no sign that
-    the agent has come back since. Agents missing there are dropped only if their writer knew of them (`theirs.merged`)
-    and did not wrongly take them for stale. announced: agents with a change in the log that no save has confirmed; the
-    file may have an earlier change of theirs. saved_heartbeats: those that versions after `base` had.
+    A change that only one side made wins, and so does the later heartbeat. If both sides changed an agent, the later
+    registration wins, and otherwise ours. An agent that is missing from the file is dropped only if the file's writer
+    knew it (`theirs.merged`) and did not mistake it for stale. The function has no side effects, and reads no clock.
 
-    No clock, no file; nothing passed in is changed.
+    - `removed` maps the agents that were removed here to a time. Only a later heartbeat in the file restores one.
+    - `announced` has the agents with an unsaved change in the shared log. The file may have an older state of them.
+    - `saved_heartbeats` has the heartbeats that were saved in versions of the file after `base`.
     """
     changes = Changes()
     for entity_id, info in theirs.services.items():
@@ -71,7 +76,8 @@ def merge(
         elif entity_id in announced:
             if info.registered_at != aware(mine.registered_at):
                 continue
-            if before and _BUT_ADDRESS(info) != _BUT_ADDRESS(mine) == _BUT_ADDRESS(before):  # only that was announced
+            # If we changed only the Solana address, their change to the other fields still applies.
+            if before and _BUT_ADDRESS(info) != _BUT_ADDRESS(mine) == _BUT_ADDRESS(before):
                 changes.adopted[entity_id] = _with_heartbeat(info, mine)
             elif info.last_heartbeat > aware(mine.last_heartbeat):
                 changes.heard[entity_id] = info.last_heartbeat
@@ -84,7 +90,8 @@ def merge(
             continue
         before = agent_of(entry)
         mine = ours[entity_id]
-        # One that the file showed alive was unregistered, not cleaned up: its last heartbeat must not bring it back.
+        # If the file showed the agent as alive, it was unregistered and not removed as stale. Its last heartbeat must
+        # then not bring it back.
         shown = max(before.last_heartbeat, saved_heartbeats.get(entity_id, before.last_heartbeat))
         unchanged = same_but_heartbeat(mine, before) and aware(mine.last_heartbeat) - shown < _ALIVE
         (changes.dropped if theirs.merged and unchanged else changes.kept).append(entity_id)
@@ -97,6 +104,7 @@ def same_but_heartbeat(one: ServiceInfo, other: ServiceInfo | None) -> bool:
 
 
 def _with_heartbeat(info: ServiceInfo, mine: ServiceInfo) -> ServiceInfo:
+    """Return `info` with the later heartbeat of the two agents, without modifying either."""
     if aware(mine.last_heartbeat) > aware(info.last_heartbeat):
         info = copied(info)
         info.last_heartbeat = mine.last_heartbeat

@@ -1,4 +1,9 @@
-"""Keeps a peer service's addresses in step with a registry when agents move."""
+"""Updates a peer's address when a registry reports that the peer has moved.
+
+An agent may restart at another address, but the registry must not simply overwrite an address that the application
+chose. This module therefore remembers which addresses came from a registry. `follow` and `unfollow` work on a `Node`.
+`resend` works on any *peer service*, which is an object that sends messages and has a ``peers`` mapping of addresses.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +39,7 @@ def add_listed(node: Node, peer_id: str, address: str) -> None:
 
 
 def _is_shown_as(address: str | None, shown: str | None) -> bool:
-    """`Node.peers` leaves passwords out."""
+    """Return whether `shown`, a value of `Node.peers`, is `address`. That mapping omits passwords."""
     return address is not None and shown in (address, without_credentials(address))
 
 

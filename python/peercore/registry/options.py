@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from peercore.base.options import check_choice
 from peercore.compat import V1_2, check_compat
 
-_DEFAULTS = {  # ours, v1.2's
+_DEFAULTS = {  # option -> (peercore's default, the default with compat="v1.2")
     "merge_policy": ("join", V1_2),
     "digest_target": ("peer", "self"),
     "restart_safe": (True, False),

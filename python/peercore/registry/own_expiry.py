@@ -1,4 +1,8 @@
-"""Queries for callers who override `is_expired` of entries."""
+"""Supports applications that override `RegistryEntry.is_expired`.
+
+The native table decides expiry without calling Python, so it would ignore an override. `ExpiryMethod` detects
+overrides. While there is one, `DistributedRegistry` sends its queries to `ScanningQueries` instead of the table.
+"""
 
 from __future__ import annotations
 
@@ -48,12 +52,16 @@ class ExpiryMethod:
 
 
 def _note(known: dict[int, weakref.ref[Any]], thing: Any) -> None:
+    """Keep a weak reference to `thing` in `known`, until it is garbage collected."""
     key = id(thing)
     known[key] = weakref.ref(thing, lambda _: known.pop(key, None))
 
 
 class ScanningQueries:
-    """The queries of a native table, done as in v1.2: by calling `is_expired` of every entry."""
+    """The queries of a native table, done as in v1.2: by calling `is_expired` of every entry.
+
+    Cleanup keeps the expired entries of `own_node`, if that is given.
+    """
 
     def __init__(self, table: _core.EntryTable, own_node: str | None, show_tombstones: bool) -> None:
         self._table = table
@@ -81,7 +89,7 @@ class ScanningQueries:
         return {entry.entity_id: entry.version for entry in self._living()}
 
     def since(self, versions: dict[str, int], _now: float) -> list[Any]:
-        """Entries that are missing or older there."""
+        """Return the entries that are missing from `versions`, or are newer than their version there."""
         return [
             entry
             for entry in self._living()
@@ -89,12 +97,12 @@ class ScanningQueries:
         ]
 
     def stats(self, now: float) -> tuple[int, int, int, int]:
-        """The table's numbers, with the expired ones as they see it themselves."""
+        """Return the numbers of all entries, local entries, expired entries and tombstones."""
         total, local, _, tombstones = self._table.stats(now)
         return total, local, self._table.size() - len(self._living()), tombstones
 
     def cleanup(self, _now: float) -> int:
-        """Remove the expired ones; return how many there were. Tombstones wait until the table is asked again."""
+        """Remove the expired entries, and return their number. Only the native cleanup removes old tombstones."""
         living = {entry.entity_id for entry in self._living()}
         gone = [entity_id for entity_id in self._table.ids() if entity_id not in living]
         gone = [each for each in gone if self._own_node is None or self._table.stored(each).node_id != self._own_node]

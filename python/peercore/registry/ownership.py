@@ -1,4 +1,8 @@
-"""Which key owns an agent, where signatures are checked."""
+"""Binds each agent id to one signing key, by trust on first use.
+
+A valid signature alone does not stop a node from overwriting another node's agent with an entry that it signed itself.
+`SignatureGate` therefore also asks `Owners` whether the key is the one that owns the id.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from peercore.registry.lru_cache import LRUCache
 REMEMBERED_S = 86_400.0
 """How long a key owns an agent that has gone silent."""
 MAX_REMEMBERED = 100_000
-"""Agents whose keys are remembered beyond their entries; those heard of last."""
+"""How many agents' keys are remembered after their entries are gone. The least recently used are evicted."""
 
 
 class Owners:
@@ -30,13 +34,16 @@ class Owners:
         self._keys = LRUCache(MAX_REMEMBERED)
 
     def note(self, entry: Any) -> None:
-        """Remember whose an entry is that was taken in."""
+        """Remember the key of an entry that was just stored."""
         key = _key_of(entry)
         if key is not None:
             self._keys.set(entry.entity_id, (key, self._clock()))
 
     def admit(self, entry: Any) -> bool:
-        """Tell whether it is the owner's, or there is none. entry: its signature, if it has one, is valid."""
+        """Return whether the entry comes from the agent's owner, or there is none.
+
+        Its signature is verified already.
+        """
         key = _key_of(entry)
         owner = None
         if self._table.contains(entry.entity_id):
@@ -55,8 +62,8 @@ class Owners:
         return self._table.get(entity_id, self._clock()) is not None
 
     def _changes(self, stored: Any, entry: Any) -> bool:
-        """Whether an agent would be another one after the merge: copies of this node's entries do no harm."""
-        with contextlib.suppress(TypeError, ValueError):  # for the table to refuse
+        """Return whether merging `entry` would alter the agent. Echoes of this node's own entries are harmless."""
+        with contextlib.suppress(TypeError, ValueError):  # the table will reject a malformed entry
             return _content(stored.merge(entry, merge_policy=self._merge_policy)) != _content(stored)
         return False
 

@@ -1,4 +1,9 @@
-"""Messages of gossip as plain values, for the Python code that looks at them."""
+"""Sanitizes gossip messages before `DistributedRegistry` handles them in Python.
+
+`on_gossip` accepts any object and must not raise. A subclass of dict or str could raise, or return one value when it is
+checked and another when it is used. These functions therefore read each value once, through the methods of the built-in
+types.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +13,15 @@ _KEYS = {"type": str, "entries": list, "digest": dict, "stamps": object, "reply"
 
 
 def plain_message(message: Any) -> dict[str, Any] | None:
-    """Return what means something in a message, in a dict with a text as `type`; None where that fails.
+    """Return a dict of the known keys whose values have the right type, or None if the message is unreadable.
 
-    What is read here is what is acted upon: a value that shows itself differently the second time gets nowhere.
+    The result always has a string under ``type``.
     """
     if not _is(message, dict):
         return None
     try:
         found = {key: dict.get(message, key) for key in _KEYS if dict.__contains__(message, key)}
-    except Exception:  # a key that compares itself
+    except Exception:  # a key's own __eq__ raised
         return None
     plain = {key: value for key, value in found.items() if _is(value, _KEYS[key])}
     plain["type"] = str.__str__(plain.get("type", ""))
@@ -24,7 +29,7 @@ def plain_message(message: Any) -> dict[str, Any] | None:
 
 
 def plain_digest(digest: Any) -> dict[str, int] | None:
-    """Return what is id -> version in a digest; None for what is no dict."""
+    """Return the items of a digest that map a string id to an integer version, or None if it is not a dict."""
     if not _is(digest, dict):
         return None
     return {

@@ -1,4 +1,8 @@
-"""Logs what a registry refused and who had sent it, at a bounded rate."""
+"""Logs the entries that a `DistributedRegistry` rejected, without letting a peer flood the log.
+
+The native table only counts rejections by reason. After each message, this module attributes the increase to the
+message's sender, and periodically logs a summary.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +18,12 @@ from peercore.registry.callbacks import logger
 _PERIOD_S = 10.0
 _MAX_SENDERS = 1000
 """Senders counted separately between two log lines."""
-_NAMED = 3
+_NAMED = 3  # how many senders a log line names
 _MAX_NAME_CHARS = 80
 
 
 class RefusalLog:
-    """Logs how many entries were refused for which reason since the last time, at most once in ten seconds, with the
-    nodes that sent most of them."""
+    """Logs the new rejections by reason, with their top senders, at most once in ten seconds."""
 
     def __init__(self, table: _core.EntryTable, node_id: str, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._table = table
@@ -30,9 +33,9 @@ class RefusalLog:
         self._senders: Counter[str] = Counter()
 
     def log_new(self, sender: Any, before: dict[str, int]) -> None:
-        """Log what is new, unless it is too early; then the next line includes it.
+        """Record the rejections of one message from `sender`, and log a summary if one is due.
 
-        sender: whose message was handled since the table's counts were `before`.
+        `before` has the table's rejection counts from before that message.
         """
         counts = self._table.rejected()
         if counts != before:

@@ -1,10 +1,13 @@
-"""`registry.json` on the disk: read defensively, replaced atomically, one writer at a time.
+"""Reads and writes ``registry.json`` for `AgentTable`.
 
-Layout: UTF-8 JSON, indent 2, non-ASCII kept; an object with `services` (list of
-`ServiceInfo.to_dict`), `saved_at` (ISO-8601) and `count` (length of that list).
+People edit the file, several processes write it, and any of them may crash. Reading therefore recovers as many agents
+as possible. Writing replaces the file atomically, and backs up whatever it would discard.
 
-Beside it lies `registry.lock`. A writer holds its `flock`, and leaves in it which file was written. A v1.2 process
-does neither: what it writes is seen by size, time and inode of the file, up to the moment of the rename.
+The file is UTF-8 JSON with an indent of 2 and unescaped non-ASCII characters. Its keys are ``services`` (a list of
+`ServiceInfo.to_dict`), ``saved_at`` (ISO 8601) and ``count`` (the length of the list).
+
+A writer holds an `flock` on ``registry.lock``, and stores there the `Stamp` of the version that it wrote. A v1.2
+process does neither. Its writes are detected by a changed stamp, which is checked again just before the rename.
 """
 
 from __future__ import annotations
@@ -47,10 +50,9 @@ _TURN_S = 0.25
 _BREAK_S = 0.01
 _STALE_TEMP_FILE_S = 60.0  # a temporary file of this age was left by a killed process
 _LOCKS_UNSUPPORTED = {errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP}
-_LOCK_FLAGS = (
-    os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
-)  # root must not write where a link of the folder's user leads
-_MAX_LOCK_FILES = 100
+# O_NOFOLLOW keeps root from writing through a symbolic link that the directory's owner has planted.
+_LOCK_FLAGS = os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
+_MAX_LOCK_FILES = 100  # attempts to lock, if the lock file keeps being replaced
 _CLOSED = -1
 _DOCUMENT_KEYS = frozenset({"services", "saved_at", "count"})
 _ENTRY_KEYS = frozenset(each.name for each in fields(ServiceInfo))
@@ -62,7 +64,7 @@ class _ChangedMeanwhile(Exception):
 
 
 class Stamp(NamedTuple):
-    """What tells one version of the file from the next."""
+    """Identifies one version of the file."""
 
     mtime_ns: int
     size: int
@@ -73,11 +75,14 @@ class Stamp(NamedTuple):
 class Document:
     """The result of reading the file.
 
-    services: the agents, by id, in the file's order. entries: the same as the file has them. unreadable: entries that
-    are none, as parsed. left_out: the parts that a save does not write back, such as unknown keys. listed: the ids that
-    came from listings. damage: why the file could not be read as a whole, or None. stamp: None if there is no file.
-    merged: whether its writer looked for the agents of others before it wrote, so that missing ones were removed;
-    None if that is not known yet, because the writer may still be at work.
+    - `services` has the agents by id, in the file's order. `entries` has the same agents as parsed JSON.
+    - `unreadable` has the parsed entries that are not valid agents.
+    - `left_out` has the parts that a save does not write back, such as unknown keys.
+    - `listed` has the ids that came from marketplace listings.
+    - `damage` says why the file could not be parsed as a whole, or is None.
+    - `stamp` is None if there is no file.
+    - `merged` says whether the writer merged the previous file first, so that missing agents were removed on purpose.
+      It is None while that is unknown, because the writer may still be saving.
     """
 
     services: dict[str, ServiceInfo] = field(default_factory=dict)
@@ -113,7 +118,7 @@ class RegistryFile:
         self._lock_path = path.with_suffix(".lock")
         self._reject_naive = reject_naive
         self._lock_fd = _CLOSED
-        self._locked_by: int | None = None  # a thread
+        self._locked_by: int | None = None  # the id of the thread that holds the lock
         self._turn_ends = self._released_at = 0.0  # monotonic
         self._swept = False
         self._reported: list[str] = []
@@ -150,7 +155,7 @@ class RegistryFile:
         return found
 
     def _damaged(self, why: str, stamp: Stamp | None, data: bytes) -> Document:
-        """Return the agents that are intact: a comma too many in one must not cost the others."""
+        """Recover the intact agents of a corrupt file, so that one syntax error does not lose them all."""
         found = Document(damage=why, stamp=stamp)
         if json.detect_encoding(data).startswith(("utf-16", "utf-32")):
             data = text_files.decode(data, "replace").encode()
@@ -187,6 +192,7 @@ class RegistryFile:
         return found
 
     def _unusual(self, text: str, entries: list[Any]) -> Document:
+        """Convert the entries one by one and log their problems, after the native fast path has declined them."""
         found = Document()
         problems = {}
         for place, entry in enumerate(entries):
@@ -285,6 +291,7 @@ class RegistryFile:
         return True
 
     def _has_named_lock(self) -> bool:
+        """Return whether the open lock file is still the one at the lock's path."""
         try:
             return os.path.samestat(os.fstat(self._lock_fd), os.stat(self._lock_path))
         except FileNotFoundError:
@@ -309,7 +316,7 @@ class RegistryFile:
         return False
 
     def _take_turn(self) -> None:
-        """Take the lock. After a turn of saves, or one save that had to wait, first leave it free for a moment."""
+        """Take the lock. After `_TURN_S` of back-to-back saves, or after contention, first give others a chance."""
         now = time.monotonic()
         break_left = self._released_at + _BREAK_S - now
         if break_left <= 0 or now > self._turn_ends:
@@ -328,11 +335,11 @@ class RegistryFile:
     def replace(
         self, data: bytes, expected: Stamp | None, damage: str | None, left_out: Sequence[Any] = ()
     ) -> Stamp | None:
-        """Put `data` in the place of the file, if that is still the `expected` one; its stamp, or None if it is not.
+        """Replace the file atomically, and return its new stamp. Return None if it is not the `expected` version.
 
-        Under the lock. All or nothing: the data are on the disk before they take the file's name. damage: why the old
-        file could not be read. It is then kept under another name. left_out: the parts of the old file that `data`
-        lacks, which are kept too. Raises OSError, with the old file as it was, unless it is the last sync that fails.
+        The caller holds the lock. The data is synced to disk before the rename. If `damage` says why the old file was
+        unreadable, that file is kept under another name. `left_out` has the parts of the old file that `data` lacks,
+        which are backed up too. After an OSError the old file is unchanged, unless the final sync failed.
         """
         self._sweep()
         if left_out:
@@ -354,16 +361,19 @@ class RegistryFile:
                 hand_over(file.fileno(), self._folder)
             file.write(data)
             file.flush()
-            with contextlib.suppress(OSError):  # the kernel's time moves in ticks, and inodes are reused at once
+            # A precise time keeps stamps distinct, since the kernel's timestamps are coarse and inodes are reused at
+            # once.
+            with contextlib.suppress(OSError):
                 os.utime(file.fileno(), ns=(time.time_ns(),) * 2)
         return written
 
     def _keep_aside(self, damage: str) -> None:
+        """Back up a corrupt file with the suffix ``.corrupt-<time>``."""
         found = os.stat(self.path)
         if not stat.S_ISREG(found.st_mode):
             raise OSError(f"{self.path} is not a regular file")
         if any(os.path.samestat(found, os.stat(kept)) for kept in self._folder.glob(f"{self._name}.corrupt-*")):
-            return  # by a save that did not get further than this
+            return  # an interrupted save has backed it up already
         when = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         for number in range(1000):
             aside = f"{self.path}.corrupt-{when}{f'-{number}' if number else ''}"
@@ -378,7 +388,7 @@ class RegistryFile:
         raise FileExistsError(f"{self.path}.corrupt-{when} and a thousand more are there already")
 
     def _keep_left_out(self, parts: Sequence[Any]) -> None:
-        """Keep each part once. Whole copies would fill the disk beside a program that writes the file all the time."""
+        """Add new parts to the ``.left-out`` file. Full copies would fill the disk if another program writes often."""
         path = self.path.with_name(f"{self.path.name}.left-out")
         kept = b""
         with contextlib.suppress(FileNotFoundError):
@@ -391,7 +401,7 @@ class RegistryFile:
             logger.warning("%s has %d parts that a save does not write; they are kept in %s", self.path, len(new), path)
 
     def _sweep(self) -> None:
-        """Remove what killed processes have left."""
+        """Remove the temporary files of killed processes, at the first save."""
         if self._swept:
             return
         self._swept = True
@@ -403,7 +413,9 @@ class RegistryFile:
     # -- who wrote the file
 
     def _note_written(self, written: Stamp) -> None:
-        with contextlib.suppress(OSError):  # unknown, the writer counts as one that knew no others: nothing is lost
+        """Store the new stamp in the lock file, which tells readers that this version was merged."""
+        # A failure is safe, because readers then keep the agents that this version lacks.
+        with contextlib.suppress(OSError):
             os.ftruncate(self._lock_fd, os.pwrite(self._lock_fd, _as_text(written), 0))
 
     def was_replaced_after(self, time_ns: int) -> bool:
@@ -436,7 +448,7 @@ class RegistryFile:
 
 
 def _content(path: Path, flags: int = 0) -> tuple[bytes, Stamp]:
-    """Return what a file holds, and its stamp. Raises OSError; waits for no pipe."""
+    """Return a file's content and stamp. Raises OSError, also for a named pipe, on which it does not block."""
     fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | flags)
     try:
         found = os.fstat(fd)
@@ -465,7 +477,7 @@ def _as_text(stamp: Stamp) -> bytes:
 
 
 def _wait_for_lock(fd: int, path: Path) -> bool:
-    """Return whether another process had it."""
+    """Take the exclusive lock, and return whether it had to wait. Raises TimeoutError."""
     deadline = time.monotonic() + LOCK_TIMEOUT_S
     waited = False
     while True:

@@ -1,4 +1,9 @@
-"""One agent of a `ServiceRegistry`: v1.2's dataclass; when it is alive."""
+"""`ServiceInfo`, the record of one agent in a `ServiceRegistry`, and its conversion to and from JSON values.
+
+`ServiceInfo.from_dict` is strict about types, and its errors name the field. v1.2 checked no types, and its files must
+still load, so `agent_of` is the lenient version. `usual_agents` and `entry_of` use native fast paths unless the
+application has patched the class.
+"""
 
 from __future__ import annotations
 
@@ -98,7 +103,7 @@ class ServiceInfo:
         entity_id = data["entity_id"]
         name = data["entity_name"]
         endpoint = data["endpoint"]
-        if not type(entity_id) is type(name) is type(endpoint) is str:  # three calls less for each agent
+        if not type(entity_id) is type(name) is type(endpoint) is str:  # saves three calls for each valid agent
             text(entity_id, "entity_id")
             text(name, "entity_name")
             text_or_none(endpoint, "endpoint")
@@ -182,7 +187,8 @@ def copied(info: _Info) -> _Info:
 def _copy_of(capabilities: Any) -> Any:
     if type(capabilities) is list:
         return capabilities.copy()
-    if isinstance(capabilities, (str, dict)):  # v1.2 searches these with `in` too, which a list of them would spoil
+    # v1.2 also searches these types with `in`, and converting them to a list would change the result.
+    if isinstance(capabilities, (str, dict)):
         return copy.copy(capabilities)
     return list(capabilities) if isinstance(capabilities, Iterable) else texts(capabilities, "capabilities")
 
@@ -193,7 +199,7 @@ def aware(when: datetime) -> datetime:
 
 
 def moment(value: Any, name: str, *, reject_naive: bool = False) -> datetime:
-    """Return the time that the ISO-8601 text `value` says. Raises TypeError and ValueError that name the field."""
+    """Parse an ISO 8601 string as an aware datetime. Raises TypeError and ValueError that name the field."""
     try:
         when = _from_iso(value)
         if when.tzinfo is not None and value[10] == "T":  # as we and v1.2 write it

@@ -1,4 +1,8 @@
-"""v1.2's `ServiceRegistry`: the agents that this node knows, and the file in which they survive it."""
+"""`ServiceRegistry`, the persistent list of agents that the processes of one host share.
+
+This module is the public interface, which is compatible with v1.2. It validates arguments, and delegates to
+`AgentTable` for the agents and to `BackgroundSaves` for writing the file.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ class ServiceRegistry:
     were registered.
 
     A change takes effect in memory at once. With `auto_save`, a method that registers, changes or removes an agent
-    returns when the change is in the file. The exception is a plain method that is called on an event loop's thread,
+    returns when the change is in the file. The exception is a synchronous method called on an event loop's thread,
     because it must not block the loop. The file is then written some milliseconds later, and at the latest when the
     interpreter exits. One such write can cover many changes. With more than 1,000 agents, these writes are up to a
     second apart, unless `compat` is set. The heartbeat methods never wait for the file.
@@ -118,7 +122,7 @@ class ServiceRegistry:
         self._table.report_unsaved()
 
     def __setattr__(self, name: str, value: Any) -> None:
-        # No property, because `mock.patch.object` could not undo a change of one.
+        # `auto_save` is not a property, because `mock.patch.object` could not undo a change to one.
         if name in ("auto_save", "_auto_save") and hasattr(self, "_table"):
             super().__setattr__("auto_save", value)
             super().__setattr__("_auto_save", value)
@@ -329,6 +333,7 @@ class ServiceRegistry:
         return self._saves.flush()
 
     def _changed(self) -> None:
+        """Save after a change if `auto_save` is on, without blocking an event loop."""
         if not self.auto_save:
             return
         if on_event_loop():
@@ -372,7 +377,7 @@ class ServiceRegistry:
 
     @property
     def _lock(self) -> Any:
-        """What guards them: a reentrant lock. No save holds it."""
+        """The reentrant lock that guards `_services`. It is not held while the file is written."""
         return self._table.lock
 
     def __repr__(self) -> str:

@@ -1,4 +1,15 @@
-"""The agents of a `ServiceRegistry` in memory, kept in step with those of the other workers through their log."""
+"""Keeps the in-memory agents of a `ServiceRegistry` in sync across worker processes.
+
+A request may reach one worker just after another registered an agent, and before the file is saved. Each worker
+therefore *announces* its changes in a log in shared memory, and applies the log's numbered records in order. A SAVE
+record *confirms* that the file has the changes up to some number. The subclass `AgentTable` handles the file.
+
+The native base class serves queries and heartbeats, and has these attributes:
+
+- `follows` says whether the table is synchronized with other processes. It is the registry's `auto_save`.
+- `read_log` reads the new records. It keeps heartbeats in `heard`, by agent id, and puts the rest into `backlog`.
+- `file_is_due` says that the next `catch_up` should also check the file for changes.
+"""
 
 from __future__ import annotations
 
@@ -22,14 +33,14 @@ if TYPE_CHECKING:
 
 logger = get_logger("services.registry")
 
-_UNKNOWN = Stamp(0, 0, 0)  # no version of any file
+_UNKNOWN = Stamp(0, 0, 0)  # matches no real file, so the next check reads the file
 
 
 class SharedAgents(_core.AgentStore):
-    """The agents by id, in order of arrival. All workers of a folder apply their changes in the order of the log.
+    """The agents by id, in order of arrival.
 
-    Thread-safe; `services` may be used only under `lock`. After any use of it, the next query goes through all agents
-    to find what has changed. So the calls that come with a request use `peek` and `put`.
+    The class is thread-safe, but `services` may be used only under `lock`. Any use of that dict makes the next query
+    scan all agents for changes, so hot paths use `peek` and `put` instead.
     """
 
     services: dict[str, ServiceInfo]
@@ -41,11 +52,11 @@ class SharedAgents(_core.AgentStore):
         self._removed: dict[str, datetime] = {}
         """Agents that the file may still hold, with the last heartbeat that their removal covers."""
         self._announced: dict[str, tuple[int, Record | None]] = {}
-        """What the log has made of an agent since the last save, with the number of the record."""
+        """Unsaved changes by agent id: the log record's number, and the new entry or None for a removal."""
         self._addresses: dict[str, tuple[int, Change]] = {}
         """The log's unsaved addresses, with their numbers. The agent's registration may come later, from the file."""
         self._base: dict[str, Record] = {}
-        """What the file holds, but for `_saved_heartbeats`."""
+        """The entries in the file, which are the base of a merge. `_saved_heartbeats` may have later heartbeats."""
         self._saved_heartbeats: dict[str, datetime] = {}
         self._known: Stamp | None = None
         """The last version of the file whose content is known here, if only through the log."""
@@ -61,7 +72,7 @@ class SharedAgents(_core.AgentStore):
             logger.warning("%s: other workers see changes late, for lack of shared memory: %s", self._folder, error)
 
     def _renew_log(self) -> None:
-        """Move to the log that a starting worker would use, if that is another one by now. Needs `lock`."""
+        """Reopen the log if it was deleted or the data directory was replaced. The caller holds `lock`."""
         if self._log is None:
             return
         if not self._log.folder_was_replaced():
@@ -84,7 +95,7 @@ class SharedAgents(_core.AgentStore):
     __del__ = close
 
     def after_fork(self) -> None:
-        """Be usable in a forked child, whatever the parent's threads were doing."""
+        """Replace the lock in a forked child, since a thread of the parent may have held it."""
         self.lock = MarkedLock()
         self.use(self.now, self.lock.entries)
         self._writing = False
@@ -92,7 +103,7 @@ class SharedAgents(_core.AgentStore):
     # -- changes made here
 
     def register(self, info: ServiceInfo) -> None:
-        """Take an agent in, in the place of the one with its id."""
+        """Add an agent, or replace the one with its id."""
         self._refresh()
         with self.lock:
             self.heard.pop(info.entity_id, None)
@@ -102,12 +113,12 @@ class SharedAgents(_core.AgentStore):
                 self._announce(Change(REGISTERED, info.entity_id, info.registered_at, entry_of(info)), Guard.NONE)
 
     def unregister(self, entity_id: str) -> bool:
-        """Take an agent out; False if there is none."""
+        """Remove an agent, and return whether it existed."""
         self._refresh()
         return self._change(entity_id, lambda _: Change(REMOVED, entity_id, self.now()))
 
     def set_address(self, entity_id: str, address: str | None) -> bool:
-        """Set or clear an agent's address; False if there is no agent. Raises TypeError for what is no text."""
+        """Set or clear an agent's Solana address, and return whether the agent exists. May raise TypeError."""
 
         def decide(info: ServiceInfo) -> Change:
             return Change(ADDRESS, entity_id, aware(info.registered_at), text_or_none(address, "solana_address"))
@@ -116,7 +127,7 @@ class SharedAgents(_core.AgentStore):
         return self._change(entity_id, decide)
 
     def remove_stale(self, agents: Iterable[ServiceInfo]) -> int:
-        """Take out these agents, unless they are heard meanwhile; how many those were."""
+        """Remove these agents, except those that send a heartbeat meanwhile. Return how many were removed."""
 
         def remove(entity_id: str, heard: datetime) -> bool:
             removal = Change(REMOVED, entity_id, heard)
@@ -141,7 +152,7 @@ class SharedAgents(_core.AgentStore):
             return False
 
     def _announce(self, change: Change, guard: Guard) -> bool:
-        """Tell the other workers of a change and apply it, unless the guard stops it. Needs `lock`."""
+        """Log and apply a change. Return False if `guard` finds a conflicting unread record. Needs `lock`."""
         # A signal handler may have interrupted the reading of the log, whose order must be kept.
         may_read = self.follows and len(self.lock.entries) == 1
         accepted = not self.follows or self._append(
@@ -173,6 +184,7 @@ class SharedAgents(_core.AgentStore):
             known.solana_address = change.value
 
     def _put(self, info: ServiceInfo) -> None:
+        """Store an agent, with any newer heartbeat or address that the log has for it."""
         # The log's heartbeats are applied before its other records.
         if (heard := self.heard.get(info.entity_id)) is not None:
             info.last_heartbeat = max(info.last_heartbeat, heard, key=aware)
@@ -212,7 +224,7 @@ class SharedAgents(_core.AgentStore):
                     for change in changes_in(body):
                         self._note_change(number, change, only_newer)
                 done += 1
-        finally:  # Ctrl-C must not lose the others
+        finally:  # after a KeyboardInterrupt, the unapplied records stay in the backlog
             del self.backlog[:done]
         return position
 
@@ -236,11 +248,12 @@ class SharedAgents(_core.AgentStore):
             self._known = after
         else:
             self.file_is_due = True
-        if not body:  # records were dropped unread, and the record of their save must not make up for them
+        # An empty body means that records were dropped unread. A later SAVE record must not hide that gap.
+        if not body:
             self._known = _UNKNOWN
 
     def _confirm(self, last_saved: int) -> None:
-        """Move what the log has said up to that record into the base."""
+        """Move the changes up to record number `last_saved` from `_announced` to `_base`."""
         for entity_id, (number, record) in list(self._announced.items()):
             if number > last_saved:
                 continue
@@ -260,6 +273,7 @@ class SharedAgents(_core.AgentStore):
         return version is not None and any(_versions_in(body)[1] == version for body in saves)
 
     def _is_news(self, change: Change) -> bool:
+        """Return whether a change is newer than what this table knows about the agent."""
         known = self.peek(change.entity_id)
         removed = self._removed.get(change.entity_id)
         return change.applied_to(known) is not known and (removed is None or change.time > removed)

@@ -1,4 +1,8 @@
-"""The file in shared memory that holds the change log of one folder's workers: opening it, and removing it.
+"""Opens and removes the shared-memory file that holds the change log of a `ServiceRegistry`.
+
+Workers with the same data directory must find the same log, and unsaved changes must survive a crash. The file is
+therefore named after the directory's inode, and its last user keeps it if it has unsaved changes. `_core.AgentStore`
+reads and writes the records.
 
 Every process that uses the file holds a shared `flock` on it, through its mapping. Whoever gets an exclusive one is
 therefore alone with it. `docs/internals/formats/registry_file.md` has the format.
@@ -69,6 +73,7 @@ class LogFile:
             raise
 
     def _attach(self, store: _core.AgentStore, create: bool) -> bool:
+        """Map the log into `store`. Return False if the caller must retry, as when the file is being removed."""
         with shared_memory.private_file(self.path, create=create) as fd:
             self._status = os.fstat(fd)
             if alone := _try_lock(fd, fcntl.LOCK_EX):
@@ -90,7 +95,7 @@ class LogFile:
         store.attach(fd, self._folder_fd, True)
 
     def touch(self) -> None:
-        """Note the time of a record. A write through the mapping does not."""
+        """Update the file's modification time, which a write through the mapping does not do."""
         with contextlib.suppress(OSError):
             os.utime(self.path)
 

@@ -1,4 +1,9 @@
-"""Signs a node's own entries."""
+"""Signs the entries of a `DistributedRegistry` that has an identity.
+
+Applications can assign to a stored entry, which invalidates its signature. This module remembers what it signed, and
+the registry calls `renew` before each round of gossip. An entry's *stamps* are its logical clocks. `table.live` returns
+the table's own entry, whereas `table.stored` may return a copy.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +48,7 @@ class OwnSignatures:
         self._message(RegistryEntry(*fields, registered_at=now, last_heartbeat=now, node_id=self._node_id))
 
     def sign(self, entry: RegistryEntry) -> RegistryEntry:
-        """Sign the agent of an entry that the table has given out; return what it gives out now."""
+        """Sign the table's entry with the id of `entry`, and return the signed entry."""
         if self._identity is None:
             return entry
         self._sign_live(self._table.live(entry.entity_id))
@@ -70,7 +75,7 @@ class OwnSignatures:
             self._table.sync()  # lists that were changed in place give their entries new stamps
         for entity_id, (entry, state) in list(self._signed.items()):
             if not self._table.contains(entity_id) or self._table.live(entity_id) is not entry:
-                del self._signed[entity_id]  # what came in its place from others is not for this node to sign
+                del self._signed[entity_id]  # this node must not sign a replacement from another node
             elif self._signed_state(entry) != state:
                 self._sign_live(entry)
 
@@ -83,7 +88,7 @@ class OwnSignatures:
             self._signed.pop(entry.entity_id, None)
             return
         if entry.public_key is not None:
-            # Copies with the old signature may be out: with equal stamps that one could survive.
+            # Other nodes may have copies with the old signature, which could win a merge if the stamps were equal.
             entry.hlc = self._table.merge_hlc(*entry.hlc)
         try:
             self._signer.sign_entry(entry, self._identity)
@@ -94,7 +99,7 @@ class OwnSignatures:
         self._signed[entry.entity_id] = (entry, self._signed_state(entry))
 
     def _signed_state(self, entry: RegistryEntry) -> tuple[Any, ...]:
-        """What is signed, None where that is impossible, and the signatures."""
+        """Return the bytes to sign and both signatures. The bytes are None if the entry cannot be signed."""
         try:
             message = self._message(entry)
         except ValueError:

@@ -1,4 +1,8 @@
-"""The tasks that a started registry runs: gossip, anti-entropy, cleanup."""
+"""Runs the periodic tasks of a `DistributedRegistry`: gossip, anti-entropy and cleanup.
+
+The registry supplies the work and the intervals. The tasks survive errors, and can be stopped from another event loop
+or from their own work.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,9 @@ def unless_clock_jumped(cleanup: Callable[[], int], interval: Interval, clock: C
 
     Agents then look expired before they could send a heartbeat, and a removed agent of this node would not come back.
     """
-    loop, last_run, jumped_at = asyncio.get_running_loop(), clock(), -math.inf
+    loop = asyncio.get_running_loop()
+    last_run = clock()
+    jumped_at = -math.inf
 
     async def work() -> None:
         nonlocal last_run, jumped_at
@@ -38,7 +44,7 @@ def unless_clock_jumped(cleanup: Callable[[], int], interval: Interval, clock: C
 
 
 class Upkeep:
-    """Starts and ends the tasks; each does its work once in its interval, whatever the last time raised."""
+    """Starts and stops the periodic tasks. An exception in one run is logged, and the task continues."""
 
     def __init__(self) -> None:
         self._tasks: dict[str, asyncio.Task[None]] = {}

@@ -1,4 +1,8 @@
-"""Lets an entry in only if its signature is valid and its owner's."""
+"""Decides whether a `DistributedRegistry` accepts an entry from another node.
+
+Any node could forge an entry. If the registry has a validator, a signature must be valid, and must come from the key
+that owns the agent (see `ownership`). Signatures are slow to check, so `verify` checks batches off the event loop.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +31,9 @@ class SignatureGate:
         return self._validator is not None
 
     def refusal(self, entry: Any, valid: bool | None = None) -> str | None:
-        """Return why the entry stays out ("unsigned_entry", "bad_signature", "not_owner"), or None.
+        """Return the reason to reject the entry ("unsigned_entry", "bad_signature" or "not_owner"), or None.
 
-        valid: what `verify` has found out; None: nothing.
+        `valid` is the entry's result from `verify`. With None, the signature is checked here.
         """
         if self._validator is None:
             return None
@@ -52,9 +56,9 @@ class SignatureGate:
             return False
 
     async def verify(self, entries: Sequence[Any]) -> list[bool | None]:
-        """Check the signatures off the loop; tell of each entry whether it has a valid one.
+        """Check signatures off the event loop, and return for each entry whether its signature is valid.
 
-        None where there is none, and for all where the validator raises: `refusal` judges these.
+        The result is None for unsigned entries, and for all entries if the batch check raises. `refusal` then decides.
         """
         check = getattr(self._validator, "validate_entries", None)
         signed = [entry for entry in entries if is_signed(entry)]

@@ -1,4 +1,9 @@
-"""Signs registry entries and checks their signatures."""
+"""Signs registry entries and checks their signatures.
+
+Gossip relays entries through other nodes, which could alter them. An Ed25519 signature lets the receiver detect that.
+`_core.EntryVerifier` builds the signed bytes, verifies them, and caches the results. This module adds the policy on
+trusted keys and unsigned entries.
+"""
 
 from __future__ import annotations
 
@@ -208,7 +213,7 @@ class EntrySignatureValidator:
         public_key = text_of(identity.public_key)
         v2 = self._signature("v2", made, identity, public_key) if self.signature_scheme == "v2" else None
         v1 = None if v2 and _is_ambiguous(made) else self._signature("v1", made, identity, public_key)
-        # Nothing is changed before everything is there.
+        # The entry is modified last, so that an error leaves it unchanged.
         made.signature = v1
         made.public_key = public_key
         if v2 is not None:
@@ -266,4 +271,5 @@ def _optional_text(entry: Any, name: str) -> str | None:
 
 
 def _is_ambiguous(entry: Any) -> bool:
+    """Return whether a field contains ``|``, which separates the fields that a v1 signature covers."""
     return any("|" in text for text in (entry.entity_id, entry.endpoint, entry.node_id))

@@ -1,4 +1,4 @@
-"""Vector clocks as values."""
+"""Vector clocks, which show whether one version of an entry follows another or the two are concurrent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""v1.2's private containers as views of the native table: callers read and change them."""
+"""Presents the native table of a `DistributedRegistry` as a dict and a set.
+
+Programs written for v1.2 read and modify the private attributes ``_entries`` and ``_known_nodes``. That state is in C++
+here, so the attributes return views that forward each operation to the table.
+"""
 
 from __future__ import annotations
 
@@ -55,9 +59,9 @@ class EntriesView(MutableMapping[str, RegistryEntry]):
 
 
 class NodesView(MutableSet[str]):
-    """The names of the nodes that this one has heard of; a round of gossip chooses among them.
+    """The ids of the known nodes, from which each round of gossip chooses.
 
-    It has all that a set has. What makes a new set of it makes a plain one.
+    The view has all methods of `set`. Those that create a set return an ordinary one.
     """
 
     def __init__(self, table: _core.EntryTable, clock: Callable[[], float]) -> None:
@@ -120,7 +124,7 @@ class NodesView(MutableSet[str]):
         self.replace(self.symmetric_difference(other))
 
     def replace(self, nodes: Iterable[str]) -> None:
-        """Know these and no others. What is known of those that stay is kept."""
+        """Make `nodes` the known nodes. Those that were known already keep their state."""
         kept = set(nodes)
         for node in self.difference(kept):
             self.discard(node)
