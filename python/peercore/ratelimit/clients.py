@@ -1,4 +1,7 @@
-"""Who sent a request, and the bucket it belongs to.
+"""Identifies the client of a request, for the key of its bucket.
+
+A client must not get a fresh bucket by forging X-Forwarded-For or by rotating through its IPv6 addresses. The header
+therefore counts only from trusted proxies, and IPv6 addresses are grouped by network.
 
 Everything here is computed from the ASGI scope. Header values and paths are untrusted, and a key
 made from them is never longer than `MAX_KEY_LENGTH`.
@@ -168,7 +171,7 @@ def _parsed(text: str) -> Address | None:
 
 
 def _address(text: str) -> Address | None:
-    """Return the address that `text` is, None if it is none. The cache holds short texts only."""
+    """Parse an IP address, or return None. Long strings are rejected first, to keep them out of the cache."""
     return _parsed(text) if len(text) <= _MAX_ADDRESS_LENGTH else None
 
 

@@ -1,4 +1,8 @@
-"""Configuration and state of the rate limiter: v1.2's two dataclasses."""
+"""`RateLimitConfig` and `RateLimitState`, the limiter's two dataclasses from v1.2.
+
+Applications may assign to a configuration at any time, and the C++ core reads it at every check. Its numbers are
+therefore stored in a native base class, behind descriptors that make them look like dataclass fields.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""CORS for a limiter that stands in front of the application's CORSMiddleware, as it does when it is added last."""
+"""Adds CORS headers to the 429 responses of `RateLimitMiddleware`.
+
+If the limiter is added last, it wraps the application's CORSMiddleware. Its responses would then lack CORS headers, and
+browsers would hide them from scripts. This module sends them through a copy of that middleware.
+"""
 
 from __future__ import annotations
 

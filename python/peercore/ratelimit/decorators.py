@@ -1,4 +1,8 @@
-"""Decorators that limit a function per client."""
+"""Decorators that limit a function per client.
+
+Use them when single endpoints need a limit, and not the whole application. This module chooses the limiter and the
+bucket's key. `wrappers` builds the wrapper function, and `refusal` builds the exception for a denied call.
+"""
 
 from __future__ import annotations
 
@@ -152,7 +156,7 @@ def _bare_or_called(decorator: Decorator, func: Callable[..., Any] | None) -> Ca
 
 
 class _Limit:
-    """The limit of one decorated function."""
+    """The limit of one decorated function. It implements `wrappers.Check`."""
 
     def __init__(
         self, name: str, limiter: TokenBucketRateLimiter, config: RateLimitConfig, client_of: Callable[[Any], Any]
@@ -186,7 +190,7 @@ class _Limit:
 
 
 _limits: weakref.WeakValueDictionary[tuple[int, str], _Limit] = weakref.WeakValueDictionary()
-"""By limiter and name. A function that is gone frees its name, so one that is redefined keeps its buckets."""
+"""The limits by limiter id and name. A collected function frees its name, so a redefined one keeps its buckets."""
 
 
 def _enforce(connection: Any, allowed: bool, info: dict[str, Any]) -> None:

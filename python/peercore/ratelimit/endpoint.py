@@ -1,4 +1,7 @@
-"""EndpointRateLimiter: limits by path in front of one TokenBucketRateLimiter."""
+"""`EndpointRateLimiter`, for applications whose paths need different limits.
+
+It maps paths and templates to configurations, and keeps all buckets in one `TokenBucketRateLimiter`.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from peercore.ratelimit.stores import Kind
 from peercore.ratelimit.views import attributes_of
 
 _FOREIGN_SYNTAX = re.compile(r"/[:<]|\?|\{[^}]*$|[^/]\*|\*.")
-"""Parameters as Express and Flask write them, queries, globs and regular expressions."""
+"""Unsupported syntax that causes a warning: Express and Flask parameters, queries, globs and regular expressions."""
 _SPECIAL = frozenset(":<?{*")  # a path without these has no such syntax and is no template
 
 
@@ -26,7 +29,7 @@ def default_burst(requests_per_minute: int) -> int:
     """Burst size where none is given: a sixth of a minute's requests, at least 1. Errors as RateLimitConfig."""
     if type(requests_per_minute) is int:
         return requests_per_minute // 6 if requests_per_minute >= 6 else 1
-    RateLimitConfig(requests_per_minute, validate=False)  # names a rate that is no number
+    RateLimitConfig(requests_per_minute, validate=False)  # raises a clear error if the rate is not a number
     return max(1, int(requests_per_minute // 6)) if math.isfinite(requests_per_minute) else 1
 
 

@@ -1,4 +1,4 @@
-"""What a client is told: rate limit header fields and the bodies of 429 responses.
+"""Formats the rate limit headers and the bodies of 429 responses, which tell a client when to retry.
 
 Two families of fields, by choice: v1.2's ``X-RateLimit-*`` and the standard ``RateLimit-Policy`` / ``RateLimit`` of
 draft-ietf-httpapi-ratelimit-headers-10. Header names and values are bytes, as ASGI wants them, names in lower case.
@@ -29,7 +29,7 @@ ERROR = "Rate limit exceeded"
 _MAX_WAIT_S = 2**31 - 1
 """Cap for waits without end (a rate of 0): the largest delay HTTP caches must understand."""
 
-_NUMBERS = tuple(b"%d" % number for number in range(1024))
+_NUMBERS = tuple(b"%d" % number for number in range(1024))  # preformatted for speed
 _X_NAMES = frozenset({b"x-ratelimit-limit", b"x-ratelimit-remaining", b"x-ratelimit-reset"})
 _STANDARD_NAMES = frozenset({b"ratelimit-policy", b"ratelimit"})
 _NAMES = _X_NAMES | _STANDARD_NAMES
@@ -107,8 +107,10 @@ def fields(family: str, info: Info, policy: Policy | None) -> Fields:
 
 
 def merged(present: Iterable[tuple[bytes, bytes]], ours: Fields) -> Fields:
-    """Return the response's header with our fields added; where a limiter further inside has set the same family
-    already, the stricter one, with fewer requests remaining, stays."""
+    """Return the response's headers with ours added.
+
+    If an inner limiter has set the same family of headers, those with fewer remaining requests win.
+    """
     kept = list(present)
     for name, _ in kept:
         if name in _NAMES:

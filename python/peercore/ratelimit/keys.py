@@ -1,4 +1,8 @@
-"""Keys of any type: how they are extended, and how every process spells them for a shared store."""
+"""Extends and serializes bucket keys.
+
+A key can be any hashable object, but Python's hashes differ between processes. A shared store therefore needs a
+canonical string, which is the same for equal keys in every process.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ def extended_key(key: Any, suffix: str) -> Any:
 
 
 def describe(key: Any) -> str:
-    """Return a text that equal keys have in common, in any process. Raises TypeError if there is none."""
+    """Return the canonical string of a key. Raises TypeError if it is unhashable or its repr has a memory address."""
     hash(key)
     if isinstance(key, str):
         return str.__repr__(key)
@@ -33,7 +37,7 @@ def describe(key: Any) -> str:
 
 
 def stored_key(key: Any) -> bytes:
-    """Return the end of a bucket's name on a server: readable, or a digest if it is long."""
+    """Return the suffix of a bucket's Redis key: ":" and a string, "=" and another value, or "#" and a digest."""
     text = ":" + key if isinstance(key, str) else "=" + describe(key)
     encoded = text.encode("utf-8", "surrogatepass")
     if len(encoded) <= _MAX_STORED_BYTES:

@@ -1,4 +1,8 @@
-"""TokenBucketRateLimiter: v1.2's limiter on the native bucket table."""
+"""`TokenBucketRateLimiter`, on which the middleware, the dependency and the decorators are built.
+
+A check runs on every request, so the buckets and the synchronous checks (`check_now`, `allow_now`) are in the C++ base
+class. This module adds the options, the choice of store, waiting, cleanup and pickling.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,7 @@ DEFAULT_STORE_TIMEOUT_S = 0.1
 _SWEEP_SLICE = 4096
 """Buckets that a cleanup visits before it yields to the event loop: at most 0.5 ms of work."""
 _NOT_COPIED = ("_cleanup_task", "_lock", "_loop_lock", "_owner", "_waiting")
-"""What ties a limiter to its event loops, its threads and its owner."""
+"""The attributes that tie a limiter to its event loops, threads and owner. Copies and pickles omit them."""
 
 
 @monitored
@@ -443,7 +447,8 @@ class TokenBucketRateLimiter(_core.RateLimiter):
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         TokenBucketRateLimiter.__init__(self, store="memory://", **state.get("_native_options", {}))
-        for name in sorted(state, key="_buckets".__eq__):  # a bucket needs its configuration
+        # The buckets are restored last, because each needs its configuration.
+        for name in sorted(state, key="_buckets".__eq__):
             if name not in _NOT_COPIED:
                 object.__setattr__(self, name, state[name])
 

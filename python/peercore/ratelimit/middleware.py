@@ -1,4 +1,9 @@
-"""RateLimitMiddleware: limits every HTTP request of an ASGI application."""
+"""RateLimitMiddleware: limits every HTTP request of an ASGI application.
+
+`__call__` skips excluded paths, finds the limit, builds the bucket's key and takes a token. It then either calls the
+application or responds with 429. A *rule* is the path or template under which the limit is configured. An allowed
+request is recorded in the ASGI scope, so that an inner check of the same limit takes no second token.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +62,7 @@ class RateLimitMiddleware:
         A `TokenBucketRateLimiter`, or an `EndpointRateLimiter` for limits by path. If you pass the inner
         ``_rate_limiter`` of an `EndpointRateLimiter`, the limits by path apply too.
     key_func
-        A plain or async function that takes a Starlette ``Request`` and returns the key of the bucket. The function
+        A synchronous or async function that takes a Starlette ``Request`` and returns the bucket's key. The function
         cannot read the request's body. If the path has a limit of its own, the path is appended to the key. The default
         key is ``<client>:<path>``. A key of more than 512 characters is shortened with a digest. The log shows only
         a digest of a result that has more than 20 characters, unless the result begins with an IP address.
@@ -223,7 +228,7 @@ class RateLimitMiddleware:
         return response
 
     async def _own_key(self, scope: Scope) -> Any:
-        """Return what a caller's key_func says, awaited if need be."""
+        """Return the result of the application's `key_func`, which may be async."""
         if self._request_class is None:
             self._request_class = _request_class()
         key = self.key_func(self._request_class(scope))
@@ -234,7 +239,7 @@ class RateLimitMiddleware:
     def _with_headers(self, info: wire.Info, key: Any, path: str, send: Send) -> Send:
         """Return `send` with the limit added to the header of the response."""
 
-        # Not a coroutine function: it hands out the one of `send`, so that a message costs no frame more.
+        # This returns the awaitable of `send` directly, which saves a coroutine frame for each message.
         def send_with_limit(message: Message) -> Awaitable[None]:
             if message["type"] == "http.response.start":
                 policy = None if self._family == wire.X_RATELIMIT else self._target.policy(key, path, info)

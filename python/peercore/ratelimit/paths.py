@@ -1,4 +1,8 @@
-"""The path of a request, and the templates ("/users/{id}", "/static/*") that match it."""
+"""Matches request paths to templates such as ``/users/{id}`` and ``/static/*``.
+
+Limits and exclusions may be written as templates, and with or without the ASGI root path. `request_paths` returns each
+spelling of a request's path, and `matching_template` finds the most specific template for one.
+"""
 
 from __future__ import annotations
 
@@ -46,18 +50,20 @@ def matching_template(templates: Iterable[str], path: str) -> str | None:
 
 @functools.lru_cache(maxsize=32)  # by content, because callers may change a table of limits directly
 def _ranked(paths: tuple[str, ...]) -> list[tuple[str, str]]:
-    """Return the templates among `paths`, the most specific first, each after its literal start."""
+    """Return (literal prefix, template) for each template among `paths`, the most specific first."""
     templates = sorted(filter(is_template, paths), key=_specificity, reverse=True)
     return [(_PARAMETER.split(template)[0], template) for template in templates]
 
 
 @functools.lru_cache(maxsize=4096)
 def _specificity(template: str) -> tuple[int, bool]:
+    """Return a sort key that prefers longer templates, and then those without a wildcard that spans segments."""
     return len(shape(template)), _REST not in _pattern(template).pattern
 
 
 @functools.lru_cache(maxsize=4096)
 def _pattern(template: str) -> re.Pattern[str]:
+    """Compile a template. Splitting it puts literal text at even indexes, and parameters at odd ones."""
     parts = _PARAMETER.split(template)
     parts[::2] = map(re.escape, parts[::2])
     parts[1::2] = [

@@ -1,4 +1,9 @@
-"""Token buckets in Redis (docs/internals/formats/limiter_stores.md): the script, batches and outages."""
+"""Runs token bucket operations on Redis, for `RedisStore`.
+
+Many hosts update the same buckets, so a Lua script makes each update atomically, on the server's clock. To save round
+trips, the requests of one event loop iteration share a call of the script. After a failure, requests return None at
+once until a background probe succeeds. docs/internals/formats/limiter_stores.md has the stored format.
+"""
 
 from __future__ import annotations
 
@@ -29,10 +34,10 @@ REQUEST = struct.Struct("<B6d")
 """Operation, refill rate, burst, window, window limit, slack, cost."""
 DELETION = REQUEST.pack(DELETE, *[0] * 6)
 _PROBE = REQUEST.pack(TAKE, 1, 1, 1, 1, 0, 0), DELETION
-"""These run every command of the script: a server that is read-only, out of memory or denies one is not back."""
+"""Requests that run all of the script's commands. A server that is read-only, full or denies one stays unavailable."""
 _DECISION = struct.Struct("<?4d")
 Decision = tuple[bool, float, float, float, float]
-"""Admitted; and the bucket afterwards: tokens, last update, start of the window, requests in it."""
+"""Whether the request was allowed, then the bucket's tokens, last update, window start and request count."""
 
 # The arithmetic is that of token_bucket.hpp, step by step; a test compares the two on random traces.
 SCRIPT = b"""#!lua
@@ -111,7 +116,7 @@ class RedisClient:
     def _start_afresh(self) -> None:
         self.connections.start_afresh()
         self.outages: dict[bytes, str] = {}
-        """The reason, by prefix."""
+        """The reason for each current outage, by key prefix."""
         self._lock = MarkedLock()
         self._probing = False
         self._local = threading.local()
@@ -129,7 +134,7 @@ class RedisClient:
 
     async def scan(self, prefix: bytes) -> AsyncIterator[list[bytes]]:
         """Yield a limiter's keys in pages; some may repeat. Raises ConnectionError."""
-        if await self.submit(prefix, prefix, DELETION) is None:  # which finds the limiter's node
+        if await self.submit(prefix, prefix, DELETION) is None:  # a no-op that finds the limiter's cluster node
             raise ConnectionError(self.outages.get(prefix))
         sender = self._sender()
         home = self.home(prefix)
@@ -154,7 +159,7 @@ class RedisClient:
         return self.homes.get(prefix, self.connections.first)
 
     def report(self, prefix: bytes, error: Exception) -> None:
-        """Begin an outage, or go on with it."""
+        """Record an outage for a limiter, start the probe thread, and log the cause if it is new."""
         reason = reason_of(error)
         refused = is_about_password(error)
         if refused:
@@ -172,7 +177,12 @@ class RedisClient:
                     threading.Thread(target=_probe, args=arguments, name="peercore-redis-probe", daemon=True).start()
                     self._probing = True
         if is_news:
-            log, state = (logger.error, "refused the login") if refused else (logger.warning, "is unavailable")
+            if refused:
+                log = logger.error
+                state = "refused the login"
+            else:
+                log = logger.warning
+                state = "is unavailable"
             log("Rate limiter store %s %s, on_store_error applies: %s", self.shown_url, state, reason)
 
     async def probe(self, attempt: int) -> bool:
@@ -200,6 +210,7 @@ class RedisClient:
 
 
 def _probe(weak: weakref.ref[RedisClient]) -> None:
+    """Probe the server until all outages are over, or the client is garbage collected."""
     for attempt in itertools.count():
         time.sleep(_PROBE_INTERVAL_S)
         client = weak()
@@ -257,7 +268,11 @@ class _Sender:
         load: bool = False,
         retried: bool = False,
     ) -> None:
-        """Call the script for `items`. asking: after an ASK redirect. load: with its text. retried: after an error."""
+        """Call the script for `items`, and resolve their futures.
+
+        `asking` follows an ASK redirect. `load` sends the script's source instead of its digest. `retried` marks the
+        second attempt after an error.
+        """
 
         def on_response(response: Any) -> None:
             if type(response) is bytes and len(response) == len(items) * _DECISION.size:
@@ -267,7 +282,7 @@ class _Sender:
                     if not future.done():
                         future.set_result(decision)
                 return
-            # After these errors the script has not run, so that it takes no token twice.
+            # These errors mean that the script did not run, so sending it again cannot take a token twice.
             text = str(response) if isinstance(response, ErrorResponse) and redirects < _MAX_REDIRECTS else ""
             if text.startswith("NOSCRIPT"):
                 self.send(prefix, items, address, redirects + 1, asking=asking, load=True, retried=retried)

@@ -1,4 +1,6 @@
-"""Commands to a Redis server, many at a time, from any event loop.
+"""Pipelines the commands of `RedisClient` to a Redis server, from any event loop.
+
+`Connections` is the thread-safe connection pool. A `Pipeline` sends the commands of one event loop to one server.
 
 redis-py reads the URL and makes the connections (TLS, AUTH, SELECT), in a thread. A loop borrows the socket of one only
 while it waits for responses. So no task or transport ties a connection to a loop: loops may come and go, and a timeout
@@ -29,7 +31,7 @@ _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _READ_BYTES = 1 << 16  # more than a TLS record, so that none stays half read where the loop cannot see it
 _MAX_RESPONSE_BYTES = 64 << 20
 _SETUP_GRACE_S = 1.0
-"""Beside the timeout, for the steps of connecting that have none: the name lookup and loading certificates."""
+"""Extra time for the steps of connecting that have no timeout: the DNS lookup and loading certificates."""
 _POOL_POLL_S = 0.001
 """A waiter for a connection polls, because a loop that closes with a borrowed one tells nobody."""
 
@@ -93,7 +95,7 @@ class Connections:
             self.connect_timeout += self._pool_timeout
         self.first = self._url.address
         self.nodes: list[Address] = []
-        """Of the cluster, as last seen; empty for a single server."""
+        """The cluster's nodes as last seen. The list is empty for a single server."""
         self._location: set[Any] = set()
         self._check_due = 0.0 if self._url.may_move else math.inf
         self.start_afresh()
@@ -132,6 +134,7 @@ class Connections:
         return connection
 
     def _count_open(self, address: Address) -> int:
+        """Count the open and reserved connections, after closing those whose borrowing loop has closed."""
         reserved = self._reserved.count(address)  # first, so that a connection that gets ready meanwhile is not missed
         for connection in list(self._open[address]):
             if (loop := connection.borrower) is not None and loop.is_closed() and connection.borrower is loop:
@@ -167,7 +170,8 @@ class Connections:
             raise
         # In a cycle the collector may reach the socket before the connection, and warn that it is unclosed.
         weakref.finalize(connection, connection._sock.close).atexit = False
-        connection.borrower, connection.next_health_check = None, math.inf
+        connection.borrower = None
+        connection.next_health_check = math.inf
         if self._url.max_connections:
             self._open[address].add(connection)
         return connection
@@ -181,8 +185,9 @@ class Connections:
         return connection
 
     def give_back(self, address: Address, connection: Any, lender: list[Any]) -> None:
-        """Return a connection to `lender`, the idle ones that it came from, or close it if those were retired."""
-        connection.borrower, connection.next_health_check = None, time.monotonic() + self._idle_limit
+        """Return a connection to `lender`, the idle list that it came from. Close it if that list was retired."""
+        connection.borrower = None
+        connection.next_health_check = time.monotonic() + self._idle_limit
         if lender is self.idle.get(address):
             lender.append(connection)
         else:
@@ -211,7 +216,7 @@ class Connections:
                 connections.pop().disconnect()
 
     def check_location(self) -> None:
-        """From time to time, see in a thread whether a name or the sentinels have left a server that still works."""
+        """Periodically check in a thread whether DNS or the sentinels have moved away from a working server."""
         if time.monotonic() >= self._check_due and not self.nodes:
             self._check_due = time.monotonic() + redis_url.CHECK_INTERVAL_S
             with suppress(RuntimeError):  # the interpreter is ending
@@ -309,13 +314,14 @@ class Pipeline:
             self._borrow(outcome)
 
     def _borrow(self, connection: Any) -> None:
-        self._connection, connection.borrower = connection, self._loop
+        self._connection = connection
+        connection.borrower = self._loop
         self._lender = self._connections.idle.setdefault(self._address, [])
         self._write()  # first, so that the server works meanwhile
         if self._connection is connection:
             self._heard_at = time.monotonic()
             self._loop.add_reader(connection._sock.fileno(), self._read)
-            if self._timer is None:  # else that of an earlier command is due sooner, and sets the next
+            if self._timer is None:  # otherwise an earlier command's timer fires first, and sets the next one
                 self._set_timer(self._connections.timeout)
 
     def _write(self) -> None:
@@ -323,7 +329,7 @@ class Pipeline:
         try:
             while self._unsent:
                 del self._unsent[: socket.send(self._unsent)]
-                if self._write_blocked:  # the server has read on
+                if self._write_blocked:  # the server is reading, so it is alive
                     self._heard_at = time.monotonic()
         except _WOULD_BLOCK:
             pass
@@ -374,7 +380,8 @@ class Pipeline:
     def _on_timer(self) -> None:
         self._timer = None
         self._connections.check_location()
-        now = time.monotonic()  # before the read: a pause of this process after it is no silence of the server
+        # The time is taken before the read, so that a later stall of this process does not count against the server.
+        now = time.monotonic()
         if self._connection is not None:
             self._read()
         if not self._waiting:
@@ -386,7 +393,11 @@ class Pipeline:
             self._fail(TimeoutError(f"no response within {self._connections.timeout:g} s"))
 
     def _release(self) -> Any:
-        connection, self._connection, self._attempt, self._received = self._connection, None, None, b""
+        """Detach the connection from the event loop, and return it. The result is None if there was none."""
+        connection = self._connection
+        self._connection = None
+        self._attempt = None
+        self._received = b""
         if connection is not None:
             self._loop.remove_reader(connection._sock.fileno())
             if self._write_blocked:
@@ -395,10 +406,12 @@ class Pipeline:
         return connection
 
     def _fail(self, error: Exception) -> None:
-        # Nothing is sent again from here: the server may have done it.
+        # Commands are not retried here, because the server may have executed them.
         self._cancel_timer()
         if (connection := self._release()) is not None:
             connection.disconnect()
-        waiting, self._waiting, self._unsent = self._waiting, deque(), bytearray()
+        waiting = self._waiting
+        self._waiting = deque()
+        self._unsent = bytearray()
         for on_response in waiting:
             on_response(error)

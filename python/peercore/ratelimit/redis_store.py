@@ -1,4 +1,10 @@
-"""The async methods of a limiter whose buckets are on Redis, and what they do while it is away."""
+"""Implements a limiter's async methods on Redis, including the `on_store_error` fallback.
+
+The limits and counters stay in the native limiter. Its `_remote_request` validates a call, and returns the
+configuration and the script's `numbers`: refill rate, burst, window, window limit, slack and cost. Its `_remote_result`
+converts the server's decision to the caller's result. The last argument of both is True for `acquire`. A decision of
+None means that Redis is unavailable.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +26,7 @@ _RETRY_AFTER_S = 1.0
 
 
 class RedisStore:
-    """One limiter's part of a server. Its methods take the limiter, which has the rules and counts the results."""
+    """The buckets of one limiter on Redis, whose keys share a prefix."""
 
     def __init__(self, url: str, name: str, on_error: str, timeout: float) -> None:
         self._client = client_for(url, timeout)
@@ -36,13 +42,13 @@ class RedisStore:
         return self._client.outages.get(self._prefix)
 
     async def check(self, limiter: _core.RateLimiter, key: Any, config: Any, cost: int) -> Result:
-        """`check_rate_limit`."""
+        """Implement the limiter's `check_rate_limit`."""
         config, numbers = limiter._remote_request(key, config, cost, False)
         decision = await self._submit(key, TAKE, numbers)
         return self._result(limiter, key, config, cost, numbers, decision)
 
     async def check_many(self, limiter: _core.RateLimiter, keys: Iterable[Any], cost: int) -> list[bool]:
-        """`check_many`."""
+        """Implement the limiter's `check_many`."""
         if isinstance(keys, str):
             raise TypeError("keys must be an iterable of keys, not one str")
         requests = [(key, *limiter._remote_request(key, None, cost, False)) for key in keys]
@@ -121,7 +127,10 @@ class RedisStore:
         return result
 
     def _without_server(self, numbers: tuple[float, ...]) -> Decision | None:
-        """Return what "allow" or "deny" decides, as of a full bucket or a nearly sufficient one; None for "local"."""
+        """Return the decision during an outage, or None if the local buckets decide.
+
+        "allow" simulates a full bucket. "deny" simulates one that has enough tokens after `_RETRY_AFTER_S`.
+        """
         self.fallbacks += 1
         rate, burst, *_, cost = numbers
         if self._on_error == "local":

@@ -1,4 +1,8 @@
-"""The exception that refuses a request inside an application."""
+"""Builds the exception with which `decorators` and `dependency` deny a request.
+
+Unlike the middleware, they run inside the application and cannot send a response themselves. FastAPI and Starlette are
+optional, so they are imported only when needed.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +10,11 @@ from typing import Any
 
 from peercore.ratelimit.headers import ERROR, Info, denial_detail, denial_header_texts, json_body, retry_after_seconds
 
-_POLICY_VIOLATION = 1008
+_POLICY_VIOLATION = 1008  # a WebSocket close code
 
 
 class _Detail(dict[str, Any]):
-    """Starlette's own exception handler, unlike FastAPI's, takes the detail for text and encodes it."""
+    """A dict with `encode`, because Starlette's exception handler, unlike FastAPI's, treats the detail as a string."""
 
     def encode(self, charset: str) -> bytes:
         return json_body(self)
@@ -29,8 +33,10 @@ def http_exception() -> type[Any]:
 
 
 def refusal(info: Info, connection: Any, *, every_header: bool) -> Exception:
-    """Return HTTPException(429) for a denied check: detail {error, retry_after}; Retry-After and, with `every_header`,
-    X-RateLimit-* as well. For a WebSocket that cannot get an HTTP response: WebSocketException(1008)."""
+    """Return HTTPException(429), or WebSocketException(1008) for a WebSocket that cannot get an HTTP response.
+
+    The detail has ``error`` and ``retry_after``. Retry-After is always set, and `every_header` adds X-RateLimit-*.
+    """
     if connection is not None and connection.scope["type"] == "websocket" and not _takes_response(connection):
         from starlette.exceptions import WebSocketException
 

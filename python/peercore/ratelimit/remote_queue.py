@@ -1,4 +1,4 @@
-"""The callers that wait in `acquire` when taking tokens is itself a wait, for a server.
+"""Serves the callers of `acquire` in FIFO order when the buckets are on Redis.
 
 Unlike in `token_queue`, no timer can grant tokens on a waiter's behalf. So each caller asks the server itself when it
 is first in its key's queue, and wakes the next when it leaves. Waiters on a loop that does not run are passed over.
@@ -21,7 +21,7 @@ class _Waiter:
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.woken = asyncio.Event()
-        self.counted = False  # in `Waiting.count`
+        self.counted = False  # whether `Waiting.count` includes this waiter
 
     def wake(self) -> None:
         call_on(self.loop, asyncio.Event.set, self.woken)
@@ -35,14 +35,14 @@ class _Waiter:
 
 
 class RemoteQueue:
-    """The callers of `acquire` for one key, under `Waiting.lock`. To the limiter it is a TokenQueue."""
+    """The callers of `acquire` for one key, guarded by `Waiting.lock`. The limiter uses it like a `TokenQueue`."""
 
     def __init__(self, waiting: Waiting, key: Any) -> None:
         self._waiting = waiting
         self._key = key
         self.waiters: OrderedDict[_Waiter, None] = OrderedDict()
         self.starved = False
-        """Tokens were lacking. Until then the callers wait only for the server, and keep no check from its tokens."""
+        """Whether the bucket has run short. Until then, callers wait only for Redis, and block no other checks."""
 
     def first(self) -> _Waiter | None:
         """Return the waiter whose turn it is."""
@@ -102,7 +102,7 @@ async def wait_for_remote_tokens(
                 if has_turn and not queue.starved:
                     queue.starved = True
                     for other in [each for each in queue.waiters if each is not waiter]:
-                        other.wake()  # to be counted
+                        other.wake()  # so that it counts itself against max_waiters
                 if queue.starved and not waiter.counted:
                     waiting.check_capacity(max_waiters)
                     waiting.count += 1

@@ -1,4 +1,8 @@
-"""Route templates of an application, so that paths which differ only in a parameter share a bucket."""
+"""Route templates of an application, so that paths which differ only in a parameter share a bucket.
+
+Middleware runs before routing, so the request's route is not known yet. This module finds the Starlette or FastAPI
+router below the middleware, and matches the request against its routes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Settings that may come from an environment variable or a file, as text."""
+"""Converts limiter options that arrive as strings, such as values from environment variables or files."""
 
 from __future__ import annotations
 

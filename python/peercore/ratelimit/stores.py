@@ -1,4 +1,9 @@
-"""From a store's URL and a limiter's name to the place of its buckets."""
+"""Selects the store for a limiter's buckets, and the limiter's name within it.
+
+Workers share buckets only if their limiters have the same store and name. Most programs pass no name, so the default is
+derived from what all workers have in common: the class, the limits and the order of creation. `TokenBucketRateLimiter`
+calls these functions from its constructor.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +27,18 @@ _created: dict[str, Iterator[int]] = {}
 
 
 class Kind(str):
-    """Passed as `name` by what makes a limiter for its caller: it stands for the class in the default name."""
+    """A `name` that replaces only the class in the default name. Wrappers such as `rate_limit` pass one."""
 
 
 def store_url(store: str | None) -> str | None:
-    """Return the URL of a limiter's store; None for the embedded one. Raises TypeError and ValueError."""
+    """Return the URL of a limiter's store, or None for this process's memory. Raises TypeError and ValueError."""
     default = unquoted(os.environ.get(VARIABLE, "")) or "memory://"
-    source, url = (VARIABLE, default) if store is None else ("store", store)
+    if store is None:
+        source = VARIABLE
+        url = default
+    else:
+        source = "store"
+        url = store
     if not isinstance(url, str):
         raise TypeError(f"store must be a URL as text, not {type(url).__name__}")
     url = url.strip()  # such as the line end of a file of secrets

@@ -1,4 +1,9 @@
-"""What a middleware or dependency limits with: a limiter, or one with limits by path."""
+"""Finds and checks the limit that applies to a request, for `middleware` and `dependency`.
+
+Applications pass a `TokenBucketRateLimiter`, an `EndpointRateLimiter`, or the latter's inner limiter. `Target` gives
+all three one interface. Callers use `locate`, `config` and `check`, in that order. A *rule* is the path or template
+under which a limit is configured.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,7 @@ class _Checks(Protocol):
 
 
 class _Orphans:
-    """The limits by path of an EndpointRateLimiter that has gone, while its inner limiter goes on."""
+    """Stands in for a garbage-collected `EndpointRateLimiter` whose inner limiter is still in use."""
 
     def __init__(self, limits: Mapping[str, Any]) -> None:
         self._endpoint_configs = limits
@@ -34,13 +39,13 @@ class _Orphans:
 
 
 class Target:
-    """One limiter as its users see it: keys to check, and the paths that have limits of their own.
+    """Wraps a limiter. `core` is the object that has the buckets, and `paths` has the limits for single paths.
 
-    limiter: a TokenBucketRateLimiter or an EndpointRateLimiter (or an object with the methods of one). Given the
-    latter, every request is limited by `get_limit(path)`, as its own `check` does; given the inner limiter of one, only
-    paths in its table are, and other requests as the inner limiter itself sees fit.
-    `check_rate_limit` is called through the object, so that an overridden or patched one is honoured; the native one
-    returns without yielding to the event loop. Raises TypeError for an object that cannot check.
+    With an `EndpointRateLimiter`, its `get_limit` decides for every request, as in its own `check`. With its inner
+    limiter, `get_limit` decides only for the configured paths, and the inner limiter decides for the rest.
+
+    Any object with the same methods works, and others raise TypeError. `check_rate_limit` is looked up at each call, so
+    overrides and patches apply. The native method does not yield to the event loop.
     """
 
     __slots__ = ("_every_path", "_table", "core", "limiter")
@@ -51,7 +56,7 @@ class Target:
         if not hasattr(core, "check_rate_limit"):
             raise TypeError(f"rate_limiter must be a TokenBucketRateLimiter or an EndpointRateLimiter, got {limiter!r}")
         self.core: _Checks = core
-        # Held: the table has to outlive the caller's last reference to the limiter that owns it.
+        # This strong reference keeps the path limits alive if the application drops their owner.
         self._table: Any = _owner_of(limiter, core) if apply_endpoint_limits else None
         self._every_path = self._table is limiter
 
@@ -64,9 +69,9 @@ class Target:
         return _NO_PATHS if self._table is None else self._table._endpoint_configs
 
     def locate(self, scope: Mapping[str, Any], router: Any = None, by_route: bool = False) -> tuple[str, str]:
-        """Return the path for the key of a request's bucket, and the rule: the path that its limit is found under.
+        """Return the path to use in the bucket's key, and the rule.
 
-        A limit on the path itself goes before one on a template. router: has the routes; None: ``scope["app"]``.
+        A limit on the exact path takes precedence over a template. `router` defaults to ``scope["app"]``.
         """
         paths = request_paths(scope)
         limits = self.paths
@@ -99,7 +104,7 @@ class Target:
         return config is None or config is getattr(self._table, "default_config", None)
 
     async def check(self, scope: Mapping[str, Any], key: Any, config: Any) -> tuple[bool, Info]:
-        """Return (allowed, info) of one request, which takes no second token from a bucket that it has passed."""
+        """Return (allowed, info). If an outer middleware has checked the same limit, reuse its result."""
         if COUNTED in scope:
             earlier = [each for each in scope[COUNTED] if each[0] is self.core and each[1] == key]
             for _, _, its_config, info in earlier:

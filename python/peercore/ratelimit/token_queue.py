@@ -65,7 +65,7 @@ class _Waiter:
         self.future: asyncio.Future[None] = loop.create_future()
 
     def resolve(self, error: BaseException | None = None) -> None:
-        """On the waiter's own loop. A waiter cancelled meanwhile returns its tokens itself."""
+        """Wake the waiter, on its own loop. A waiter that was cancelled meanwhile returns its tokens itself."""
         if self.future.done():
             return
         if error is None:
@@ -112,7 +112,7 @@ class TokenQueue:
         return bool(self._waiters)
 
     def reschedule(self) -> None:
-        """Tokens may be due earlier than the timers wait for: bucket, configuration or first waiter were replaced."""
+        """Check for tokens now, because a change of bucket, configuration or first waiter may make them due earlier."""
         with self._waiting.lock:
             for loop in list(self._timers):
                 if loop.is_running():
@@ -123,7 +123,7 @@ class TokenQueue:
         self._waiters.clear()
 
     def leave(self, waiter: _Waiter) -> None:
-        """A waiter was cancelled before or after it was granted its tokens."""
+        """Remove a cancelled waiter, and return any tokens that it was granted."""
         with self._waiting.lock:
             if waiter not in self._waiters:
                 if waiter.has_tokens:
@@ -141,7 +141,7 @@ class TokenQueue:
         self._waiting.count -= 1
 
     def _first(self) -> _Waiter | None:
-        """The first whose loop is open; those before it can no longer be reached and are dropped."""
+        """Return the first waiter whose loop is open, and drop the waiters before it."""
         while self._waiters:
             waiter = next(iter(self._waiters))
             if not waiter.loop.is_closed():
@@ -175,7 +175,7 @@ class TokenQueue:
             error: BaseException | None = None
             try:
                 delay = self._limiter._take(self._key, waiter.cost)
-            except Exception as failure:  # a clock or configuration of the caller's that raises: the waiter hears of it
+            except Exception as failure:  # the application's clock or configuration raised, so pass that on
                 delay = 0.0
                 error = failure
             if delay > 0.0:

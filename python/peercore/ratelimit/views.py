@@ -1,4 +1,8 @@
-"""Mappings over a limiter's live native state, where v1.2 had plain dictionaries."""
+"""Presents a limiter's native state as dicts.
+
+Programs written for v1.2 read and modify the private dicts ``_buckets`` and ``_stats``. That state is in C++ here, so
+the attributes return views that forward each operation to it.
+"""
 
 from __future__ import annotations
 
@@ -49,8 +53,7 @@ class _LiveState(RateLimitState):
 
 
 class BucketsView(MutableMapping[Any, RateLimitState]):
-    """key -> RateLimitState, in order of creation. Setting an item replaces the bucket's state; deleting one drops the
-    bucket, which the next check recreates full."""
+    """Maps each key to its bucket's state, in order of creation. The next check recreates a deleted bucket full."""
 
     __slots__ = ("_config_of", "_limiter")
 

@@ -1,4 +1,9 @@
-"""Puts a check before a function and keeps what FastAPI sees of it: its kind, its parameters and its thread."""
+"""Wraps a function in a rate limit check, for `decorators`.
+
+FastAPI inspects an endpoint to decide which arguments to inject, whether it is a generator, and whether it runs in a
+thread. The wrapper must preserve all three. It also needs the request, so it adds a hidden dependency to the signature
+where necessary.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +21,7 @@ Function = Callable[..., Any]
 
 
 class Check(Protocol):
-    """Raises to refuse a call. connection: the Request or WebSocket being served, or None."""
+    """A check that raises to deny a call. `connection` is the Request or WebSocket being served, or None."""
 
     async def admit(self, connection: Any) -> None:
         """Check a call."""
@@ -67,7 +72,8 @@ def checked(func: Function, check: Check) -> Function:
                 while True:
                     item = await resume(value)
                     try:
-                        resume, value = items.asend, (yield item)
+                        value = yield item
+                        resume = items.asend
                     except GeneratorExit:
                         raise
                     except BaseException as error:
@@ -92,7 +98,10 @@ def checked(func: Function, check: Check) -> Function:
 
 
 class _GeneratorFunction(functools.partial[Any]):
-    """A generator function whose calls can also be awaited, as in v1.2. To `inspect` a partial is what it wraps."""
+    """A generator function whose calls can also be awaited, as in v1.2.
+
+    It derives from `partial` because `inspect` looks through a partial, and so still sees a generator function.
+    """
 
     awaited: Function
 
