@@ -9,6 +9,16 @@ A component is an object such as a node, a queue or a rate limiter. You give eac
     app = monitor.asgi_app(app)                                         # GET /metrics and GET /health
 
 docs/advanced/monitoring.md shows how to serve the metrics and alert on them.
+
+Components keep their own counters, and this package reads them on demand. A request takes these steps:
+
+1. ``asgi.py`` receives ``GET /metrics`` or ``GET /health``, and calls the `Monitor` in ``monitor.py``.
+2. The monitor looks up each component's *kind*, such as ``"queue"``, in the table in ``components.py``.
+3. That kind's function in ``reading.py`` returns the component's *figures*, a dict of its raw counters and gauges.
+4. ``families.py`` converts the figures to Prometheus metrics, or ``health.py`` applies its rules to them.
+
+``peercore run --metrics`` monitors an unmodified program, which may have many worker processes. In each one,
+``worker.py`` reports the components to a separate process, ``collector.py``, which sums them with ``totals.py``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""A monitor over HTTP: `GET /health` for load balancers, `GET /metrics` for Prometheus."""
+"""A monitor over HTTP: `GET /health` for load balancers, `GET /metrics` for Prometheus.
+
+The wrapped application may have its own handlers or authentication for these paths. It therefore gets each request
+first. The monitor then extends its response, replaces it if there is no such route, or passes it on unchanged.
+"""
 
 from __future__ import annotations
 
@@ -54,11 +58,11 @@ class MonitorApplication(Application):
         self._registry = registry
 
     def serves(self, method: str, path: str) -> bool:
-        """See Application."""
+        """Return whether the base class should pass this request to `serve`, and not to the wrapped application."""
         return path.removesuffix("/") in (HEALTH, METRICS)
 
     async def serve(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """See Application."""
+        """Respond to a request for one of the two paths."""
         path = HEALTH if scope["path"].removesuffix("/").endswith(HEALTH) else METRICS
         if scope["method"] == "HEAD":
             scope = {**scope, "method": "GET"}
@@ -77,10 +81,10 @@ class MonitorApplication(Application):
         await send({"type": "http.response.body", "body": response.body})
 
     async def _ask_application(self, path: str, scope: Scope, receive: Receive, send: Send) -> _Response | None:
-        """Return the application's response if the monitor adds to it, or with status 404 if it takes its place.
+        """Call the wrapped application, and return its buffered response. Status 200 means extend it, 404 replace it.
 
-        Any other, such as a refusal or a redirect, is sent as it comes, and None is returned. That is only where the
-        application has a route for the path: probes must not meet the authentication of one that has none.
+        Any other response, such as a rejection or a redirect, is sent unchanged, and the result is None. That requires
+        a route for the path, so that probes do not fail on the authentication of an application that has none.
         """
         is_get = scope["method"] == "GET"
         router = router_of(self._app)
@@ -106,7 +110,7 @@ class MonitorApplication(Application):
             else:
                 held.body += message.get("body", b"")
 
-        # The body has to come as it is: not compressed, and not as the name of a file.
+        # The body must be readable here, so disable compression and the ASGI extensions that send files by name.
         headers = [each for each in scope["headers"] if each[0] != b"accept-encoding"]
         await self._app({**scope, "headers": headers, "extensions": {}}, receive, hold)
         return held
@@ -121,11 +125,12 @@ def _header(headers: Any, name: bytes) -> str:
 
 
 def _is_exposition(headers: Any) -> bool:
+    """Return whether a response is uncompressed text in a Prometheus format."""
     return _header(headers, b"content-type").startswith(_EXPOSITIONS) and not _header(headers, b"content-encoding")
 
 
 def _add_health(health: dict[str, Any], response: _Response) -> None:
-    """Add the monitor's keys to the application's JSON object, whose own keys stay unless its `status` is too good."""
+    """Merge `health` into the application's JSON. The application's keys win, unless its `status` hides a problem."""
     state = health["status"]
     try:
         own = json.loads(response.body) if response.status == 200 else {}
@@ -141,7 +146,7 @@ def _add_health(health: dict[str, Any], response: _Response) -> None:
 
 
 def _add_metrics(monitor: Collector, registry: Any, scope: Scope, response: _Response) -> None:
-    """Add the monitor's metrics to the application's, or put all that there are in the place of its 404."""
+    """Append the monitor's metrics to the application's response, or replace a 404 with the whole registry."""
     try:
         from peercore.metrics.prometheus import choose_encoder, gzip_accepted
     except ImportError as error:

@@ -1,6 +1,9 @@
 """The process behind ``run --metrics``: for each request it asks all workers, and serves the sums.
 
 It is a process of its own because the program may fork, block or replace itself. It ends with the program.
+
+`peercore.cli.run_metrics` starts it with two listening sockets, one for HTTP and one for the workers. Each worker has a
+thread here. A request increments `_asked`, which wakes those threads, and waits until all have fetched new reports.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ _ACCEPT_PAUSE_S = 0.1
 
 
 class _Listener(socket.socket):
-    """Logs why it cannot accept, and pauses then, since it stays readable."""
+    """A listening socket that logs a failed accept and pauses. It stays readable, so its caller would spin."""
 
     def accept(self) -> tuple[socket.socket, Any]:
         try:
@@ -59,7 +62,7 @@ class _Workers(Monitor):
         self._totals = Totals()
         self._changed = threading.Condition()
         self._asked = 0
-        self._answered: dict[int, int] = {}  # by process id
+        self._answered: dict[int, int] = {}  # process id -> the value of `_asked` that its last report answers
 
     def serve_forever(self) -> None:
         """Accept workers."""
@@ -100,7 +103,7 @@ class _Workers(Monitor):
             self._changed.wait_for(lambda: self._asked > asked, _REPORT_INTERVAL_S)
 
     def _ask_all(self) -> list[int]:
-        """Return the workers that did not respond in time. Needs the lock."""
+        """Request new reports, and return the ids of the workers that timed out. The caller holds `_changed`."""
         self._accept()
         asked = self._asked = self._asked + 1
         self._changed.notify_all()
@@ -148,7 +151,7 @@ class _Handler(BaseHTTPRequestHandler):
     do_HEAD = do_GET
 
     def log_message(self, format: str, *arguments: Any) -> None:
-        """The program's output stays its own."""
+        """Suppress the access log, which would mix with the monitored program's output."""
 
 
 def _main(http_fd: int, workers_fd: int) -> None:

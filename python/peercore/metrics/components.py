@@ -1,4 +1,7 @@
-"""What is measured: the metrics of each kind of component, and which of its figures each one shows.
+"""The table of all metrics, by kind of component.
+
+The Prometheus output, the dashboard and the sums over workers all derive from this table. To add a metric, return its
+value from the component's function in `reading`, and add a `Metric` here.
 
 `docs/site/metrics.py` makes the manual's tables from these definitions.
 """
@@ -12,10 +15,13 @@ from peercore.metrics import reading
 
 
 class Metric(NamedTuple):
-    """One metric, named as in Prometheus without `peercore_` and the component: counters end in `_total`.
+    """The definition of one metric.
 
-    source: the figure with its value; or several, each with its value of `label`. A single figure that is a mapping has
-    the values of `label` itself. summed: False for a gauge that several workers share, or that is no amount.
+    - `name` is the Prometheus name without ``peercore_<kind>_``. Its suffix determines the type.
+    - `text` is the help text.
+    - `source` is the key of the value in the figures. If that value is a mapping, its keys are the values of `label`.
+      Alternatively, `source` maps several keys of the figures to values of `label`.
+    - `summed` is False for a gauge that must not be added up over workers, such as a shared file's size or a latency.
     """
 
     name: str
@@ -33,11 +39,14 @@ class Metric(NamedTuple):
 
 
 class Component(NamedTuple):
-    """A kind of component. title: its display name. label: the label for its name, before `peer` if `by_peer`.
+    """The definition of one kind of component.
 
-    classes: names of the classes of this kind. part: the attribute to read instead of the object; it may be None.
-    read: returns its figures. probe: returns costlier figures that only the health check needs.
-    inner: the kinds of component that it holds, each in the attribute of that name. They are watched with it.
+    - `title` is its display name, and `label` is the Prometheus label that holds a component's name.
+    - `classes` has the names of the classes of this kind.
+    - `read` returns the figures. `probe` returns more expensive ones that only the health check needs.
+    - `by_peer` means that there are figures for each peer, which adds the ``peer`` label.
+    - `part` names an attribute to read instead of the object itself. The attribute's value may be None.
+    - `inner` lists the kinds of nested components that are monitored too. Each is in the attribute of that name.
     """
 
     title: str
@@ -704,10 +713,10 @@ COMPONENTS = {
         ),
     ),
 }
-"""By the word after `peercore_` in the names of their metrics."""
+"""The components by kind. The kind follows ``peercore_`` in the names of their metrics."""
 
 UP = Metric("up", "1 while the component is open and its counters can be read.", "up")
-"""Of every component, with the labels `component` and `name`."""
+"""The metric that every component has, with the labels `component` and `name`."""
 
 
 def kinds_of(thing: Any) -> list[str]:

@@ -55,16 +55,16 @@ _SHOWN = {
     ),
     "relay": ("passages", "bytes_total", "failed_total"),
 }
-"""Component -> its metrics that are worth a look every day."""
+"""The metrics that get a panel, by kind of component."""
 
 _COLUMNS = 3
-_WIDTH = 8
+_WIDTH = 8  # Grafana's grid is 24 units wide
 _HEIGHT = 7
 _SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 _HERE = '{instance=~"$instance"}'
 _QUANTILE = 0.95
 _UNITS = {"_bytes_total": "Bps", "_total": "cps", "_bytes": "bytes", "_seconds": "s"}
-"""End of a metric's name -> Grafana's unit for what is shown of it."""
+"""Grafana's unit for each suffix of a metric's name. The first match applies, and counters are shown as rates."""
 
 
 def dashboard() -> dict[str, Any]:
@@ -114,6 +114,7 @@ def _panels() -> Iterator[dict[str, Any]]:
 
 
 def _of(kind: str, component: Component) -> Iterator[dict[str, Any]]:
+    """Yield the panels for one kind of component."""
     metrics = {metric.name: metric for metric in component.metrics}
     for name in _SHOWN[kind]:
         metric = metrics[name]

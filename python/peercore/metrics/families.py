@@ -1,4 +1,7 @@
-"""Figures as the metric families of `prometheus_client`."""
+"""Converts the figures of components to the metric families of `prometheus_client`, as `components` defines them.
+
+`Monitor` imports this module late, because health checks must work without that optional package.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +19,11 @@ _FAMILIES: dict[str, Any] = {
 }
 
 Reading = tuple[str, str, Mapping[str, Any] | None]
-"""Kind of a component, its name, its figures; None when it could not be asked."""
+"""A component's kind, name and figures. The figures are None if reading them failed."""
 
 
 def families(readings: Iterable[Reading], down: Container[tuple[str, str]] = ()) -> Iterator[Family]:
-    """Yield every metric, with a sample for each component that has it. down: those whose figures are of the past."""
+    """Yield all metrics with their samples. `down` has the (kind, name) of stopped components that have figures."""
     rows: dict[str, list[tuple[list[str], Mapping[str, Any]]]] = {kind: [] for kind in COMPONENTS}
     up = _family(UP.name, UP, ("component", "name"))
     for kind, name, figures in readings:
@@ -41,7 +44,7 @@ def families(readings: Iterable[Reading], down: Container[tuple[str, str]] = ())
 
 
 def _label(value: object) -> str:
-    """The exposition quotes any text, but one lone surrogate, which JSON can bring, would fail the whole scrape."""
+    """Return a label value with lone surrogates escaped. JSON input can contain one, which would fail the scrape."""
     return str(value).encode(errors="backslashreplace").decode()
 
 

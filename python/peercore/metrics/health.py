@@ -1,4 +1,7 @@
-"""Health rules over each component's figures. Each yields its reasons as sentences.
+"""The rules that decide from a component's figures whether it is healthy, degraded or unhealthy.
+
+Each rule is a function marked with `_rule`, which yields one sentence for each problem. Counters never decrease, so
+rules use `Growth` to see only recent failures. A rule's docstring is its description in the manual.
 
 `docs/reference/metrics.md` has them as a table, which a test compares with the rules here.
 """
@@ -53,7 +56,7 @@ Judge = Callable[[Mapping[str, Any], Growth], Iterator[str]]
 
 
 class Rule(NamedTuple):
-    """component: the kind it applies to. status: the resulting state. judge: yields a sentence for each reason."""
+    """A health rule. A component of the kind `component` gets `status` if `judge` yields any sentence."""
 
     component: str
     status: str
@@ -61,7 +64,7 @@ class Rule(NamedTuple):
 
     @property
     def text(self) -> str:
-        """When it applies, for documents."""
+        """The rule's condition, as the manual shows it."""
         return (self.judge.__doc__ or "").strip()
 
 

@@ -1,4 +1,8 @@
-"""Monitor: the components of a process, for Prometheus, health checks and remote status requests."""
+"""Monitor: the components of a process, for Prometheus, health checks and remote status requests.
+
+Monitoring must neither keep a component alive nor fail because one is broken. `Watched` therefore holds each component
+by weak reference, and an error in reading it marks only that component as down.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +24,10 @@ logger = get_logger("peercore.metrics")
 
 
 class Watched:
-    """One component under its name. may_be_unused: it is no fault if it is closed, not started or inherited.
+    """One monitored component, with its name.
 
-    is_inner: the component is the attribute of `thing` that is named like its kind.
+    With `may_be_unused`, it is not an error if the component is closed, not started, or inherited through a fork. With
+    `is_inner`, the component is not `thing` itself, but its attribute named `kind`.
     """
 
     def __init__(
@@ -40,7 +45,7 @@ class Watched:
 
     @property
     def title(self) -> str:
-        """For people: the name, with the part that is meant."""
+        """The display name, such as ``mesh.node`` for a nested component."""
         return f"{self.name}.{self._part.lstrip('_')}" if self._part else self.name
 
     @property
@@ -55,7 +60,7 @@ class Watched:
         return getattr(owner, self._part) if self._part and owner is not None else owner
 
     def figures(self, thing: Any, *, probe: bool = False) -> dict[str, Any]:
-        """Return what the component tells now. Raises what it raises; that is logged when it begins."""
+        """Read the component's figures. Errors propagate, and the first of a series is logged."""
         self.is_up = False
         try:
             figures = self.component.read(thing)
@@ -83,7 +88,8 @@ class Watched:
         try:
             figures = self.figures(thing, probe=True)
         except Exception as error:
-            figures, found = {}, [(UNHEALTHY, _text(error))]
+            figures = {}
+            found = [(UNHEALTHY, _text(error))]
         else:
             found = list(reasons(self.kind, figures, self.growth)) if figures else []
         return {
@@ -225,7 +231,7 @@ class Monitor:
 def _figures_or_none(watched: Watched, thing: Any) -> dict[str, Any] | None:
     try:
         return watched.figures(thing)
-    except Exception:  # logged there
+    except Exception:  # `Watched.figures` has logged it
         return None
 
 

@@ -1,4 +1,4 @@
-"""What is used of `prometheus_client`, the extra `metrics`. Raises ImportError naming the extra where it is missing."""
+"""Imports the optional `prometheus_client` in one place, so that the ImportError can name the `metrics` extra."""
 
 try:
     from prometheus_client import REGISTRY as REGISTRY

@@ -1,4 +1,8 @@
-"""What only a queue's file knows: how many messages it holds, and whether it takes another."""
+"""Queries an offline queue's database for its message counts, its size, and whether it is writable.
+
+Several processes may share a queue, so the counters in memory cannot tell these. The database may be large or locked,
+so each query has a timeout that keeps a scrape from hanging. `reading` is the caller.
+"""
 
 from __future__ import annotations
 
@@ -12,10 +16,10 @@ if TYPE_CHECKING:
     from peercore.queue.postgres.engine import PostgresEngine
 
 _TIMEOUT_S = 0.5
-"""For a large file to be counted, and as long for other processes to release their locks."""
+"""How long a caller waits for a query, including any wait for another process's lock."""
 _SLOW_S = 0.1
 _PAUSE_FACTOR = 10
-"""A slow count is followed by a pause of so many times its length."""
+"""After a count that took over `_SLOW_S`, its result is reused for this multiple of its duration."""
 
 
 class FileCounts:
@@ -32,7 +36,7 @@ class FileCounts:
         self._last: dict[str, int] = {}
 
     def of(self, engine: Engine) -> dict[str, int]:
-        """Return them by status; {} while the first count goes on. Raises sqlite3's errors."""
+        """Return the message counts by status, or {} until the first count ends. Raises sqlite3's errors."""
         if not self._lock.acquire(blocking=False):
             return self._last
         try:
@@ -53,7 +57,7 @@ class FileCounts:
             return self._last
         except BaseException as error:
             self._call = None
-            if is_from_before and isinstance(error, Exception):  # that outage may be over
+            if is_from_before and isinstance(error, Exception):  # an earlier call's error may be outdated
                 return self._count(engine)
             raise
         self._call = None
@@ -76,7 +80,7 @@ def server_bytes(engine: PostgresEngine | None) -> int:
 
 
 def write_error(engine: Engine | None) -> str:
-    """Say why an open queue cannot store anything now, "" if it can: its writer is given an empty transaction."""
+    """Try an empty transaction. Return the error message, or "" if it succeeds or the queue is not open."""
     if engine is None:
         return ""
     call = engine.blocking_open()

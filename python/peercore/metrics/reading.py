@@ -31,7 +31,7 @@ class Closed(RuntimeError):
 
 
 def rate_limiter(limiter: Any) -> Figures:
-    """Of a TokenBucketRateLimiter, or the one inside an EndpointRateLimiter."""
+    """Read a TokenBucketRateLimiter, or the one inside an EndpointRateLimiter."""
     inner = getattr(limiter, "_rate_limiter", limiter)
     return {
         "allowed": inner._allowed,
@@ -50,7 +50,7 @@ def rate_limiter(limiter: Any) -> Figures:
 
 
 def offline_queue(queue: Any) -> Figures:
-    """Of a PersistentOfflineQueue. `messages`: those in the file by status, while it is open."""
+    """Read a PersistentOfflineQueue. While it is open, `messages` counts the stored messages by status."""
     if (engine := queue._engine) is None and queue._closed:
         raise Closed(f"the queue was closed: {queue._name}")
     if queue._initialized and not (queue._url or queue.db_path.exists()):  # the next message would begin a new one
@@ -64,12 +64,12 @@ def offline_queue(queue: Any) -> Figures:
 
 
 def offline_queue_writer(queue: Any) -> Figures:
-    """Why an open queue can store nothing, `write_error` (str), "" if it can."""
+    """Test whether a queue is writable. `write_error` is the error message, or "" if it is."""
     return {"write_error": "" if queue._options.read_only else write_error(queue._engine)}
 
 
 def message_queue(queue: Any) -> Figures:
-    """Of the in-memory MessageQueue."""
+    """Read the in-memory MessageQueue."""
     task = queue._retry_task
     return {
         **queue.get_stats(),
@@ -81,34 +81,34 @@ def message_queue(queue: Any) -> Figures:
 
 
 def delivery_worker(worker: Any) -> Figures:
-    """Of a DeliveryWorker."""
+    """Read a DeliveryWorker."""
     return {**worker.stats(), "running": worker.running}
 
 
 def distributed_registry(registry: Any) -> Figures:
-    """Of a DistributedRegistry."""
+    """Read a DistributedRegistry."""
     return {**registry.get_stats(), "memory_bytes": registry._table.memory_bytes(), "running": registry._running}
 
 
 def validator(validator: Any) -> Figures:
-    """Of an EntrySignatureValidator."""
+    """Read an EntrySignatureValidator."""
     figures: Figures = validator.get_stats()
     return figures
 
 
 def service_registry(registry: Any) -> Figures:
-    """Of a ServiceRegistry."""
+    """Read a ServiceRegistry."""
     figures: Figures = registry.get_stats()
     return {**figures, "save_failing": figures["save_error"] is not None}
 
 
 def http_pool(pool: SupportsSnapshot) -> dict[str, Figures]:
-    """Of a PooledConnectionManager, by peer."""
+    """Read a PooledConnectionManager, by peer."""
     return {peer_id: _of_peer(figures) for peer_id, figures in pool.snapshot().items()}
 
 
 def websocket_pool(pool: SupportsSnapshot) -> dict[str, Figures]:
-    """Of a WebSocketConnectionPool, by peer."""
+    """Read a WebSocketConnectionPool, by peer."""
     return {
         peer_id: {
             **_of_peer(figures),
@@ -130,12 +130,12 @@ def _of_peer(figures: Mapping[str, Any]) -> Figures:
 
 
 def message_router(router: Any) -> Figures:
-    """Of a MessageRouter."""
+    """Read a MessageRouter."""
     return {**router.get_stats(), "has_peer_service": router.peer_service is not None}
 
 
 def multi_hop_router(router: Any) -> Figures:
-    """Of a MultiHopRouter. `learnt_…`: of one that learns routes."""
+    """Read a MultiHopRouter. Only one that learns routes has the ``learnt_*`` figures."""
     figures = _grouped(router.get_stats(), "dropped")
     learning = figures.pop("learning", {})
     return {
@@ -147,15 +147,15 @@ def multi_hop_router(router: Any) -> Figures:
 
 
 def node(node: Any) -> Figures:
-    """Of a Node. `round_trip_seconds`: of its links, by quantile. `links`: as `Node.links`, the hundred slowest."""
-    stats = dict.fromkeys(BROKER_COUNTERS, 0) | node.get_stats()  # which has them once a broker is used
+    """Read a Node. `round_trip_seconds` has quantiles over its links, and `links` the slowest of `Node.links`."""
+    stats = dict.fromkeys(BROKER_COUNTERS, 0) | node.get_stats()  # a node that uses no broker lacks those counters
     round_trips = {"0.5": stats["round_trip_us"] / 1e6, "1": stats["longest_round_trip_us"] / 1e6}
     links = dict(heapq.nlargest(_MAX_LINKS, node.links.items(), key=lambda link: link[1] or 0.0))
     figures = {**stats, "round_trip_seconds": round_trips, "links": links, "max_handlers": node._handlers.max_running}
-    return figures | _lines(node)
+    return figures | _bandwidth_by_peer(node)
 
 
-def _lines(node: Any) -> Figures:
+def _bandwidth_by_peer(node: Any) -> Figures:
     """`Node.bandwidth` by peer, for the hundred links that have sent most."""
     lines = {peer_id: vars(node.bandwidth(peer_id)) for peer_id in node.links}
     busiest = heapq.nlargest(_MAX_LINKS, lines, key=lambda peer_id: lines[peer_id]["bytes_sent"])
@@ -168,56 +168,56 @@ def _lines(node: Any) -> Figures:
 
 
 def onion_router(router: Any) -> Figures:
-    """Of a node's onion router."""
+    """Read a node's onion router."""
     return _grouped(router.get_stats(), "refused")
 
 
 def dht(owner: Any) -> Figures:
-    """Of a Dht, or of a Discovery's."""
+    """Read a Dht, or of a Discovery's."""
     return protocol(getattr(owner, "dht", owner))
 
 
 def protocol(protocol: Any) -> Figures:
-    """Of a protocol on a node that has `get_stats`."""
+    """Read a protocol on a node that has `get_stats`."""
     if not protocol.running:
         raise Closed(f"this {type(protocol).__name__} is not running")
     return dict(protocol.get_stats())
 
 
 def agents(owner: Any) -> Figures:
-    """Of a P2PNode, or of a Mesh's agents."""
+    """Read a P2PNode, or of a Mesh's agents."""
     if not owner._core.running:
         raise Closed(f"this {type(owner).__name__} is not running")
     return dict(owner.get_stats())
 
 
 def mesh(mesh: Any) -> Figures:
-    """Of a Mesh, without the parts that are components of their own."""
+    """Read a Mesh, without the parts that are components of their own."""
     own = {name: n for name, n in protocol(mesh).items() if not name.startswith(("agents_", "topics_", "groups_"))}
     seconds = {f"tasks_{each}_s": own.pop(f"tasks_{each}_ms") / 1000 for each in ("wait", "run")}
     return {**own, **seconds, "removed": mesh.is_removed}
 
 
 def mailbox(mailbox: Any) -> Figures:
-    """Of a Mailbox."""
+    """Read a Mailbox."""
     return _grouped(protocol(mailbox), "refused")
 
 
 def _grouped(figures: Mapping[str, Any], what: str) -> Figures:
-    """Put the figures `<what>_<reason>` together, by reason."""
+    """Replace the keys ``<what>_<reason>`` with one key `what`, whose value is a dict by reason."""
     start = f"{what}_"
     rest = {name: number for name, number in figures.items() if not name.startswith(start)}
     return {**rest, what: {name[len(start) :]: n for name, n in figures.items() if name.startswith(start)}}
 
 
 def relay(relay: Any) -> Figures:
-    """Of a Relay."""
+    """Read a Relay."""
     figures: Figures = relay.get_stats()
     return figures
 
 
 def _bytes_of(path: Path) -> int:
-    """What the file takes, with SQLite's journal or log beside it."""
+    """Return the size of a SQLite file, including its journal or write-ahead log."""
     total = 0
     for end in ("", "-wal", "-journal"):
         try:

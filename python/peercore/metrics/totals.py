@@ -1,4 +1,8 @@
-"""The reports of several workers, summed."""
+"""Sums the reports of a program's worker processes, for `collector`.
+
+Prometheus counters must not decrease when a worker exits, so the last counts of exited workers stay in the sums. A
+forked worker starts with a copy of its parent's counters, which are subtracted so that they count only once.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ class Totals:
         self._ended: dict[tuple[str, str], Report] = {}
 
     def update(self, worker: int, reports: Mapping[int, Report]) -> None:
-        """Take a worker's reports, by the numbers of its components. With none, it is forgotten."""
+        """Replace the reports of the process `worker`, keyed by component number. Missing components have ended."""
         before = self._reports.pop(worker, {})
         now = {}
         for number, report in reports.items():
@@ -48,7 +52,7 @@ class Totals:
         return list(sums.values())
 
     def health(self, silent: Collection[int]) -> dict[str, Any]:
-        """As `Monitor.health`. `silent`: workers that did not respond, whose last reports count."""
+        """Return what `Monitor.health` does. `silent` has the unresponsive workers, whose last reports are used."""
         keys = ("component", "status", "reasons", "figures")
         found = {f"{each['component']} {each['title']}": {key: each[key] for key in keys} for each in self.components()}
         reasons = [f"{name}: {reason}" for name, each in found.items() for reason in each["reasons"]]
@@ -72,6 +76,7 @@ def _add_report(sums: dict[tuple[str, str], Report], report: Report) -> None:
 
 
 def _sources(metrics: Iterable[Metric]) -> set[str]:
+    """Return the keys of the figures that these metrics read."""
     return {name for each in metrics for name in ([each.source] if isinstance(each.source, str) else each.source)}
 
 
@@ -101,6 +106,7 @@ def _combined(kind: str, left: Figures, right: Figures, operation: Callable[[Any
 
 
 def _merged(left: Any, right: Any, operation: Callable[[Any, Any], Any]) -> Any:
+    """Combine numbers with `operation`, dicts recursively, and other values with ``or``."""
     if isinstance(left, dict) and isinstance(right, dict):
         return right | left | {key: _merged(left[key], right[key], operation) for key in left.keys() & right.keys()}
     if isinstance(left, bool) or not (isinstance(left, int | float) and isinstance(right, int | float)):

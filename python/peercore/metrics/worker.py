@@ -1,4 +1,9 @@
-"""A process below ``run --metrics``: a thread tells the collector about its components whenever it asks."""
+"""Reports a worker process's components to the collector of ``peercore run --metrics``.
+
+The program is unmodified and registers nothing, so `report` is called whenever a component is constructed. The first
+call connects to the collector, and starts a thread that answers its requests. The `collector` argument has the name of
+an abstract Unix socket and a secret, separated by a space.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +22,13 @@ from peercore.metrics.components import kinds_of
 from peercore.metrics.health import HEALTHY
 from peercore.metrics.monitor import Watched
 
-_CONSTRUCTORS = ("__init__", "construct_and_report", "decorator")  # the last is that of `rate_limit`
+# The stack frames to skip when looking for the line that created a component. "decorator" belongs to `rate_limit`.
+_CONSTRUCTORS = ("__init__", "construct_and_report", "decorator")
 
 
 class _Reporter:
+    """This process's components by serial number, and its connection to the collector."""
+
     def __init__(self) -> None:
         self._collector = ""
         self._watched: dict[int, Watched] = {}
@@ -66,6 +74,7 @@ class _Reporter:
         return report | {"name": watched.name, "title": watched.title, "up": watched.is_up, "inherited": inherited}
 
     def _after_fork(self) -> None:
+        """Give a forked child its own connection, and record the inherited counts for the collector to subtract."""
         self._lock = threading.RLock()
         if self._connection is None:
             return
