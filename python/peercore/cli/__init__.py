@@ -1,11 +1,24 @@
-"""Command line of peercore: ``python -m peercore mesh | doctor | queue | node | status | run``, and others.
+"""The ``peercore`` command line, for running, inspecting and repairing services and meshes without writing code.
 
-Exit codes: 0 all went well, 1 a check failed, 2 wrong usage or a missing package. ``run`` passes on the exit code of
-the program it runs. Only ``run`` works without the ``cli`` extra (typer and rich): it is what a production stack uses.
+A command such as ``peercore queue ls`` takes these steps:
 
-A larger command lives in the module of its name and is imported when it is called: as a typer
-function of that name (`peercore.cli.bench.bench`, `peercore.cli.demo.demo`), or, where it has commands of its own, as a
-typer application (`peercore.cli.queue.app`).
+1. `main` checks for the ``cli`` extra (typer and rich). Only ``run``, which is used in production, works without it.
+2. `app` imports the module with the command's name, here `queue`. Loading only that one keeps startup fast. The module
+   has a typer application `app` if there are subcommands, and otherwise a function with its own name.
+3. `commands` builds the argument parser. The docstring of a command's function is its ``--help`` text.
+4. The command does its work. Here `queue_file` reads the queue, and `queue_view` prints it.
+5. `failures` turns an expected error into one line on stderr and an exit code.
+
+The exit code is 0 for success, 1 for a failure, and 2 for wrong usage or a missing package. ``run`` passes on the exit
+code of its program. The network commands share the helpers in `node` and `node_options`.
+
+Terms:
+
+- *v1.2* is the set of original Python services that peercore replaces. A *stack* is an application built on them.
+- The *overlay* is the import hook that substitutes peercore's *native* services. ``run`` installs it.
+- A *graft* replaces single classes or methods in a v1.2 module, its *host*, which otherwise stays.
+- A *node* is a network endpoint with a key, and a *link* is an encrypted connection between two nodes.
+- A *word* is one command-line argument.
 """
 
 from __future__ import annotations
@@ -47,19 +60,19 @@ def _run(args: list[str], owns_process: bool) -> int:
     except ImportError:
         print(_MISSING_EXTRA, file=sys.stderr)
         return 2
-    if sys.stdout is None:  # and the next file or socket that is opened would get its number
+    if sys.stdout is None:  # the next file or socket to be opened would become descriptor 1
         print(f"{PROGRAM}: standard output is closed; redirect it to /dev/null instead", file=sys.stderr)
         return 1
     if sys.stdin is None:  # write-only, so that a command which reads it fails and others work
         sys.stdin = os.fdopen(os.open(os.devnull, os.O_WRONLY))
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # what its encoding lacks
+        sys.stdout.reconfigure(errors="backslashreplace")  # escapes characters that its encoding lacks
     from peercore.cli.app import app
     from peercore.cli.commands import command_of
     from peercore.cli.failures import reported
     from peercore.compat import NATIVE, choose_for_process
 
-    choose_for_process(NATIVE)  # whatever the environment asks for on behalf of v1.2 programs
+    choose_for_process(NATIVE)  # PEERCORE_COMPAT is meant for v1.2 programs, not for these commands
     try:
         with reported():  # for --help and --version; each command reports its own failures
             with loading(owns_process):

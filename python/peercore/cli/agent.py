@@ -1,4 +1,8 @@
-"""``python -m peercore agent``: serve a stdio MCP server on a `P2PNode`, and call it from other nodes."""
+"""``python -m peercore agent``: serve a stdio MCP server on a `P2PNode`, and call it from other nodes.
+
+``serve`` runs a long-lived node. ``ls``, ``call`` and ``connect`` start a temporary one, which joins through the
+*seeds* in ``--bootstrap``. The ``mesh`` commands reuse the public helpers for arguments, output and stdio.
+"""
 
 from __future__ import annotations
 
@@ -88,7 +92,7 @@ def _check_seeds(text: str) -> None:
 
 
 def _check_target(target: str) -> None:
-    if target.removeprefix("local:") != "node":  # the command's own, which lists its peers
+    if target.removeprefix("local:") != "node":  # "node" is the command's own node, which lists its peers
         node_id, colon, name = target.partition(":")
         if not colon or not is_agent_name(name):
             raise ValueError(f"expected a peer id, a colon and the agent's name, as `ls` shows them, not {target!r}")
@@ -257,7 +261,10 @@ def params_in(method: str, text: str) -> Any:
 
 
 def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None) -> P2PNode:
-    """Return a node that calls in the name of a key, which any number of commands may do at once."""
+    """Return a temporary node that calls on behalf of the key in `path`.
+
+    The node has a new identity and a delegation from that key, so that many commands can use the key at once.
+    """
     from peercore.agents import P2PNode
 
     if not seeds:
@@ -271,7 +278,7 @@ def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None)
 
 @asynccontextmanager
 async def _joined(node: P2PNode) -> AsyncIterator[None]:
-    """Run a node from when a seed has responded, however slow. Raises ConnectionError once all have failed."""
+    """Start the node, and yield once any seed has responded. Raises ConnectionError if all of them fail."""
     async with node:
         for join in asyncio.as_completed(node._joins):
             if await join:
@@ -325,14 +332,15 @@ async def bridge_stdio(node: AbstractAsyncContextManager[object], bridge: Bridge
     for task in (output, running):
         if not task.cancelled():
             task.result()
-    if bridge.unanswered:  # this error is no failure if it is the reader that has left, as behind `| head`
+    # `reported` ignores a BrokenPipeError if the reader of stdout has exited, as with `| head`.
+    if bridge.unanswered:
         raise BrokenPipeError(f"terminated before {bridge.unanswered} of the requests had a response")
     if unwritten:
         raise BrokenPipeError("terminated before the client had read all messages")
 
 
 def _read_input(bridge: Bridge, loop: asyncio.AbstractEventLoop) -> None:
-    """Runs in a thread, since stdin may be a file."""
+    """Forward the lines of stdin to the bridge. This runs in a thread, since an event loop cannot poll a file."""
     with suppress(RuntimeError, CancelledError):  # the loop has ended
         # Not sys.stdin, whose lock the interpreter needs when it exits.
         with suppress(OSError), open(0, "rb", closefd=False) as lines:
@@ -343,6 +351,7 @@ def _read_input(bridge: Bridge, loop: asyncio.AbstractEventLoop) -> None:
 
 
 async def _write_output(bridge: Bridge, unwritten: bytearray) -> None:
+    """Write each message as one line. After a cancellation, `unwritten` has the bytes that were not written."""
     with open(os.dup(1), "wb", buffering=0) as stdout:  # noqa: ASYNC230  # SIGTERM may redirect the original
         while (data := await bridge.receive()) is not None:
             unwritten += data.replace(b"\n", b" ").replace(b"\r", b" ") + b"\n"

@@ -1,4 +1,8 @@
-"""The typer application: its commands, their options and help texts."""
+"""The top-level typer application.
+
+Importing every command would make each of them slow to start. The larger commands, called *parts*, are therefore
+registered as stubs from `PARTS`. A stub imports the part's module, and passes the remaining arguments to it.
+"""
 
 from __future__ import annotations
 
@@ -43,10 +47,10 @@ Examples:
   {PROGRAM} doctor --node tcp://127.0.0.1:7400 --identity operator.pem
 """
 
-# The part parses the words itself, also --help and the "--" before a word that is no option.
+# Passes all arguments through, including --help and "--", because the part parses them itself.
 _PASS_ON = {"allow_extra_args": True, "ignore_unknown_options": True, "allow_interspersed_args": False}
 
-_BELOW_THE_MESH = {  # each command, with what a mesh's user wants instead
+_BELOW_THE_MESH = {  # low-level command -> what users of a mesh should use instead
     "node": f"`{PROGRAM} mesh up`",
     "agent": f"`{PROGRAM} mesh up --serve` and `{PROGRAM} mesh call`",
     "topic": "`Mesh.topics` in Python",
@@ -93,7 +97,7 @@ def root(
 
 def _node_addresses(given: Any) -> Any:
     if given:
-        with suppress(ImportError):  # of the native core or an extra, which the report names
+        with suppress(ImportError):  # the report will name the missing native core or extra
             importlib.import_module("peercore.cli.node_options").ADDRESSES(given)
     return given
 
@@ -202,7 +206,7 @@ def load_part(name: str, words: Sequence[str] = ()) -> Any:
 
 @contextmanager
 def _advising(name: str) -> Iterator[None]:
-    """Add the advice to a usage error, which is what a mesh's user meets who gives a ticket or a member's name."""
+    """Point to the mesh's command after a usage error, as when a low-level command is given a ticket."""
     try:
         yield
     except Exception as error:
@@ -217,7 +221,7 @@ def _run_part(context: typer.Context) -> None:
     with reported(name, ImportError):
         with loading(owns_process=bool(context.obj)):
             command = load_part(name, context.args)
-        # Not by calling it: typer would end the program when stdout breaks, and with the code of a failed check.
+        # Calling `command` directly would let typer exit with code 1 on a broken pipe, which is not a failure here.
         with _advising(name), command.make_context(f"{PROGRAM} {name}", context.args) as inner:
             command.invoke(inner)
 

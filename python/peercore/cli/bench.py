@@ -1,4 +1,7 @@
-"""``python -m peercore bench``: the native services measured beside plain Python ones."""
+"""``python -m peercore bench``: runs `peercore.bench`, and writes its report in the requested formats.
+
+A full run takes many minutes, so all options and output paths are validated before it starts.
+"""
 
 from __future__ import annotations
 
@@ -141,6 +144,7 @@ def bench(
 
 
 def _wanted(components: Sequence[str], against: Path | None, short: bool) -> Mapping[str, Sequence[str]]:
+    """Return the parts to run for each component. Empty collections mean all components, or all parts."""
     if not short:
         return dict.fromkeys(components, ())
     names = chosen(components, find(against) if against else ALONE)
@@ -166,7 +170,7 @@ def _measure(wanted: Mapping[str, Sequence[str]], against: Path | None, folder: 
 
 
 def _check_writable(option: str, path: Path) -> None:
-    """Make the file's folder. Raises typer.BadParameter where no file can be: now, not after a quarter of an hour."""
+    """Create the file's directory, and raise typer.BadParameter if the file cannot be written."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         if path.is_dir():
@@ -204,7 +208,7 @@ def _publish(
 
 @contextmanager
 def _whole(path: Path) -> Iterator[Path]:
-    """Give a file to write that takes the place of `path` once it is complete; a pipe or device is written to."""
+    """Yield a temporary path that replaces `path` once it is written. A pipe or device is yielded as it is."""
     if path.exists() and not path.is_file():
         yield path
         return

@@ -1,4 +1,4 @@
-"""What the commands' definitions share."""
+"""Helpers for defining typer commands, so that all of them treat help texts, paths and usage errors alike."""
 
 from __future__ import annotations
 
@@ -80,6 +80,7 @@ def _name_of(command: Any) -> str:
 
 
 def _adapt_parameters(command: Any) -> None:
+    """Wrap the parameters of a command and its subcommands in `_process_paths` and `_process_list`."""
     hints = get_type_hints(command.callback) if command.callback else {}
     for parameter in command.params:
         if _has_path(hints.get(parameter.name)):

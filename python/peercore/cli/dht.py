@@ -1,4 +1,7 @@
-"""``python -m peercore dht``: be a node of a DHT, or read and write it."""
+"""``python -m peercore dht``: runs a node of a distributed hash table, or reads and writes the table.
+
+Only a node can query the DHT, so ``get``, ``set`` and ``find`` start a temporary one.
+"""
 
 from __future__ import annotations
 
@@ -171,6 +174,8 @@ def _ask(
     lan: bool,
     network_key: Path | None,
 ) -> None:
+    """Run `work` on a temporary node. If it returns False, print `failure` and exit with 1."""
+
     async def run() -> None:
         async with _joined(listen, bootstrap, lan, network_key, needs_others=True) as node:
             if not await work(node):
@@ -184,6 +189,7 @@ def _ask(
 async def _joined(
     listen: str | None, bootstrap: list[str] | None, lan: bool, network_key: Path | None, needs_others: bool
 ) -> AsyncIterator[Dht]:
+    """Run a DHT node for the duration of the context. With `needs_others`, fail unless another node responds."""
     key = network_key_in(network_key)
     with wrong_usage():
         seeds = bootstrap or load_seeds()

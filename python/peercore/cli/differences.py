@@ -1,4 +1,8 @@
-"""Places in a stack's sources where the native services may do something else than v1.2's: hints, no failures."""
+"""Finds code in an application that may behave differently on peercore than on v1.2.
+
+Some differences raise no error, such as a value's new type or a mock that has no effect. `usage` passes in each file's
+syntax tree. The checks are heuristics, so ``doctor`` reports their results as warnings.
+"""
 
 from __future__ import annotations
 
@@ -23,9 +27,9 @@ _NOT_USED = frozenset({"aiohttp", "time"})  # modules that v1.2's services do th
 
 
 def differences(tree: ast.Module, services: Collection[str], file: Path) -> Iterator[tuple[str, int]]:
-    """Yield a hint and a line for each such place in a file.
+    """Yield (warning, line number) for each finding in a file.
 
-    services: those that the file imports. What has the same name in other files is hardly theirs.
+    `services` has the services that the file imports. A name such as ``retry_after`` is reported only for those.
     """
     for node in ast.walk(tree):
         if isinstance(node, (ast.Import, ast.ImportFrom)):
@@ -45,8 +49,13 @@ def differences(tree: ast.Module, services: Collection[str], file: Path) -> Iter
 
 
 def _names_services_otherwise(node: ast.Import | ast.ImportFrom, file: Path) -> bool:
-    """Whether an import finds a service in a v1.2 folder that is a package of another name, or inside another one."""
-    module, level = ("", 0) if isinstance(node, ast.Import) else (node.module or "", node.level)
+    """Return whether an import reaches a v1.2 service through a renamed or nested package, which the overlay misses."""
+    if isinstance(node, ast.Import):
+        module = ""
+        level = 0
+    else:
+        module = node.module or ""
+        level = node.level
     names = [module, *(f"{module}.{each.name}".lstrip(".") for each in node.names)]
     for package, _, service in (name.rpartition(".") for name in names):
         if service not in SERVICES or (not level and package in ("", PACKAGE)):
@@ -60,7 +69,7 @@ def _names_services_otherwise(node: ast.Import | ast.ImportFrom, file: Path) -> 
 
 
 def _is_plain(folder: Path, service: str) -> bool:
-    """Whether a service's file is there, and does not itself hand out the native one."""
+    """Return whether a service's file exists and does not mention peercore, as one that re-exports it would."""
     found = modules_in(str(folder)).get(service)
     return found is not None and os.access(found, os.R_OK) and b"peercore" not in Path(found).read_bytes()
 
@@ -74,7 +83,7 @@ def _loads_by_path(call: ast.Call) -> bool:
 
 
 def _patches_in_vain(call: ast.Call, services: Collection[str]) -> bool:
-    """Whether a call patches, by its name in a text, what is not there or has no effect."""
+    """Return whether a call patches a dotted name that the native services lack or do not use."""
     name = call.func.attr if isinstance(call.func, ast.Attribute) else getattr(call.func, "id", "")
     first = call.args[0] if call.args else None
     if name not in _PATCHING or not isinstance(first, ast.Constant) or not isinstance(first.value, str):
@@ -89,7 +98,7 @@ def _patches_in_vain(call: ast.Call, services: Collection[str]) -> bool:
 
 
 def has(module: ModuleType, name: str) -> bool:
-    """Whether a module has a name, which may be dotted, though a package may be missing that is needed to use it."""
+    """Return whether a module has an attribute, which may be dotted. One that needs a missing package counts."""
     try:
         attrgetter(name)(module)
     except AttributeError:

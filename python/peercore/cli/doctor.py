@@ -1,6 +1,8 @@
-"""``python -m peercore doctor``: what is installed, what runs natively, and what the overlay would replace here.
+"""``python -m peercore doctor``: checks the installation, and whether an application is compatible with peercore.
 
-Nothing of the examined stack is imported: its folders are listed, and read when they are named.
+`examine` builds the report as a dict, and `show` prints it. The application is never imported. If its path is given,
+`usage` analyzes its source code. The command must also diagnose a broken installation, so whatever needs the native
+core is imported late.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ _DENIALS = {
     "^stack found$": "no stack found",
     " (fit|import|load)s$": r" does not \1",
 }
+"""Substitutions that negate the name of a failed check. The name of every check must match one of the patterns."""
 _SUGGESTION = (
     "v1.2's PeerService.send_message and broadcast_message fail before they send; unless you have mended them, add "
     'peer_messaging: run --module all --module peer_messaging, or install("all", "peer_messaging")'
@@ -54,7 +57,7 @@ def examine(
     files, which ``warnings`` sums up in its last entry), ``suggestions`` (list of str), ``ok`` (bool, all checks) and
     ``verdict`` (one sentence).
     """
-    # All that are there, and what the overlay counts on.
+    # Check every module in `peercore.services`, and every module that the overlay needs.
     modules = {found.name: f"{services.__name__}.{found.name}" for found in pkgutil.iter_modules(services.__path__)}
     modules |= catalog.SERVICES | {name: graft.module for name, graft in catalog.GRAFTS.items()}
     imports = [_import_check(name, module) for name, module in modules.items()]
@@ -158,10 +161,11 @@ def _holds_services(folder: str) -> bool:
 
 
 def _overlay(path: Path | None) -> dict[str, Any]:
-    """Return ``folder`` (str or None), ``replaced`` (name, module, file and spellings), ``kept`` (name -> file), and
+    """Describe what the overlay would replace in the application at `path`.
 
-    ``on_request``: what is replaced inside kept modules when it is named (name, module, file, spellings, names).
-    ``automatic`` is the same for what ``all`` includes.
+    ``folder`` is its services directory, or None. ``replaced`` lists the replaced modules, and ``kept`` maps the others
+    to their files. ``on_request`` lists the grafts that must be selected by name, and ``automatic`` those that ``all``
+    includes. An entry's ``spellings`` are the import names under which it is replaced.
     """
     folder = services_folder(path)
     found = catalog.modules_in(folder) if folder else {}
@@ -187,9 +191,10 @@ def _overlay(path: Path | None) -> dict[str, Any]:
 
 
 def _fits(path: Path | None, folder: str | None) -> tuple[list[dict[str, Any]], list[str]]:
-    """Check that what the stack's other modules use of each service is there; only of a stack that was named.
+    """Check that the native services have all that the application at `path` uses. Return checks and warnings.
 
-    Returns the checks, and warnings: those of `usage.examine`, and what would not fit if it were asked for."""
+    An incompatible graft is only a warning, because it is installed only on request.
+    """
     if path is None:
         return [], []
     if folder is None:
@@ -222,6 +227,7 @@ def _spellings(folder: str | None, name: str) -> list[str]:
 
 
 def _native() -> tuple[dict[str, Any], dict[str, bool], list[dict[str, Any]]]:
+    """Return the core's build information, whether each native fast path is active, and the checks of both."""
     try:
         core: Any = importlib.import_module("peercore._core")
     except ImportError as error:
@@ -246,7 +252,7 @@ def _link_check() -> dict[str, Any]:
         from peercore.cli.link_check import try_link  # needs the native core
 
         return _check("links between nodes", True, try_link())
-    except Exception as error:  # whatever it is: this is the place to read it
+    except Exception as error:  # any failure belongs in the report
         return _check("links between nodes", False, str(error) or type(error).__name__)
 
 
@@ -257,7 +263,8 @@ def _visits(
     checks = []
     links = {}
     for address in nodes:
-        shown = re.sub(r"(?s)://.*@", "://", address)  # a broker's password; `base.url` needs the native core
+        # This hides a broker's password without `base.url`, which needs the native core.
+        shown = re.sub(r"(?s)://.*@", "://", address)
         try:
             from peercore.cli.link_check import visit  # needs the native core
             from peercore.cli.node_options import network_key_in
@@ -329,7 +336,7 @@ def _link_rows(links: dict[str, float | None] | None) -> list[tuple[str, str]]:
 
 
 def _table(title: str, rows: Iterable[tuple[str, ...]]) -> Table:
-    """A row is a name and the lines of its value. File names and errors are others' text: no markup, no controls."""
+    """Return a table whose rows are a name and the lines of its value. The text is untrusted, so it is escaped."""
     table = Table(title=Text(printable(title), "italic"), show_header=False, title_justify="left")
     table.add_column(style="bold", no_wrap=True)
     table.add_column(overflow="fold")

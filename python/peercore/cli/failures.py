@@ -1,4 +1,8 @@
-"""A failed command ends with one line on stderr and an exit code."""
+"""Turns the expected errors of a command into one line on stderr and an exit code, instead of a traceback.
+
+Commands wrap their work in `reported`. A broken pipe needs care: it is normal when the reader of stdout exits early, as
+with ``| head``, but it is a failure when it comes from a network connection.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,7 @@ def reported(command: str = "", *expected: type[Exception]) -> Iterator[None]:
 
 @contextmanager
 def whoever_reads() -> Iterator[None]:
-    """For printing a result that also decides the exit code: go on if the reader has left."""
+    """Ignore a broken pipe while printing, so that the command can still exit with the code for its result."""
     try:
         yield
     except BrokenPipeError:
@@ -81,7 +85,7 @@ def _reader_left() -> bool:
 
 
 def _flush_or_discard_output() -> None:
-    """Write what is left for stdout; where that fails, leave nothing that the interpreter would fail at again."""
+    """Flush stdout. If that fails, discard the output, so that the flush at exit does not fail again."""
     try:
         sys.stdout.flush()
     except OSError:

@@ -1,4 +1,6 @@
-"""What a command must do as the first process of a container, which inherits all orphans and gets no default signals.
+"""A minimal init process, for ``peercore mesh`` as PID 1 of a container.
+
+PID 1 inherits all orphaned processes, and ignores signals for which it has no handler.
 
 The first process forks, and only reaps and forwards. If the command itself reaped, it would take the exit statuses of
 its own children away from asyncio and multiprocessing.
@@ -10,7 +12,7 @@ import os
 import signal
 
 _FORWARDED = {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
-_SI_KERNEL = 0x80
+_SI_KERNEL = 0x80  # the si_code of a signal that the kernel sent
 
 
 def leave_pid_1() -> None:
@@ -27,12 +29,13 @@ def leave_pid_1() -> None:
         received = signal.sigwaitinfo(awaited)
         if received.si_signo == signal.SIGCHLD:
             _reap(command)
-        elif received.si_code != _SI_KERNEL or received.si_signo == signal.SIGHUP:  # Ctrl-C reaches both by itself
+        # The kernel sends a terminal's Ctrl-C to both processes, so forwarding it would deliver it twice.
+        elif received.si_code != _SI_KERNEL or received.si_signo == signal.SIGHUP:
             os.kill(command, received.si_signo)
 
 
 def _reap(command: int) -> None:
-    """Collect the children that have ended, and exit as the command has if it is among them."""
+    """Reap the children that have exited. If the process `command` is one of them, exit with its status."""
     while (ended := os.waitpid(-1, os.WNOHANG))[0]:
         if ended[0] == command:
             code = os.waitstatus_to_exitcode(ended[1])

@@ -1,4 +1,7 @@
-"""Whether encrypted links work from here, and how quick they are: within this process, and to nodes that run."""
+"""The connectivity checks of ``doctor``, which time a link's handshake and round trip.
+
+`try_link` connects two nodes within this process. `visit` connects to a running node, for ``--node``.
+"""
 
 from __future__ import annotations
 
@@ -18,14 +21,14 @@ _CIPHER = "Noise_XX_25519_AESGCM_SHA256"
 
 
 def try_link() -> str:
-    """Make a link over loopback, ask over it, and say how long that took. Raises what goes wrong."""
+    """Send requests over a loopback link, and return a summary of the timings. Errors propagate."""
     return asyncio.run(asyncio.wait_for(_try_link(), _TIMEOUT_S))
 
 
 def visit(
     address: str, identity: Identity, network_key: bytes | None = None
 ) -> tuple[str, dict[str, float | None] | None]:
-    """Make a link to the node at `address`; return its peer id and how long that took. Raises what goes wrong.
+    """Connect to the node at `address`, and return a summary with its peer id and the timings. Errors propagate.
 
     Also returns that node's own links as `Node.links` has them; None if it does not show its status to `identity`.
     """
@@ -45,7 +48,7 @@ async def _try_link() -> str:
 
 async def _visit(address: str, own: Node) -> tuple[str, dict[str, float | None] | None]:
     async def ask(peer_id: str, message_type: str = "ping") -> Any:
-        with contextlib.suppress(RequestFailed):  # it has no handler for this, and says so
+        with contextlib.suppress(RequestFailed):  # an error response also proves that the link works
             return await own.request(peer_id, message_type)
 
     async with own:
@@ -54,7 +57,7 @@ async def _visit(address: str, own: Node) -> tuple[str, dict[str, float | None] 
 
 
 async def _timed(dial: Awaitable[str], ask: Callable[[str], Awaitable[Any]]) -> tuple[str, str]:
-    """Return who was dialled, and in words how long that and a request take."""
+    """Return the peer's id, and a summary of the connection time and the median round trip."""
     begun = time.perf_counter()
     peer_id = await dial
     linked = time.perf_counter()

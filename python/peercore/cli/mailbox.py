@@ -1,4 +1,4 @@
-"""``python -m peercore mailbox``: keep messages for agents that sleep."""
+"""``python -m peercore mailbox``: runs a `Mailbox`, which stores encrypted messages for offline nodes."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""``python -m peercore node``: a node that shows what it is sent; ping another one, send it something, be a
-relay, or check for a NAT."""
+"""``python -m peercore node``: runs a node or a relay, pings a node, sends a message, or checks for a NAT.
+
+The other network commands reuse its helpers, such as `run_async`, `termination` and `print_json`.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +82,7 @@ app = new_app(_HELP, _EPILOG)
 
 
 def _check_text(word: str) -> None:
-    if re.search("[\udc80-\udcff]", word):  # what Python makes of such bytes in an argument
+    if re.search("[\udc80-\udcff]", word):  # Python decodes invalid bytes in arguments as these surrogates
         raise ValueError(f"{os.fsencode(word)!r:.80} is not UTF-8; check the terminal's encoding")
 
 
@@ -159,7 +161,7 @@ def send(
 
     Write -- before a payload that begins with a minus sign.
     """
-    value = payload_in(payload)  # first: no key is made for a command that cannot be done
+    value = payload_in(payload)  # validated first, so that a usage error creates no key file
     run_async(_send(dialling_node(identity, network_key), address, peer_id, message_type, value, request))
 
 
@@ -249,7 +251,7 @@ def runs_alone(context: typer.Context, *options: Any) -> bool:
 
 
 def run_async(work: Coroutine[Any, Any, None]) -> None:
-    """Run a command's work; end the program with a line and an exit code for what can go wrong."""
+    """Run a command's coroutine, and turn expected errors into a message and an exit code."""
     with reported("", NodeError, ValueError, asyncio.TimeoutError):
         asyncio.run(work)
 
@@ -267,10 +269,10 @@ def payload_in(text: str, name: str = "PAYLOAD") -> Any:
 
 
 def termination(*, is_server: bool = False) -> asyncio.Event:
-    """Return an event that SIGTERM sets, instead of ending the program; so does the loss of stdout's reader.
+    """Return an event that is set on SIGTERM, or when the reader of stdout exits.
 
-    A server ends only with the reader of a pipe, as behind ``| head``. It outlasts a terminal and journald's socket.
-    It also gets as many open files as it may have.
+    With `is_server`, the reader counts only if stdout is a pipe, as with ``| head``. A server survives the loss of its
+    terminal or of journald's socket. Its limit on open files is also raised.
     """
     if is_server:
         raise_limit()
@@ -280,7 +282,7 @@ def termination(*, is_server: bool = False) -> asyncio.Event:
 
     def free_loop(*_: Any) -> None:
         if not select.select([], [sys.stdout], [], 0)[1]:
-            discard_output()  # the reader pauses, as `| less` does, and a print may wait for it
+            discard_output()  # unblocks a print that waits for a paused reader, such as `less`
 
     def on_reader_gone() -> None:
         loop.remove_reader(watch)
@@ -290,7 +292,8 @@ def termination(*, is_server: bool = False) -> asyncio.Event:
             stopping.set()
 
     loop.add_signal_handler(signal.SIGTERM, stopping.set)
-    signal.signal(signal.SIGTERM, free_loop)  # runs besides, and during a print, when the loop does not
+    # The loop is still woken by the signal. This handler runs too, even while a print blocks the loop.
+    signal.signal(signal.SIGTERM, free_loop)
     loop.add_reader(watch, on_reader_gone)
     return stopping
 
@@ -344,7 +347,7 @@ async def _ping(own: Node, address: str, peer_id: str | None, count: int) -> Non
         times = []
         for number in range(count):
             begun = time.perf_counter()
-            with contextlib.suppress(RequestFailed):  # it has no handler for this, and says so
+            with contextlib.suppress(RequestFailed):  # an error response is a round trip too
                 await own.request(peer, "ping", number)
             times.append(1000 * (time.perf_counter() - begun))
         typer.echo(f"{count} responses: fastest {min(times):.2f} ms, median {statistics.median(times):.2f} ms")

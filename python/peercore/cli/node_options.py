@@ -28,7 +28,7 @@ _MAX_KEY_FILE_BYTES = 1024
 
 
 def checked_by(check: Callable[[str], object]) -> Callable[[Any], Any]:
-    """Return a callback that makes a ValueError for a parameter's word wrong usage, before anything is done."""
+    """Return a typer callback that runs `check` on each value, and reports a ValueError as a usage error."""
 
     def callback(given: Any) -> Any:
         try:
@@ -107,11 +107,12 @@ Turn = Annotated[
 
 
 def stun_and_turn(stun: list[str] | None, turn: list[str] | None, listen: list[str] | None) -> dict[str, Any]:
-    """Return these keywords of a Node or Mesh. Raises typer.BadParameter.
+    """Return the `stun` and `turn` keyword arguments for a Node or Mesh. Raises typer.BadParameter.
 
-    `listen` is a node's, which must have QUIC for them. None stands for a mesh, which adds that itself.
+    Both need a QUIC address in `listen`. Pass None for a mesh, which adds a QUIC listener itself.
     """
-    inherited = unquoted(os.environ.pop("PEERCORE_TURN", "")).split()  # taken out, so that no server inherits it
+    # The variable is removed, so that child processes such as MCP servers do not inherit the password.
+    inherited = unquoted(os.environ.pop("PEERCORE_TURN", "")).split()
     if listen is not None and not any(scheme_of(each.strip()) == "quic" for each in listen):
         if stun or turn:
             hint = "--stun" if stun else "--turn"

@@ -1,4 +1,8 @@
-"""``python -m peercore onion``: an onion relay, and messages over relays."""
+"""``python -m peercore onion``: runs an onion relay, or sends a message through a chain of them.
+
+Relays find each other through a `DistributedRegistry`. ``send`` starts with an empty one, so it retries until gossip
+has brought it the recipient and enough relays.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,7 @@ Examples:
 """
 _GOSSIP_S = 1.0
 _FAST_GOSSIP_S = 0.1
-"""For a node that sends one message and needs the relays at once."""
+"""The gossip interval of ``send``, which needs the list of relays at once."""
 
 app = new_app(_HELP, _EPILOG)
 
@@ -112,7 +116,7 @@ def send(
 
 @contextlib.asynccontextmanager
 async def _member(node: Node, others: list[str], gossip_interval: float) -> AsyncIterator[DistributedRegistry]:
-    """Run a node with a registry that hears what the others know."""
+    """Run the node with a registry that gossips with the nodes at `others`."""
     async with node:
         interval: Any = gossip_interval  # an int in v1.2
         registry = DistributedRegistry(node.peer_id, gossip_interval=interval, transport=node)

@@ -9,10 +9,10 @@ PROGRAM = "peercore"
 
 @contextmanager
 def loading(owns_process: bool) -> Iterator[None]:
-    """Keep the garbage collector from the modules that are loaded inside, both now and at the exit.
+    """Exempt the modules that are imported in this context from garbage collection, both now and at exit.
 
-    They live as long as the process, and searching them takes a fifth of a short command's time. A program that calls
-    `main` with its own arguments keeps its collector as it is.
+    They live as long as the process, and scanning them takes a fifth of a short command's time. `owns_process` is False
+    when another program calls `main` with arguments, and its collector is then left alone.
     """
     if not owns_process or not gc.isenabled():
         yield

@@ -1,7 +1,7 @@
-"""``python -m peercore queue``: look into a queue file and repair it, while the services go on using it.
+"""``python -m peercore queue``: inspects and repairs an offline queue while services keep using it.
 
-Works on every v1.2 queue file. Commands that only read open it read-only: the file does not change by a byte, and none
-is made where there was none.
+It works on every v1.2 queue file, and on PostgreSQL. Commands that only read never modify or create a file.
+`queue_file` opens and filters the queue, `queue_lines` has the export format, and `queue_view` prints the results.
 """
 
 from __future__ import annotations
@@ -77,6 +77,8 @@ DryRun = Annotated[bool, typer.Option("--dry-run", help="Print what would be don
 
 
 class _Commands(TyperGroup):
+    """A command group that removes the passwords of URLs from usage errors."""
+
     def invoke(self, ctx: Any) -> Any:
         try:
             return super().invoke(ctx)
@@ -245,7 +247,7 @@ def replay(
 
 
 async def _replay(file: Location, ids: list[str] | None, recipient: str | None, dry_run: bool) -> tuple[int, bool]:
-    """Return how many are pending again, and whether one of `ids` is of no message."""
+    """Return the number of replayed messages, and whether any of `ids` is unknown."""
     unknown = False
     async with opened(file, read_only=dry_run) as target:
         for message_id in ids or ():

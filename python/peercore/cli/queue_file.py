@@ -1,4 +1,8 @@
-"""A queue file or URL as the command line uses it: opened with care, read in pages."""
+"""Locates, opens and filters a queue for the ``queue`` commands.
+
+`PersistentOfflineQueue` creates a missing queue, which a mistyped path must not cause, so `opened` checks first. A
+queue may be large and in use, so `stream` reads its rows (*records*) in pages.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ class QueueFileError(Exception):
 
 
 class Filter(NamedTuple):
-    """Which records: None leaves a field open."""
+    """Selects records. A field that is None matches everything."""
 
     status: str | None = None
     recipient: str | None = None
@@ -42,11 +46,11 @@ class Filter(NamedTuple):
 
     @property
     def narrows(self) -> bool:
-        """Whether it leaves anything out, the limit apart."""
+        """Whether any condition other than `limit` is set."""
         return any(field is not None for field in (self.status, self.recipient, self.before))
 
     def admits(self, record: Record) -> bool:
-        """Whether the record is old enough, as `purge` sees it: compared as text; numbers come before every text."""
+        """Return whether the record is old enough. As in `purge`, times compare as strings, and numbers sort first."""
         if self.before is None:
             return True
         created = record["created_at"]
@@ -55,7 +59,7 @@ class Filter(NamedTuple):
 
 def located(word: str | None) -> Location:
     """Return the file or URL that an argument names; without one, the default. Raises typer.BadParameter."""
-    if word == DEFAULT_PATH:  # it was asked for, whatever the environment says
+    if word == DEFAULT_PATH:  # an explicit path takes precedence over PEERCORE_QUEUE_URL
         return Path(word)
     word = DEFAULT_PATH if word is None else word
     with wrong_usage():
@@ -75,7 +79,8 @@ def queue_at(location: Location, *, read_only: bool = False) -> PersistentOfflin
     """Return the queue there, which is made if there is none."""
     if isinstance(location, ServerUrl):
         return PersistentOfflineQueue(location.secret, read_only=read_only)
-    is_default = str(location) == DEFAULT_PATH  # which the environment would replace
+    # The queue would replace its default path with PEERCORE_QUEUE_URL, unless it is spelled differently.
+    is_default = str(location) == DEFAULT_PATH
     return PersistentOfflineQueue(f"./{location}" if is_default else str(location), read_only=read_only)
 
 
@@ -114,7 +119,8 @@ def _check_file(path: Path) -> None:
     if not path.exists():
         raise QueueFileError(f"no such file: {path}")
     if path.is_file() and not path.stat().st_size:
-        raise QueueFileError(f"an empty file, not a queue file: {path}")  # a change would make it one
+        # Opening it for writing would turn it into a queue.
+        raise QueueFileError(f"an empty file, not a queue file: {path}")
 
 
 async def resolved(queue: PersistentOfflineQueue, wanted: Filter) -> Filter:
@@ -142,7 +148,7 @@ async def stream(queue: PersistentOfflineQueue, wanted: Filter) -> AsyncIterator
 
 
 def moment_before(age: str | None) -> datetime | None:
-    """Return the moment that lies `age` (``90s``, ``1h30m``, ``1.5 days``) back; raises typer.BadParameter."""
+    """Return the time `age` ago, such as ``90s``, ``1h30m`` or ``1.5 days``. Raises typer.BadParameter."""
     if age is None:
         return None
     parts = _AGE_PART.findall(age)

@@ -1,4 +1,9 @@
-"""Records as JSON text: what ``queue export`` writes and ``queue import`` reads."""
+"""The JSON format of ``queue export``, and the implementation of ``queue import``.
+
+An invalid record must not leave a partial import, and the input may not fit in memory. All records are therefore
+validated and staged in a temporary queue, and then copied to the target in batches. A record is one row of the queue,
+as a dict. One that is marked `VERBATIM` is copied although it is invalid.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +23,10 @@ from peercore.cli.queue_file import Location, QueueFileError, exists, queue_at
 from peercore.queue.offline_queue import PersistentOfflineQueue
 from peercore.queue.records import VERBATIM, Record, normalized, pages
 
-_BATCH_ROWS, _BATCH_BYTES = 5000, 2**22  # of one transaction: bounds memory, and how long services wait for the file
-_CONTENT = ("sender_id", "recipient_id", "message_type", "payload")  # what makes two messages of one id the same
+# The limits of one transaction, which bound memory use and how long services wait for the file.
+_BATCH_ROWS = 5000
+_BATCH_BYTES = 2**22
+_CONTENT = ("sender_id", "recipient_id", "message_type", "payload")  # must be equal in duplicates of a message
 
 
 def exported(record: Record) -> Record:

@@ -1,6 +1,7 @@
-"""What the queue commands print: JSON for programs, tables for people. No control character of a message gets through.
+"""Formats the output of the ``queue`` commands as JSON or tables. Other commands reuse its helpers.
 
-Senders choose ids, types and payloads; on a terminal their escape sequences would be carried out.
+Senders choose ids, types and payloads, and a terminal would execute escape sequences in them. All control characters
+are therefore escaped.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from rich.text import Text
 from peercore.base.logs import printable
 
 _WIDE = 200  # columns of a table that does not go to a terminal
-_MAX_PAYLOAD_CHARS = 1000  # characters of a payload, which may be megabytes, that are looked at for a line
+_MAX_PAYLOAD_CHARS = 1000  # payloads can have megabytes, so a table row uses only their start
 _GAP = "  "
 _TOP = 20  # recipients that `stats` names
 _DELETE = "\x7f"  # the one control character that json.dumps leaves as it is
@@ -34,8 +35,8 @@ _COLUMNS = {
     "created": 19,
     "next try": 19,
 }
-_PAYLOAD = 12  # and not less than this, where columns can make room for it
-_DISPENSABLE = ("next try", "created", "type", "failures", "prio", "recipient")  # the first goes first
+_PAYLOAD = 12  # other columns are dropped until the payload has this width
+_DISPENSABLE = ("next try", "created", "type", "failures", "prio", "recipient")  # dropped in this order
 
 
 def json_text(value: Any, indent: int | None = None) -> str:

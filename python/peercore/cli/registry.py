@@ -1,4 +1,7 @@
-"""``python -m peercore registry``: who is in a registry's file, or in what a running node has exported. Read only."""
+"""``python -m peercore registry``: shows the agents in a registry's file or a node's export, without modifying it.
+
+`registry_source` reads the file, `registry_view` formats the agents, and `registry_watch` polls for changes.
+"""
 
 from __future__ import annotations
 
@@ -100,7 +103,8 @@ def show(
         agents = [agent for agent in _read("show", file).agents if agent.entity_id == entity_id]
         if not agents:
             raise SourceError(f"no agent {entity_id!r} in {file}")
-        agent, moment = agents[0], utc_now()
+        agent = agents[0]
+        moment = utc_now()
         if as_json:
             sys.stdout.write(json_text(view.as_json([agent], moment)[0], indent=2) + "\n")
         else:
@@ -128,7 +132,7 @@ def watch(
 
 
 def _explain_capabilities(wanted: list[str], found: Snapshot) -> None:
-    """Say on stderr why nothing is listed for what is probably a list, or a capability in another spelling."""
+    """Suggest a correction on stderr if an unknown capability looks like a list, or differs only in case."""
     known = {capability for agent in found.agents for capability in agent.capabilities}
     for capability in (each for each in wanted if each not in known):
         words = {capability.casefold(), *re.split(r"[\s,;]+", capability.casefold())}
@@ -138,7 +142,7 @@ def _explain_capabilities(wanted: list[str], found: Snapshot) -> None:
 
 
 def _read(command: str, file: Path) -> Snapshot:
-    """Read a file and say on stderr what is no agent in it."""
+    """Read a file, and report its invalid entries on stderr."""
     found = read(file)
     for what in found.skipped[:_MAX_LISTED]:
         complain(f"registry {command}", f"{file}: {what}")

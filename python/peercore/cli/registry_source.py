@@ -1,4 +1,7 @@
-"""The agents in a file, as the command line sees them: a `registry.json`, or what a running node has exported.
+"""Reads the agents for the ``registry`` commands, from a `registry.json` or from a node's export.
+
+Both formats are converted to `Agent`. Invalid entries are skipped and reported, so that a damaged file can still be
+inspected. For a `registry.json`, the changes that running workers have not saved yet are included.
 
 An export is an object with a list `entries` of `RegistryEntry.to_dict`, and so is the gossip message `gossip_entries`.
 Files are read only. A pipe does as well, and `-` is standard input.
@@ -25,7 +28,7 @@ from peercore.registry.shared_log import unsaved_changes
 
 DEFAULT_FILE = Path("data/agents/registry.json")
 MAX_FILE_BYTES = 256 * 2**20
-"""Of a pipe, which may never end. A regular file is read whole, as the server reads it."""
+"""The size limit for a pipe, which may never end. A regular file is read in full, as the server does."""
 ALIVE_S = 60
 """Age in seconds from which on an agent counts as stale, as in v1.2's queries."""
 
@@ -59,7 +62,10 @@ class Agent:
 
 @dataclass
 class Snapshot:
-    """What a file held. kind: "registry file", "export" or "gossip_entries message". skipped: why entries are none."""
+    """The content of a file.
+
+    `kind` is "registry file", "export" or "gossip_entries message". `skipped` describes each invalid entry.
+    """
 
     kind: str
     agents: list[Agent]
@@ -67,7 +73,7 @@ class Snapshot:
 
 
 class Filter(NamedTuple):
-    """Which agents: those with all of `capabilities`, and with `alive` only the living."""
+    """Selects the agents that have all `capabilities`. With `alive`, they must also be alive."""
 
     capabilities: Sequence[str] = ()
     alive: bool = False
@@ -86,7 +92,7 @@ def is_stream(path: Path) -> bool:
 
 def read(path: Path) -> Snapshot:
     """Return the agents in a file. Raises SourceError if it holds none of the three kinds, OSError."""
-    changes = unsaved_changes(path)  # first: a save moves them to the file
+    changes = unsaved_changes(path)  # read before the file, since a concurrent save moves them there
     try:
         content = text_files.decode(_content(path))
         document = json.loads(content)
@@ -173,6 +179,7 @@ def _with_changes(snapshot: Snapshot, changes: list[Change]) -> Snapshot:
 
 
 def _service(entry: dict[str, Any]) -> Agent:
+    """Convert an entry of a `registry.json`."""
     info = agent_of(entry)  # whose fields can have any type
     capabilities: Any = info.capabilities
     return Agent(
@@ -187,6 +194,7 @@ def _service(entry: dict[str, Any]) -> Agent:
 
 
 def _entry(entry: dict[str, Any]) -> Agent:
+    """Convert an entry of an export or a gossip message."""
     version = entry.get("version", 1)
     status = entry.get("status", "active")
     if not isinstance(version, int):

@@ -1,4 +1,4 @@
-"""What the registry commands print. No control character of an agent gets through to a terminal."""
+"""Formats the output of the ``registry`` commands. Agents' fields are untrusted, so control characters are escaped."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from peercore.cli.registry_source import Agent, Snapshot
 _GAP = "  "
 # Columns of `ls`, with their maximum widths.
 _COLUMNS = {"agent": 36, "name": 20, "state": 7, "last heartbeat": 19, "node": 16, "endpoint": 40, "capabilities": 60}
-_DISPENSABLE = ("node", "name", "last heartbeat", "endpoint")  # on a narrow terminal the first goes first
+_DISPENSABLE = ("node", "name", "last heartbeat", "endpoint")  # dropped in this order on a narrow terminal
 
 
 def table(agents: Iterable[Agent], now: datetime, width: int) -> Iterator[str]:
@@ -56,7 +56,7 @@ def _total(widths: dict[str, int]) -> int:
 def _time(when: datetime) -> str:
     try:
         return when.astimezone(timezone.utc).isoformat(" ")[:19]  # to the second
-    except OverflowError:  # an offset that leads out of the years
+    except OverflowError:  # in UTC, the year would be out of range
         return when.isoformat(" ")[:19]
 
 

@@ -1,4 +1,8 @@
-"""``python -m peercore registry watch``: the table of agents, printed again whenever it is another one."""
+"""``python -m peercore registry watch``: prints the agents again whenever the output would change.
+
+Agents become stale without any change to the file. Each poll therefore renders the output anew, and compares it with
+the last one.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from peercore.registry.registry_file import Stamp, stamp_of
 from peercore.registry.service_info import utc_now
 from peercore.registry.shared_log import unsaved_changes
 
-_CLEAR = "\x1b[H\x1b[2J\x1b[3J"
+_CLEAR = "\x1b[H\x1b[2J\x1b[3J"  # ANSI codes that clear the screen and the scrollback
 
 
 class Watch:
@@ -40,14 +44,18 @@ class Watch:
         try:
             found = stamp_of(self._path)
             if found is None:
-                self._seen, self._snapshot, self._problem = None, None, f"no such file: {self._path}"
+                self._seen = None
+                self._snapshot = None
+                self._problem = f"no such file: {self._path}"
             elif found != self._seen or unsaved_changes(self._path):
                 self._snapshot = None
                 self._problem = ""
                 self._snapshot = read(self._path)
                 self._seen = found
         except (SourceError, OSError) as error:
-            self._seen, self._snapshot, self._problem = None, None, str(error)
+            self._seen = None
+            self._snapshot = None
+            self._problem = str(error)
         return self._json(moment) if self._as_json else self._table(moment)
 
     def _json(self, moment: datetime) -> str:
@@ -84,9 +92,9 @@ def run(
     clock: Callable[[], datetime] = utc_now,
     sleep: Callable[[float], None] = _pause,
 ) -> None:
-    """Print the agents of a file whenever they, or their states, have changed; until interrupted.
+    """Print the agents at each change, until interrupted. On a terminal, each table replaces the previous one.
 
-    On a terminal in place of the last print. Raises SourceError and OSError only if the first look at the file fails.
+    Raises SourceError or OSError only if the first read fails.
     """
     if is_stream(path):
         raise SourceError(f"{path}: can be read only once; to watch it takes a file")

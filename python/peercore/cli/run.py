@@ -1,8 +1,8 @@
-"""``python -m peercore run``: run an unmodified program with the overlay installed, as ``python`` itself would run it.
+"""``python -m peercore run``: runs an unmodified program with the overlay installed, just as ``python`` would.
 
-Standard library only, arguments parsed by hand: everything behind the program belongs to the program. The program gets
-a ``__main__`` module of its own that stays until the interpreter ends (`runpy` takes its one away again when the code
-returns, while threads and atexit handlers of the program still need it).
+The arguments are parsed by hand, because the command must work without typer, and everything after the program's name
+belongs to the program. `runpy` is not used either. It removes its ``__main__`` module when the code returns, while the
+program's threads and atexit handlers still need it.
 """
 
 from __future__ import annotations
@@ -160,6 +160,7 @@ def parse(args: Sequence[str]) -> Command:
 
 
 def _value(word: str, option: str, rest: list[str]) -> str:
+    """Return an option's value, which is either attached to `word` or popped from `rest`."""
     if word != option:
         return word[len(option) :].removeprefix("=" if option.startswith("--") else "")
     if not rest:
@@ -168,7 +169,7 @@ def _value(word: str, option: str, rest: list[str]) -> str:
 
 
 def _url_variable(option: str, url: str) -> tuple[str, str]:
-    """Check a URL as the program will, which may first use it long after its start."""
+    """Return the environment variable for a URL option. Validate it now, since the program may use it much later."""
     try:
         if option == "--limiter-store":
             from peercore.ratelimit.stores import store_url
@@ -193,12 +194,13 @@ def _names(text: str) -> list[str]:
 
 
 def _install(command: Command) -> None:
+    """Install the overlay in this process, and export the settings so that child processes do the same."""
     asked_modules, asked_bare = children.choice() or ((), True)
     modules = command.modules or asked_modules
     bare = asked_bare if command.bare is None else command.bare
     compat = children.chosen_compat() if command.compat is None else command.compat
     os.environ.update(command.variables)
-    peercore.uninstall()  # below another `run` its choice is installed already; this one's counts
+    peercore.uninstall()  # an outer `run` may have installed other settings
     peercore.install(*modules, bare=bare, compat=compat)
     children.export(modules, bare, search_path=_own_search_path(), compat=compat)
     if command.metrics is not None:
@@ -208,7 +210,7 @@ def _install(command: Command) -> None:
 
 
 def _own_search_path() -> list[str]:
-    # Started in the folder of the package, this process found peercore through sys.path[0]: children would not.
+    # If this process found peercore only through sys.path[0], its children need that directory too.
     root = os.path.dirname(os.path.dirname(os.path.abspath(peercore.__file__)))
     return [root] if sys.path[:1] == [root] and root not in sys.path[1:] else []
 

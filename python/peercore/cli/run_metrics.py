@@ -1,4 +1,8 @@
-"""``run --metrics``: starts the collector before the program."""
+"""Starts the `peercore.metrics.collector` process for ``run --metrics``.
+
+The sockets are bound here, so that a port conflict is reported before the program starts. The environment variable
+`COLLECTOR` gives the program's workers the name of the collector's Unix socket, and its secret.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ def start_collector(address: str) -> None:
         raise ValueError(f"option --metrics needs PORT or HOST:PORT, with a port from 1 to 65535, got {address!r}")
     host = host.strip("[]") or "127.0.0.1"
     with needs_extra("metrics", "option --metrics"):
-        # Only looked for: on import it reads variables that the program may have yet to set.
+        # Do not import it. It reads environment variables on import, which the program may not have set yet.
         if importlib.util.find_spec("prometheus_client") is None:
             raise ModuleNotFoundError(name="prometheus_client")
     try:

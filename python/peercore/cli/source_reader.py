@@ -1,7 +1,8 @@
-"""Reads one source file of a stack for what it takes out of the services, without running it.
+"""Finds the names that one source file uses from the v1.2 services, without running the file.
 
-It follows names through assignments, loops over literals and functions that import, so that `__import__` and
-`import_module` count like import statements. Where a module's name stays unknown, it notes the line.
+`usage` compares these with the native services, for ``doctor``. Applications also import dynamically, so this is a
+small abstract interpreter. It tracks values through assignments, loops over literals, and *helpers*, which are
+functions that call `__import__` or `import_module`. If a module's name cannot be determined, it records the line.
 """
 
 from __future__ import annotations
@@ -17,22 +18,24 @@ from peercore.overlay.catalog import GRAFTS, PACKAGE, SERVICES, SUBMODULES
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 NAMED_GRAFTS = {name: graft for name, graft in GRAFTS.items() if not graft.owners}
-"""Those that replace names of a module, which other files may use."""
+"""The grafts that replace top-level names of a module, which other files may import."""
 
 _MODULES = {name: name for name in SERVICES} | {graft.host: name for name, graft in NAMED_GRAFTS.items()}
 """v1.2 module -> the service that replaces it, or something in it."""
 _IMPORTERS = frozenset({"__import__", "import_module"})
 _GUARDS = frozenset({"ImportError", "ModuleNotFoundError", "AttributeError", "Exception", "BaseException"})
+"""Code that catches one of these exceptions expects that a name may be missing."""
 _ANY = "*"
-"""Stands for the unknown parts of a text."""
+"""The wildcard for the unknown parts of a string."""
 _MAX_CALL_DEPTH = 4
 
 
 class Use(NamedTuple):
-    """A name that a file takes out of a service, or a private attribute that it touches.
+    """One use of a service's name, or of a private attribute.
 
-    file: relative to the folder that was read. guarded: the code expects that it may be missing. service: whose object
-    has the attribute; "" if that is not known. owner: the service's class or function that gave the object.
+    `file` is relative to the application's root. `guarded` means that the code expects that the name may be missing.
+    For an attribute, `service` and `owner` name the service and the class or function that the object came from, or are
+    "" if that is unknown.
     """
 
     name: str
@@ -48,14 +51,14 @@ class Use(NamedTuple):
 
 @dataclass(frozen=True)
 class _Imported:
-    """A module, or a name in one that is no service."""
+    """A module, or a name in a module that is not a service."""
 
     name: str
 
 
 @dataclass(frozen=True)
 class _Object:
-    """A class or function, or what calling it gives. service: that it is from; "" for any other class."""
+    """A class or function, or the result of calling it. `service` is "" if it does not come from a service."""
 
     service: str
     name: str = ""
@@ -81,9 +84,11 @@ class SourceReader(ast.NodeVisitor):
 
     Visiting an expression returns its value as far as it is known: a str, list, dict, `_Imported`, `_Object`, or None.
 
-    package: what a relative import starts from, "" if not from the services. host_of: graft whose v1.2 classes stand in
-    this file. helpers: module name -> its `importing_functions`, this file's under "". classes: names of the stack's
-    own classes. is_other: whether a bare module name means, in this file, something else than the service.
+    - `package` is the base of relative imports, or "" outside the services package.
+    - `host_of` names the graft that replaces classes in this file, if any.
+    - `helpers` maps module names to their `importing_functions`. This file's are under "".
+    - `classes` has the names of the application's own classes.
+    - `is_other` says whether a bare module name refers, in this file, to something other than the service.
     """
 
     def __init__(
@@ -105,7 +110,7 @@ class SourceReader(ast.NodeVisitor):
         self._classes = classes
         self._is_other = is_other
         self._values: dict[str, Any] = {}  # by name, or dotted name such as self.limiter
-        self._members: dict[str, Any] = {}  # of the class that is being read: self.x, and self itself
+        self._members: dict[str, Any] = {}  # the values of self and self.x in the current class
         self._top = self._values
         self._globals: set[str] = set()
         self._pending: list[tuple[Function, dict[str, Any], dict[str, Any]]] = []
@@ -139,12 +144,13 @@ class SourceReader(ast.NodeVisitor):
     visit_AsyncFunctionDef = visit_FunctionDef
 
     def visit_ClassDef(self, node: ast.ClassDef) -> None:
-        """A subclass of a service's class is the service's object."""
-        if self._host_of and _is_of(self._host_of, node.name):
+        """Visit a class. A subclass of a service's class counts as belonging to that service."""
+        if self._host_of and _is_replaced(self._host_of, node.name):
             return  # it is what gets replaced
         bases = [self.visit(base) for base in node.bases]
         kind = next((base for base in bases if isinstance(base, _Object) and base.service), _Object(""))
-        outer, self._members = self._members, {"self": kind, "cls": kind}
+        outer = self._members
+        self._members = {"self": kind, "cls": kind}
         scope = self._values
         own = dict(self._values)
         for each in (*node.decorator_list, *node.body):
@@ -155,6 +161,7 @@ class SourceReader(ast.NodeVisitor):
         self._values[node.name] = kind
 
     def _run(self, function: Function, scope: dict[str, Any], arguments: dict[str, Any]) -> Any:
+        """Visit a function's body in a copy of `scope`, and return its result as far as it is known."""
         outer = self._values, self._returned
         self._values = dict(scope)
         self._returned = None
@@ -168,13 +175,14 @@ class SourceReader(ast.NodeVisitor):
         return returned
 
     def visit_Lambda(self, node: ast.Lambda) -> None:
-        """Its parameters hide other names."""
-        outer, self._values = self._values, self._values | {each.arg: None for each in node.args.args}
+        """Visit a lambda, whose parameters shadow outer names."""
+        outer = self._values
+        self._values = self._values | {each.arg: None for each in node.args.args}
         self.generic_visit(node)
         self._values = outer
 
     def visit_Global(self, node: ast.Global) -> None:
-        """What is assigned to these, other functions see."""
+        """Record the names whose assignments other functions can see."""
         self._globals.update(node.names)
 
     def visit_Return(self, node: ast.Return) -> None:
@@ -230,7 +238,7 @@ class SourceReader(ast.NodeVisitor):
                 self._top[name] = value
 
     def visit_If(self, node: ast.If) -> None:
-        """A text that depends on the branch is unknown afterwards."""
+        """Visit both branches. A string that either one changes is unknown afterwards."""
         self.visit(node.test)
         for branch in (node.body, node.orelse):
             uses = self.uses
@@ -243,7 +251,7 @@ class SourceReader(ast.NodeVisitor):
             self.uses = {service: [] for service in self.uses} | uses
 
     def visit_Try(self, node: ast.Try) -> None:
-        """Note whether the body may fail to find a name."""
+        """Mark the uses in the body as guarded if a handler would catch a missing name."""
         caught = {_last_name(name) for each in node.handlers if each.type for name in ast.walk(each.type)}
         outer = self._guarded
         self._guarded = outer or bool(caught & _GUARDS) or any(each.type is None for each in node.handlers)
@@ -273,7 +281,8 @@ class SourceReader(ast.NodeVisitor):
 
     def visit_ListComp(self, node: ast.ListComp | ast.SetComp | ast.GeneratorExp | ast.DictComp) -> Any:
         """Like a loop, with a scope of its own."""
-        outer, self._values = self._values, dict(self._values)
+        outer = self._values
+        self._values = dict(self._values)
         *others, last = node.generators
         for each in others:
             self._loop(each.target, each.iter, each.ifs)
@@ -285,7 +294,7 @@ class SourceReader(ast.NodeVisitor):
     visit_SetComp = visit_GeneratorExp = visit_DictComp = visit_ListComp
 
     def visit_Constant(self, node: ast.Constant) -> Any:
-        """Only texts matter."""
+        """Return a string literal. Other constants cannot name a module."""
         return node.value if isinstance(node.value, str) else None
 
     def visit_JoinedStr(self, node: ast.JoinedStr) -> str:
@@ -293,7 +302,7 @@ class SourceReader(ast.NodeVisitor):
         return "".join(_text(self.visit(n.value if isinstance(n, ast.FormattedValue) else n)) for n in node.values)
 
     def visit_BinOp(self, node: ast.BinOp) -> str | None:
-        """A sum of texts."""
+        """Evaluate string concatenation."""
         left = self.visit(node.left)
         right = self.visit(node.right)
         return _text(left) + _text(right) if isinstance(node.op, ast.Add) else None
@@ -310,7 +319,7 @@ class SourceReader(ast.NodeVisitor):
     visit_Tuple = visit_Set = visit_List
 
     def visit_Dict(self, node: ast.Dict) -> dict[str, Any]:
-        """A literal table, likewise."""
+        """Evaluate a dict literal. An empty one is filled elsewhere, with unknown items."""
         items = zip(node.keys, node.values, strict=True)
         return {_text(key and self.visit(key)): self.visit(value) for key, value in items} or {_ANY: None}
 
@@ -324,7 +333,7 @@ class SourceReader(ast.NodeVisitor):
 
     def visit_Name(self, node: ast.Name) -> Any:
         """What the name was bound to."""
-        if self._host_of and _is_of(self._host_of, node.id):
+        if self._host_of and _is_replaced(self._host_of, node.id):
             return self._use(self._host_of, node.id, node.lineno)
         if isinstance(node.ctx, ast.Store):  # as in `with … as name`
             self._values[node.id] = None
@@ -366,6 +375,7 @@ class SourceReader(ast.NodeVisitor):
         return _Object("") if name in self._classes else None
 
     def _follow(self, helper: Function, call: ast.Call, given: list[Any], keywords: dict[str, Any]) -> Any:
+        """Evaluate a call of a helper, by visiting its body with the call's arguments."""
         if len(self._calls) == _MAX_CALL_DEPTH:
             self.unknown.append(self._calls[0])
             return None
@@ -411,13 +421,14 @@ class SourceReader(ast.NodeVisitor):
         return (service, name) if service and service in SUBMODULES else None
 
     def _attribute(self, owner: Any, name: str, line: int, guarded: bool = False) -> Any:
+        """Evaluate ``owner.name``, and record it if it is a service's name or a private attribute."""
         line = self._calls[0] if self._calls else line
         guarded = guarded or self._guarded
         if isinstance(owner, _Imported):
             service = self._service(owner.name)
             if inside := self._submodule(owner.name):
                 return self._use(inside[0], name if name == "*" else f"{inside[1]}.{name}", line, guarded)
-            if service and _is_of(service, name) and name not in SUBMODULES.get(service, ()):
+            if service and _is_replaced(service, name) and name not in SUBMODULES.get(service, ()):
                 return self._use(service, name, line, guarded)
             if service or owner.name == PACKAGE or not is_private(name):
                 return self._import(f"{owner.name}.{name}")
@@ -440,8 +451,8 @@ def is_private(name: str) -> bool:
     return name.startswith("_") and not name.startswith("__")
 
 
-def _is_of(service: str, name: str) -> bool:
-    """Whether a name in a service's v1.2 module is the service's; of a module that stays, few are."""
+def _is_replaced(service: str, name: str) -> bool:
+    """Return whether peercore replaces this name of the service's v1.2 module. A graft replaces only a few."""
     return service not in GRAFTS or name in GRAFTS[service].names
 
 

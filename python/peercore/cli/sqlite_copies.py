@@ -1,4 +1,8 @@
-"""The warnings of ``doctor`` about SQLite: unsafe file locks, and the WAL-reset bug."""
+"""The warnings of ``doctor`` about SQLite: unsafe file locks, and the WAL-reset bug.
+
+The native core and Python's `sqlite3` may use separate copies of SQLite. POSIX locks belong to the process, so one copy
+can release the other's locks, unless the system has open file description locks.
+"""
 
 from __future__ import annotations
 

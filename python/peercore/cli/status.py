@@ -111,10 +111,12 @@ async def _over_http(target: str, timeout: float) -> tuple[int, dict[str, Any]]:
     pool.register_peer(shown, origin, max_retries=1, total_timeout=timeout)
     try:
         response = await pool.request_full(shown, "GET", path + mark + query)
-        code, body = response.status, response.content
+        code = response.status
+        body = response.content
     except ServerError as error:  # 503: it is unhealthy, and says why
-        code, body = error.status, error.body
-    except Exception as error:  # of the network and of HTTP: the pool has many
+        code = error.status
+        body = error.body
+    except Exception as error:  # the pool raises many kinds of network and HTTP errors
         raise ConnectionError(f"{shown} does not respond: {str(error) or type(error).__name__}") from None
     finally:
         await pool.stop()
@@ -140,6 +142,7 @@ async def _over_link(own: Node, address: str, peer_id: str | None, timeout: floa
 
 
 def _checked(health: Any) -> dict[str, Any]:
+    """Return a health report with a ``status`` key. A bare status such as "ok" is accepted. Raises ValueError."""
     if isinstance(health, dict) and "status" in health:
         return health
     if isinstance(health, str) and state_named(health):
@@ -150,7 +153,7 @@ def _checked(health: Any) -> dict[str, Any]:
 def _show(health: Mapping[str, Any]) -> None:
     try:
         lines = [_table(health), *map(printable, health["reasons"])]
-    except (LookupError, TypeError, AttributeError):  # not a monitor's
+    except (LookupError, TypeError, AttributeError):  # the report did not come from a peercore Monitor
         lines = [printable(str(health["status"]))]
         lines += [printable(f"{name}: {value}") for name, value in health.items() if name != "status"]
     out = console()
@@ -169,7 +172,7 @@ def _table(health: Mapping[str, Any]) -> Table:
 
 
 def _counts(figures: Mapping[str, Any], *, within: bool = False) -> str:
-    """Return what is not 0 in words, with the figures within it, such as those of a pool's peers, in brackets."""
+    """Format the nonzero counters. One level of nested ones, such as those of a pool's peers, goes in parentheses."""
     found = []
     for name, figure in figures.items():
         if isinstance(figure, int) and figure:

@@ -1,4 +1,7 @@
-"""``python -m peercore topic``: publish a message, or print those of a filter."""
+"""``python -m peercore topic``: publishes a message, or prints the messages that match a topic filter.
+
+There is no broker. Each command starts its own node, which reaches the others through the addresses in ``--join``.
+"""
 
 from __future__ import annotations
 
@@ -157,6 +160,7 @@ async def _subscribe(node: Node, others: list[str], filter: str, qos: int, count
             print_json({name: getattr(message, name) for name in ("topic", "payload", "sender", "retained")})
         except BrokenPipeError:  # the reader has gone, as with `| head`
             end.set()
+        # A count of 0 means no limit. It goes negative, and never matches.
         if (count := count - 1) == 0:
             end.set()
 

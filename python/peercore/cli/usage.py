@@ -1,7 +1,9 @@
-"""What a stack uses of the services that are replaced, and whether the native ones have it.
+"""Checks for ``doctor`` whether the native services have every name that an application uses.
 
-Read from its sources: nothing of the stack is imported. Star imports are reported and not followed. A private
-attribute is seen only in a file that imports the service.
+The application is parsed and never imported. `source_reader` collects the uses in each file. Each use is compared with
+the native module and with the application's own v1.2 module, to tell what the migration would break from what is broken
+already. Star imports are reported but not followed. A private attribute is noticed only in a file that imports the
+service.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from peercore.overlay.catalog import PACKAGE, SERVICES, is_services_folder, modu
 
 NOT_READ = "was not looked at"
 CANNOT_TELL = "cannot tell"
-"""In the warnings about what could not be checked."""
+"""`doctor` looks for these two phrases to count the warnings about code that could not be checked."""
 IN_TESTS = "in tests: "
 """Begins each warning that is only about test files."""
 
@@ -37,23 +39,22 @@ class Fit(NamedTuple):
     """How the stack's use of one service compares with the native module."""
 
     places: int
-    """In the stack's sources that name something of the service."""
+    """The number of places that use a name of the service."""
     private: list[str]
-    """Attributes that those sources touch, and that the native objects have."""
+    """The private attributes that the application uses, and that the native objects have."""
     missing: list[Use]
-    """What the native module lacks and v1.2's has; every name that it lacks, if the stack is without v1.2's."""
+    """Uses of names that only the v1.2 module has. Without that module, all names that the native one lacks."""
     doubtful: list[Use]
-    """What it lacks and v1.2's may have: above all attributes of objects whose class is not known."""
+    """Uses that the native module lacks and v1.2 may have. Most are attributes of objects of an unknown class."""
     nowhere: list[Use]
-    """Names that v1.2's module lacks too, so that their use fails before the switch as well."""
+    """Uses of names that both modules lack, which fail even without peercore."""
 
 
 def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], list[str]]:
-    """Read every Python file below `folder`; return a Fit for each service, and warnings.
+    """Analyze every Python file below `folder`, and return a `Fit` for each service and a list of warnings.
 
-    These name what could not be read or resolved, and places where the native services do something else.
-
-    services: v1.2's own modules, name -> file, which are replaced and say what is private to their classes.
+    The warnings name what could not be read or resolved, and code for which the native services behave differently.
+    `services` maps the names of the application's v1.2 modules to their files.
     """
     trees, notes = _parse_all(folder)
     replaced = {name: _take(trees, Path(services[name])) if name in services else None for name in SERVICES}
@@ -121,7 +122,7 @@ def folders(root: Path, on_error: Callable[[OSError], object] | None = None) -> 
             continue
         seen.add(real)
         below[:] = sorted(each for each in below if each not in _NOT_ITS_OWN and not each.startswith("."))
-        # Of the links only the services' own is followed: another may lead anywhere.
+        # Follow a symbolic link only if it is the services directory. Others may lead anywhere.
         below[:] = [each for each in below if each == PACKAGE or not os.path.islink(os.path.join(parent, each))]
         yield parent, sorted(files)
 
@@ -169,7 +170,7 @@ def _is_other_module(beside: Iterable[Path], name: str) -> bool:
 
 
 def _fit(service: str, module_name: str, own: _Original | None, readers: list[SourceReader]) -> Fit:
-    """own: v1.2's code of the service, if the stack has it. Only what the switch is known to break is missing."""
+    """Classify the uses of one service. `own` is the application's v1.2 code for it, if there is any."""
     those = [reader for reader in readers if service in reader.uses]
     uses = list(dict.fromkeys(use for reader in those for use in reader.uses[service]))
     private = list(dict.fromkeys(use for reader in those for use in reader.private if use.service in ("", service)))
@@ -189,9 +190,10 @@ def _fit(service: str, module_name: str, own: _Original | None, readers: list[So
 
 
 class _Original:
-    """What v1.2's code of a service defines. names: of its modules, at their top level.
+    """The definitions in a service's v1.2 source code.
 
-    is_complete: whether there can be no others. Not so if a file could not be read, or gets names as it runs.
+    `names` has the top-level names. `is_complete` is False if there may be more, because a file is unreadable or
+    defines names at run time.
     """
 
     def __init__(self, code: list[ast.stmt], submodules: Iterable[str] = (), *, all_read: bool = True) -> None:
@@ -219,7 +221,7 @@ class _Original:
         kinds = re.findall(r"\w+", ast.unparse(self._returns[owner])) if owner in self._returns else [owner]
         family = [each for each in self._classes if each.name in kinds] or list(self._classes)
         found: set[str] = set()
-        for member in family:  # which grows meanwhile
+        for member in family:  # the loop appends base classes
             bases = {getattr(base, "id", getattr(base, "attr", "")) for base in member.bases}
             family += [each for each in self._classes if each.name in bases and each not in family]
             stored = (n for n in ast.walk(member) if isinstance(n, ast.Attribute) and type(n.ctx) is ast.Store)
@@ -230,7 +232,7 @@ class _Original:
 def _bound_in(scope: ast.AST) -> Iterator[str]:
     """Yield the names that a module or class binds in its own body."""
     below = list(ast.iter_child_nodes(scope))
-    for node in below:  # which grows meanwhile
+    for node in below:  # the loop appends child nodes
         if isinstance(node, Function | ast.ClassDef):
             yield node.name
         elif isinstance(node, ast.alias):
@@ -249,7 +251,7 @@ def _classes(tree: ast.Module) -> list[ast.ClassDef]:
 
 @cache
 def _attributes_of(module: ModuleType) -> set[str]:
-    """Return what the objects of a native module's classes have, at least."""
+    """Return the private attributes of a native module's classes, as far as they can be determined."""
     kinds = [value for value in vars(module).values() if isinstance(value, type)]
     return {name for kind in kinds for name in _attributes_of_class(kind) if is_private(name)}
 

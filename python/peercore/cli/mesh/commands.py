@@ -71,7 +71,7 @@ Examples:
 
 class _Commands(TyperGroup):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Refuse a ticket in the wrong place before an error can quote it."""
+        """Reject a misplaced ticket early. Tickets are secret, and typer's own error would print it."""
         for before, word in zip(["", *args], args, strict=False):
             flag, _, value = word.partition("=") if word.startswith("--") else (before, "", word)
             is_argument = not re.fullmatch(r"--[\w-]+", flag)
@@ -464,7 +464,7 @@ app.command()(dead_letters.dead_letters)
 
 
 async def _is_tool(mesh: DelegatedMesh, target: str, method: str) -> bool:
-    """Return whether a call means a tool. A server may also have a method of its own, such as "acme/status"."""
+    """Return whether `method` is a tool's name, and not an MCP method or a custom one such as "acme/status"."""
     if _MCP_METHOD.fullmatch(method) or (tools := await mesh.agents.mcp_capabilities(target)) is None:
         return False
     return method in tools or "/" not in method

@@ -39,9 +39,9 @@ Origins = Annotated[
 
 @asynccontextmanager
 async def serving_http(mesh: Mesh, address: str | None, origins: list[str] | None) -> AsyncIterator[dict[str, str]]:
-    """Serve the gateway if there is an address, and yield what it adds to the ready line.
+    """Serve the gateway if `address` is given, and yield the fields to add to the JSON line that ``up`` prints.
 
-    Enter it before the mesh starts, so that a port in use costs no ticket.
+    Enter this before the mesh starts, so that a port conflict does not use up a single-use ticket.
     """
     if address is None:
         if origins:
@@ -52,7 +52,9 @@ async def serving_http(mesh: Mesh, address: str | None, origins: list[str] | Non
         from peercore.mesh.gateway.guard import TOKEN_VARIABLE
         from peercore.mesh.gateway.server import read_address, serving
     with wrong_usage():
-        (host, port), gateway = read_address(address), mesh.asgi_app(origins=origins or ())
-    given = unquoted(os.environ.pop(TOKEN_VARIABLE, "")).strip()  # so that no server inherits it
+        host, port = read_address(address)
+        gateway = mesh.asgi_app(origins=origins or ())
+    given = unquoted(os.environ.pop(TOKEN_VARIABLE, "")).strip()  # removed so that MCP servers do not inherit it
     async with serving(gateway, host, port) as url:
-        yield {"url": url.partition("#")[0] if given else url}  # a service's output goes to its log
+        # The URL's fragment has the token. If the user supplied it, keep it out of the output, which may be logged.
+        yield {"url": url.partition("#")[0] if given else url}

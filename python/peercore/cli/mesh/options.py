@@ -1,4 +1,4 @@
-"""What the mesh commands share: their options, and how they open the folder."""
+"""The options that the mesh commands share, and helpers that create and run a member or its delegate."""
 
 from __future__ import annotations
 
@@ -110,7 +110,8 @@ def open_mesh(
     **options: Any,
 ) -> _Kind:
     """Return the folder's member or a delegate of it, not yet started."""
-    ticket = unquoted(os.environ.pop("PEERCORE_TICKET", "")) or None  # taken out, so that no server inherits it
+    # The variable is removed, so that child processes such as MCP servers do not inherit the secret.
+    ticket = unquoted(os.environ.pop("PEERCORE_TICKET", "")) or None
     ticket = ticket if join is None else join
     if ephemeral and home is not None:
         raise typer.BadParameter("it runs without a folder, so leave out --home", param_hint="--ephemeral")
@@ -132,7 +133,7 @@ def default_home() -> str:
 
 
 def run_delegate(mesh: DelegatedMesh, act: Callable[[DelegatedMesh], Awaitable[None]]) -> None:
-    """Start a delegate, let it act, and take leave, also on SIGTERM."""
+    """Start a delegate, await `act`, and shut down gracefully, also on SIGTERM."""
 
     async def visit() -> None:
         async with mesh:
@@ -148,7 +149,7 @@ def run_delegate(mesh: DelegatedMesh, act: Callable[[DelegatedMesh], Awaitable[N
 
 
 async def run_until(end: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
-    """Return whether the work has finished. It is cancelled when `end` is set."""
+    """Run `work`, and cancel it if `end` is set first. Return whether it finished."""
     working = asyncio.create_task(work)
     ended = asyncio.create_task(end.wait())
     try:

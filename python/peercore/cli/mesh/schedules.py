@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from peercore.mesh.tasks.store.schedule_table import ScheduleRow
 
 _OVERDUE_MS = 60_000
-"""A running member would have handled a due time by then."""
+"""How late a run must be to show as overdue. A running member would have started it by then."""
 
 
 def schedules(

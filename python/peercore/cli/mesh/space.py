@@ -1,4 +1,9 @@
-"""``python -m peercore mesh space NAME``: read and write a space from a shell."""
+"""``python -m peercore mesh space NAME``: read and write a space from a shell.
+
+A space is a set of maps and an event log that members replicate. Only one process at a time holds a state directory's
+replicas, so commands send their operations to it through an `ask` function. `_run` provides that function. It reads the
+shared options from the typer context, which is why the commands' parameters look unused.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +31,8 @@ if TYPE_CHECKING:
     from peercore.mesh.spaces.tools import Json
 
 _Ask = Callable[..., Awaitable[Any]]
-_FOLLOW_S = 0.1
-_PAUSED_S = 0.005
+_FOLLOW_S = 0.1  # the polling interval of `log --follow`
+_PAUSED_S = 0.005  # the polling interval while stdout is full
 _EPILOG = f"""\b
 Examples:
   {PROGRAM} mesh space plan set owners task-7 '"ann"'
@@ -206,13 +211,18 @@ def log(
 
 
 class _Shown:
-    """What `watch` has printed. It gets all keys again whenever another process takes the folder's spaces over."""
+    """Remembers what `watch` has printed, to suppress duplicates.
+
+    When another process takes over the spaces, the watch restarts and receives all keys again. Keys that are missing
+    from that listing are reported as deleted.
+    """
 
     def __init__(self) -> None:
         self._hashes: dict[tuple[str, str], int] = {}
         self._unconfirmed: set[tuple[str, str]] = set()
 
     def news_in(self, page: Json) -> list[Json]:
+        """Return the changes in `page` that should be printed."""
         if page["is_new"]:
             self._unconfirmed = set(self._hashes)
         news = [each for each in page["changes"] if self._is_news(each)]
@@ -232,7 +242,7 @@ class _Shown:
 
 
 def _run(context: typer.Context, act: Callable[[_Ask], Awaitable[None]], *, may_create: bool = True) -> None:
-    """Catch up, so that a read is current and a write wins over the earlier ones, and then act."""
+    """Synchronize the space and then await `act`, so that reads are current and writes win over earlier ones."""
     assert context.parent is not None
     given = context.params
     space = context.parent.params["space"]
@@ -258,6 +268,7 @@ async def _sync(ask: _Ask, *, has_written: bool = False) -> None:
 
 
 async def _whole(ask: _Ask, name: str) -> Any:
+    """Read all pages of a collection. Return a dict for a map, a sorted list for a set, or a counter's value."""
     from peercore.mesh.spaces.tools import MAX_PAGE_ITEMS
 
     read = partial(ask, "list", map=name, limit=MAX_PAGE_ITEMS)
@@ -272,7 +283,7 @@ def _json_in(word: str) -> Any:
 
 
 async def _print(values: list[Any]) -> None:
-    """Print lines without blocking the loop, which must hand the folder over even while the reader pauses."""
+    """Print JSON lines without blocking the loop, which must be able to hand over the spaces while stdout is full."""
     data = memoryview("".join(json.dumps(each, sort_keys=True) + "\n" for each in values).encode())
     output = select.poll()
     output.register(sys.stdout, select.POLLOUT)
