@@ -60,7 +60,11 @@ class Comparison(NamedTuple):
 
 
 class Act(NamedTuple):
-    """One act. key: where its result goes in the JSON; "" for the top level. folder: creates its temporary folder."""
+    """One act.
+
+    `promise` is the claim that it checks. `key` is where its result goes in the JSON output, or "" for the top level.
+    `folder` creates its temporary directory.
+    """
 
     name: str
     key: str

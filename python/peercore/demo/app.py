@@ -28,7 +28,7 @@ NATIVE = "native"
 BASELINE = "baseline"
 BARE = "bare"
 UNREACHABLE_LIMIT = (60_000_000, 1_000_000)
-"""For measuring the limiter's overhead."""
+"""A limit that is never reached, for measuring the limiter's overhead."""
 
 
 def limit_of(template: str) -> tuple[int, int]:

@@ -1,4 +1,8 @@
-"""The act `calls`: agents call each other through connection pools; one is killed, and comes back."""
+"""The act `calls`: agents call each other through connection pools; one is killed, and comes back.
+
+It shows that circuit breakers reject calls to a dead peer and close again after its restart, while calls between the
+other agents never fail.
+"""
 
 from __future__ import annotations
 

@@ -35,9 +35,12 @@ Listing = dict[str, list[str]]
 
 @dataclass(frozen=True)
 class Cluster:
-    """The outcome. before, after: node -> its listing before the kill and at the end. met_s: real seconds
-    until every node knew of all agents. noticed_s: node -> real seconds from the kill until it no longer listed
-    the killed node's agents."""
+    """The outcome of the act. Times are in real seconds, while the nodes' clocks run `SPEED` times as fast.
+
+    - `before` and `after` have each node's listing before the kill and at the end.
+    - `met_s` is the time until every node knew all agents.
+    - `noticed_s` has, for each survivor, the time from the kill until it stopped listing the killed node's agents.
+    """
 
     before: dict[str, Listing]
     after: dict[str, Listing]

@@ -41,9 +41,13 @@ class Task:
 
 @dataclass
 class Tally:
-    """Counts of one agent's calls to another. refused: by the circuit breaker, so never sent. states: the breaker's
-    history. since: responses since it was last open. noticed_s: seconds from the last response until it first
-    opened."""
+    """The counts of one agent's calls to another.
+
+    - `refused` counts the calls that the circuit breaker rejected without sending them.
+    - `wrong` counts the responses that came from the wrong agent.
+    - `since` counts the responses since the breaker was last open, and `states` is the breaker's history.
+    - `noticed_s` is the time from the last response until the breaker first opened.
+    """
 
     answered: int = 0
     failed: int = 0

@@ -1,4 +1,4 @@
-"""Delivery counts."""
+"""Compares sent and received messages, for the acts that check for losses and duplicates."""
 
 from __future__ import annotations
 

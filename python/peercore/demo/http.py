@@ -9,7 +9,7 @@ _TIMEOUT_S = 30.0
 
 
 class Response(NamedTuple):
-    """status: int. headers: names in lower case. body: as long as Content-Length says."""
+    """An HTTP response. The names in `headers` are in lower case."""
 
     status: int
     headers: dict[str, str]

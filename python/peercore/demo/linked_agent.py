@@ -25,14 +25,18 @@ WRITE = "write"
 STEPS = (WRITE, CHECK)
 """What each piece of work goes through: capabilities, and types of messages."""
 OLD = "archive"
+"""The peer name of the v1.2 service, which speaks only HTTP and stores the results."""
 _GOSSIP_S = 0.1
 _POLL_S = 0.005
 
 
 @dataclass(frozen=True)
 class Task:
-    """What an agent is to do. capability: which the others find it by. key: file of its identity. address: where it
-    accepts links. fd: its HTTP socket. peers: id -> address. pieces: work items to distribute; 0 for a worker."""
+    """The configuration of one agent.
+
+    `key` is the path of its identity. It accepts links at `address`, and HTTP on the socket `fd`. `peers` maps peer ids
+    to addresses. `pieces` is the number of work items to distribute, and is 0 for a worker.
+    """
 
     name: str
     capability: str
@@ -45,8 +49,11 @@ class Task:
 
 @dataclass(frozen=True)
 class Outcome:
-    """The result. filed: items that the v1.2 service accepted. ways: name -> "link" or "HTTP". met_s: seconds
-    until the registry knew all workers. seconds: the duration of the work."""
+    """The result of distributing the work.
+
+    `filed` counts the items that the v1.2 service accepted. `ways` says whether each peer was reached by "link" or by
+    "HTTP". `met_s` is the time until the registry knew all workers, and `seconds` is the duration of the work.
+    """
 
     filed: int
     ways: dict[str, str]
@@ -81,7 +88,7 @@ def traffic_of(node: Node) -> Figures:
 
 
 async def distribute(node: Node, registry: DistributedRegistry, pieces: int) -> Outcome:
-    """Have each piece done step by step, all at once, and file it."""
+    """Pass all work items concurrently through `STEPS`, and send each result to the v1.2 service."""
     begun = time.perf_counter()
     while not all(registry.find_by_capability(step) for step in STEPS):  # noqa: ASYNC110  # it has no event
         await asyncio.sleep(_POLL_S)

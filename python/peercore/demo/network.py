@@ -1,4 +1,8 @@
-"""The act `links`: agents over encrypted links, and among them one that speaks HTTP only."""
+"""The act `links`: agents over encrypted links, and among them one that speaks HTTP only.
+
+It shows that nodes and unmodified v1.2 services can call each other. The planner sends each work item to the writer and
+the checker, and then files it with the v1.2 service, `OLD`. Meanwhile that service calls the checker.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +29,11 @@ _WAYS = {"writer": "link", "checker": "link", OLD: "HTTP"}
 
 @dataclass(frozen=True)
 class Network:
-    """The outcome. work: the planner's result. reports: the pieces of work that the old service has, by number.
-    answers: correct responses to its own requests."""
+    """The outcome of the act.
+
+    `work` is the planner's result. `reports` has the numbers of the work items that the v1.2 service received, and
+    `answers` counts the correct responses to that service's own requests.
+    """
 
     work: Outcome
     reports: list[int]
@@ -76,7 +83,12 @@ def play(stage: Stage) -> Network:
             fd = listeners[name].fileno()
             peers[name].save(key)
             others = {peers[other].peer_id: addresses[other] for other in AGENTS if other != name}
-            known, pieces = ({**others, OLD: urls[OLD]}, PIECES) if name == "planner" else (others, 0)
+            if name == "planner":
+                known = {**others, OLD: urls[OLD]}
+                pieces = PIECES
+            else:
+                known = others
+                pieces = 0
             task = Task(name, capability, str(key), addresses[name], fd, known, pieces)
             agents[name] = stack.enter_context(
                 spawned(stage, name, "linked_agent", json.dumps(asdict(task)), pass_fds=[fd])

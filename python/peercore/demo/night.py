@@ -1,4 +1,8 @@
-"""The act `sleep`: an agent sleeps, messages for it are stored, a sender is killed, the agent wakes."""
+"""The act `sleep`: an agent sleeps, messages for it are stored, a sender is killed, the agent wakes.
+
+It shows that the offline queue delivers every acknowledged message once, ordered by priority and time. A killed sender
+may have stored up to `CALLERS` more messages than it reported, one for each call in progress.
+"""
 
 from __future__ import annotations
 
@@ -34,8 +38,11 @@ class Sender:
 
 @dataclass(frozen=True)
 class Night:
-    """The outcome. received: the agent's messages in the order in which it received them. wake_s: how long that
-    took. left: messages still pending afterwards."""
+    """The outcome of the act.
+
+    `received` has the agent's messages in order of arrival, and `wake_s` is how long receiving them took. `left` counts
+    the messages that were still pending afterwards.
+    """
 
     senders: list[Sender]
     received: list[dict[str, Any]]

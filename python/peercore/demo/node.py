@@ -24,8 +24,7 @@ from peercore.services.distributed_registry import DistributedRegistry
 
 READY = "ready"
 SPEED = 40.0
-"""How much faster than real ones the clocks of the act run: 120 s after its last heartbeat an agent is gone, 3 s here.
-"""
+"""How many times as fast as real time the act's clocks run. An agent expires after 3 s instead of 120 s."""
 GOSSIP_S = 0.2
 HEARTBEAT_S = 0.4
 CLEANUP_S = 0.5
@@ -34,8 +33,11 @@ CLEANUP_S = 0.5
 
 @dataclass(frozen=True)
 class Task:
-    """What a node is to do. fd: the socket it listens on. began: seconds since the epoch at which all clocks of the act
-    agreed with the real one. agents: id -> capabilities of its own. ports: of the other nodes, by name."""
+    """The configuration of one node.
+
+    `fd` is its listening socket. `began` is the Unix time at which the fast clocks equalled the real one. `agents` maps
+    its agents' ids to their capabilities, and `ports` maps the other nodes' names to their ports.
+    """
 
     name: str
     fd: int

@@ -21,8 +21,11 @@ REQUESTS = 400
 
 @dataclass(frozen=True)
 class Privacy:
-    """The outcome. answered: Alice's requests with a correct response. heard: number -> how often Bob received it.
-    senders: the senders that Bob saw. met: whether the two ever had a direct link."""
+    """The outcome of the act.
+
+    `answered` counts Alice's requests that got a correct response. `heard` counts how often Bob received each request.
+    `senders` has the senders that he saw, where "" means anonymous. `met` says whether the two had a direct link.
+    """
 
     answered: int
     heard: dict[str, int]

@@ -1,6 +1,8 @@
 """An agent of the act `privacy`: ``python -m peercore.demo.private_agent``, a process of its own.
 
 It prints its id and card as JSON, then reads the other agents' cards and how many requests to send to whom.
+
+A *card* is what other nodes need to send onion packets to a node. Every agent is also an onion relay.
 """
 
 from __future__ import annotations

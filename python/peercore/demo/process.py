@@ -1,4 +1,8 @@
-"""The processes of an act: starting them, reading their output, killing them and cleaning up."""
+"""The processes of an act: starting them, reading their output, killing them and cleaning up.
+
+No child may outlive the demo, even after Ctrl-C, so each runs inside a context manager that kills its process group.
+The children use `reporting` to print status lines, which the parent separates from their other output.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ class Process:
         self._process = process
         self._output = output
         self._errors = errors
-        self._expected = 0
+        self._expected = 0  # the exit code that `finish` accepts
 
     def output(self) -> str:
         """Return what the process has written so far."""
@@ -103,9 +107,10 @@ class Process:
 def spawned(
     stage: Stage, name: str, module: str, *arguments: str | Path, pass_fds: Sequence[int] = ()
 ) -> Iterator[Process]:
-    """Run ``peercore.demo.<module>`` while the context lasts.
+    """Run ``peercore.demo.<module>`` for the duration of the context.
 
-    It is on the stage under its name; a name that was there before is shown as back."""
+    The live view lists it under `name`. If that name was used before, its state is shown as "back".
+    """
     command = [sys.executable, "-m", f"peercore.demo.{module}", *map(str, arguments)]
     with started(stage.folder / f"{name}.out", command, pass_fds=pass_fds) as process:
         if name in stage.cast:

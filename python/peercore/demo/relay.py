@@ -1,4 +1,8 @@
-"""The act `relays`: messages over three processes, the middle one killed while it has some of them."""
+"""The act `relays`: Alice sends messages to Carol through a relay, which is killed and restarted meanwhile.
+
+It shows that `MultiHopRouter` neither loses nor duplicates messages. `HopNode.ask` sends a command to a node's process,
+or returns its status if there are no arguments.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +28,11 @@ _POLL_S = 0.2
 
 @dataclass(frozen=True)
 class Relay:
-    """The outcome. confirmed: messages whose delivery was confirmed to alice. received: what carol's handler
-    took, as numbers in the order of their arrival. early: how many of them came before the relay died."""
+    """The outcome of the act.
+
+    `confirmed` counts the deliveries that were confirmed to Alice. `received` has the numbers of Carol's messages in
+    order of arrival, and `early` is how many of them arrived before the relay was killed.
+    """
 
     confirmed: int
     received: list[int]
@@ -70,7 +77,8 @@ def _play(stage: Stage) -> Relay:
     stage.cast.update({name: partial(figures.__getitem__, name) for name in NODES})
     with running(dict.fromkeys(NODES, ""), stage.folder) as nodes, ThreadPoolExecutor(1) as pool, ExitStack() as stack:
         for node in nodes.values():
-            stack.callback(node.kill)  # asked to end, Alice would wait for her confirmations first, and Ctrl-C for her
+            # In a graceful shutdown Alice would wait for her confirmations, which would delay Ctrl-C.
+            stack.callback(node.kill)
         alice, relay, carol = (nodes[name] for name in NODES)
         connect(nodes, pairwise(NODES))
         figures |= _figures(nodes)

@@ -12,9 +12,14 @@ Figures = Mapping[str, object]
 
 @dataclass(frozen=True)
 class Stage:
-    """folder: for the act's files. say: prints a line. watched: whether the live view is shown, which makes progress
-    lines unnecessary. cast: name -> a function that returns the participant's figures; called a few times a second from
-    the live view's thread. compare: whether plain Python is to be measured too."""
+    """What `acts` passes to an act.
+
+    - `folder` is for the act's files, and `say` prints a line of narration.
+    - `watched` says whether the live view is shown, which makes progress lines unnecessary.
+    - `cast` maps each participant's name to a function that returns its figures. The live view's thread calls these a
+      few times a second.
+    - `compare` says whether to measure plain Python too.
+    """
 
     folder: Path
     say: Callable[[str], object]

@@ -1,4 +1,8 @@
-"""The act `switch`: one unchanged stack on plain Python and on peercore, then with workers that share a limit."""
+"""The act `switch`: shows that an application runs on peercore without changes.
+
+It starts ``stack.py`` on the plain-Python services and under ``peercore run``, and compares the responses of these two
+*sides*. It then shows that several workers each allow the full login limit, unless they share a limiter store.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ _NOTE = ("/send/translate", "/wake/agent-2")
 _PATHS = (*(f"/agents/agent-{number}" for number in range(27)), "/agents/nobody", *_NOTE, *["/login"] * _LOGINS)
 _AGENTS = ["agent-0", "agent-1", "agent-2"]
 WORK = {"registry": _AGENTS, "router": _AGENTS, "pool": _AGENTS[:2], "queue": _AGENTS[2:], "limiter": LIMIT}
-"""Whom each service is to find, reach or admit."""
+"""The expected result for each service: the agents that it finds or reaches, or the number of allowed logins."""
 _NARRATION = {
     "registry": "finds who can translate: {}",
     "router": "sends a note to {}",
@@ -55,10 +59,14 @@ _TIED_TO_STDIN = ("sh", "-c", '("$@"; kill -9 0) & read line; kill -9 0', "sh")
 
 @dataclass(frozen=True)
 class Switch:
-    """The outcome. modules: side -> service -> where it came from. request_us: side -> median microseconds of a
-    request. statuses: of the responses. different: paths at which the sides' responses differ; None without plain
-    Python. work: what peercore did, as in `WORK`. admitted_apart, admitted_shared: logins that the workers admitted
-    without a store, and with one."""
+    """The outcome of the act.
+
+    - `modules` has the module that each service came from, and `request_us` the median latency, both by side.
+    - `statuses` has the distinct HTTP statuses of the responses.
+    - `different` has the paths whose responses differ between the sides, or is None if only peercore ran.
+    - `work` has peercore's results, in the form of `WORK`.
+    - `admitted_apart` and `admitted_shared` count the logins that the workers allowed without and with a shared store.
+    """
 
     modules: dict[str, dict[str, str]]
     request_us: dict[str, float]
@@ -213,6 +221,7 @@ def _admitted(stage: Stage, run: str) -> int:
 
 
 async def _log_in(port: int) -> int:
+    """Connect to every worker, attempt `_LOGINS` logins at each, and return how many succeeded."""
     workers: dict[int, Connection] = {}
     deadline = time.monotonic() + _TIMEOUT_S
     async with AsyncExitStack() as stack:

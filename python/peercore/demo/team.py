@@ -1,4 +1,8 @@
-"""The act `team`: a mesh with a tool, a group, a space and a task; a worker and the founder are killed."""
+"""The act `team`: a mesh with a tool, a group, a space and a task; a worker and the founder are killed.
+
+It shows that calls fail over, that another worker resumes the task from its progress in the space (a replicated map),
+and that a restarted member receives the group messages that it missed. The founder is the member that created the mesh.
+"""
 
 from __future__ import annotations
 
@@ -35,9 +39,14 @@ _numbers = itertools.count()
 
 @dataclass(frozen=True)
 class Team:
-    """The outcome. before, after: who responded -> calls, before the kill and after it. by_sdk: who responded to
-    `mcp.Client`; None without the extra. heard: member -> its group messages. caught_up: those of the restarted one.
-    task: the task's result. space: member -> page -> who counted it, in that member's copy at the end."""
+    """The outcome of the act.
+
+    - `before` and `after` count the calls that each member served, before and after the kill.
+    - `by_sdk` is the member that responded to `mcp.Client`, or None without the `mcp` extra.
+    - `heard` has each member's group messages, and `caught_up` those that the killed member got after its restart.
+    - `task` is the task's result.
+    - `space` has each member's final replica, which says who counted each page.
+    """
 
     before: dict[str, int]
     by_sdk: str | None

@@ -1,4 +1,8 @@
-"""The act `abuse`: clients of a web application, who they are, what they do, and what they should get."""
+"""The act `abuse`: well-behaved and abusive clients call a rate-limited web application.
+
+Each client has its own loopback address, and so its own token bucket. The act checks that only abusive clients are
+denied, and that each client gets as many requests as its bucket allows.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The same application behind the native middleware, behind plain Python's, and behind none, side by side."""
+"""Measures the overhead of the rate limit middleware, after the act `abuse`.
+
+The same application runs in three variants, or *sides*: with peercore's middleware, with plain Python's, and bare.
+"""
 
 from __future__ import annotations
 

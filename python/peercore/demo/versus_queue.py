@@ -1,4 +1,4 @@
-"""Storing messages durably, native and in plain Python, side by side on the same disk."""
+"""Compares the rate of durable enqueues in peercore and in plain Python, after the act `sleep`."""
 
 from __future__ import annotations
 
@@ -19,17 +19,19 @@ from peercore.demo.stage import Stage
 from peercore.demo.versus import so_far
 
 _ROUNDS = 5
-_QUICK = 2_000
-_SLOW = 100
-_ALONE = 50
+_QUICK = 2_000  # messages per sample for peercore, with concurrent callers
+_SLOW = 100  # the same for plain Python
+_ALONE = 50  # messages per sample for both, with one caller
 _OURS = "peercore"
 _THEIRS = "plain Python"
 _SIDES = {NATIVE: _OURS, BASELINE: _THEIRS}
 
 
 class QueueVersus(NamedTuple):
-    """Messages per second on disk before they are acknowledged, by number of callers waiting and by side; and how many
-    times as many the native queue stores, the median of the rounds' own ratios."""
+    """The results, keyed by the number of concurrent callers.
+
+    `per_second` has each implementation's rate of durable enqueues. `ratio` is peercore's median speedup per round.
+    """
 
     per_second: dict[int, dict[str, float]]
     ratio: dict[int, float]

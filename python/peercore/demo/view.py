@@ -93,7 +93,12 @@ def morning(night: Night) -> Table:
     rows = []
     for sender in sorted(night.senders, key=lambda one: one.priority):
         places = [place for place, one in enumerate(night.received, 1) if one["from"] == sender.name]
-        colour, end = ("green", "normal") if sender.killed_after_s is None else ("red", "kill -9")
+        if sender.killed_after_s is None:
+            colour = "green"
+            end = "normal"
+        else:
+            colour = "red"
+            end = "kill -9"
         counts = (f"{count:,}" for count in (sender.priority, len(sender.acknowledged), len(places)))
         rows.append(
             (f"[{colour}]{sender.name}[/]", end, *counts, f"{places[0]:,} to {places[-1]:,}" if places else "none")
