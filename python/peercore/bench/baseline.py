@@ -1,4 +1,7 @@
-"""Finding and loading the plain-Python services that the native ones are measured against."""
+"""Finding and loading the plain-Python services that the native ones are measured against.
+
+The services are loaded from their files under private module names, so that nothing installed can take their place.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ IN_CHECKOUT = Path("benchmarks") / "baseline"
 MODULE_PREFIX = "peercore_measured_"
 OURS = "baseline"
 YOURS = "your services"
-"""Names of our own opponent, and of the one that a user named."""
+"""The display names of our own baseline, and of the services that the user gave with ``--against``."""
 V1_2 = "v1.2 over HTTP"
 """The name of either one's connection pool where it is compared with a node."""
 
@@ -53,7 +56,7 @@ class _Alone(Opponent):
 
 
 ALONE = _Alone(Path(peercore.__file__).with_name("services"), "none")
-"""For want of other services, peercore takes both sides, so that the work and its checks stay as they are."""
+"""The opponent if there is no other. peercore runs as both sides, so that the benchmarks need no special case."""
 
 
 def load_file(path: Path) -> ModuleType:

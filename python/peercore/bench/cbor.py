@@ -36,9 +36,10 @@ MESSAGE = {
 
 
 def codec_rows(bench: Bench, others: Mapping[str, Codec | None]) -> list[Row]:
-    """Measure both directions beside `others`, of which None is not installed.
+    """Compare encoding and decoding with the codecs in `others`, where None means not installed.
 
-    Raises ResultsDiffer when a codec does not decode what it encoded."""
+    Raises ResultsDiffer when a codec does not decode what it encoded.
+    """
     codecs = {name: codec for name, codec in {PEERCORE: (cbor.encode, cbor.decode), **others}.items() if codec}
     sides: dict[str, list[Side]] = {"encode": [], "decode": []}
     calls = bench.scale.pick(1_000, 500)
@@ -57,7 +58,7 @@ def codec_rows(bench: Bench, others: Mapping[str, Codec | None]) -> list[Row]:
 def call_ns(function: Callable[[Any], Any], argument: object, calls: int) -> float:
     """Return the CPU time of one call."""
     start = thread_time_ns()
-    deque(map(function, repeat(argument, calls)), maxlen=0)  # a loop that takes next to nothing
+    deque(map(function, repeat(argument, calls)), maxlen=0)  # a loop with minimal overhead
     return (thread_time_ns() - start) / calls
 
 

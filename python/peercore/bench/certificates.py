@@ -1,4 +1,4 @@
-"""A certificate authority of its own, and certificates of it, made on the spot with `cryptography`."""
+"""Creates a temporary certificate authority and certificates, for benchmarks and tests of TLS on loopback."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Certificate:
 
 
 class Authority:
-    """Signs certificates; its own is to be trusted. P-256 keys, valid from yesterday for a month. Files in `folder`."""
+    """A self-signed authority that writes to `folder`. Keys are P-256, and validity is a month from yesterday."""
 
     def __init__(self, folder: Path, name: str = "Test CA") -> None:
         self._folder = folder
@@ -48,9 +48,10 @@ class Authority:
         self.ca_file.write_bytes(certificate.public_bytes(Encoding.PEM))
 
     def issue(self, stem: str, hosts: tuple[str, ...] = LOOPBACK, expired: bool = False) -> Certificate:
-        """Make a certificate for `hosts` (names and IP addresses), for servers and clients.
+        """Issue a server and client certificate for `hosts`, which are names or IP addresses.
 
-        stem: of its files' names. expired: its time ended yesterday."""
+        The files are ``<stem>.pem`` and ``<stem>.key``. With `expired`, the certificate expired yesterday.
+        """
         key = ec.generate_private_key(ec.SECP256R1())
         end = datetime.now(timezone.utc) + (-_DAY if expired else 29 * _DAY)
         builder = _builder(_name(hosts[0]), self._name, key.public_key(), end - 20 * _DAY - 10 * _DAY, end)

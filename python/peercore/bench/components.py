@@ -1,4 +1,8 @@
-"""The components that have a benchmark, and one run over some of them."""
+"""Selects the components to benchmark, and runs each in a new process.
+
+A missing library or server must not abort a long run, so it only produces a skipped row. If the opponent's module
+cannot be loaded, peercore stands in for it (`ALONE`), and only peercore's time is reported.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +78,7 @@ def run(
 
 def chosen(wanted: Collection[str], services: Opponent) -> list[str]:
     """Return the `wanted` components in order, or else all that `services` has a module of. Raises NoBaseline."""
-    for name in wanted:  # now, while no measurement is lost by it
+    for name in wanted:  # fail now, before any time is spent on measuring
         if name in SERVICES:
             services.file(name)
         elif name in _ONLY_IN_CHECKOUT:
@@ -92,6 +96,7 @@ def chosen(wanted: Collection[str], services: Opponent) -> list[str]:
 def _section(
     name: str, parts: Sequence[str], services: Opponent, scale: Scale, disk: Disk | None, announce: Announce
 ) -> Section:
+    """Run the parts of one component, in the child process."""
     results: list[Result] = []
     lack = _lack_of(services, name)
     services = ALONE if lack else services

@@ -32,7 +32,7 @@ TLS = "nginx with TLS"
 
 @dataclass(frozen=True)
 class Target:
-    """A server. url: without a slash at its end. ca_file: of the authority of its certificate, for https."""
+    """A server. `url` has no trailing slash, and `ca_file` is the authority to trust for HTTPS."""
 
     url: str
     ca_file: Path | None = None
@@ -40,8 +40,11 @@ class Target:
 
 @dataclass(frozen=True)
 class Client:
-    """An open client. get: path -> decoded JSON; post: path, object sent as JSON -> decoded JSON; download: path ->
-    bytes; upload: path, bytes -> decoded JSON. What a client is not compared in is None."""
+    """One interface for the HTTP clients that are compared. Operations that are not compared are None.
+
+    Each request takes a path. `post` also takes an object to send as JSON, and `upload` takes bytes. `download` returns
+    bytes, and the others return decoded JSON.
+    """
 
     get: Callable[[str], Awaitable[Any]]
     close: Callable[[], Awaitable[object]]
@@ -127,11 +130,13 @@ def _certificate(folder: Path) -> tuple[nginx.Tls | None, Path | None]:
 
 @dataclass(frozen=True)
 class Task:
-    """One kind of request.
+    """One kind of request to measure.
 
-    method: of `Client`, called with `arguments`; it must return `expected`. counts: requests per sample in a full and
-    in a quick run. in_flight: workers; with one, a sample is the median latency and not the time per request. server:
-    by default the fastest. options: of our manager's constructor."""
+    - `method` names the operation of `Client`. It is called with `arguments`, and must return `expected`.
+    - `counts` has the requests per sample in a full run and in a quick run.
+    - `in_flight` is the concurrency. With 1, a sample is the median latency instead of the mean time per request.
+    - `server` defaults to the fastest one, and `options` go to the constructor of peercore's pool.
+    """
 
     name: str
     method: str = "get"
@@ -161,14 +166,14 @@ TASKS = (
 
 
 async def calls(call: Callable[..., Awaitable[Any]], arguments: tuple[Any, ...], count: int) -> Any:
-    """One worker: calls one after the other; gives the last response."""
+    """Make `count` sequential calls, and return the last response."""
     for _ in range(count):
         response = await call(*arguments)
     return response
 
 
 async def timed_calls(call: Callable[..., Awaitable[Any]], arguments: tuple[Any, ...], count: int) -> list[int]:
-    """The same, but gives the nanoseconds of each call."""
+    """Make `count` sequential calls, and return the nanoseconds of each."""
     times = []
     for _ in range(count):
         start = perf_counter_ns()

@@ -1,4 +1,4 @@
-"""Versions and machine: what has to stand beside every figure."""
+"""Describes the machine and the software versions, which every report includes because its results depend on them."""
 
 from __future__ import annotations
 

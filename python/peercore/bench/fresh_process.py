@@ -1,6 +1,7 @@
-"""Work done in a new interpreter, so that what was measured before leaves it nothing: above all no scattered heap.
+"""Runs a function in a new interpreter, so that earlier benchmarks cannot affect it, as by fragmenting the heap.
 
-``python -m peercore.bench.fresh_process FD`` is that interpreter.
+`call` starts ``python -m peercore.bench.fresh_process FD``, and sends it the pickled function. The child sends
+(callback index, arguments) for each callback, and finally `_RETURNED` or `_RAISED` with the outcome.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ def call(work: Callable[..., Result], *callbacks: Callable[..., object]) -> Resu
     here, there = Pipe()
     command = [sys.executable, "-m", __name__, str(there.fileno())]
     with there:
-        # In a session of its own: Ctrl-C is to reach it once, through this one, and not again while it cleans up.
+        # In its own session, the child gets Ctrl-C only through this process, and not a second time while it cleans up.
         child = subprocess.Popen(command, pass_fds=[there.fileno()], env=without_leak_check(), start_new_session=True)
     with here, child:
         try:
@@ -57,7 +58,7 @@ def _serve(parent: Connection) -> None:
         parent.send((callback, arguments))
 
     def interrupt_when_left(worker: int) -> None:
-        parent.poll(None)  # nothing more is sent: this is the end of the pipe
+        parent.poll(None)  # the parent sends nothing more, so this waits for the pipe to close
         signal.pthread_kill(worker, signal.SIGINT)
 
     work, callbacks = parent.recv()

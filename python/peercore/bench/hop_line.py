@@ -1,4 +1,7 @@
-"""Nodes that forward messages, each a process of its own, and the way to talk to them."""
+"""Starts and controls a network of multi-hop routers, for benchmarks, tests and the demo.
+
+Each router runs in a `hop_node` process, so that it can be killed and restarted. Commands reach it over HTTP.
+"""
 
 from __future__ import annotations
 
@@ -92,9 +95,10 @@ class HopNode:
 
 @contextmanager
 def running(files: Mapping[str, str], folder: Path | None = None) -> Iterator[dict[str, HopNode]]:
-    """Run a node for each name while the context lasts, and let each know where all others are.
+    """Run a node for each name in `files`, and give each the addresses of the others.
 
-    files: name -> the module of the other side, or "" for ours. folder: where they keep their queues."""
+    The values of `files` are the path of the opponent's module, or "" for peercore. The queues are saved in `folder`.
+    """
     nodes: dict[str, HopNode] = {}
     try:
         for name, file in files.items():

@@ -1,7 +1,7 @@
-"""A node that forwards messages, as a process of its own: ``python -m peercore.bench.hop_node FD NAME FILE STORAGE``.
+"""One multi-hop router as a child process of `hop_line`: ``python -m peercore.bench.hop_node FD NAME FILE STORAGE``.
 
-FD: a socket that listens. FILE: the other side's module, or nothing for ours. STORAGE: the queue's file, or nothing.
-Serves `POST /message` to other nodes and `POST /control` to its parent. Ends with its standard input.
+FD is a listening socket. FILE is the opponent's module, or empty for peercore. STORAGE is the queue's file, or empty.
+The process serves `POST /message` to other nodes and `POST /control` to its parent, until stdin is closed.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from typing import Any
 from peercore.bench.baseline import load_file
 from peercore.bench.serving import serve
 
-MANY = 10**9
+MANY = 10**9  # a queue size that is never reached
 
 
 class Node:
-    """A router with what a test or a measurement asks of it."""
+    """A router that records the numbers and latencies of the messages that it receives."""
 
     def __init__(self, name: str, file: str, storage: str) -> None:
         self.peers: dict[str, str] = {}
@@ -65,7 +65,7 @@ class Node:
         return {"received": self.received, "latencies": self.latencies, "stats": self.router.get_stats()}
 
     async def _send(self, to: str, numbers: list[int], text: str, confirm: bool) -> list[int]:
-        """Send numbered messages; the numbers of those that were taken, or whose delivery was confirmed."""
+        """Send numbered messages, and return the numbers that were accepted or, with `confirm`, delivered."""
         payloads = [
             (number, {"type": "timed", "n": number, "at": time.monotonic(), "text": text}) for number in numbers
         ]
@@ -77,7 +77,10 @@ class Node:
 
 
 def application(node: Node, is_native: bool) -> Any:
-    """Return the ASGI application: ours, or for the other side as little as there can be around its router."""
+    """Return the ASGI application.
+
+    peercore's router serves /message itself, and the opponent gets a minimal handler.
+    """
 
     async def control(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] == "lifespan":

@@ -13,7 +13,7 @@ from peercore.bench.harness import Bench, Parts
 from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Side, interleave, own_code
 
-MANY = 10**9
+MANY = 10**9  # a queue size that is never reached
 TEXT = "x" * 147
 PAYLOAD = {"type": "note", "from": "alice", "text": TEXT, "n": 1}
 """200 bytes as JSON."""
@@ -42,7 +42,7 @@ def incoming(number: int) -> dict[str, Any]:
 
 
 async def drive_send(router: Any, items: list[Any]) -> float:
-    """Send each payload; nanoseconds for one."""
+    """Send each payload, and return the CPU nanoseconds per call."""
     start = time.thread_time_ns()
     for item in items:
         await router.send_message("d", item)
@@ -50,7 +50,7 @@ async def drive_send(router: Any, items: list[Any]) -> float:
 
 
 async def drive_incoming(router: Any, items: list[Any]) -> float:
-    """Hand over each message; nanoseconds for one. What v1.2 leaves to tasks of its own is not in it."""
+    """Handle each message, and return the CPU nanoseconds per call. v1.2's background tasks are not included."""
     start = time.thread_time_ns()
     for item in items:
         await router.handle_incoming_message("a", item)
@@ -58,7 +58,7 @@ async def drive_incoming(router: Any, items: list[Any]) -> float:
 
 
 class Case(NamedTuple):
-    """items: makes a sample's work from the number of calls. duplicates: the router has seen its one item before."""
+    """One measurement. `items` builds a sample's messages. With `duplicates`, the router has seen them before."""
 
     name: str
     driver: Callable[[Any, list[Any]], Coroutine[Any, Any, float]]

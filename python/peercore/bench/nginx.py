@@ -1,4 +1,7 @@
-"""nginx as a plain child process: on sockets that listen before it starts, with every file in a folder of its own."""
+"""Runs nginx as the HTTP server for the connection pool's benchmarks and tests.
+
+It runs as a child process with all of its files in one directory, so it needs no privileges or system configuration.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,7 @@ class NginxFailed(Exception):
 
 @dataclass(frozen=True)
 class Tls:
-    """PEM files of nginx's certificate and key, and of the authority whose clients it takes, if only those."""
+    """The PEM files for TLS. With `client_ca_file`, nginx requires a client certificate from that authority."""
 
     certificate_file: Path
     key_file: Path
@@ -186,7 +189,7 @@ def _write_bodies(folder: Path) -> None:
 
 def _listening() -> socket.socket:
     listener = socket.create_server(("127.0.0.1", 0), backlog=511)
-    listener.setblocking(False)  # nginx takes an inherited one as it is
+    listener.setblocking(False)  # nginx does not set this on inherited sockets
     return listener
 
 

@@ -30,7 +30,7 @@ from peercore.node.node import Node
 
 LOOPBACK = "127.0.0.1"
 BYTES = 200
-"""Of each payload."""
+"""The size of each payload."""
 
 _IN_FLIGHT = 50
 """One-way messages that v1.2 has in flight, a request each."""
@@ -67,7 +67,7 @@ class Sender(Requester):
 
 
 class NodeSender(Sender):
-    """peercore.Node."""
+    """The client that sends with a `peercore.Node`."""
 
     def __init__(self, **options: Any) -> None:
         self.server = serve_node
@@ -219,7 +219,7 @@ class NodeBench(Bench):
         return interleave(sides, self.scale.pick(9, 1))
 
     def rows(self, name: str, unit: str, samples: Samples, missing: Iterable[str] = ()) -> list[Row]:
-        """Compare us with every other side in `samples`, and name those of `missing` that are missing."""
+        """Return a row for each other side in `samples`, and for each side in `missing` that is not installed."""
         others = [side for side in samples if side != PEERCORE] + [side for side in missing if side in self.missing]
         return [compared(name, side, samples, unit=unit, note=self.missing.get(side, "")) for side in others]
 
@@ -235,9 +235,9 @@ def connected(loop: asyncio.AbstractEventLoop, clients: Mapping[str, Requester],
 
 
 async def time_one_way(client: Sender, count: int, burst: int = 0) -> float:
-    """Send `count` messages; nanoseconds for each until it has counted them all.
+    """Send `count` messages, and return the nanoseconds per message until the receiver has counted them all.
 
-    burst: so many at a time, yielding to the loop in between; 0: all at once. Raises ResultsDiffer if some are missing.
+    The sender yields to the loop after each `burst` messages, where 0 means all. Raises ResultsDiffer if any are lost.
     """
     payloads = [b"%0*d" % (BYTES, number) for number in range(count)]
     start = perf_counter_ns()

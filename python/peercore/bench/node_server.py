@@ -18,6 +18,7 @@ from peercore.bench.serving import serve, stdin_closed, tcp_listener
 from peercore.identity import Identity
 from peercore.node.node import Node
 
+# The message types: a request to echo, a one-way message, and a request for the number of one-way messages.
 ASK = "ask"
 NOTE = "note"
 COUNT = "count"
@@ -49,7 +50,7 @@ class Counter:
 
 
 async def serve_node(host: str, **options: Any) -> None:
-    """A peercore.Node."""
+    """Serve with a `peercore.Node`."""
     max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
     counter = Counter()

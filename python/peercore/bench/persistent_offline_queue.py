@@ -64,7 +64,7 @@ def same_files(bench: QueueBench, journal: str) -> None:
 
 
 def message_id(number: int) -> str:
-    """Return the id of stored message `number`: in the form of a UUID4, and spread over the index as those are."""
+    """Return a deterministic id that looks like a UUID4, and is scattered over the index like a random one."""
     mixed = number * 0x9E3779B97F4A7C15F39CC0605CEDC835 & (1 << 128) - 1
     text = f"{mixed:032x}"
     return f"{text[:8]}-{text[8:12]}-4{text[13:16]}-a{text[17:20]}-{text[20:]}"

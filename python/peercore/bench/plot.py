@@ -14,16 +14,20 @@ from peercore.bench.table import circumstances, ratio
 SUFFIXES = (".png", ".svg", ".pdf")
 _TITLE = "How many times as quick, or as small, as the baseline (or the side named)"
 _COLOUR = "#2a7f62"
-_WIDTH, _ROW, _HEADING, _AROUND = 10.5, 0.2, 0.65, 1.4  # inches: of a column, and heights
-_LABEL = 64  # characters
-_ONE_COLUMN = 40  # rows; more stand in two
-_FARTHEST = 1000.0  # times; what is beyond leaves the picture, so that there is room for the others
+# The layout, in inches.
+_WIDTH = 10.5  # the width of a column
+_ROW = 0.2  # the height of a row
+_HEADING = 0.65  # the additional height of a panel
+_AROUND = 1.4  # the height of the title and the caption
+_LABEL = 64  # the maximum length of a label
+_ONE_COLUMN = 40  # more rows than this are split into two columns
+_FARTHEST = 1000.0  # larger ratios are clipped, so that the others stay readable
 
 Panel = tuple[str, list[Row]]  # a component, and its rows that have a ratio
 
 
 def beside(picture: Path, kind: Kind) -> Path:
-    """Return where the curves of a kind are drawn, beside the report's `picture`."""
+    """Return the path for the chart of one kind of curve, next to `picture`."""
     return picture.with_stem(f"{picture.stem}-{kind}")
 
 
@@ -114,7 +118,7 @@ def _bar(chart: Any, position: int, row: Row) -> None:
 
 
 def _label(row: Row, before: Row | None) -> str:
-    """Name the work, but not once more below itself, and the other side where that is not v1.2."""
+    """Return a bar's label. It omits a name that repeats the previous row's, and the default opponent."""
     parts = [] if before is not None and before.name == row.name else [shorten(row.name, _LABEL, placeholder=" …")]
     parts += [] if row.opponent == OURS else [f"against {row.opponent}"]
     return ", ".join(parts).replace("`", "")

@@ -1,4 +1,8 @@
-"""The folder that holds the queue files of a run: on a real disk, and what a sync costs there."""
+"""Provides the temporary directory for the queue benchmark.
+
+A durable queue spends most of its time syncing, which costs nothing on tmpfs. This module therefore checks for a real
+disk, and measures its sync latency for the report.
+"""
 
 from __future__ import annotations
 
@@ -45,10 +49,10 @@ class Disk:
 
 @contextmanager
 def on_disk(wanted: Path | None = None, memory_allowed: bool = False) -> Iterator[Disk]:
-    """Make a folder below `wanted`, or else below build/, the working folder or that for temporary files, whichever can
-    be written to; delete it afterwards.
+    """Yield a temporary directory below `wanted`. Raises NotADisk if it is in memory, unless `memory_allowed`.
 
-    Raises NotADisk for a file system in memory, unless `memory_allowed`."""
+    The default parent is the first writable one of build/, the working directory and the system's temporary directory.
+    """
     usual = (Path("build"), Path(), Path(tempfile.gettempdir()))
     parent = wanted or next(path for path in usual if path.is_dir() and os.access(path, os.W_OK))
     kind = file_system_of(parent)

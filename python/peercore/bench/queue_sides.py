@@ -1,4 +1,4 @@
-"""The queues compared: how each is opened on a file, given messages, and looked at afterwards.
+"""Builds the sides of the queue benchmark, which open a queue, enqueue messages and verify the file.
 
 Every side gets the same messages from the same number of waiting callers. A side's sample starts on a fresh copy of an
 empty file in the folder all share, is timed by the wall clock because waiting for the disk is what it does, and has to
@@ -43,7 +43,7 @@ async def enqueue_each(queue: Any, numbers: Sequence[int]) -> None:
 
 
 async def enqueue_timed(queue: Any, numbers: Sequence[int]) -> list[int]:
-    """The same, but gives the nanoseconds of each call."""
+    """Enqueue messages sequentially, and return the nanoseconds of each call."""
     times = []
     for number in numbers:
         content = message(number)
@@ -63,8 +63,12 @@ async def together(work: Work, queue: Any, numbers: Sequence[int], waiting: int)
 
 @dataclass(frozen=True)
 class Contender:
-    """One queue. `open` takes the path of an empty v1.2 file of its journal; rivals with a format of their own use the
-    folder beside it. `count` is the query that tells how many messages, and how many distinct ones, are stored."""
+    """How to benchmark one queue implementation.
+
+    `open` takes the path of an empty v1.2 file in the mode `journal`. A rival with its own format creates `file` in the
+    same directory. `waiting` concurrent callers run `work`, for a total of `messages` per sample. The query `count`
+    returns the numbers of stored messages and of distinct ones.
+    """
 
     name: str
     journal: str
@@ -137,8 +141,10 @@ class QueueBench(Bench):
         )
 
     def side(self, contender: Contender, template: Path | None = None) -> Side:
-        """Make the side of a comparison: a sample enqueues the contender's number of messages into a copy of
-        `template`, or else of an empty file, after one message per caller to warm up."""
+        """Return the side for a contender.
+
+        Each sample enqueues into a new copy of `template`, or of an empty file, after one warm-up message per caller.
+        """
         run = self.loop.run_until_complete
         work = own_code(contender.work)
         source = template or self.templates[contender.journal]

@@ -20,7 +20,7 @@ from peercore.bench.rounds import ResultsDiffer, Side, interleave, middle, own_c
 AMPLE = 100_000_000
 """A burst that no run uses up."""
 CHUNK = 1000
-COLD_BYTES = 24 << 20
+COLD_BYTES = 24 << 20  # how much memory is read to evict the limiter from the CPU caches
 _CACHE_LINE = 64
 
 CLIENTS = 1000
@@ -58,10 +58,10 @@ def shuffled_keys(count: int) -> list[str]:
 
 
 def known_before(keys: Sequence[str]) -> list[str]:
-    """Return `keys` as earlier requests brought them: equal but other objects, in sorted order.
+    """Return sorted copies of `keys`, for creating the buckets before a sample.
 
-    Every request makes its key anew, so the object that a limiter holds is never the one that is asked for. And checked
-    in the order they came in, memory would be read front to back.
+    A real request builds a new key, so lookups must not succeed by identity. The order differs from that of the checks,
+    which would otherwise read memory sequentially.
     """
     return [key[:1] + key[1:] for key in sorted(keys)]
 

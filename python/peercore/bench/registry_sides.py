@@ -1,4 +1,8 @@
-"""The two registries that are compared, the agents in them, and what it takes for them to hold the same."""
+"""Test data, drivers and consistency checks for the benchmark in `distributed_registry`.
+
+Both registries are filled with the same synthetic agents through gossip messages, and `same_state` verifies that their
+queries agree.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ MESSAGE = 100
 """Entries in a gossip message."""
 _NODES = 100
 _REGIONS = 20
-_LOAD = 1000
+_LOAD = 1000  # entries per message when a registry is filled
 _LEAD_S = 30
 """Heartbeats are this far ahead, so that nothing expires while it is measured. Others accept up to 60 s."""
 
@@ -32,9 +36,9 @@ Wire = dict[str, Any]
 
 
 class Agents:
-    """Makes the wire form of agents: v1.2's twelve keys, three capabilities, of nodes that have counted `stamp` events.
+    """Generates `count` agents, spread over `nodes` nodes, as gossip entries with three capabilities each.
 
-    The larger stamp is newer by HLC and by vector clock. count: how many agents there are. nodes: of how many nodes.
+    `stamp` is an entry's version. A larger one is newer by both the hybrid logical clock and the vector clock.
     """
 
     def __init__(self, count: int, nodes: int = _NODES) -> None:
@@ -116,7 +120,7 @@ Work = Callable[[], Sequence[Any]]
 
 
 def side(name: str, driver: Driver, target: Any, work: Work) -> Side:
-    """Make a side that runs `driver` on `target` with what `work` makes, untimed; nanoseconds of CPU per item of it."""
+    """Return a side that runs `driver` on `target`, in CPU nanoseconds per item. `work` builds the items, untimed."""
     own = own_code(driver)
     items: Sequence[Any] = ()
 

@@ -44,7 +44,7 @@ KINDS: tuple[Kind, ...] = ("scaling", "latency")
 
 @dataclass(frozen=True)
 class Point:
-    """Every side at one place of the axis: its times, and how many times as long as peercore it took."""
+    """One point of a curve, with each side's times and their ratios to peercore's."""
 
     at: float
     times: dict[str, Spread]
@@ -53,10 +53,10 @@ class Point:
 
 @dataclass(frozen=True)
 class Curve:
-    """What a call takes, on every side, at several sizes or percentiles.
+    """The time per call of every side, at several sizes or percentiles.
 
-    axis: what is counted along it. unit: of the times. rounds: behind every point. absent: sides that are not there,
-    and why.
+    `axis` labels the x-axis, and `unit` is that of the times. Each point had `rounds` rounds. `absent` maps the sides
+    that were not measured to the reason.
     """
 
     name: str

@@ -61,7 +61,7 @@ def _blocks(section: Section) -> Iterable[str]:
 
 
 def _absent(rows: Iterable[Row]) -> list[str]:
-    """Name each peer that was missing once, with the work that it was wanted for."""
+    """Return a line for each missing opponent, with the rows that were skipped because of it."""
     wanted: dict[str, list[str]] = {}
     for row in rows:
         wanted.setdefault(f"{row.opponent or 'peercore alone'} ({row.absent})", []).append(row.name)

@@ -10,8 +10,11 @@ Amount = TypeVar("Amount")
 
 @dataclass(frozen=True)
 class Scale:
-    """quick: samples are small. rounds: of a comparison; `wall_rounds` of one that waits for disk or network.
-    short: only the first row of each part is reported, and a sample waits for fewer syncs."""
+    """The size of a run.
+
+    `quick` makes the samples small. A comparison has `rounds` rounds, or `wall_rounds` if it waits for the disk or the
+    network. With `short`, only the first row of each part is reported, and samples wait for fewer syncs.
+    """
 
     quick: bool
     rounds: int

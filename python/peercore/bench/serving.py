@@ -1,4 +1,8 @@
-"""For child processes that run until their standard input ends, which it also does when the parent dies."""
+"""Helpers for the server processes of the benchmarks and the demo.
+
+A server must not outlive its parent. It therefore runs until its stdin is closed, which also happens if the parent
+dies.
+"""
 
 from __future__ import annotations
 

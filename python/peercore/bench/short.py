@@ -15,7 +15,10 @@ from peercore.bench.table import advice, figure, ratio
 
 
 class Headline(NamedTuple):
-    """A bar or a row of the README. row: its name in the report. part: what measures it, if that has another name."""
+    """One result in the README.
+
+    `label` is its text there, and `row` is its name in the report. `part` names the measurement, if not `row`.
+    """
 
     label: str
     component: str
@@ -42,7 +45,7 @@ BARS = (
     Headline("durable enqueue, one at a time", _QUEUE, "durable enqueue, one at a time, rollback journal"),
 )
 PARTS = {bar.component: [each.part or each.row for each in BARS if each.component == bar.component] for bar in BARS}
-"""By component. The first row of each part is the bar."""
+"""The parts to run for each component, in the order of `BARS`. The first row of each part is its bar."""
 
 
 def show(report: Report, console: Console) -> None:

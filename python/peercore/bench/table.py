@@ -1,4 +1,4 @@
-"""The report in the terminal."""
+"""Prints a report in the terminal. The other output formats reuse its functions for formatting numbers."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def _show_curve(curve: Curve, console: Console) -> None:
 
 
 def figure(value: float | None, unit: str) -> str:
-    """A measured value with its unit, times as people write them (1600 ns: 1.6 µs); nothing for none."""
+    """Format a value with its unit, or return "" for None. Times are rescaled, so 1600 ns becomes 1.6 µs."""
     if value is None:
         return ""
     if unit not in _TIMES:
@@ -105,17 +105,17 @@ def place(curve: Curve, at: float) -> str:
 
 
 def not_measured(curve: Curve) -> str:
-    """Who is not on a curve, and why; nothing when all are."""
+    """Return a line that names the sides missing from a curve and the reasons, or "" if there are none."""
     return "Not measured: " * bool(curve.absent) + "; ".join(f"{name} ({why})" for name, why in curve.absent.items())
 
 
 def times(value: float) -> str:
-    """A ratio, without its sign."""
+    """Format a ratio, with fewer decimals for larger values and without the multiplication sign."""
     return f"{value:,.{2 if value < 1.995 else 1 if value < 99.95 else 0}f}"
 
 
 def conditions(report: Report) -> dict[str, str]:
-    """What was measured with what, on what, when."""
+    """Return the software versions, the machine and the date of a run, by label."""
     about = report.environment
     native = about["native"]
     found = {
