@@ -20,6 +20,7 @@ from benchmarks.persistent_offline_queue.rivals import (
     persist_queue,
     persist_queue_async,
 )
+from benchmarks.persistent_offline_queue.worker_syncs import sync_rows
 from peercore.bench import persistent_offline_queue as shipped
 from peercore.bench.harness import Parts
 from peercore.bench.persistent_offline_queue import JOURNALS, UNIT, enqueue_name
@@ -89,6 +90,7 @@ PARTS: Parts = {
     "a large file": large_rows,
     "a daily cleanup": cleanup_rows,
     "a worker's backlog": drain_rows,
+    "a worker's syncs": sync_rows,
     "PostgreSQL": postgres_rows,
     "C++ core": lambda bench: core_rows("queue_bench", CORE, bench.disk.folder),
 }

@@ -207,6 +207,7 @@ _S = TypeVar("_S")  # and that of its statistics
 _Call: TypeAlias = tuple[asyncio.Future[_T], int]  # a LoopFuture, and the ticket for `withdraw_queue_call`
 _Factory: TypeAlias = MessageFactory[_M, Any]
 _Filter: TypeAlias = Mapping[str, object]
+_Generation: TypeAlias = list[str | None] | None  # created_at and expires_at
 _Records: TypeAlias = list[dict[str, Any]]
 _Deleted: TypeAlias = tuple[int, int, int | None]
 
@@ -219,6 +220,10 @@ class MessageFactory(Generic[_M, _S]):
         scan: Callable[[str, int], tuple[Any, int]],
         text_timestamps: bool,
     ) -> None: ...
+
+class QueueBurst:
+    def __init__(self, engine: QueueEngine) -> None: ...
+    def end(self) -> None: ...
 
 class QueueEngine:
     def __init__(self, path: str, options: dict[str, Any]) -> None: ...
@@ -243,7 +248,7 @@ class QueueEngine:
         /,
     ) -> _Call[str]: ...
     def complete(self, io: LoopIo, id: str, owner: str, at: int | None, /) -> _Call[bool]: ...
-    def mark_delivered(self, io: LoopIo, id: str, at: int | None, /) -> _Call[bool]: ...
+    def mark_delivered(self, io: LoopIo, id: str, at: int | None, generation: _Generation, /) -> _Call[bool]: ...
     def mark_failed(
         self,
         io: LoopIo,
@@ -254,6 +259,7 @@ class QueueEngine:
         jitter: float,
         as_text: Literal[True],
         final: bool,
+        generation: _Generation,
         /,
     ) -> _Call[Literal["retry", "dead", "lost"]]: ...
     def set_peer(self, io: LoopIo, peer: str, online: bool, at: int | None, /) -> _Call[None]: ...
@@ -299,7 +305,9 @@ class QueueEngine:
     def renew(
         self, io: LoopIo, owner: str, ids: list[str], lease_s: float, at: int | None, mark: str, /
     ) -> _Call[list[str]]: ...
-    def postpone(self, io: LoopIo, id: str, owner: str, delay_s: float, at: int | None, /) -> _Call[bool]: ...
+    def postpone(
+        self, io: LoopIo, id: str, owner: str, delay_s: float, at: int | None, generation: _Generation, /
+    ) -> _Call[bool]: ...
     def release(self, io: LoopIo, owner: str, ids: list[str], /) -> _Call[int]: ...
     def pending(
         self, io: LoopIo, factory: _Factory[_M], recipient: str, limit: int, at: int | None, /

@@ -25,6 +25,7 @@ using std::chrono::microseconds;
 using std::chrono::steady_clock;
 using storage::Response;
 using MaybeTime = std::optional<std::int64_t>;  // microseconds since the epoch; none: the system clock
+using MaybeGeneration = std::optional<queue::Generation>;
 
 // An engine and the process that owns it. Methods that give it work return `(future, ticket)`. For `context`, see
 // `response_to_python`.
@@ -97,6 +98,28 @@ class Engine {
   }
 
   std::shared_ptr<storage::QueueEngine> engine_;
+  net::ForkGuard process_;
+};
+
+// A burst that Python ends. The destructor ends it too, since a loop that is closed drops its callbacks.
+class QueueBurst {
+ public:
+  explicit QueueBurst(const Engine& engine) : engine_(engine.usable()) { engine.usable()->begin_burst(); }
+  QueueBurst(const QueueBurst&) = delete;
+  QueueBurst& operator=(const QueueBurst&) = delete;
+  ~QueueBurst() { end(); }
+
+  void end() {
+    if (process_.forked()) {
+      return;  // the engine's lock may be held by a thread that the child does not have
+    }
+    if (const auto engine = std::exchange(engine_, {}).lock()) {
+      engine->end_burst();
+    }
+  }
+
+ private:
+  std::weak_ptr<storage::QueueEngine> engine_;
   net::ForkGuard process_;
 };
 
@@ -277,16 +300,21 @@ using Class = py::class_<Engine>;
         [=, lease = lease_of(owner, lease_s, now)](Queue& queue) { return queue.peer_online(peer, limit, lease, now); },
         factory);
   });
-  type.def("mark_delivered", [](Engine& engine, LoopIo& io, const std::string& id, const MaybeTime& at) {
-    return engine.write(io, [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now); });
-  });
-  type.def("mark_failed", [](Engine& engine, LoopIo& io, const std::string& id, const std::string& error,
-                             const std::string& owner, const MaybeTime& at, double chance, bool as_text, bool give_up) {
+  type.def("mark_delivered", [](Engine& engine, LoopIo& io, const std::string& id, const MaybeTime& at,
+                                const MaybeGeneration& generation) {
     return engine.write(
-        io,
-        [=, now = instant_of(at)](Queue& queue) { return queue.mark_failed(id, error, owner, now, chance, give_up); },
-        py::bool_(as_text));
+        io, [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now, {}, generation); });
   });
+  type.def("mark_failed",
+           [](Engine& engine, LoopIo& io, const std::string& id, const std::string& error, const std::string& owner,
+              const MaybeTime& at, double chance, bool as_text, bool give_up, const MaybeGeneration& generation) {
+             return engine.write(
+                 io,
+                 [=, now = instant_of(at)](Queue& queue) {
+                   return queue.mark_failed(id, error, owner, now, chance, give_up, generation);
+                 },
+                 py::bool_(as_text));
+           });
   type.def("take_due", [](Engine& engine, LoopIo& io, const py::object& factory, const py::object& limit,
                           bool include_offline, const std::string& owner, double lease_s, const MaybeTime& at) {
     const Instant now = instant_of(at);
@@ -341,9 +369,10 @@ using Class = py::class_<Engine>;
     return engine.write(io, [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now, owner); });
   });
   type.def("postpone", [](Engine& engine, LoopIo& io, const std::string& id, const std::string& owner, double delay_s,
-                          const MaybeTime& at) {
-    return engine.write(
-        io, [=, now = instant_of(at)](Queue& queue) { return queue.postpone(id, owner, duration_of(delay_s), now); });
+                          const MaybeTime& at, const MaybeGeneration& generation) {
+    return engine.write(io, [=, now = instant_of(at)](Queue& queue) {
+      return queue.postpone(id, owner, duration_of(delay_s), now, generation);
+    });
   });
   type.def("release", [](Engine& engine, LoopIo& io, const std::string& owner, const std::vector<std::string>& ids) {
     return engine.write(io, [=](Queue& queue) { return queue.release(owner, ids); });
@@ -451,6 +480,9 @@ using Class = py::class_<Engine>;
     core->pause();
   });
   type.def("resume", [](const Engine& engine) { engine.usable()->resume(); });
+  py::class_<QueueBurst>(module, "QueueBurst", "Keeps an engine's transaction open for more writes, for up to 2 ms.")
+      .def(py::init<const Engine&>(), py::arg("engine"))
+      .def("end", &QueueBurst::end, "Let the transaction commit.");
   module.def("new_message_id", new_message_id,
              "Return a new UUID4 as lower-case text; ids made one after the other are neighbours in order.");
   module.def(

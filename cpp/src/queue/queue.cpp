@@ -19,6 +19,11 @@ Instant before(Instant now, std::chrono::microseconds age) noexcept {
   return now - kEarliest > age ? now - age : kEarliest;
 }
 
+// Compares instants, because a file can spell one time in several ways.
+bool is_same_time(const std::optional<std::string>& first, const std::optional<std::string>& second) {
+  return parse_instant(first.value_or("")) == parse_instant(second.value_or(""));
+}
+
 std::string oversize(const NewMessage& message) {
   return "payload of " + std::to_string(message.payload.size()) + " bytes is larger than ";
 }
@@ -234,8 +239,25 @@ Result<Queue::Room> Queue::room_for(const NewMessage& message) {
 
 // ---- outcomes
 
-Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now, const std::string& owner) {
-  const auto found = store_.state(message_id, config_.quota.counts_bytes());
+Result<std::optional<MessageState>> Queue::state_of(const std::string& message_id,
+                                                    const std::optional<Generation>& generation, bool with_bytes) {
+  if (generation) {
+    const auto found = store_.find(message_id);
+    if (!found) {
+      return found.error();
+    }
+    const std::optional<Message>& stored = found.value();
+    const auto& [created_at, expires_at] = *generation;
+    if (!stored || !is_same_time(stored->created_at, created_at) || !is_same_time(stored->expires_at, expires_at)) {
+      return std::optional<MessageState>();
+    }
+  }
+  return store_.state(message_id, with_bytes);
+}
+
+Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now, const std::string& owner,
+                                   const std::optional<Generation>& generation) {
+  const auto found = state_of(message_id, generation, config_.quota.counts_bytes());
   if (!found) {
     return found.error();
   }
@@ -260,8 +282,9 @@ Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now, c
 }
 
 Result<Failure> Queue::mark_failed(const std::string& message_id, const std::string& error, const std::string& owner,
-                                   Instant now, double chance, bool give_up) {
-  const auto found = store_.state(message_id, config_.quota.counts_bytes());
+                                   Instant now, double chance, bool give_up,
+                                   const std::optional<Generation>& generation) {
+  const auto found = state_of(message_id, generation, config_.quota.counts_bytes());
   if (!found) {
     return found.error();
   }
@@ -292,8 +315,8 @@ Result<Failure> Queue::mark_failed(const std::string& message_id, const std::str
 }
 
 Result<bool> Queue::postpone(const std::string& message_id, const std::string& owner, std::chrono::microseconds delay,
-                             Instant now) {
-  const auto found = store_.state(message_id, false);
+                             Instant now, const std::optional<Generation>& generation) {
+  const auto found = state_of(message_id, generation, false);
   if (!found) {
     return found.error();
   }

@@ -18,9 +18,21 @@ from typing import Any, TypeVar
 from peercore import _core
 from peercore.base import randomness
 from peercore.base.backoff import backoff_delay
+from peercore.outbox import prefetch
 from peercore.outbox.schedule import Lease, Outcome, Phase, Schedule, by_owner
 from peercore.outbox.sender import GuardedTask, NotStarted, Sender, ends_task
-from peercore.outbox.store import ALONE, SUSPECT, ClaimRequest, LeaseMark, Message, Recall, SendResult, Store, Verdict
+from peercore.outbox.store import (
+    ALONE,
+    SUSPECT,
+    ClaimRequest,
+    LeaseMark,
+    Message,
+    Recall,
+    SendResult,
+    Store,
+    Storing,
+    Verdict,
+)
 
 _T = TypeVar("_T")
 
@@ -32,6 +44,7 @@ _OUTCOMES = {
     "lost": Outcome.LOST,
 }
 _MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
+_RESUME_ITERATIONS = 8  # of the loop; each `wait_for`, `gather` or `shield` delays a result by up to two
 _store_backoff_s = functools.partial(backoff_delay, initial=0.05, maximum=5.0)
 
 
@@ -54,6 +67,7 @@ class Settings:
     claim_next: Callable[[str, Any], Message | None] | None = None  # see MemoryStore; for leases that never expire
     # Given a message, its send's exception and the time, returns the seconds to postpone it, or None for a failure.
     postponement: Callable[[Message, BaseException, float], float | None] | None = None
+    on_idle: Callable[[], None] | None = None  # called whenever nothing is claimed or due
 
 
 class Outbox:
@@ -89,6 +103,8 @@ class Outbox:
         self._aborted: asyncio.Future[None] = self.loop.create_future()
         self._ended: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._drain_timer: asyncio.TimerHandle | None = None
+        self._prefetch_timer: asyncio.TimerHandle | None = None
+        self._early_messages = 0  # uncommitted messages whose transaction the next claim joins
         self._failing: set[str] = set()  # operations of the store
         self._error: Exception | None = None
         self._watching = True
@@ -192,8 +208,9 @@ class Outbox:
 
     def _end(self) -> None:
         self._abort()
-        if self._drain_timer is not None:
-            self._drain_timer.cancel()
+        for timer in (self._drain_timer, self._prefetch_timer):
+            if timer is not None:
+                timer.cancel()
         self.unwatch()
         if self._error is None:
             self._ended.set_result(None)
@@ -236,12 +253,24 @@ class Outbox:
 
     # -- claiming
 
-    def _on_store_change(self, change: str | Recall | None, online: bool) -> None:
+    def _on_store_change(self, change: str | Recall | Storing | None, online: bool) -> bool:
+        if isinstance(change, Storing):
+            return self._claim_early(change.recipient_id)
         if isinstance(change, Recall):
             self._incoming_recalls.append(change)
             self._on_loop(self._recall, change)
         else:
             self._on_loop(self._note_change, change, online)
+        return False
+
+    def _claim_early(self, recipient_id: str) -> bool:
+        """Claim for a message that is not committed yet. A busy outbox declines, since it batches its claims anyway."""
+        joins_others = 0 < self._early_messages < self._settings.concurrency
+        if self.is_stopping or not (joins_others or self.schedule.is_idle()):
+            return False
+        self._early_messages += 1
+        self._note_change(recipient_id, False)
+        return True
 
     def _recall(self, recall: Recall) -> None:
         self._release_soon(self.schedule.recall(recall))
@@ -287,6 +316,8 @@ class Outbox:
         plan = self.schedule.begin_claim()
         if plan is None:
             return True
+        shares_commit = self._early_messages > 0
+        self._early_messages = 0
         self._claims += 1
         owner = f"{self._owner_prefix}{self._claims}"
         settings = self._settings
@@ -294,16 +325,32 @@ class Outbox:
         now = self._store.now()
         named = {recipient_id: mark > 0 for recipient_id, mark in plan.named.items()}
         request = ClaimRequest(
-            settings.lease_s, plan.recipients, settings.per_recipient, plan.after, named, settings.in_order
+            settings.lease_s, plan.recipients, plan.per_recipient, plan.after, named, settings.in_order
         )
         if (claim := await self._try("claim messages", self._store.claim(owner, request))) is None:
             self.schedule.claim_failed()
             return False
         if not plan.named:
             self._scan_s = self.loop.time() - began + (self._scan_s if plan.after else 0.0)
+        if shares_commit:
+            # The enqueue ended together with this claim. Its caller must get the id before the message is sent.
+            for _ in range(_RESUME_ITERATIONS):
+                await asyncio.sleep(0)
         self._counters["claimed"] += self.schedule.claimed(claim, owner=owner, until=now + settings.lease_s, now=now)
         self._counters["corrupt"] += len(claim.corrupt)
+        self._limit_prefetch_wait()
         return True
+
+    def _limit_prefetch_wait(self) -> None:
+        """Sends can turn slow after a claim. The recipients that wait for them must then be free for other workers."""
+        if self._prefetch_timer is not None:
+            self._prefetch_timer.cancel()
+            self._prefetch_timer = None
+        if self._settings.overlap and self.schedule.has_prefetched:
+            self._prefetch_timer = self.loop.call_later(prefetch.MAX_WAIT_S, self._release_prefetched)
+
+    def _release_prefetched(self) -> None:
+        self._release_soon(self.schedule.withdraw_prefetched())
 
     def _wake(self) -> None:
         if self._wakeup is not None and not self._wakeup.done():
@@ -331,13 +378,15 @@ class Outbox:
         """Act on a change of the schedule, without a loop iteration in between."""
         if self.is_stopping:
             self._release_soon(self.schedule.drain())
-        else:
+        elif self.schedule.can_start():
             started = self.schedule.start(self._store.now())
             self._counters["expired"] += started.expired
             for lease in started.send:
                 self._sends[lease] = self._spawn(self._deliver(lease), functools.partial(self._finished, lease))
             self._release_soon(started.release)
-        if self._idle_waiters and self.schedule.is_idle():
+        if self.schedule.is_idle():
+            if self._settings.on_idle is not None:
+                self._settings.on_idle()
             for waiter in self._idle_waiters:
                 if not waiter.done():
                     waiter.set_result(None)
@@ -368,7 +417,11 @@ class Outbox:
         """Send a message, record the result and report it. Sets `lease.outcome`."""
         if lease.until <= self._store.now():  # the loop was blocked since this task was made
             return
+        may_prefetch = self._settings.overlap and not lease.suspect
+        began = self.loop.time() if may_prefetch else 0.0
         result = SendResult(_core.WORKER_DIED, final=True) if lease.give_up else await self._send(lease)
+        if may_prefetch:
+            self.schedule.prefetch.sent(self.loop.time() - began)
         lease.phase = Phase.RECORDING
         if result is None:
             if lease.lost:

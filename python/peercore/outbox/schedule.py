@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import NamedTuple
 
+from peercore.outbox.prefetch import Prefetch
 from peercore.outbox.store import Claim, Message, Recall, generation
 
 _MAX_NAMED = 1000
@@ -70,6 +71,7 @@ class ClaimPlan(NamedTuple):
     named: dict[str, int]  # recipient -> the mark of its coming online; 0 if its back-off applies
     after: str
     recipients: int
+    per_recipient: int
 
 
 class Started(NamedTuple):
@@ -87,6 +89,7 @@ class _Recipient:
     recording: int = 0  # overlapped leases
     releasing: int = 0
     had_suspect: bool = False
+    online_mark: int = 0  # with which it was claimed
 
 
 class Schedule:
@@ -97,7 +100,8 @@ class Schedule:
 
     A claim either names the recipients that have changed (a message was stored, a send failed, a batch was full), or
     continues a scan of all recipients, which runs when a retry is due and at each poll. The two alternate, so that a
-    busy recipient starves no other. A claim takes no more recipients than there are free slots.
+    busy recipient starves no other. A claim takes no more recipients than there are free slots, unless `prefetch` is
+    told of fast sends. Either way, the leases never exceed `concurrency * per_recipient`.
 
     Times are seconds on the store's clock. Not thread-safe.
     """
@@ -107,6 +111,7 @@ class Schedule:
         self.per_recipient = per_recipient
         self.in_order = in_order
         self.in_flight = 0
+        self.prefetch = Prefetch(per_recipient)
         self._recording = 0
         self.leases: dict[Lease, None] = {}
         self._recipients: defaultdict[str, _Recipient] = defaultdict(_Recipient)
@@ -133,6 +138,11 @@ class Schedule:
     def waiting(self) -> int:
         """Messages that are claimed and not being sent or recorded."""
         return len(self.leases) - self.in_flight - self._recording
+
+    @property
+    def has_prefetched(self) -> bool:
+        """Whether more recipients are claimed than can be sent to at once."""
+        return self.in_order and len(self._recipients) > self.concurrency
 
     # -- changes in the store
 
@@ -207,8 +217,9 @@ class Schedule:
         plan = self._end_claim()
         counts = Counter(each.recipient_id for each in claim.messages if self._add(each, owner, until, now))
         for recipient_id, count in counts.items():
-            if count >= self.per_recipient or claim.corrupt:  # corrupt messages took up room in the batch
-                self.changed(recipient_id, plan.named.get(recipient_id, 0))
+            online_mark = self._recipients[recipient_id].online_mark = plan.named.get(recipient_id, 0)
+            if count >= plan.per_recipient or claim.corrupt:  # corrupt messages took up room in the batch
+                self.changed(recipient_id, online_mark)
             self._update(recipient_id)
         if claim.suspects:
             self._note_suspects(claim)
@@ -223,6 +234,7 @@ class Schedule:
                 self._scans_left = max(0, self._scans_left - 1)
         if claim.corrupt:
             self.rescan()
+        self.prefetch.claimed(counts, has_backlog=bool(self._changed or self._cursor))
         return counts.total()
 
     def _note_suspects(self, claim: Claim) -> None:
@@ -258,18 +270,23 @@ class Schedule:
     def _next_plan(self) -> ClaimPlan | None:
         if not (self._changed or self._scans_left):
             return None
+        free_leases = self.concurrency * self.per_recipient - len(self.leases)
         if self.in_order:
             room = self.concurrency - len(self._recipients)
         else:
-            is_full = self._ready or len(self.leases) >= self.concurrency * self.per_recipient
-            room = 0 if is_full else self.concurrency - self.in_flight
+            room = 0 if self._ready else self.concurrency - self.in_flight
+        room = min(room, free_leases)
         if room <= 0:
             return None
+        if self.in_order:
+            room = self.prefetch.recipients(room, free_leases)
         if self._changed and not (self._last_was_named and self._scans_left > 0):
             claimable = (each for each in self._changed.items() if self._is_claimable(*each))
             if named := dict(itertools.islice(claimable, min(room, _MAX_NAMED))):
-                return ClaimPlan(named, "", room)
-        return ClaimPlan({}, self._cursor, room) if self._scans_left > 0 else None
+                return ClaimPlan(named, "", room, min(self.per_recipient, free_leases // len(named)))
+        if self._scans_left > 0:
+            return ClaimPlan({}, self._cursor, room, min(self.per_recipient, free_leases // room))
+        return None
 
     def _is_claimable(self, recipient_id: str, online_mark: int) -> bool:
         # Where order is kept, the store skips a recipient that has any lease, also one of this outbox.
@@ -303,6 +320,10 @@ class Schedule:
         return True
 
     # -- sending
+
+    def can_start(self) -> bool:
+        """Whether a message is ready to be sent, and a slot is free."""
+        return bool(self._ready) and self.in_flight < self.concurrency
 
     def start(self, now: float) -> Started:
         """Take as many messages as may be sent now, from one recipient after another."""
@@ -346,13 +367,14 @@ class Schedule:
         lease.message, lease.phase, lease.outcome = message, Phase.SENDING, Outcome.UNSENT
 
     def overlap(self, lease: Lease) -> bool:
-        """Let the recipient's next message go while this delivery is being recorded. Returns whether it may.
+        """Let a waiting message have the slot while this delivery is being recorded. Returns whether it may.
 
         The recipient's next claim still waits for all records, so a crash repeats one batch at most. Nothing overlaps
         in a batch that a worker died with: if it kills again, its first unrecorded message must be the fatal one.
         """
         recipient = self._recipients[lease.message.recipient_id]
-        if not (self.in_order and recipient.waiting) or recipient.had_suspect or lease.lost:
+        is_slot_wanted = recipient.waiting or self._ready
+        if not (self.in_order and is_slot_wanted) or recipient.had_suspect or lease.lost:
             return False
         lease.overlapped = True
         recipient.in_flight -= 1
@@ -402,6 +424,16 @@ class Schedule:
     def drain(self) -> list[Lease]:
         """Return every waiting lease, to be released."""
         return self._withdraw(lease for recipient in self._recipients.values() for lease in recipient.waiting)
+
+    def withdraw_prefetched(self) -> list[Lease]:
+        """Return the leases of the recipients that wait for a slot, to be released and claimed again later."""
+        release: list[Lease] = []
+        for recipient_id in list(self._ready):
+            recipient = self._recipients[recipient_id]
+            if not recipient.had_suspect:  # a release would erase the evidence of the crash
+                self.changed(recipient_id, recipient.online_mark)
+                release += self._withdraw(recipient.waiting)
+        return release
 
     def released(self, leases: Iterable[Lease]) -> None:
         """These have been released, or will expire."""

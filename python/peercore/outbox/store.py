@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from datetime import datetime
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 Message = Any
@@ -18,8 +19,11 @@ SUSPECT: Final = "/suspect"
 ALONE: Final = "/alone"
 """The message is the only one in flight, so an expiry of its lease counts as a failed attempt."""
 
+Generation = tuple[datetime | str | None, datetime | str | None]
+"""A message's `created_at` and `expires_at`."""
 
-def generation(message: Message) -> Hashable:
+
+def generation(message: Message) -> Generation:
     """Return what distinguishes a message from one that reuses its id after a purge."""
     return getattr(message, "created_at", None), message.expires_at
 
@@ -40,10 +44,19 @@ class Recall(NamedTuple):
         return matches_id and self.recipient_id in (None, message.recipient_id)
 
 
-Watcher = Callable[[str | Recall | None, bool], None]
+class Storing(NamedTuple):
+    """Announces a message whose transaction is still open. The usual notification follows the commit."""
+
+    recipient_id: str
+
+
+Watcher = Callable[[str | Recall | Storing | None, bool], bool | None]
 """`watcher(recipient_id, online)`: messages were stored for a recipient (None: for any), or it came online.
 
 `watcher(recall, False)`: claimed messages are recalled.
+
+`watcher(storing, False)`, on the watcher's own loop: returns True if it will claim in the loop's next iteration. The
+store then lets that claim share the message's commit.
 """
 
 

@@ -76,7 +76,8 @@ class DeliveryWorker:
     per_recipient
         How many messages of one recipient the worker may claim at a time. The worker sends the next of them while it
         records a delivery, so a crash can repeat this many. With 1, or with `on_delivered`, each delivery is recorded
-        before the next send, unless `order` is ``"none"``.
+        before the next send, unless `order` is ``"none"``. The worker holds at most ``concurrency * per_recipient``
+        leases in all. While sends are fast, it may spread them over more than `concurrency` recipients.
     lease_seconds
         How long other workers leave a claimed message alone after this worker has died.
     order
@@ -155,6 +156,7 @@ class DeliveryWorker:
             send_timeout_s=_optional_seconds("send_timeout", send_timeout),
             drain_timeout_s=_optional_seconds("drain_timeout", drain_timeout, allow_zero=True),
             postponement=postponement,
+            on_idle=self._note_idle,
         )
         self._counters = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._outbox: Outbox | None = None
@@ -280,6 +282,9 @@ class DeliveryWorker:
     def _live(self) -> Outbox | None:
         outbox = self._outbox
         return None if outbox is None or outbox.has_ended() else outbox
+
+    def _note_idle(self) -> None:
+        self._queue._may_have_idle_worker = True
 
     def _claimed(self) -> list[QueuedMessage]:
         leases = self._outbox.schedule.leases if self._outbox is not None else {}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Iterable, Sequence
 from typing import Any, NamedTuple, Protocol, TypedDict, TypeVar
 
-from peercore.outbox.store import ClaimRequest, LeaseMark, Verdict
+from peercore.outbox.store import ClaimRequest, Generation, LeaseMark, Verdict
 from peercore.queue.messages import QueuedMessage, QueueStats
 from peercore.queue.records import Record
 
@@ -58,6 +58,8 @@ class Engine(Protocol):
 
     `at` is the time in microseconds since the epoch, and None lets the engine read its own clock. `owner` holds the
     leases, and an empty one leases nothing. The queue's methods and `outbox.store.Store` document the rules.
+
+    A write with a `generation` treats a message of any other generation as unknown. The check and the write are atomic.
     """
 
     # -- writes
@@ -66,21 +68,33 @@ class Engine(Protocol):
         """Change nothing. The call ends once the queue is open and all earlier writes are committed."""
 
     def mark_failed(
-        self, message_id: str, error: str, at: int | None, *, owner: str = "", jitter: float = 0.0, final: bool = False
+        self,
+        message_id: str,
+        error: str,
+        at: int | None,
+        *,
+        owner: str = "",
+        jitter: float = 0.0,
+        final: bool = False,
+        generation: Generation | None = None,
     ) -> Call[Verdict]:
         """`jitter` is a random number from 0 to 1. A `final` failure is not retried."""
 
     def complete(self, message_id: str, owner: str, at: int | None, /) -> Call[bool]:
         """Mark the message delivered if it has this owner's lease, expired or not, and return whether it had."""
 
-    def postpone(self, message_id: str, owner: str, delay_s: float, at: int | None, /) -> Call[bool]:
+    def postpone(
+        self, message_id: str, owner: str, delay_s: float, at: int | None, generation: Generation | None = None, /
+    ) -> Call[bool]:
         """Set the retry time and end the lease, without counting an attempt. False if the lease was lost."""
 
     def sweep_orphans(self, limit: int, /) -> Call[bool]:
         """Delete the attempts and leases of deleted messages, and return whether more may be left."""
 
     def enqueue(self, message: NewMessage, at: int | None, /) -> Call[str]: ...
-    def mark_delivered(self, message_id: str, at: int | None, /) -> Call[object]: ...
+    def mark_delivered(
+        self, message_id: str, at: int | None, generation: Generation | None = None, /
+    ) -> Call[object]: ...
     def set_peer(self, peer: str, online: bool, at: int | None, /) -> Call[None]: ...
     def cleanup(self, max_age_us: int, at: int | None, after_row: int, limit: int, /) -> Call[Deleted]: ...
     def purge(self, filter_: Filter, after_row: int, limit: int, /) -> Call[Deleted]: ...

@@ -13,13 +13,14 @@ from peercore._core import (
     RECORD_COLUMNS,
     LoopIo,
     MessageFactory,
+    QueueBurst,
     QueueEngine,
     enable_ofd_locks,
     uses_our_sqlite,
     withdraw_queue_call,
 )
 from peercore.base import loop_io
-from peercore.outbox.store import ClaimRequest, Verdict
+from peercore.outbox.store import ClaimRequest, Generation, Verdict
 from peercore.queue import codec
 from peercore.queue.engine import BlockingCall, Call, ClaimFields, Filter, NewMessage
 from peercore.queue.messages import MessageStatus, QueuedMessage, QueueStats
@@ -73,9 +74,7 @@ class FileEngine:
 
     open = _with_io(QueueEngine.open)
     sweep_orphans = _with_io(QueueEngine.sweep_orphans)
-    mark_delivered = _with_io(QueueEngine.mark_delivered)
     complete = _with_io(QueueEngine.complete)
-    postpone = _with_io(QueueEngine.postpone)
     set_peer = _with_io(QueueEngine.set_peer)
     cleanup = _with_io(QueueEngine.cleanup)
     purge = _with_io(QueueEngine.purge)
@@ -102,10 +101,32 @@ class FileEngine:
     def enqueue(self, message: NewMessage, at: int | None) -> Call[str]:
         return self.native.enqueue(_running_io(), at, *message)
 
+    def delay_commit(self) -> None:
+        """Keep the transaction open for the writes of the tasks that this loop has already woken."""
+        asyncio.get_running_loop().call_soon(QueueBurst(self.native).end)
+
+    def mark_delivered(self, message_id: str, at: int | None, generation: Generation | None = None) -> Call[bool]:
+        return self.native.mark_delivered(_running_io(), message_id, at, generation and _as_text(generation))
+
+    def postpone(
+        self, message_id: str, owner: str, delay_s: float, at: int | None, generation: Generation | None = None
+    ) -> Call[bool]:
+        return self.native.postpone(_running_io(), message_id, owner, delay_s, at, generation and _as_text(generation))
+
     def mark_failed(
-        self, message_id: str, error: str, at: int | None, *, owner: str = "", jitter: float = 0.0, final: bool = False
+        self,
+        message_id: str,
+        error: str,
+        at: int | None,
+        *,
+        owner: str = "",
+        jitter: float = 0.0,
+        final: bool = False,
+        generation: Generation | None = None,
     ) -> Call[Verdict]:
-        return self.native.mark_failed(_running_io(), message_id, error, owner, at, jitter, True, final)
+        return self.native.mark_failed(
+            _running_io(), message_id, error, owner, at, jitter, True, final, generation and _as_text(generation)
+        )
 
     def claim(self, owner: str, request: ClaimRequest, at: int | None) -> Call[ClaimFields]:
         return self.native.claim(_running_io(), self.factory, owner, *request, at)
@@ -133,6 +154,10 @@ class FileEngine:
 
     def listen(self) -> None:
         """Do nothing: a file sends no notifications, so workers poll it."""
+
+
+def _as_text(generation: Generation) -> list[str | None]:
+    return [None if when is None else str(when) for when in generation]
 
 
 def _running_io() -> LoopIo:

@@ -8,12 +8,12 @@ import itertools
 import sqlite3
 import time
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Collection, Hashable
+from collections.abc import Awaitable, Callable, Collection
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.outbox.schedule import to_epoch
-from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, Message, SendResult, Verdict, generation
+from peercore.outbox.store import Claim, ClaimRequest, Generation, LeaseMark, Message, SendResult, Verdict, generation
 from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
 from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -44,7 +44,7 @@ class FullDiskStore:
         self.cleanup = store.cleanup
         self.is_failing = False
         self._throttle = LogThrottle(4, 60.0)  # a disk that is nearly full fails and recovers all the time
-        self._unleased: dict[str, Hashable] = {}  # the messages that were claimed in memory: id -> generation
+        self._unleased: dict[str, Generation] = {}  # the messages that were claimed in memory, by id
         self._deferred: dict[str, Callable[[], Awaitable[object]]] = {}  # by message id
         self._ended: set[str] = set()  # delivered or dead, though the file may not say so
         self._retries: dict[str, tuple[int, float]] = {}  # message id -> failures, and when it is due
@@ -90,7 +90,7 @@ class FullDiskStore:
         message_id = message.message_id
         try:
             if message_id in self._unleased:
-                verdict = await self._record_unleased(message, result)
+                verdict = await self._store.record_unleased(message_id, self._unleased[message_id], result)
             else:
                 verdict = await self._store.record(owner, message, result)
         except sqlite3.Error as error:
@@ -108,11 +108,11 @@ class FullDiskStore:
                 self._retries[message_id] = failures, self.now() + delay
                 self._backoff_end = max(self._backoff_end, time.monotonic() + delay)
                 self._defer_release(owner, message)
-            elif result.error is None:  # the deferred writes keep no payload, which may be large
-                record = self._store.record_late_delivery
-                self._deferred[message_id] = functools.partial(record, message_id, sent_generation)
             else:
-                self._deferred[message_id] = functools.partial(self._give_up, message_id, sent_generation, result.error)
+                # A deferred write must not keep the payload alive, as the exception's traceback would.
+                outcome = result._replace(exception=None)
+                record = self._store.record_unleased
+                self._deferred[message_id] = functools.partial(record, message_id, sent_generation, outcome)
         if self.is_failing and verdict in ("delivered", "dead"):
             self._ended.add(message_id)
         self._unleased.pop(message_id, None)
@@ -130,20 +130,6 @@ class FullDiskStore:
                 break
             size = min(2 * size, _MAX_BATCH)
         return len(self._deferred)
-
-    async def _record_unleased(self, message: Message, result: SendResult) -> Verdict:
-        """Record a result, unless the message was purged. Its id may belong to a new message by now."""
-        sent_generation = self._unleased[message.message_id]
-        if result.error is None:
-            await self._store.record_late_delivery(message.message_id, sent_generation)
-            return "delivered"
-        if not await self._store.is_stored(message.message_id, sent_generation):
-            return "lost"
-        return await self._store.record("", message, result)
-
-    async def _give_up(self, message_id: str, sent_generation: Hashable, error: str) -> None:
-        if await self._store.is_stored(message_id, sent_generation):
-            await self._queue._give_up(message_id, error)
 
     def _forget_unleased(self, messages: list[Message]) -> None:
         for message in messages:

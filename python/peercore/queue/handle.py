@@ -18,7 +18,7 @@ from peercore.base import loop_io
 from peercore.base.logs import get_logger
 from peercore.base.owners import make_file_for_owner, make_folder
 from peercore.base.paths import user_path
-from peercore.outbox.store import Recall, Watcher
+from peercore.outbox.store import Recall, Storing, Watcher
 from peercore.queue import codec, engines
 from peercore.queue.engine import Call, Deleted, Engine
 from peercore.queue.errors import is_write_failure
@@ -61,6 +61,7 @@ class QueueHandle:
         self._closing: list[Engine] = []  # engines that are not known to be closed yet
         self._past_counters = dict.fromkeys(_core.QUEUE_COUNTERS, 0)
         self._watchers: dict[Watcher, asyncio.AbstractEventLoop] = {}
+        self._may_have_idle_worker = False  # set by workers, so that an enqueue under load skips `_share_commit`
         if self._url is not None:
             import peercore.queue.postgres.engine  # noqa: F401  # raises now if the extra is missing
         elif not self._options.read_only:
@@ -306,6 +307,18 @@ class QueueHandle:
     def _notify(self, recipient_id: Any, online: bool) -> None:
         name = None if recipient_id is None else codec.text(recipient_id, "messages.recipient_id")
         _call_watchers(self._watchers, name, online)
+
+    def _share_commit(self, engine: Engine, recipient: str) -> None:
+        """Let an idle worker on this loop claim a message in the transaction that stores it, which saves a commit."""
+        self._may_have_idle_worker = False
+        if not isinstance(engine, FileEngine):  # on PostgreSQL, every claim is a transaction of its own
+            return
+        here = asyncio.get_running_loop()
+        for callback, loop in list(self._watchers.items()):
+            if loop is here and callback(Storing(recipient), False):
+                engine.delay_commit()
+                self._may_have_idle_worker = True  # its claim can serve the next enqueue too
+                return
 
     def _recall(self, recall: Recall) -> None:
         """Stop workers from starting these sends. They are told on this thread, so it holds once this call returns."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from typing import Any
 
 from peercore.base.monitored import monitored
-from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, Message, SendResult, Verdict, generation
+from peercore.outbox.store import Claim, ClaimRequest, Generation, LeaseMark, Message, SendResult, Verdict, generation
 from peercore.queue import codec
 from peercore.queue.engine import NewMessage
 from peercore.queue.handle import logger
@@ -220,6 +220,8 @@ class PersistentOfflineQueue(QueueInspection):
         now = self._now_us()
         engine = self._ensure_engine()
         future, ticket = engine.enqueue(message, now)
+        if self._may_have_idle_worker:
+            self._share_commit(engine, message.recipient)
         try:
             stored = await future
         except asyncio.CancelledError:
@@ -376,30 +378,35 @@ class QueueStore:
 
     async def record(self, owner: str, message: Message, result: SendResult) -> Verdict:
         message_id = message.message_id
+        if result.error is not None:
+            return await self._record_failure(message_id, result, owner, None)
         now = self._now_us()
-        if result.error is None:
-            had_lease = await self._write(lambda engine: engine.complete(message_id, owner, now))
-            if not had_lease:
-                await self.record_late_delivery(message_id, generation(message))
-            return "delivered"
+        had_lease = await self._write(lambda engine: engine.complete(message_id, owner, now))
+        if not had_lease:
+            await self.record_unleased(message_id, generation(message), result)
+        return "delivered"
+
+    async def record_unleased(self, message_id: str, sent: Generation, result: SendResult) -> Verdict:
+        """Record an attempt without a lease, unless the message was purged. Its id may belong to another by now."""
+        if result.error is not None:
+            return await self._record_failure(message_id, result, "", sent)
+        await self._write(lambda engine: engine.mark_delivered(message_id, self._now_us(), sent))
+        return "delivered"
+
+    async def _record_failure(
+        self, message_id: str, result: SendResult, owner: str, sent: Generation | None
+    ) -> Verdict:
+        now = self._now_us()
         if (delay_s := result.postpone_s) is not None:
-            was_postponed = await self._write(lambda engine: engine.postpone(message_id, owner, delay_s, now))
+            was_postponed = await self._write(lambda engine: engine.postpone(message_id, owner, delay_s, now, sent))
             return "postponed" if was_postponed else "lost"
         error = codec.reason(result.error)
         jitter = random.random()
         return await self._write(
-            lambda engine: engine.mark_failed(message_id, error, now, owner=owner, jitter=jitter, final=result.final)
+            lambda engine: engine.mark_failed(
+                message_id, error, now, owner=owner, jitter=jitter, final=result.final, generation=sent
+            )
         )
-
-    async def record_late_delivery(self, message_id: str, sent_generation: Hashable) -> None:
-        """Record a delivery without a lease, unless the message was purged and its id now belongs to another."""
-        if await self.is_stored(message_id, sent_generation):
-            await self._write(lambda engine: engine.mark_delivered(message_id, self._now_us()))
-
-    async def is_stored(self, message_id: str, sent_generation: Hashable) -> bool:
-        """Return whether the id still belongs to the message that was sent."""
-        stored = await self._read(lambda engine: engine.find(message_id))
-        return stored is not None and generation(stored) == sent_generation
 
     async def cleanup(self) -> int:
         return await self._queue.cleanup_expired()

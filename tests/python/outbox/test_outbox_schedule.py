@@ -136,9 +136,9 @@ def test_draining_leaves_what_is_in_flight():
 
 def test_a_claim_takes_no_more_recipients_than_there_are_free_slots():
     schedule = make(concurrency=3)
-    assert schedule.begin_claim() == ClaimPlan({}, "", 3)
+    assert schedule.begin_claim() == ClaimPlan({}, "", 3, 3)
     claimed(schedule, messages(a=1, b=1), cursor="b")
-    assert schedule.begin_claim() == ClaimPlan({}, "b", 1)
+    assert schedule.begin_claim() == ClaimPlan({}, "b", 1, 3)
     claimed(schedule, messages(c=1), cursor="c")
     start(schedule)
     assert not schedule.wants_claim()
@@ -160,7 +160,7 @@ def test_a_scan_in_the_middle_goes_to_the_end_and_once_through():
     claim(schedule, [], cursor="m")
     schedule.rescan()
     claim(schedule, [])
-    assert schedule.begin_claim() == ClaimPlan({}, "", 4)
+    assert schedule.begin_claim() == ClaimPlan({}, "", 4, 3)
     claimed(schedule, [])
     assert not schedule.wants_claim()
 

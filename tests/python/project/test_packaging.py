@@ -27,6 +27,7 @@ ALLOWED = """
 peercore._core.NativeCoroutine.__class__
 peercore._core.NativeMethod.__class__
 peercore._core.MessageFactory
+peercore._core.QueueBurst
 peercore._core.QueueEngine
 peercore._core.EntryTable
 peercore._core.EntryVerifier

@@ -13,7 +13,7 @@ from queue_files import HOUR, pending, put
 from waiting import until
 
 from peercore.errors import DoNotRetry, RetryLater
-from peercore.outbox.store import ClaimRequest
+from peercore.outbox.store import ClaimRequest, SendResult, generation
 from peercore.pool.errors import StatusError
 from peercore.queue.offline_queue import QueueStore
 from peercore.services.connection_pool import CircuitBreakerOpenError, PooledConnectionManager
@@ -299,6 +299,44 @@ async def test_the_running_send_of_a_purged_message_does_not_deliver_its_replace
         await until(lambda: len(reported) == 2)
     assert sorted(reported) == ["new", "old"]
     assert await pending(queue) == []
+
+
+async def test_a_late_delivery_spares_a_replacement_that_is_stored_just_before_its_write(queue, wall_clock):
+    sent = await queue.find(await put(queue, message_id="reused"))
+    store = QueueStore(queue)
+    writes = []
+
+    async def write(operation):
+        writes.append(operation)
+        if len(writes) == 2:  # the first one has found that the lease is gone
+            await queue.purge(message_ids=["reused"])
+            wall_clock.advance(0.001)
+            await put(queue, message_id="reused")
+        return await queue._write(operation)
+
+    store._write = write
+    await store.record("former owner", sent, SendResult())
+    assert len(writes) == 2
+    assert await pending(queue) == ["reused"]
+
+
+@pytest.mark.parametrize("text_timestamps", [False, True])
+@pytest.mark.parametrize(
+    "result",
+    [SendResult(), SendResult("no"), SendResult("no", final=True), SendResult("no", postpone_s=60)],
+    ids=["delivered", "failed", "rejected", "postponed"],
+)
+async def test_a_result_without_a_lease_changes_only_the_sent_message(open_queue, wall_clock, text_timestamps, result):
+    queue = open_queue(text_timestamps=text_timestamps)
+    purged = await queue.find(await put(queue, message_id="reused"))
+    await queue.purge(message_ids=["reused"])
+    wall_clock.advance(0.001)
+    replacement = await queue.find(await put(queue, message_id="reused"))
+
+    await QueueStore(queue).record_unleased("reused", generation(purged), result)
+    assert await queue.find("reused") == replacement
+    await QueueStore(queue).record_unleased("reused", generation(replacement), result)
+    assert await queue.find("reused") != replacement
 
 
 async def test_purge_deletes_only_the_given_ids(queue, monkeypatch):

@@ -41,6 +41,9 @@ enum class Failure : std::uint8_t {
   dead,       ///< that was the last attempt
 };
 
+/// A message's `created_at` and `expires_at`, which distinguish it from a message that reuses its id after a purge.
+using Generation = std::pair<std::optional<std::string>, std::optional<std::string>>;
+
 /// What a worker asks for.
 struct ClaimRequest {
   std::string owner;
@@ -99,15 +102,19 @@ class Queue {
                                                          const std::optional<Lease>& lease, Instant now);
   /// False for an unknown id. A late acknowledgement is true: it also turns a failed message into a delivered one.
   /// With an `owner`, it does nothing and returns false unless the message has that owner's lease, expired or not.
-  [[nodiscard]] Result<bool> mark_delivered(const std::string& message_id, Instant now, const std::string& owner = {});
+  /// With a `generation`, this method and the next two treat a message of any other generation as unknown.
+  [[nodiscard]] Result<bool> mark_delivered(const std::string& message_id, Instant now, const std::string& owner = {},
+                                            const std::optional<Generation>& generation = {});
   /// `owner` (may be empty) made the attempt. Without a lease, or with another owner's live one, the failure is
   /// ignored, so reporting it twice counts once. `give_up`: no retry, whatever `max_retries` says.
   [[nodiscard]] Result<Failure> mark_failed(const std::string& message_id, const std::string& error,
-                                            const std::string& owner, Instant now, double chance, bool give_up = false);
+                                            const std::string& owner, Instant now, double chance, bool give_up = false,
+                                            const std::optional<Generation>& generation = {});
   /// Makes a pending message due after `delay` and ends its lease, without counting an attempt. `delay` must not exceed
   /// RetryPolicy::kMaxDelay. False, and no change, if it is not pending or `owner` lost the lease (see `mark_failed`).
   [[nodiscard]] Result<bool> postpone(const std::string& message_id, const std::string& owner,
-                                      std::chrono::microseconds delay, Instant now);
+                                      std::chrono::microseconds delay, Instant now,
+                                      const std::optional<Generation>& generation = {});
   /// Messages whose retry is due, leased when a lease is given.
   [[nodiscard]] Result<std::vector<Message>> take_due(std::size_t limit, bool include_offline,
                                                       const std::optional<Lease>& lease, Instant now);
@@ -170,6 +177,9 @@ class Queue {
   [[nodiscard]] Result<void> make_room(const NewMessage& message, const std::string& now);
   [[nodiscard]] Result<bool> drop_expired_before(const std::string& now);
   [[nodiscard]] Result<Room> room_for(const NewMessage& message);
+  [[nodiscard]] Result<std::optional<MessageState>> state_of(const std::string& message_id,
+                                                             const std::optional<Generation>& generation,
+                                                             bool with_bytes);
   [[nodiscard]] Result<bool> may_report(std::int64_t row, const std::string& owner, Instant now);
   [[nodiscard]] Result<void> fail(const MessageState& state, const std::string& message_id, const std::string& error,
                                   Instant now);

@@ -22,7 +22,7 @@ import asyncpg
 from peercore import _core
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
-from peercore.outbox.store import Verdict
+from peercore.outbox.store import Generation, Verdict
 from peercore.postgres.libpq import ServerUrl
 from peercore.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable, check_real_threads
 from peercore.queue.engine import BlockingCall, Call, NewMessage
@@ -169,16 +169,28 @@ class PostgresEngine:
     def complete(self, message_id: str, owner: str, at: int | None) -> Call[bool]:
         return self._start_batched(writes.complete, (message_id, owner, at))
 
-    def mark_delivered(self, message_id: str, at: int | None) -> Call[None]:
+    def mark_delivered(self, message_id: str, at: int | None, generation: Generation | None = None) -> Call[None]:
+        if generation is not None:
+            return self._start_batched(writes.mark_generation_delivered, (message_id, at, generation))
         return self._start_batched(writes.mark_delivered, (message_id, at))
 
     def mark_failed(
-        self, message_id: str, error: str, at: int | None, *, owner: str = "", jitter: float = 0.0, final: bool = False
+        self,
+        message_id: str,
+        error: str,
+        at: int | None,
+        *,
+        owner: str = "",
+        jitter: float = 0.0,
+        final: bool = False,
+        generation: Generation | None = None,
     ) -> Call[Verdict]:
-        return self._start_batched(writes.mark_failed, (message_id, error, owner, at, jitter, final))
+        return self._start_batched(writes.mark_failed, (message_id, error, owner, at, jitter, final, generation))
 
-    def postpone(self, message_id: str, owner: str, delay_s: float, at: int | None) -> Call[bool]:
-        return self._start_batched(writes.postpone, (message_id, owner, delay_s, at))
+    def postpone(
+        self, message_id: str, owner: str, delay_s: float, at: int | None, generation: Generation | None = None
+    ) -> Call[bool]:
+        return self._start_batched(writes.postpone, (message_id, owner, delay_s, at, generation))
 
     def blocking_open(self) -> BlockingCall[None]:
         return self._start_blocking(_Kind.CHECK, writes.check)

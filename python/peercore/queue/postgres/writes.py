@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from peercore.base.backoff import backoff_delay
-from peercore.outbox.store import ALONE, SUSPECT, Verdict
+from peercore.outbox.store import ALONE, SUSPECT, Generation, Verdict
 from peercore.queue.engine import Attempts, Deleted, Filter
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows
@@ -36,6 +36,14 @@ async def mark_delivered(db: QueueSession, batch: list[tuple[str, int | None]]) 
     return [None] * len(batch)
 
 
+async def mark_generation_delivered(db: QueueSession, batch: list[tuple[str, int | None, Generation]]) -> list[None]:
+    async with db.transaction():
+        found = await _lock_messages(db, {message_id: generation for message_id, _, generation in batch})
+        if found:
+            await mark_delivered(db, [(message_id, at) for message_id, at, _ in batch if rows.key(message_id) in found])
+    return [None] * len(batch)
+
+
 async def complete(db: QueueSession, batch: list[tuple[str, str, int | None]]) -> list[bool]:
     # A join with the batch would let the planner scan the table. A JSON object gives each row its owner instead.
     owner = "($2::jsonb ->> message_id)"
@@ -50,14 +58,16 @@ async def complete(db: QueueSession, batch: list[tuple[str, str, int | None]]) -
     return [key in completed for key in ids]
 
 
-async def mark_failed(db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool]]) -> list[Verdict]:
+async def mark_failed(
+    db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool, Generation | None]]
+) -> list[Verdict]:
     verdicts: list[Verdict] = []
     retries = []
     dead = []
     async with db.transaction():
-        found = await _lock_messages(db, [call[0] for call in batch])
+        found = await _lock_messages(db, {call[0]: call[-1] for call in batch})
         now = await db.now(batch[-1][3])
-        for message_id, error, owner, _, jitter, is_final in batch:
+        for message_id, error, owner, _, jitter, is_final, _ in batch:
             row = found.get(rows.key(message_id))
             if row is None or not (row["status"] == "pending" or db.options.v1_2) or not _may_report(row, owner, now):
                 verdicts.append("lost")
@@ -73,14 +83,14 @@ async def mark_failed(db: QueueSession, batch: list[tuple[str, str, str, int | N
     return verdicts
 
 
-async def postpone(db: QueueSession, batch: list[tuple[str, str, float, int | None]]) -> list[bool]:
+async def postpone(db: QueueSession, batch: list[tuple[str, str, float, int | None, Generation | None]]) -> list[bool]:
     sql = f"UPDATE peercore_messages SET next_retry_at = $2, {_UNLEASED} WHERE id = $1"
     results = []
     updates = []
     async with db.transaction():
-        found = await _lock_messages(db, [call[0] for call in batch])
+        found = await _lock_messages(db, {call[0]: call[-1] for call in batch})
         now = await db.now(batch[-1][3])
-        for message_id, owner, delay_s, _ in batch:
+        for message_id, owner, delay_s, _, _ in batch:
             row = found.get(rows.key(message_id))
             if row is not None and row["status"] == "pending" and _may_report(row, owner, now):
                 updates.append((row["id"], rows.shifted(now, delay_s)))
@@ -91,11 +101,23 @@ async def postpone(db: QueueSession, batch: list[tuple[str, str, float, int | No
     return results
 
 
-async def _lock_messages(db: QueueSession, ids: list[str]) -> dict[str, rows.Row]:
-    """Lock the messages until the transaction ends, and return their state by the key of their id."""
-    sql = """SELECT message_id, id, status, retry_count, max_retries, lease_owner, lease_until
+async def _lock_messages(db: QueueSession, generations: dict[str, Generation | None]) -> dict[str, rows.Row]:
+    """Lock the messages until the transaction ends, and return their state by the key of their id.
+
+    `generations` is keyed by message id. A message of another generation is left out, and None matches any.
+    """
+    sql = """SELECT message_id, id, status, retry_count, max_retries, lease_owner, lease_until, created_at, expires_at
         FROM peercore_messages WHERE message_id = ANY($1) ORDER BY message_id FOR UPDATE"""
-    return {row["message_id"]: row for row in await db.connection.fetch(sql, [*map(rows.key, ids)])}
+    by_key = {rows.key(message_id): generation for message_id, generation in generations.items()}
+    locked = await db.connection.fetch(sql, list(by_key))
+    return {row["message_id"]: row for row in locked if _has_generation(row, by_key[row["message_id"]])}
+
+
+def _has_generation(row: rows.Row, generation: Generation | None) -> bool:
+    if generation is None:
+        return True
+    times = [when if isinstance(when, datetime) else rows.time_of(when) for when in generation]
+    return times == [row["created_at"], row["expires_at"]]
 
 
 def _may_report(row: rows.Row, owner: str, now: datetime) -> bool:
