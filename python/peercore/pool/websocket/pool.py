@@ -30,6 +30,7 @@ from peercore.pool.error_import import import_errors
 from peercore.pool.failure_log import logger
 from peercore.pool.pool_metrics import breaker_figures, websocket_metrics
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
+from peercore.pool.websocket.broadcast import Broadcast, is_method_from
 from peercore.pool.websocket.link import Heartbeat, Link, Redial, cancel, is_running, running_loop, wait_for_tasks
 from peercore.pool.websocket.offline import FAILED, LIVE, Message
 from peercore.pool.websocket.opening import Headers, open_websocket
@@ -658,20 +659,23 @@ class WebSocketConnectionPool:
                 window.refund()
         return sent
 
-    def _enqueue(self, peer_id: str, peer: Peer | None, message: Message) -> None:
+    def _enqueue(self, peer_id: str, peer: Peer | None, message: Message | Broadcast) -> None:
         """Queue a copy of a message, unless it is a ping or the pool queues nothing for this id."""
         if type(message) is not Heartbeat and ((peer and peer.config) or self._options.queue_unknown_peers):
-            message = _core.snapshot(message)
+            copy = _core.snapshot(_unwrapped(message))
             peer = peer or self._peer_table.ensure(peer_id)
-            peer.ensure_queue().put(message)
+            peer.ensure_queue().put(copy)
             self._peer_table.mark_used(peer)
 
-    async def _deliver(self, peer: Peer, link: Link, message: Message) -> bool:
+    async def _deliver(self, peer: Peer, link: Link, message: Message | Broadcast) -> bool:
         """Send over this connection, and return False if its socket failed. Raises if the message is not JSON."""
         try:
-            await link.websocket.send_json(message)
+            if type(message) is Broadcast:
+                await message.send_to(link.websocket)
+            else:
+                await link.websocket.send_json(message)
         except Exception as error:
-            if isinstance(error, _JSON_ERRORS) and not _is_json(message):
+            if isinstance(error, _JSON_ERRORS) and not _is_json(_unwrapped(message)):
                 raise
             await self._on_lost(peer, link, error)
             return False
@@ -704,7 +708,9 @@ class WebSocketConnectionPool:
         a peer, that peer's value is False. If one of the sends is cancelled, the broadcast is cancelled too.
         """
         peers = [peer_id for peer_id in self._peer_table.with_socket if peer_id != exclude]
-        results = await asyncio.gather(*(self.send_message(each, message) for each in peers), return_exceptions=True)
+        # An override of `send_message` needs the message itself, and may change it for each peer.
+        shared: Any = Broadcast(message) if is_method_from(self.send_message, __name__) else message
+        results = await asyncio.gather(*(self.send_message(each, shared) for each in peers), return_exceptions=True)
         for result in results:
             if isinstance(result, BaseException) and not isinstance(result, Exception):
                 raise result
@@ -818,6 +824,10 @@ def _log_error(level: int, text: str, peer_id: str, error: Exception, **extra: o
     """Log `text`, which has a placeholder for the peer's id, followed by the error."""
     extra["peer_id"] = peer_id
     logger.log(level, f"{text}: %s: %s", peer_id, type(error).__name__, error, extra=extra, stacklevel=2)
+
+
+def _unwrapped(message: Message | Broadcast) -> Message:
+    return message.message if isinstance(message, Broadcast) else message
 
 
 def _is_json(message: Any) -> bool:
