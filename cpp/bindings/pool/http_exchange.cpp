@@ -99,18 +99,27 @@ void Exchange::on_progress(net::HttpExchange& /*exchange*/) noexcept {
 }
 
 char* Exchange::room_for_body(std::size_t size) noexcept {
-  large_body_ = new_large_bytes(size);
+  if (http_.request.streaming) {
+    // A slow peer fills little of the room before it is taken, so its pages are not touched in advance.
+    const SavedError saved;
+    large_body_ = Ref::steal(PyBytes_FromStringAndSize(nullptr, static_cast<Py_ssize_t>(size)));
+  } else {
+    large_body_ = new_large_bytes(size);
+  }
   // If this allocation fails, the body is received the usual way.
   return large_body_ ? PyBytes_AS_STRING(large_body_.get()) : nullptr;
 }
 
 PyObject* Exchange::take() {
   net::HttpResponse& response = http_.response;
-  if (!response.room.empty() && !http_.pending()) {
+  if (!response.room.empty() && (http_.request.streaming || !http_.pending())) {
     const std::size_t received = response.in_room;
     const bool whole = received == response.room.size();
     response.room = {};
     const Ref all = std::move(large_body_);
+    if (http_.pending()) {
+      static_cast<void>(origin_->take_body(http_));  // resumes reading, which may ask for the next room at once
+    }
     return whole ? Py_NewRef(all.get())
                  : PyBytes_FromStringAndSize(PyBytes_AS_STRING(all.get()), static_cast<Py_ssize_t>(received));
   }
@@ -334,7 +343,7 @@ PyObject* method_progress(PyObject* object, PyObject* /*unused*/) {
     PyErr_SetString(PyExc_RuntimeError, "another Task is reading this response");
     return nullptr;
   }
-  return self.progress(!self.http().response.body.empty());
+  return self.progress(!self.http().response.content().empty());
 }
 
 PyObject* text(std::string_view bytes) {

@@ -266,6 +266,18 @@ void HttpConnection::record_activity() noexcept {
   }
 }
 
+// Lets a large streamed body be received straight into the observer's memory, which saves two copies.
+void HttpConnection::request_stream_room() noexcept {
+  HttpResponse& response = exchange_->response;
+  const bool only_data_follows = parser_.data_ahead() >= kMaxUnread && decoder_ == nullptr && leftover_.empty();
+  const bool all_taken = response.body.empty() && response.room.empty();
+  if (only_data_follows && all_taken) {
+    if (char* const room = exchange_->observer_->room_for_body(kMaxUnread)) {
+      response.room = {room, kMaxUnread};
+    }
+  }
+}
+
 // The rest of a body that has its own room goes there; everything else into the buffer that all share.
 std::span<char> HttpConnection::read_buffer() const noexcept {
   const HttpResponse& response = exchange_->response;
@@ -276,6 +288,9 @@ std::span<char> HttpConnection::read_buffer() const noexcept {
 
 void HttpConnection::read() {
   PEERCORE_ASSERT(stream_ != nullptr && exchange_ != nullptr);
+  if (exchange_->request.streaming) {
+    request_stream_room();
+  }
   // The poller would say nothing of what TLS holds already.
   bool more = true;
   for (int reads = 0; more && !reading_paused_ && (reads < kMaxReads || stream_->has_buffered()); ++reads) {
@@ -405,13 +420,15 @@ bool HttpConnection::on_data(std::string_view data) {
     if (body.size() + data.size() > body.capacity() && parser_.head().content_length && !exchange_->request.streaming) {
       // More than one read has arrived: reserve the rest too, to avoid moving it.
       body.reserve(*parser_.head().content_length);
+    } else if (exchange_->request.streaming && body.size() + data.size() > HttpLoop::kReadSize) {
+      body.reserve(kMaxUnread + HttpLoop::kReadSize);  // the most that arrives before reading pauses
     }
     body.append(data);
   } else if (auto decoded = decoder_->feed(data, body); !decoded) {
     fail(decoded.error());
     return false;
   }
-  reading_paused_ = exchange_->request.streaming && body.size() >= kMaxUnread;
+  reading_paused_ = exchange_->request.streaming && response.content().size() >= kMaxUnread;
   return true;
 }
 

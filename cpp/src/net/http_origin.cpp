@@ -322,6 +322,8 @@ void HttpOrigin::send(HttpExchange& exchange, std::string_view bytes, bool last)
 
 std::string HttpOrigin::take_body(HttpExchange& exchange) {
   std::string taken = std::exchange(exchange.response.body, {});
+  exchange.response.room = {};
+  exchange.response.in_room = 0;
   if (exchange.connection_ != nullptr && exchange.pending()) {
     exchange.connection_->resume();
   }

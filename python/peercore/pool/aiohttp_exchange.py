@@ -89,7 +89,10 @@ class AiohttpExchange:
             while not self.complete and (call.read_response or response.content.is_eof()):
                 await self.progress()
                 if call.read_response and len(self._body) > limit:
-                    raise (await import_errors()).AnswerTooLarge(f"the response has more than {limit} bytes")
+                    raise (await import_errors()).AnswerTooLarge(
+                        f"the response's body has more than {limit} bytes: "
+                        "raise the pool's max_answer_bytes, or stream the body with read_response=False"
+                    )
         except BaseException:
             self.cancel()
             raise

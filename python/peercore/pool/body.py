@@ -16,8 +16,10 @@ from peercore import _core
 from peercore.pool.error_import import import_errors
 from peercore.wire.json_text import json_text
 
-CHUNK = 1 << 16
-"""Bytes read from a file at a time."""
+_FILE_READ_BYTES = 1 << 20
+"""The read size for a seekable file. Each read costs a switch to another thread and back."""
+_PIPE_READ_BYTES = 1 << 16
+"""The read size for any other file. A read may block until it is full, which delays what a slow source has written."""
 
 
 class Body(NamedTuple):
@@ -188,10 +190,10 @@ class _FilePieces:
         """Return the piece at `position`, and the position of the next one."""
         with self._lock:
             if self.consumed:
-                return self._file.read(CHUNK), 0
+                return self._file.read(_PIPE_READ_BYTES), 0
             if self._file.tell() != position:  # any seek may make a compressed text file decompress from its start
                 self._rewind(position)
-            data = self._file.read(CHUNK)
+            data = self._file.read(_FILE_READ_BYTES)
             return data, self._file.tell()
 
     def _rewind(self, position: int) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 
@@ -18,17 +19,19 @@ class BodyReader:
 
     def __init__(self, next_part: Callable[[], Awaitable[bytes]]) -> None:
         self._next_part = next_part
-        self._buffer = bytearray()
+        # Unlike a bytearray, a BytesIO takes and returns a whole bytes object without copying it.
+        self._buffer = io.BytesIO()
+        self._unread = 0  # the bytes after the buffer's position
         self._ended = False
 
     def at_eof(self) -> bool:
         """Return whether a read has reached the end of the body."""
-        return self._ended and not self._buffer
+        return self._ended and not self._unread
 
     async def readany(self) -> bytes:
         """Return what has arrived, waiting if nothing has; b"" at the end."""
-        if self._buffer:
-            return self._take(len(self._buffer))
+        if self._unread:
+            return self._take(self._unread)
         part = await self._next_part()
         self._ended = not part
         return part
@@ -39,8 +42,12 @@ class BodyReader:
 
     async def read(self, n: int = -1) -> bytes:
         """Return at most `n` bytes as soon as there is one, or all the rest for a negative `n`; b"" at the end."""
-        await self._fill(sys.maxsize if n < 0 else min(n, 1))
-        return self._take(len(self._buffer) if n < 0 else n)
+        if n < 0:
+            await self._fill(sys.maxsize)
+            return self._take(self._unread)
+        if n and not self._unread:
+            await self._fill(1)
+        return self._take(n)
 
     async def readexactly(self, n: int) -> bytes:
         """Return `n` bytes. Raises asyncio.IncompleteReadError when the body ends before."""
@@ -51,14 +58,14 @@ class BodyReader:
     async def readuntil(self, separator: bytes = b"\n") -> bytes:
         """Return all up to and including `separator`, or the rest. Raises ValueError beyond 64 MiB."""
         searched = 0
-        while (at := self._buffer.find(separator, searched)) < 0:
-            size = len(self._buffer)
+        while (at := self._buffer.getvalue().find(separator, self._buffer.tell() + searched)) < 0:
+            size = self._unread
             if size > MAX_LINE_BYTES:
                 raise ValueError(f"no {separator!r} in {MAX_LINE_BYTES} bytes of the body: use iter_chunked()")
             if not await self._fill(size + 1):
                 return self._take(size)
             searched = max(0, size - len(separator) + 1)
-        return self._take(at + len(separator))
+        return self._take(at + len(separator) - self._buffer.tell())
 
     async def readline(self) -> bytes:
         """Return the next line with its line break."""
@@ -82,19 +89,39 @@ class BodyReader:
 
     def _peek(self, arrived: bytes, limit: int | None) -> bytes:
         """Buffer the bytes that have `arrived`, and return up to `limit` unread bytes without consuming them."""
-        self._buffer += arrived
-        return bytes(memoryview(self._buffer)[:limit])
+        self._append(arrived)
+        position = self._buffer.tell()
+        peeked = self._buffer.read(limit)
+        self._buffer.seek(position)
+        return peeked
 
     async def _fill(self, size: int) -> bool:
-        while len(self._buffer) < size and not self._ended:
+        while self._unread < size and not self._ended:
             part = await self._next_part()
-            self._buffer += part
-            self._ended = not part
-        return len(self._buffer) >= size
+            if part:
+                self._append(part)
+            else:
+                self._ended = True
+        return self._unread >= size
+
+    def _append(self, part: bytes) -> None:
+        if self._unread:
+            if self._buffer.tell():  # drop what has been read
+                self._buffer = io.BytesIO(self._buffer.read())
+            self._buffer.seek(0, io.SEEK_END)
+            self._buffer.write(part)
+            self._buffer.seek(0)
+        else:
+            self._buffer = io.BytesIO(part)
+        self._unread += len(part)
 
     def _take(self, size: int) -> bytes:
-        taken = bytes(memoryview(self._buffer)[:size])
-        del self._buffer[:size]
+        if size < self._unread:
+            taken = self._buffer.read(size)
+        else:
+            taken = self._buffer.getvalue()[self._buffer.tell() :]  # a slice from 0 is not a copy
+            self._buffer = io.BytesIO()
+        self._unread -= len(taken)
         return taken
 
 

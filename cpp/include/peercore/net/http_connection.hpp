@@ -75,6 +75,7 @@ class HttpConnection final : private Poller::Handler {
   void begin();
   void idle_event();
   void read();
+  void request_stream_room() noexcept;
   [[nodiscard]] std::span<char> read_buffer() const noexcept;
   [[nodiscard]] bool feed(std::string_view bytes);
   [[nodiscard]] bool on_head();

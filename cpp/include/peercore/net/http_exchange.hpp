@@ -82,6 +82,8 @@ class HttpExchange final : private TimerHeap::Handler {
 
     /// A body of `size` bytes follows, larger than one read: where to receive it, so that it need not be moved. It is
     /// the observer's, and stays until the exchange is over. Null: into `HttpResponse::body`, as all others.
+    ///
+    /// With `streaming`, the room is for the next `size` bytes of the body, and stays until `HttpOrigin::take_body`.
     virtual char* room_for_body(std::size_t /*size*/) noexcept { return nullptr; }
 
    protected:

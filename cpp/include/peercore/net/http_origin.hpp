@@ -81,7 +81,8 @@ class HttpOrigin final : private TimerHeap::Handler {
   void cancel(HttpExchange& exchange);
   /// `upload`: the next part of the body, framed already.
   void send(HttpExchange& exchange, std::string_view bytes, bool last);
-  /// `streaming`: takes the part of the body received so far, which resumes reading.
+  /// `streaming`: takes the part of the body received so far, which resumes reading. If that part is in the
+  /// observer's room, the result is empty, and the room is no longer written to.
   [[nodiscard]] std::string take_body(HttpExchange& exchange);
 
   /// Keeps no connection from now on. Pending requests finish, and then their connections close.

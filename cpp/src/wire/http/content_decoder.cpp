@@ -8,6 +8,7 @@
 #include <array>
 
 #include "peercore/wire/http/field.hpp"
+#include "wire/http/body_limit.hpp"
 
 namespace peercore::wire::http {
 namespace {
@@ -29,8 +30,7 @@ class Budget {
                    "a part of the body decodes to more than " + std::to_string(limits_.untaken_bytes) + " bytes"};
     }
     if (out_ > limits_.output_bytes) {
-      return Error{Errc::http_too_large,
-                   "the body decodes to more than " + std::to_string(limits_.output_bytes) + " bytes"};
+      return Error{Errc::http_too_large, body_too_large(limits_.output_bytes)};
     }
     return {};
   }
@@ -287,7 +287,7 @@ Result<void> ContentDecoder::feed(std::string_view in, std::string& out) {
   if (codings_.empty()) {
     passed_ += in.size();
     if (passed_ > limits_.output_bytes) {
-      return Error{Errc::http_too_large, "the body is longer than " + std::to_string(limits_.output_bytes) + " bytes"};
+      return Error{Errc::http_too_large, body_too_large(limits_.output_bytes)};
     }
     out.append(in);
     return {};

@@ -5,6 +5,7 @@
 #include "peercore/wire/http/chunk_line.hpp"
 #include "peercore/wire/http/response_parser.hpp"
 
+#include "wire/http/body_limit.hpp"
 #include "wire/http/characters.hpp"
 
 namespace peercore::wire::http {
@@ -38,7 +39,7 @@ bool ResponseParser::read_length(std::string_view input, Step& done) {
 
 bool ResponseParser::read_until_close(std::string_view input, Step& done) {
   if (input.size() > limits_.body_bytes - body_received_) {
-    return fail(Errc::http_too_large, "the body is longer than " + std::to_string(limits_.body_bytes) + " bytes");
+    return fail(Errc::http_too_large, body_too_large(limits_.body_bytes));
   }
   if (!input.empty()) {
     done = {Event::data, input.size(), input};
@@ -96,7 +97,7 @@ bool ResponseParser::read_chunk_size(std::string_view line) {
     return fail(Errc::http_malformed, "the line before a chunk is not a size");
   }
   if (read->size > limits_.body_bytes - body_received_) {
-    return fail(Errc::http_too_large, "the body is longer than " + std::to_string(limits_.body_bytes) + " bytes");
+    return fail(Errc::http_too_large, body_too_large(limits_.body_bytes));
   }
   if (read->extension_bytes > limits_.body_bytes - extension_bytes_) {
     return fail(Errc::http_too_large, "the chunk extensions are too long");

@@ -6,6 +6,7 @@
 #include <limits>
 #include <utility>
 
+#include "wire/http/body_limit.hpp"
 #include "wire/http/characters.hpp"
 
 #include "peercore/base/assert.hpp"
@@ -388,8 +389,7 @@ bool ResponseParser::decide_framing() {
     state_ = State::until_close;
     head_.keep_alive = false;
   } else if (*head_.content_length > limits_.body_bytes) {
-    return fail(Errc::http_too_large, "a body of " + std::to_string(*head_.content_length) + " bytes is announced, " +
-                                          std::to_string(limits_.body_bytes) + " are allowed");
+    return fail(Errc::http_too_large, body_too_large(limits_.body_bytes));
   } else {
     remaining_ = *head_.content_length;
     state_ = remaining_ == 0 ? State::complete : State::length;

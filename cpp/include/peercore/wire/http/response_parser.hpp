@@ -113,6 +113,9 @@ class ResponseParser {
   /// Bytes of the body that came so far, as sent, without what chunking adds.
   [[nodiscard]] std::uint64_t body_received() const noexcept { return body_received_; }
 
+  /// How many of the next bytes are certain to be body data: the rest of the Content-Length, or of the current chunk.
+  [[nodiscard]] std::uint64_t data_ahead() const noexcept { return remaining_; }
+
  private:
   /// What the parser expects next. `expect` returns to the first state, and `failure_` stops the parser in any.
   enum class State : std::uint8_t {

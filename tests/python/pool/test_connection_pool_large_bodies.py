@@ -1,0 +1,119 @@
+"""Large bodies arrive intact, with few reads and copies, and the size limit names its option."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import io
+import random
+import tracemalloc
+from typing import Any
+
+import pytest
+from pool_managers import OK, PEER, manager_for
+
+from peercore.pool.body_reader import BodyReader
+from peercore.pool.errors import AnswerTooLarge, BodyTruncated
+from tests.servers.scripted import ScriptedServer, answer, chunked, half_close, json_answer, request, send
+
+BODY = random.Random(0).randbytes(3_000_000)
+CHUNKED_HEAD = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+
+class CountedFile(io.BytesIO):
+    def __init__(self) -> None:
+        super().__init__(BODY)
+        self.read_sizes: list[int] = []
+
+    def read(self, size: Any = -1) -> bytes:
+        self.read_sizes.append(size)
+        return super().read(size)
+
+
+class CountedPipe(CountedFile):
+    def tell(self) -> int:
+        raise io.UnsupportedOperation
+
+
+@pytest.mark.parametrize(("kind", "read_size"), [(CountedFile, 1 << 20), (CountedPipe, 1 << 16)])
+async def test_only_a_pipe_is_uploaded_in_small_reads(kind: type[CountedFile], read_size: int) -> None:
+    file = kind()
+    with ScriptedServer([request(), send(json_answer())]) as server:
+        async with manager_for(server.url) as manager:
+            assert await manager.post(PEER, "/", data=file) == OK
+    assert server.requests[0].body == BODY
+    assert set(file.read_sizes) == {read_size}
+
+
+@pytest.mark.parametrize("in_chunks", [False, True])
+async def test_a_streamed_body_arrives_intact_and_its_connection_is_reused(in_chunks: bool) -> None:
+    chunks = (BODY[:1_000_000], BODY[1_000_000:1_000_010], BODY[1_000_010:])
+    sent = CHUNKED_HEAD + chunked(*chunks) if in_chunks else answer(BODY)
+    with ScriptedServer([request(), send(sent), request(), send(json_answer())]) as server:
+        async with manager_for(server.url) as manager:
+            response = await manager.get(PEER, "/", read_response=False)
+            assert b"".join([part async for part in response.iter_chunks()]) == BODY
+            assert await manager.get(PEER, "/") == OK
+
+
+async def test_a_truncated_stream_yields_exactly_what_arrived() -> None:
+    with ScriptedServer([request(), send(answer(BODY)[:-1_000_000]), half_close()]) as server:
+        async with manager_for(server.url) as manager:
+            response = await manager.get(PEER, "/", read_response=False)
+            with pytest.raises(BodyTruncated):
+                await response.read()
+            assert await response.content.readany() == BODY[:-1_000_000]
+
+
+def reader_of(body: bytes, part_size: int) -> BodyReader:
+    source = io.BytesIO(body)
+
+    async def next_part() -> bytes:
+        return source.read(part_size)
+
+    return BodyReader(next_part)
+
+
+async def test_reading_a_whole_body_does_not_copy_it() -> None:
+    tracemalloc.start()
+    try:
+        assert await reader_of(BODY, 1 << 16).read() == BODY
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 1.5 * len(BODY)
+
+
+@pytest.mark.parametrize("part_size", [1, 7, 1000])
+async def test_mixed_reads_return_what_a_stream_reader_returns(part_size: int) -> None:
+    choices = random.Random(part_size)
+    body = bytes(choices.choices(b"ab\r\n", k=5000))
+    reader = reader_of(body, part_size)
+    model = asyncio.StreamReader()
+    model.feed_data(body)
+    model.feed_eof()
+    for _ in range(50):
+        size = choices.randrange(20)
+        assert await reader.readexactly(size) == await model.readexactly(size)
+        assert await reader.readuntil(b"\r\n") == await model.readuntil(b"\r\n")
+        part = await reader.read(size)
+        assert part == await model.readexactly(min(len(part), size))
+    assert await reader.read() == await model.read()
+    assert reader.at_eof()
+
+
+@pytest.mark.parametrize(
+    ("sent", "options"),
+    [
+        pytest.param(answer(bytes(101)), {}, id="declared"),
+        pytest.param(CHUNKED_HEAD + chunked(bytes(101)), {}, id="chunked"),
+        pytest.param(b"HTTP/1.1 200 OK\r\n\r\n" + bytes(101), {}, id="until close"),
+        pytest.param(answer(gzip.compress(bytes(101)), headers={"Content-Encoding": "gzip"}), {}, id="gzip"),
+        pytest.param(answer(bytes(101)), {"max_line_size": 8190}, id="through aiohttp"),
+    ],
+)
+async def test_the_error_for_too_large_a_body_names_the_option(sent: bytes, options: Any) -> None:
+    with ScriptedServer([request(), send(sent)]) as server:
+        async with manager_for(server.url, {"max_answer_bytes": 100}) as manager:
+            with pytest.raises(AnswerTooLarge, match="more than 100 bytes: raise the pool's max_answer_bytes"):
+                await manager.get(PEER, "/", **options)
