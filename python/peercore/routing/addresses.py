@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Mapping, MutableMapping
+from collections.abc import Container, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -25,6 +25,23 @@ def known_to(service: Any) -> Mapping[str, Any]:
     """Return the addresses of a peer service."""
     peers = getattr(service, "peers", {})
     return peers if type(peers) is dict or isinstance(peers, Mapping) else {}
+
+
+def configured(service: Any, peers: Iterable[str]) -> dict[str, str] | None:
+    """Return the addresses of `peers`, if the peer service has a permanent one for each of them in a plain dict.
+
+    In that usual case, the registry's addresses matter only after a send has failed.
+    """
+    known = getattr(service, "peers", None)
+    if type(known) is not dict:
+        return None
+    found = {}
+    for peer in peers:
+        address = known.get(peer)
+        if type(address) is not str:
+            return None
+        found[peer] = address
+    return found
 
 
 def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str], added: AddedPeers) -> dict[str, str]:

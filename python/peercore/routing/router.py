@@ -317,7 +317,7 @@ class MessageRouter(_core.MessageRouter):
                 self._added_peers.add_if_listed(service, self.registry, target)
             else:
                 addresses.refresh(service, self.registry, self._registry_peers, target)
-        (outcome,) = await self._send_to_each(message, {target: endpoint})
+        outcome = await self._send_to_one(message, target, endpoint)
         return ([target], [], []) if outcome is True else failed_direct(target, outcome)
 
     async def _deliver_broadcast(self, message: Message) -> Delivery:
@@ -359,7 +359,11 @@ class MessageRouter(_core.MessageRouter):
             return [], [], [f"No agents found with capability: {capability}"]
         if not service and endpoints.keys().isdisjoint(self._agents):
             return [], list(endpoints), []
-        outcomes = await self._send_to_each(message, endpoints)
+        if len(endpoints) == 1:
+            (peer,) = endpoints
+            outcomes = [await self._send_to_one(message, peer, endpoints[peer])]
+        else:
+            outcomes = await self._send_to_each(message, endpoints)
         if outcomes.count(True) == len(outcomes):
             return list(endpoints), [], []
         return summarize(dict(zip(endpoints, outcomes, strict=True)))
@@ -391,6 +395,8 @@ class MessageRouter(_core.MessageRouter):
         order: Iterable[str]
         if round_robin:
             order = islice(round_robin.attempts(list(candidates)), _MAX_ANYCAST_ATTEMPTS)
+        elif len(candidates) == 1:
+            order = candidates
         else:
             local = self._agents
             reachable = {peer for peer in candidates if peer in local or peer in peers} if local else peers
@@ -398,11 +404,13 @@ class MessageRouter(_core.MessageRouter):
         outcomes: dict[str, Outcome] = {}
         for peer in order:
             try:
-                (outcomes[peer],) = await self._send_to_each(message, {peer: candidates[peer]})
+                outcomes[peer] = await self._send_to_one(message, peer, candidates[peer])
             finally:  # a send that the caller's timeout cancels has failed too
                 if round_robin:
                     round_robin.record(peer, outcomes.get(peer) is True)
             if outcomes[peer] is True:
+                if len(outcomes) == 1:
+                    return [peer], [], notes
                 break
         recipients, failed, errors = summarize(outcomes)
         return recipients, failed, ([] if recipients else ["Send failed"]) + notes + errors
@@ -436,18 +444,51 @@ class MessageRouter(_core.MessageRouter):
         """Send to a local agent, or to a peer through `next_hop`. Calls `on_wait` if the send has to wait."""
         raise _not_a_router(self)
 
+    async def _send_to_one(self, message: Message, peer: str, endpoint: str | None) -> Outcome:
+        """Like `_send_to_each` for one peer, but without the cost of a fan-out if the peer service has its address."""
+        configured = addresses.configured(self._peer_service, (peer,))
+        if configured is None:
+            (outcome,) = await self._sync_and_send(message, {peer: endpoint})
+        elif (outcome := await self._send(peer, message, peer, None)) is not True:
+            (outcome,) = await self._resend_to_moved(message, [outcome], {peer: endpoint}, configured)
+        return outcome
+
     async def _send_to_each(self, message: Message, endpoints: Mapping[str, Any]) -> list[Outcome]:
         """Send to each peer, and follow those that moved. `endpoints` has their addresses in the registry, or None."""
+        configured = addresses.configured(self._peer_service, endpoints)
+        if configured is None:
+            return await self._sync_and_send(message, endpoints)
+        outcomes = await self._fan_out(message, list(endpoints), {})
+        if outcomes.count(True) < len(outcomes):
+            return await self._resend_to_moved(message, outcomes, endpoints, configured)
+        return outcomes
+
+    async def _sync_and_send(self, message: Message, endpoints: Mapping[str, Any]) -> list[Outcome]:
+        """Send through a peer service that may first need the registry's addresses."""
         service = self._peer_service
         unconfirmed = {} if self._options.v1_2 else addresses.sync(service, endpoints, self._agents, self._added_peers)
-        known = addresses.known_to(service) if unconfirmed else {}
+        if not unconfirmed:
+            return await self._fan_out(message, list(endpoints), unconfirmed)
+        known = addresses.known_to(service)
         tried = {peer: known.get(peer) for peer in unconfirmed}
         outcomes = await self._fan_out(message, list(endpoints), unconfirmed)
-        if unconfirmed:
-            if outcomes.count(True) < len(outcomes):
-                outcomes = await self._resend(message, dict(zip(endpoints, outcomes, strict=True)), unconfirmed, tried)
-            addresses.remember(service, unconfirmed, self._registry_peers, self._added_peers)
+        if outcomes.count(True) < len(outcomes):
+            return await self._resend(message, dict(zip(endpoints, outcomes, strict=True)), unconfirmed, tried)
+        addresses.remember(service, unconfirmed, self._registry_peers, self._added_peers)
         return outcomes
+
+    async def _resend_to_moved(
+        self, message: Message, outcomes: list[Outcome], endpoints: Mapping[str, Any], tried: Mapping[str, str]
+    ) -> list[Outcome]:
+        """After a failed send, `_resend` if the registry has other addresses than those that were `tried`."""
+        moved = {
+            peer: endpoint
+            for peer, endpoint in endpoints.items()
+            if endpoint and endpoint != tried[peer] and peer not in self._agents
+        }
+        if self._options.v1_2 or not moved:
+            return outcomes
+        return await self._resend(message, dict(zip(endpoints, outcomes, strict=True)), moved, tried)
 
     async def _resend(
         self, message: Message, outcomes: dict[str, Outcome], unconfirmed: Mapping[str, str], tried: Mapping[str, Any]
@@ -459,6 +500,7 @@ class MessageRouter(_core.MessageRouter):
 
         failed = {peer: address for peer, address in unconfirmed.items() if outcomes[peer] is not True}
         outcomes |= dict.fromkeys(await moves.resend(self._peer_service, failed, send, tried), True)
+        addresses.remember(self._peer_service, unconfirmed, self._registry_peers, self._added_peers)
         return list(outcomes.values())
 
     async def _fan_out(self, message: Message, peers: list[str], unconfirmed: Mapping[str, str]) -> list[Outcome]:
