@@ -6,6 +6,7 @@ import math
 from dataclasses import replace
 from typing import NamedTuple
 
+from benchmarks import small_deployment
 from peercore.bench.baseline import V1_2
 from peercore.bench.connection_pool import CONCURRENT, SINGLE_NGINX
 from peercore.bench.report import Report, Row, Section
@@ -92,20 +93,20 @@ SUBJECTS = {
     ),
     "distributed_registry": Subject(
         "The registry",
-        ("find_by_capability", "index by hand", "on_gossip", "ServiceRegistry"),
+        ("find_by_capability", "index by hand", "ten agents", "on_gossip", "ServiceRegistry"),
         "Gossip gains from its batches. A message with a single new entry takes about as long as in the baseline.",
     ),
     "connection_pool": Subject(
         "The connection pool",
-        (CONCURRENT.name, SINGLE_NGINX.name),
+        (CONCURRENT.name, SINGLE_NGINX.name, *small_deployment.PARTS["connection_pool"]),
         "Client and server are two processes, on loopback. Times are per request.",
         ("aiosonic", "asyncio streams"),
     ),
     "message_router": Subject(
         "The message router",
-        ("route_message to a peer", "by capability"),
+        ("route_message to a peer", "by capability", "ten agents"),
         "Both sides send through the same peer service in Python, whose time is included. MULTICAST and ANYCAST\n"
-        "include each side's lookup in its registry, from which most of their gain comes.",
+        "include each side's lookup in its registry, which is where peercore gains if there are many agents.",
     ),
     "multi_hop_router": Subject("The multi-hop router", ("send_message, 200 B, queued",)),
     "methods": Subject("Where the services gain least", note=_METHODS),

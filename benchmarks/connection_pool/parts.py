@@ -16,7 +16,8 @@ from time import perf_counter_ns
 from types import ModuleType
 from typing import Any
 
-from benchmarks.connection_pool import epoll_server, http_clients
+from benchmarks.connection_pool import epoll_server, http_clients, transfers
+from benchmarks.connection_pool.broadcast import broadcast_rows
 from benchmarks.connection_pool.epoll_server import EPOLL
 from benchmarks.connection_pool.websocket import websocket_rows
 from benchmarks.curves import caller_counts, curve_rounds, latency, scaling
@@ -197,5 +198,9 @@ PARTS: Parts = {
     "decoding": decoding_rows,
     "curves": curves,
     "WebSocket echo": websocket_rows,
+    "WebSocket broadcast": broadcast_rows,
+    "file upload": transfers.upload_rows,
+    "streamed download": transfers.download_rows,
+    "memory of read()": transfers.read_memory_rows,
     "memory": memory_rows,
 }

@@ -51,6 +51,16 @@ def find_rows(bench: RegistryBench, many: bool) -> list[Row]:
     ]
 
 
+def small_find_rows(bench: RegistryBench) -> list[Row]:
+    """`find_by_capability` among ten agents, for a capability that one has and for one that all have."""
+    pair = bench.pair(Agents(10))  # which also compares the results of these searches
+    rows = []
+    for capability, hits in (("region-0", "1 hit"), ("chat", "10 hits")):
+        searches = [partial(registry.find_by_capability, capability) for registry in pair]
+        rows.append(_calls_row(bench, f"find_by_capability, 10 entries, {hits}", searches, 1000))
+    return rows
+
+
 def digest_rows(bench: RegistryBench) -> list[Row]:
     """`get_digest`, and `get_entries_since` for a peer that has everything, whose digest came as JSON."""
     agents = bench.agents()
@@ -164,6 +174,7 @@ BENCH = RegistryBench
 PARTS: Parts = {
     "find_by_capability": partial(find_rows, many=False),
     "find_by_capability, large": partial(find_rows, many=True),
+    "ten agents": small_find_rows,
     "on_gossip": gossip_rows,
     "merge_entry": merge_rows,
     "digests": digest_rows,

@@ -224,31 +224,41 @@ def broadcast_rows(bench: RouterBench) -> list[Row]:
 
 def registry_rows(bench: RouterBench) -> list[Row]:
     """MULTICAST and ANYCAST by capability, with a large service registry on each side."""
-    agents = bench.scale.pick(10_000, 2_000)
+    return _capability_rows(bench, bench.scale.pick(10_000, 2_000), MATCHES, their_messages=20)
+
+
+def small_registry_rows(bench: RouterBench) -> list[Row]:
+    """MULTICAST and ANYCAST among ten agents, where an index saves nothing."""
+    return [row for matches in (2, 10) for row in _capability_rows(bench, 10, matches)]
+
+
+def _capability_rows(bench: RouterBench, agents: int, matches: int, their_messages: int | None = None) -> list[Row]:
+    """Compare both strategies. `their_messages` shortens the other side's samples where it is much slower."""
     peers = [f"agent-{number}" for number in range(agents)]
     ours = "peercore.services.registry"
     theirs = ours if bench.services == ALONE else bench.opponent.get_registry.__module__
     with TemporaryDirectory() as folder:
         registries = {
-            bench.native: _filled(importlib.import_module(ours), f"{folder}/ours", agents),
-            bench.opponent: _filled(importlib.import_module(theirs), f"{folder}/theirs", agents),
+            bench.native: _filled(importlib.import_module(ours), f"{folder}/ours", agents, matches),
+            bench.opponent: _filled(importlib.import_module(theirs), f"{folder}/theirs", agents, matches),
         }
 
         def make(module: ModuleType) -> Any:
-            for peer in peers[:: agents // MATCHES]:  # without a heartbeat they expire after a minute
+            for peer in peers[:: agents // matches]:  # without a heartbeat they expire after a minute
                 registries[module].heartbeat(peer)
             return bench.router(module, peers, registries[module])
 
         count = bench.scale.pick(2_000, 100)
-        return [
-            bench.row(f"{strategy}: {agents:,} agents, {MATCHES} match", by_capability(strategy, each), make, count, 20)
-            for strategy, each in (("MULTICAST", MATCHES), ("ANYCAST", 1))
-        ]
+        rows = []
+        for strategy, recipients in (("MULTICAST", matches), ("ANYCAST", 1)):
+            name = f"{strategy}: {agents:,} agents, {matches} match"
+            rows.append(bench.row(name, by_capability(strategy, recipients), make, count, their_messages or count))
+        return rows
 
 
-def _filled(module: Any, folder: str, agents: int) -> Any:
+def _filled(module: Any, folder: str, agents: int, matches: int) -> Any:
     registry = module.ServiceRegistry(folder, auto_save=False)
-    every = agents // MATCHES
+    every = agents // matches
     for number in range(agents):
         skills = ["chat", SKILL if number % every == 0 else f"skill-{number % 50}", f"region-{number % 20}"]
         registry.register(f"agent-{number}", f"Agent {number}", f"http://10.0.0.1:{number}", skills)
@@ -264,4 +274,4 @@ BENCH = RouterBench
 PARTS: Parts = {
     name: partial(direct_rows, name=name, driver=driver, remembered=count) for name, driver, count in _DIRECT
 }
-PARTS |= {"all peers": broadcast_rows, "by capability": registry_rows}
+PARTS |= {"all peers": broadcast_rows, "by capability": registry_rows, "ten agents": small_registry_rows}
