@@ -57,7 +57,7 @@ class DialBack:
     def lacks_link(self, peer_id: str) -> bool:
         """Return whether a peer is a living member with which this node could have a link, but has none."""
         entry = self._view.entries.get(peer_id)
-        return bool(entry and entry.is_living and peer_id not in self._linked and not self._view.core.rival())
+        return bool(entry and entry.is_living and peer_id not in self._linked and not self._view.core.newer_run())
 
     def is_asked_by(self, peer_id: str) -> bool:
         """See `Members.is_asked_to_dial`."""

@@ -168,7 +168,7 @@ class Joiner:
                 has_failed = False
             except LINK_FAILURES as error:
                 core = self._view.core
-                if (core.predecessor() or core.rival()) and attempt.failures < _TAKEOVER_ATTEMPTS:
+                if (core.predecessor() or core.newer_run()) and attempt.failures < _TAKEOVER_ATTEMPTS:
                     continue  # two runs with one key take the link from each other until the older knows
                 if not has_failed:
                     logger.warning("Cannot join through %s: %s", public_form(address), str(error) or "timeout")
@@ -183,7 +183,7 @@ class Joiner:
     def _needs_seed(self, seed_id: str) -> bool:
         core = self._view.core
         own = self._view.own
-        if core.rival() or not own.is_living or (seed_id and core.is_disconnected(seed_id)):
+        if core.newer_run() or not own.is_living or (seed_id and core.is_disconnected(seed_id)):
             return False
         if (entry := self._view.entries.get(seed_id)) and entry.status == "suspect":
             return False  # `Links` is redialling it
@@ -274,7 +274,7 @@ class Joiner:
             self._linked.add(peer_id)
             if self._view.core.is_in_contact(peer_id):
                 self._unanswered[peer_id] = clock.monotonic()
-            elif not self._view.core.rival():
+            elif not self._view.core.newer_run():
                 self._peers.pop(peer_id, None)
                 self._protocol.call_later(0, self.tick)
         else:

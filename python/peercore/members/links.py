@@ -153,7 +153,7 @@ class Links:
         conclusive = set(unrefused)
         for delay in _REDIAL_DELAYS_S:
             await asyncio.sleep(delay)
-            if entry.peer_id in self.linked or entry.is_gone or self._view.core.rival():
+            if entry.peer_id in self.linked or entry.is_gone or self._view.core.newer_run():
                 continue
             if entry.is_refusing:
                 addresses = conclusive  # check that the refusal lasts

@@ -225,7 +225,7 @@ class Members(Protocol):
 
         This node should not dial during that time, because each dial would take a link away from the newer node.
         """
-        return self._driver is not None and self._driver.core.rival() is not None
+        return self._driver is not None and self._driver.core.newer_run() is not None
 
     # -- joining
 

@@ -76,7 +76,7 @@ class Twins:
                 self._dial_at = clock.monotonic() + HANDOVER_S
                 self._protocol.spawn(self._warn_if_listening(predecessor))
 
-        if not self._view.core.rival():
+        if not self._view.core.newer_run():
             return
         if self._standing_by is None or self._standing_by.done():
             logger.warning("A newer node runs with the same key (%s), so this one waits. %s", self._peer_id, _ADVICE)
@@ -110,8 +110,8 @@ class Twins:
     async def _stand_by(self) -> None:
         """Join again when the newer run stops listening. If it cannot be dialled, only an attempt to join tells."""
         resume_at = clock.monotonic() + self._resume_backoff.next_delay()
-        while rival := self._view.core.rival():
-            if await self._is_listening(rival):
+        while newer_run := self._view.core.newer_run():
+            if await self._is_listening(newer_run):
                 resume_at = clock.monotonic()
             elif clock.monotonic() >= resume_at:
                 self._view.decider().resume()
