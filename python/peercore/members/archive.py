@@ -3,6 +3,10 @@
 Gossip carries only the records of living members. An absent member can be found again only through a record from this
 node's disk, or from another member's archive. An `Archive` tracks which records have changed, and does no I/O itself.
 Its owner, such as the mesh's address book, calls `load`, then `start`, and then `save` with a function that writes.
+
+A *record* is a node's signed description of itself. A peer is *listed* if `Members` has an entry for it, living or not.
+A node can have several archives on the same `Members`: the mesh has one, and groups have another. An archive can be
+stopped and started again, and keeps its unsaved changes meanwhile. Only what was saved outlives the process.
 """
 
 from __future__ import annotations
@@ -22,9 +26,9 @@ _REJECTED_RECORD_ERRORS = (TypeError, ValueError, NodeError)
 class Sighting(NamedTuple):
     """What is stored of one member."""
 
-    record: bytes  # empty if only the addresses are stored
+    record: bytes  # empty if only the addresses are stored; the peer can then be dialled, but not listed
     addresses: Sequence[str] = ()  # hints for dialling it, even while the membership does not list it
-    is_lasting: bool = True  # it keeps its state on disk, so it is expected back
+    is_lasting: bool = True  # it keeps its state on disk, so it is expected back; only the owner reads this
     has_left: bool = False  # it shut down gracefully
 
 
@@ -40,7 +44,8 @@ class Archive:
     describe
         Returns what is to be stored of an entry, or None for nothing.
     lasts
-        Returns whether a peer is to be listed and dialled however long it is absent.
+        Returns whether a peer is to be listed and dialled however long it is absent. The archive goes by this alone.
+        The owner may answer from the stored `Sighting.is_lasting`, as groups do, or from a source of its own.
     on_change
         Is called when there is something new for `save`.
     """
@@ -67,13 +72,14 @@ class Archive:
         return bool(self._unsaved)
 
     def load(self, saved: Mapping[str, Sighting]) -> None:
-        """Set the sightings that were read from the file. Changes that an earlier run could not save take priority."""
+        """Set the sightings that were read from the file. Changes that are still unsaved take priority."""
         self.seen = {peer_id: each for peer_id, each in {**saved, **self._unsaved}.items() if each is not None}
 
     def start(self, was_checked: Callable[[bytes], bool] = lambda record: False) -> None:
-        """List the lasting members, look for all where they were last seen, and follow their changes.
+        """Give the membership all stored addresses and the records that `lasts` selects, then follow its changes.
 
-        `was_checked` returns whether a stored record needs no further check of its signature.
+        `was_checked` returns whether exactly these bytes have passed the signature check before. The check is then
+        skipped, which speeds up the start.
         """
         self.stop()
         self._lock = asyncio.Lock()  # a restart may use another event loop
@@ -83,7 +89,7 @@ class Archive:
             if self._lasts(peer_id) and peer_id != self._members.own.peer_id:
                 try:
                     self._members.remember(seen.record, seen.has_left, was_checked=was_checked(seen.record))
-                except _REJECTED_RECORD_ERRORS:  # as in `remember`
+                except _REJECTED_RECORD_ERRORS:  # the record is empty, damaged or not accepted
                     continue
 
         self._unsubscribers.append(self._members.watch(self.note))
@@ -107,7 +113,10 @@ class Archive:
             self._put(peer_id, None)
 
     def absent(self, peer_ids: Iterable[str]) -> list[str]:
-        """Return those of the peers whose records only an archive can supply."""
+        """Return those of the peers that are not known to be living, so that gossip will not bring their records.
+
+        The owner calls this to choose the records that it requests from another member's archive.
+        """
         others = (each for each in peer_ids if each != self._members.own.peer_id)
         return [each for each in others if not ((entry := self._members.get(each)) and entry.is_living)]
 

@@ -2,6 +2,10 @@
 
 A removed member has no links, so its messages would silently reach nobody. This subclass overrides hooks of `Topics` to
 raise `NotPermitted` instead.
+
+`Topics.publish` collects messages in a batch. A *step* is a callback on the event loop that passes the batch to the
+`Overlay`, the state machine that spreads messages among the nodes, and then calls `_admit` to begin the next batch.
+Messages that were batched before a removal still go to the overlay. Only the calls that still wait get the error.
 """
 
 from __future__ import annotations
@@ -16,7 +20,8 @@ from peercore.topics.overlay import Overlay
 class MeshTopics(Topics):
     """Rejects publishing and subscribing while this member is removed.
 
-    Existing subscriptions are kept, because a removal can itself become void.
+    Existing subscriptions are kept, because a removal can itself become void. That happens when the founder removes the
+    admin who signed it, without keeping that statement (see `roster.py`).
     """
 
     def __init__(self, node: Node, members: MemberList) -> None:
@@ -25,12 +30,15 @@ class MeshTopics(Topics):
         members.watch(self._on_mesh_member)
 
     def _on_mesh_member(self, member: Member) -> None:
-        if member.is_removed and member.peer_id == self.node.peer_id and self._overlay is not None:
-            # `publish` skips its checks while the current batch has room, so force it onto the slow path.
+        is_own_removal = member.is_removed and member.peer_id == self.node.peer_id
+        if is_own_removal and self._overlay is not None:  # there is no overlay while topics are stopped
+            # `_room` is the free bytes in the batch, and `publish` skips its checks for a message that fits. At -1
+            # nothing fits. Only `Topics._admit` raises it again, which is not called while this member is removed.
             self._room = -1
             self._schedule_step()
 
     def _running(self) -> Overlay:
+        """Return the overlay, or raise. `subscribe` and the slow path of `publish` call this as their check."""
         overlay = super()._running()
         if self._mesh_members.is_removed(self.node.peer_id):
             raise NotPermitted(REMOVED)

@@ -6,6 +6,15 @@ for the response. That replica is then responsible for the writes, and hands the
 
 When a whole mesh is stopped at once, an idle hub would be gone before its workers have finished. So ephemeral members
 announce their shutdown, and the hub waits for them.
+
+Terms:
+
+- Writes are *volatile* while they are not known to have reached any member with a state directory.
+- A peer has *confirmed* the writes if it is known to have them all, for example from a sync. It has promised nothing.
+- A peer has *accepted* them if it has answered the handover request, and so has taken the responsibility.
+- A *leaving* peer has announced its shutdown, or seems to have exited. It is asked only to take volatile writes.
+- A *stopping* peer was asked and has declined, because its spaces are closing. It is not asked again.
+- A *gone* peer was asked, but was unreachable or no longer has the space. It stays a candidate for the next round.
 """
 
 from __future__ import annotations
@@ -45,7 +54,10 @@ class Handover:
         if exchange.has_volatile_writes:
             return True
         is_at_hub = not exchange.confirmed_by.isdisjoint(self._partners.hubs_of(self.replica))
-        return not is_at_hub and not exchange.confirmed_by.issuperset(self._candidates())
+        if is_at_hub:
+            return False  # the other replicas can pull from the hub
+        is_at_every_candidate = exchange.confirmed_by.issuperset(self._candidates())  # also if there is none
+        return not is_at_every_candidate
 
     @property
     def may_lose_writes(self) -> bool:
@@ -55,9 +67,12 @@ class Handover:
     @property
     def delays_writes(self) -> bool:
         """Whether, after `run`, the writes are on a disk, but none of the running replicas is known to have them."""
-        if not self.is_needed or self.may_lose_writes or self.replica.exchange.confirmed_by:
+        if not self.is_needed or self.may_lose_writes:
             return False
-        return not self._gone_peers.issuperset(self._candidates())
+        if self.replica.exchange.confirmed_by:
+            return False  # at least one other replica has them
+        is_nobody_running = self._gone_peers.issuperset(self._candidates())  # then nobody misses the writes
+        return not is_nobody_running
 
     async def run(self) -> None:
         """Return when a replica has accepted the writes, when none can, or at the timeout."""
@@ -100,7 +115,11 @@ class Handover:
 
 
 async def wait_for_handovers(replicas: Iterable[Replica], partners: Partners) -> None:
-    """Wait for the ephemeral holders that are shutting down at the same time as this member."""
+    """Wait for the ephemeral holders that are shutting down at the same time as this member.
+
+    This is the receiving side. `Replicas.begin_stop` starts it on a member whose disk ephemeral members rely on. It
+    runs at the beginning of a graceful shutdown, while this member still accepts handovers, and before its own.
+    """
     holders: dict[str, Replica] = {}
     for replica in replicas:
         ephemeral = [each for each in replica.holders if not replica.is_persistent(each)]

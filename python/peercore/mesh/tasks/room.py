@@ -11,7 +11,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-_MAX_AMOUNT = 2**63
+_MAX_AMOUNT = 2**63  # an exclusive bound, which keeps out infinity and integers that would overflow a float
+_MAX_LABEL_CHARACTERS = 4096  # for all labels of one `needs`, which is sent with each attempt
 _ROUNDING = 1e-9  # so that ten tasks of 0.1 fit into 1
 
 Claim = bool | list[str]
@@ -21,18 +22,22 @@ Claim = bool | list[str]
 class Demand(NamedTuple):
     """What one attempt takes: a slot of its route, amounts of labels, and perhaps the whole worker."""
 
-    route: str
+    route: str  # identifies the served class
     needs: tuple[tuple[str, float], ...] = ()
-    is_alone: bool = False
+    is_alone: bool = False  # it starts only on an idle worker, and nothing else starts there while it runs
 
 
 @dataclass(slots=True)
 class Room:
-    """The free slots for each route, and the free amount of each label."""
+    """The free slots for each route, and the free amount of each label.
 
-    slots: dict[str, float]
+    A room is a snapshot that only shrinks. Capacity is never given back: the worker computes a new room from its
+    current attempts, and sends that to a submitter as an *offer*.
+    """
+
+    slots: dict[str, float]  # whole numbers, typed as float because `amounts_in` also parses an offer's slots
     amounts: dict[str, float]
-    is_idle: bool = True
+    is_idle: bool = True  # no attempt has been subtracted
 
     def fits(self, demand: Demand) -> bool:
         """Return whether an attempt could start."""
@@ -41,7 +46,7 @@ class Room:
         return not demand.needs or all(need <= self.amounts.get(label, 0) + _ROUNDING for label, need in demand.needs)
 
     def take(self, demand: Demand, count: int = 1) -> None:
-        """Subtract `count` attempts."""
+        """Subtract `count` attempts without a check, so values can go negative. For a new one, call `fits` first."""
         self.is_idle = False
         if demand.route in self.slots:
             self.slots[demand.route] -= count
@@ -73,13 +78,19 @@ def read_needs(needs: object) -> tuple[tuple[str, float], ...]:
         return ()
     if not isinstance(needs, Mapping):
         raise TypeError(f'needs must be a dict such as {{"gpu": 1}}, not {type(needs).__name__}')
-    if len(amounts_in(needs)) != len(needs) or len("".join(needs)) > 4096:
-        raise ValueError(f"needs must map labels, 4096 characters in all, to amounts of 0 or more, not {needs!r:.100}")
+    if len(amounts_in(needs)) != len(needs) or len("".join(needs)) > _MAX_LABEL_CHARACTERS:
+        raise ValueError(
+            f"needs must map labels, {_MAX_LABEL_CHARACTERS} characters in all, to amounts of 0 or more, "
+            f"not {needs!r:.100}"
+        )
     return tuple(sorted(needs.items()))
 
 
 def read_names(option: str, given: Any) -> frozenset[str]:
-    """Return one member's name or id, or several, as a set. Raises TypeError."""
+    """Return one member's name or id, or several, as a set. Raises TypeError.
+
+    `option` is "allow" or "where". Both also accept a function, as the error says, but the callers handle that first.
+    """
     is_collection = isinstance(given, Iterable) and not isinstance(given, str | Mapping)
     names = list(given) if is_collection else [given]
     if not all(isinstance(name, str) for name in names):
