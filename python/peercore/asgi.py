@@ -1,4 +1,8 @@
-"""ASGI applications that serve a few routes themselves, mainly `POST /message`, which v1.2 peers call."""
+"""ASGI applications that serve a few routes themselves, mainly `POST /message`, which v1.2 peers call.
+
+peercore has to serve some HTTP routes without depending on a web framework. These base classes work either as
+middleware around the user's application, or as an application of their own.
+"""
 
 from __future__ import annotations
 
@@ -128,7 +132,7 @@ def _path(scope: MutableMapping[str, Any]) -> str:
 
 
 def _replaying(body: bytes, receive: Receive) -> Receive:
-    """Return a `receive` that gives a body that was read already."""
+    """Return a `receive` that first yields the body that we have consumed, so that the wrapped app can read it too."""
     events: list[MutableMapping[str, Any]] = [{"type": "http.request", "body": body, "more_body": False}]
 
     async def replay() -> MutableMapping[str, Any]:
@@ -138,6 +142,7 @@ def _replaying(body: bytes, receive: Receive) -> Receive:
 
 
 async def _serve_lifespan(receive: Receive, send: Send) -> None:
+    """Acknowledge the server's startup and shutdown events. There is nothing to set up."""
     while (await receive())["type"] != "lifespan.shutdown":
         await send({"type": "lifespan.startup.complete"})
     await send({"type": "lifespan.shutdown.complete"})

@@ -11,7 +11,7 @@ instance of its base class.
 
 from __future__ import annotations
 
-# Functions without a Python frame around them: a short message takes no longer than one.
+# The native functions are exported directly. A Python wrapper would cost as much as encoding a short message.
 from peercore._core import decode_cbor as decode
 from peercore._core import encode_cbor as encode
 

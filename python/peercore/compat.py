@@ -1,7 +1,8 @@
-"""The one switch that selects v1.2's behaviour wherever peercore's default differs.
+"""The `compat` option, which selects v1.2's behaviour wherever peercore's default differs.
 
-Objects take it as their argument `compat`. Those that are made without one have the side that was chosen for the
-process, by `peercore.install(compat=...)`; by default the native one.
+peercore changes some of v1.2's behaviour on purpose, but an application may rely on the original. The services
+therefore take ``compat="v1.2"`` or ``compat="native"``, which means peercore's own behaviour. With None, they use the
+process-wide default. That is ``"native"`` unless ``peercore.install(compat=...)`` has changed it.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ _process_has_v1_2 = False
 
 
 def check_compat(compat: str | None) -> bool:
-    """True for v1.2's behaviour, False for the native one; None means the process's.
+    """Return whether `compat` selects v1.2's behaviour. None stands for the process-wide default.
 
-    Raises ValueError for anything else.
+    Raises ValueError for an unknown value.
     """
     if compat is None:
         return _process_has_v1_2
@@ -25,11 +26,11 @@ def check_compat(compat: str | None) -> bool:
 
 
 def choose_for_process(compat: str) -> None:
-    """Set what None means to every object that is made from now on. Raises ValueError as `check_compat` does."""
+    """Set the default for the objects that are created from now on. Raises ValueError for an unknown value."""
     global _process_has_v1_2
     _process_has_v1_2 = check_compat(compat)
 
 
 def side(v1_2: bool) -> str:
-    """Return the `compat` argument that passes this choice on."""
+    """Convert a result of `check_compat` back to a `compat` value, which no longer depends on the default."""
     return V1_2 if v1_2 else NATIVE

@@ -1,4 +1,9 @@
-"""Node identity: an Ed25519 key pair and the peer id derived from its public key."""
+"""Node identity: an Ed25519 key pair and the peer id derived from its public key.
+
+Nodes have to recognize each other without a certificate authority. A peer id is the hash of a public key, so only the
+holder of the private key can prove that the id is its own. The C++ core holds the key and does the cryptography. This
+module reads and writes key files, and explains what is wrong with a file that it cannot use.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +32,7 @@ _PKCS8_HEAD = bytes.fromhex("302e020100300506032b657004220420")
 _MAX_FILE_BYTES = 2**20
 _PEM_BLOCK = re.compile(f"{_PEM_BEGIN}([^-]*){_PEM_END}")
 _MAKE_ONE = "make an Ed25519 key with `openssl genpkey -algorithm ed25519 -out FILE`"
+# Regular expressions for files that users may pass by mistake, each with its error message. The first match wins.
 _OTHER_CONTENT = {
     "BEGIN ENCRYPTED PRIVATE": "the key is encrypted; remove its password with `openssl pkey -in FILE -out NEW`",
     "BEGIN OPENSSH PRIVATE": "the key is in OpenSSH's format; convert it to PKCS #8 (`load_ssh_private_key` and "
@@ -44,7 +50,7 @@ _OTHER_ALGORITHMS = {
     "06032b656e": "X25519",
     "06032b6571": "Ed448",
 }
-"""By the object identifier in a PKCS #8 key."""
+"""The names of unsupported algorithms, by the DER encoding of their object identifier in hex."""
 
 _Self = TypeVar("_Self", bound="Identity")
 
@@ -62,7 +68,7 @@ class Identity:
     __slots__ = ("_key", "_public_key", "_peer_id", "__weakref__")
 
     def __init__(self, key: _core.SigningKey) -> None:
-        """For the class methods; `key` is the native key pair."""
+        """Wrap a native key pair. Applications use the class methods instead."""
         if not isinstance(key, _core.SigningKey):
             raise TypeError("use Identity.create(), .load(path) or .from_seed(seed)")
         self._key = key
@@ -154,7 +160,7 @@ class Identity:
         """
         name = _key_path(path)
         if not os.path.lexists(name):
-            with contextlib.suppress(FileExistsError):  # if that is no folder, `save` says so
+            with contextlib.suppress(FileExistsError):  # if the parent is not a directory, `save` reports it
                 os.makedirs(os.path.dirname(name) or os.curdir, 0o700)
             with contextlib.suppress(FileExistsError):  # another process was first
                 made = cls.create()
@@ -246,7 +252,7 @@ def check_peer_id(peer_id: str) -> None:
     """Raise TypeError or ValueError unless this is a peer id."""
     if not isinstance(peer_id, str):
         raise TypeError(f"a node is named by its peer id, such as node.peer_id, not by a {type(peer_id).__name__}")
-    _core.Node.check_peer_id(peer_id[:200])  # the error quotes it, and it may be a peer's text
+    _core.Node.check_peer_id(peer_id[:200])  # the error quotes it, and a peer may have sent a huge string
 
 
 def _key_path(path: str | os.PathLike[str]) -> str:
@@ -266,7 +272,7 @@ def _seed_in(content: bytes) -> bytes:
     keys = _PEM_BLOCK.findall(text)
     if len(keys) > 1:
         raise ValueError(f"it has {len(keys)} private keys; keep one")
-    if not keys and not content.startswith(b"\x30"):  # DER begins so
+    if not keys and not content.startswith(b"\x30"):  # a DER key begins with the SEQUENCE tag
         causes = (cause for pattern, cause in _OTHER_CONTENT.items() if re.search(pattern, text))
         raise ValueError(next(causes, f"it has no complete block from {_PEM_BEGIN} to {_PEM_END}"))
     try:
@@ -274,6 +280,7 @@ def _seed_in(content: bytes) -> bytes:
     except ValueError:
         raise ValueError("the text between BEGIN and END is not base64; restore the file from a copy") from None
     # RFC 5958 allows attributes and the public key behind the seed, which changes the length and the version.
+    # The groups are the length of the SEQUENCE, its content, and the seed within that content.
     found = re.fullmatch(rb"\x30\x81?(.)(\x02\x01[\0\1]%b(.{32}).*)" % re.escape(_PKCS8_HEAD[5:]), key, re.DOTALL)
     if found and found[1][0] == len(found[2]):
         return found[3]

@@ -1,20 +1,20 @@
-"""Detects overridden and patched methods."""
+"""Detects overridden and patched methods.
+
+A fast path may do the work of a method without calling it. That would bypass an application's override or a test's
+mock, so the fast path first checks that the method is still the original.
+"""
 
 from __future__ import annotations
 
 
 class Originals:
-    """Some methods of a class as they are when this is made, which is right after the class.
-
-    A fast path may skip a method only while it is not replaced: in a subclass, in the object,
-    or in the class itself, as `unittest.mock.patch.object` does.
-    """
+    """A snapshot of some methods of a class. Create it right after the class, before anything can patch them."""
 
     def __init__(self, cls: type, *names: str) -> None:
         self._methods = {name: getattr(cls, name) for name in names}
 
     def overridden(self, instance: object, *names: str) -> bool:
-        """Whether one of these is another one in `instance`, which is of that class or of a subclass."""
+        """Return whether any named method was replaced: on `instance`, by a subclass, or by patching the class."""
         cls = type(instance)
         own = instance.__dict__
         for name in names:  # noqa: SIM110  # `any` takes three times as long, at each registration

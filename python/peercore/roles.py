@@ -7,7 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-OWNER, ADMIN, MEMBER, VIEWER = ROLES = ("owner", "admin", "member", "viewer")
+OWNER = "owner"
+ADMIN = "admin"
+MEMBER = "member"
+VIEWER = "viewer"
+ROLES = (OWNER, ADMIN, MEMBER, VIEWER)
 RANK = {OWNER: 4, ADMIN: 3, MEMBER: 2, VIEWER: 1, None: 0}
 """None stands for somebody who is not in the group."""
 

@@ -1,4 +1,12 @@
-"""The envelope of signed records (docs/internals/formats/signed.md). Malformed or forged input is a ValueError."""
+"""Signs and verifies records, so that peers can store and forward them without being trusted.
+
+A record is the CBOR array ``[version, public key, content]``, followed by an Ed25519 signature. Each protocol declares
+a `Format` for each kind of record. The signature also covers the kind's name, so a record of one kind cannot pass for
+another. docs/internals/formats/signed.md has the specification.
+
+Malformed or forged input raises ValueError. A valid signature only identifies the author. The caller has to check what
+that author is allowed to do.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +20,7 @@ _SIGNATURE_BYTES = 64
 
 
 class Forged(ValueError):
-    """Data that does not match its signature. Other invalid input can be an honest peer's that is out of date."""
+    """The data does not match its signature. Other invalid input may come from an honest but outdated peer."""
 
 
 class FromLaterRelease(ValueError):
@@ -20,9 +28,10 @@ class FromLaterRelease(ValueError):
 
 
 def fields(value: Any, *shapes: Any) -> list[Any]:
-    """Return a list's first items, if there is one of each shape: a type, a tuple of types, or `[type]` for a list.
+    """Validate an untrusted list against `shapes`, and return one item for each shape.
 
-    A later release may have appended more, which are left out.
+    A shape is a type, a tuple of allowed types, or `[type]` for a list of that type. An integer field must be from 0 to
+    2**63 - 1. Further items are ignored, because a later release may have appended them.
     """
     if type(value) is not list or len(value) < len(shapes):
         raise ValueError(f"expected an array of {len(shapes)} fields")
@@ -38,7 +47,7 @@ def fields(value: Any, *shapes: Any) -> list[Any]:
 
 
 def id_of(record: bytes) -> bytes:
-    """Return the hash of a record without its signature, of which an author can make many."""
+    """Return a record's hash. It omits the signature, because an author can create many for the same content."""
     return _core.sha256(record[:-_SIGNATURE_BYTES])
 
 
@@ -92,7 +101,7 @@ class Format:
         return opened
 
     def read_unchecked(self, record: bytes) -> Opened:
-        """As `open`, for a record whose signature was checked before."""
+        """Decode a record and validate its fields, without verifying its signature."""
         version, public_key, content = _body_of(record)
         count = {self.version: len(self.shapes), self.version - 1: self.previous_fields}.get(version)
         if count is None:
@@ -118,4 +127,5 @@ class Format:
 
 
 def _body_of(record: bytes) -> list[Any]:
+    """Return a record's version, public key and content."""
     return fields(cbor.decode(record[:-_SIGNATURE_BYTES]), int, bytes, list)

@@ -1,4 +1,8 @@
-"""The classes behind `Mesh.space`, for annotations (docs/mesh/spaces.md)."""
+"""The classes behind `Mesh.space`, for annotations (docs/mesh/spaces.md).
+
+A space holds maps, sets, counters and events that the members of a mesh share. This module only gives the classes a
+short import path. ``peercore.mesh.spaces`` implements them.
+"""
 
 from peercore.mesh.spaces.events import Event, EventReader
 from peercore.mesh.spaces.space import Space

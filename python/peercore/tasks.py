@@ -1,4 +1,7 @@
-"""Work that is spread over a mesh and survives crashes. `Mesh.tasks` submits and serves it."""
+"""Work that is spread over a mesh and survives crashes. `Mesh.tasks` submits and serves it.
+
+This module only gives the public classes a short import path. ``peercore.mesh.tasks`` implements them.
+"""
 
 from peercore.mesh.errors import TaskCancelled, TaskFailed
 from peercore.mesh.tasks.task import Task

@@ -1,4 +1,9 @@
-"""A store in memory. It knows no event loop."""
+"""The in-memory store behind `MessageQueue`.
+
+A failed message must hold back the later messages to its recipient, but no others. Entries are therefore kept in
+*lanes*, and only the head of a lane is sent. A lane is either leased, or in `_ready`, or waits in `_timers` until its
+head is due. The store uses a lock and no event loop, so any thread may add entries.
+"""
 
 from __future__ import annotations
 
@@ -37,8 +42,8 @@ class Lane:
     key: Hashable
     head: Any = None
     tail: Any = None
-    owner: object = None  # of its lease
-    timer: tuple[float, int, Lane] | None = None
+    owner: object = None  # the holder of the lane's lease, compared by identity
+    timer: tuple[float, int, Lane] | None = None  # the lane's item in the heap: (due time, position, lane)
 
 
 _Entry = TypeVar("_Entry", bound=Entry)
@@ -96,7 +101,9 @@ class MemoryStore(Generic[_Entry]):
         entry.due = due
         entry.in_flight = False
         entry.removed = False
-        entry.lane, entry.previous, entry.next = lane, lane.tail, None
+        entry.lane = lane
+        entry.previous = lane.tail
+        entry.next = None
         self.waiting[position] = lane.tail = entry
         if entry.previous is not None:
             entry.previous.next = entry
@@ -200,6 +207,7 @@ class MemoryStore(Generic[_Entry]):
         with self.lock:
             delivered = result.error is None
             is_late = entry.lane.owner is not owner or not entry.in_flight
+            # After a lost lease, only a delivery counts, and only if the entry is still waiting.
             if is_late and (not delivered or entry.removed or entry.in_flight):
                 return "lost"
             delay_s = self._on_result(entry, result, counted)
@@ -248,12 +256,13 @@ class MemoryStore(Generic[_Entry]):
     def notify(self, key: Any = None) -> None:
         """Tell the watchers that a lane may be due; None: any."""
         for watcher in self._watchers:
-            watcher(key, False)
+            watcher(key, False)  # False: this is not a recipient coming online
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
         with self.lock:
             entries = [self.begin_attempt(lane, owner) for lane in self.lease_due(owner, request.recipients)]
             retry = self.next_retry()
+            # `_ready` keeps the position of a scan, so the cursor only has to say whether lanes are left.
             return Claim(entries, "more" if self._ready else "", None if retry is None else retry.due)
 
     def claim_next(self, owner: str, previous: _Entry) -> _Entry | None:
@@ -286,6 +295,7 @@ class MemoryStore(Generic[_Entry]):
     # -- internals
 
     def _put_back(self, entry: _Entry) -> None:
+        """Move an entry that is in flight back to the waiting entries."""
         if entry.in_flight:
             entry.in_flight = False
             self.in_flight -= 1
@@ -309,6 +319,7 @@ class MemoryStore(Generic[_Entry]):
             heapq.heappush(self._timers, timer)
 
     def _leave_sends_to_parent(self) -> None:
+        """Reset the store in a forked child. Entries in flight are dropped, because the parent is sending them."""
         self.lock = threading.RLock()
         self._watchers = ()
         for lane in list(self._lanes.values()):

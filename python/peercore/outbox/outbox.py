@@ -1,4 +1,11 @@
-"""The outbox: claims messages from a store, sends them, and records the results."""
+"""The outbox: claims messages from a store, sends them, and records the results.
+
+`Schedule` makes the decisions, and this module runs the tasks that carry them out. `_keep_claiming` fetches messages.
+After each change, `_advance` starts a `_deliver` task for every message that may be sent.
+
+A shutdown has two stages. *Stopping* starts no more sends, and releases the waiting messages. *Aborting* also cancels
+the sends in progress. Every task is a `GuardedTask`, which ignores cancellation unless `cancellable` is set.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +51,9 @@ _OUTCOMES = {
     "lost": Outcome.LOST,
 }
 _MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
-_RESUME_ITERATIONS = 8  # of the loop; each `wait_for`, `gather` or `shield` delays a result by up to two
+# The loop iterations that the caller of an enqueue gets to resume before its message is sent. Each `wait_for`, `gather`
+# or `shield` around the call delays its result by up to two.
+_RESUME_ITERATIONS = 8
 _store_backoff_s = functools.partial(backoff_delay, initial=0.05, maximum=5.0)
 
 
@@ -78,7 +87,7 @@ class Outbox:
     loop that shuts down does, aborts.
 
     Calls of the store are repeated while it fails. An outage is logged once as it begins and once as it ends.
-    `counters` is added to. `request_stop`, `abort` and `wait` may be used from any thread.
+    Events are counted in `counters`. `request_stop`, `abort` and `wait` may be used from any thread.
     """
 
     def __init__(self, store: Store, sender: Sender, settings: Settings, counters: Counter[str]) -> None:
@@ -94,7 +103,7 @@ class Outbox:
         self._owner_prefix = f"{settings.name}:{os.getpid()}:{randomness.token(16).hex()}/"
         self._claims = 0
         self._scan_s = 0.0  # how long the last scan took
-        self._tasks: set[GuardedTask] = set()  # those that the end waits for
+        self._tasks: set[GuardedTask] = set()  # the tasks that a shutdown waits for
         self._sends: dict[Lease, GuardedTask] = {}
         self._incoming_recalls: list[Recall] = []  # added on any thread, and removed once the schedule has them
         self._idle_waiters: list[asyncio.Future[None]] = []
@@ -105,7 +114,7 @@ class Outbox:
         self._drain_timer: asyncio.TimerHandle | None = None
         self._prefetch_timer: asyncio.TimerHandle | None = None
         self._early_messages = 0  # uncommitted messages whose transaction the next claim joins
-        self._failing: set[str] = set()  # operations of the store
+        self._failing: set[str] = set()  # the store operations whose last call failed
         self._error: Exception | None = None
         self._watching = True
         store.watch(self._on_store_change)
@@ -116,7 +125,7 @@ class Outbox:
 
     @property
     def is_stopping(self) -> bool:
-        """Whether it was told to stop."""
+        """Whether the outbox was told to stop."""
         return self._stopping.done()
 
     @property
@@ -125,17 +134,17 @@ class Outbox:
         return self._aborted.done()
 
     def has_ended(self) -> bool:
-        """Whether nothing of it runs any more. If its loop was closed under it, its leases are left to expire."""
+        """Return whether the outbox has finished. If its loop was closed first, its leases are left to expire."""
         if self.loop.is_closed():
             self.unwatch()
         return self._ended.done() or self.loop.is_closed()
 
     def is_caller(self) -> bool:
-        """Whether the current task is one of its sends or hooks, which must not wait for its end."""
+        """Return whether the current task is a send or a hook, which would deadlock if it waited for the outbox."""
         return asyncio.current_task() in self._tasks
 
     def owns(self, owner: object) -> bool:
-        """Whether it has claimed under this name."""
+        """Return whether a lease's owner is one of this outbox's claims."""
         return isinstance(owner, str) and owner.startswith(self._owner_prefix)
 
     def request_stop(self) -> None:
@@ -164,6 +173,7 @@ class Outbox:
         return waiter.done()
 
     async def _run(self) -> None:
+        """Claim until stopped, and then wait for the remaining sends. Their leases are renewed until they end."""
         settings = self._settings
         periodic = [
             self._spawn(job(interval), self._abort, tracked=False)
@@ -254,6 +264,7 @@ class Outbox:
     # -- claiming
 
     def _on_store_change(self, change: str | Recall | Storing | None, online: bool) -> bool:
+        """Handle a notification from the store, on any thread. `Watcher` explains the arguments and the result."""
         if isinstance(change, Storing):
             return self._claim_early(change.recipient_id)
         if isinstance(change, Recall):
@@ -301,8 +312,8 @@ class Outbox:
                 continue
             failures = 0
             self._advance()
-            # Where many wait, a retry falls due all the time. The slower a scan is, the more of them share one, up to a
-            # second's worth, so that others get at the store in between.
+            # With a large backlog, some retry is always due. Delay retries by ten times the duration of a scan, up to a
+            # second, so that they share a scan and other users of the store get their turn.
             late_s = min(10 * self._scan_s, 1.0)
             while not self.is_stopping and (delay := self.schedule.sleep_s(self._store.now() - late_s)) != 0.0:
                 self._wakeup = self.loop.create_future()
@@ -440,7 +451,8 @@ class Outbox:
             what = "delivered" if delivered else "tried"
             self._log(logging.WARNING, text, message.message_id, what, message_id=message.message_id)
             return
-        lease.phase, lease.outcome = Phase.REPORTING, _OUTCOMES[verdict]
+        lease.phase = Phase.REPORTING
+        lease.outcome = _OUTCOMES[verdict]
         if verdict == "lost":
             self._counters["lost_leases"] += not lease.lost
             return
@@ -515,6 +527,7 @@ class Outbox:
             failures = failures + 1 if failed else 0
 
     async def _renew(self, owner: str, leases: list[Lease], failed: list[str]) -> None:
+        """Renew the leases of one claim. If the store fails, append `owner` to `failed`."""
         lease_s = self._settings.lease_s
         until = self._store.now() + lease_s
         kept = await self._try("renew leases", self._store.renew(owner, [each.message for each in leases], lease_s))

@@ -3,6 +3,8 @@
 Every claim is a commit. If many recipients have a message or two each, claiming only for the free slots makes those
 commits most of the work. A claim can instead spread the same number of leases over more recipients. Other workers
 cannot take a prefetched message, so this is done only while sends are fast.
+
+A *slot* is room for one concurrent send. `Schedule` calls `claimed` and `recipients`, and the outbox calls `sent`.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ class Prefetch:
 
     def __init__(self, per_recipient: int) -> None:
         self._per_recipient = per_recipient
+        # How many leases the next claim should allow for each recipient. At `per_recipient`, nothing is prefetched.
         self._batch_size = per_recipient
         self._fast_sends = 0
 

@@ -1,4 +1,13 @@
-"""What an outbox does next: which message to send, and when to claim more. No loop, no clock, no store."""
+"""Decides what an outbox does next: which message to send, and when to claim more.
+
+Order, fairness and crash recovery depend on how events interleave, so these rules are a state machine without I/O or a
+clock. `Outbox` reports each event, and carries out the result. A message normally passes through `changed`,
+`begin_claim`, `claimed`, `start` and `finished`.
+
+A *slot* is room for one concurrent send. An *online mark* is the sequence number of a `came_online` event, or 0 for
+none. It lets a claim ignore the recipient's backoff, until a send that started after the event fails. It is unrelated
+to the marks on leases.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +25,7 @@ from peercore.outbox.store import Claim, Message, Recall, generation
 _MAX_NAMED = 1000
 """Recipients that one claim names, which bounds how long it locks the store."""
 _MAX_ALONE_S = 10.0
-"""How long a suspect waits for other sends, and they for it: one send that hangs must not stop all."""
+"""The longest that a suspect and other sends wait for each other, so that one stuck send cannot stop delivery."""
 _FEW_LEASES = 4
 """With no more claimed messages than this, sending each suspect alone delays little."""
 
@@ -47,11 +56,11 @@ class Lease:
 
     message: Message
     owner: str  # unique to the claim, so that a late call for an earlier lease cannot affect a later one
-    until: float
-    expires: float | None
+    until: float  # when the lease expires
+    expires: float | None  # when the message expires
     phase: Phase = Phase.WAITING
-    online_mark: int = 0  # the newest one when the send began
-    lost: bool = False
+    online_mark: int = 0  # the schedule's latest online mark when the send began
+    lost: bool = False  # a renewal found that the lease is no longer ours
     recalled: bool = False  # its send must not start
     suspect: bool = False  # a worker died with it
     alone: bool = False  # a suspect that is sent with nothing else in flight
@@ -61,7 +70,7 @@ class Lease:
 
     @property
     def is_active(self) -> bool:
-        """Whether it has to be renewed."""
+        """Whether the lease still has to be renewed."""
         return self.phase in (Phase.WAITING, Phase.SENDING, Phase.RECORDING) and not self.lost
 
 
@@ -79,17 +88,19 @@ class Started(NamedTuple):
 
     send: list[Lease]
     release: list[Lease]
-    expired: int  # of those to release
+    expired: int  # how many of the messages in `release` have expired
 
 
 @dataclass(slots=True)
 class _Recipient:
+    """The leases of one recipient: those that wait, and the number in each later phase."""
+
     waiting: deque[Lease] = field(default_factory=deque)
     in_flight: int = 0
     recording: int = 0  # overlapped leases
     releasing: int = 0
     had_suspect: bool = False
-    online_mark: int = 0  # with which it was claimed
+    online_mark: int = 0  # the online mark with which the recipient was claimed
 
 
 class Schedule:
@@ -113,14 +124,14 @@ class Schedule:
         self.in_flight = 0
         self.prefetch = Prefetch(per_recipient)
         self._recording = 0
-        self.leases: dict[Lease, None] = {}
+        self.leases: dict[Lease, None] = {}  # an ordered set
         self._recipients: defaultdict[str, _Recipient] = defaultdict(_Recipient)
-        self._ready: OrderedDict[str, None] = OrderedDict()  # round robin
-        self._latest: dict[str, Lease] = {}  # by message id
-        self._changed: dict[str, int] = {}  # as `ClaimPlan.named`: they may have unclaimed messages
+        self._ready: OrderedDict[str, None] = OrderedDict()  # the recipients that can send now, in round-robin order
+        self._latest: dict[str, Lease] = {}  # the newest lease for each message id
+        self._changed: dict[str, int] = {}  # the recipients that may have unclaimed messages, with their online marks
         self._online_mark = 0
         self._last_was_named = False
-        self._plan: ClaimPlan | None = None
+        self._plan: ClaimPlan | None = None  # the claim in progress
         self._done_during_claim: dict[str, Message] = {}
         self._recalls_during_claim: list[Recall] = []
         self._cursor = ""
@@ -268,6 +279,7 @@ class Schedule:
         return not (self._recipients or self._scans_left or self._changed or self._plan)
 
     def _next_plan(self) -> ClaimPlan | None:
+        """Return the claim that is needed and fits the free slots and leases, or None. This changes no state."""
         if not (self._changed or self._scans_left):
             return None
         free_leases = self.concurrency * self.per_recipient - len(self.leases)
@@ -302,17 +314,18 @@ class Schedule:
         return plan
 
     def _add(self, message: Message, owner: str, until: float, now: float) -> bool:
+        """Add a lease for a claimed message. Return False if we already hold the message, or have just finished it."""
         done = self._done_during_claim.get(message.message_id)
         if done is not None and _is_same(done, message):
             return False
         known = self._latest.get(message.message_id)
         if known is not None and known.is_active and not known.recalled and _is_same(known.message, message):
-            # Its lease expired here and no other owner took it: it goes on under the new one, and is sent once.
+            # Our lease expired, and we claimed the message again. Update the lease, so that the message is sent once.
             known.owner = owner
             known.until = until
             return False
         expires = to_epoch(message.expires_at)
-        # A store that returns an expired message was told to.
+        # A store returns expired messages only if it is configured to deliver them, so ignore a past expiry.
         lease = Lease(message, owner, until, expires if expires is not None and expires > now else None)
         self.leases[lease] = None
         self._latest[message.message_id] = lease
@@ -349,7 +362,8 @@ class Schedule:
                 recipient.waiting.popleft()
                 recipient.in_flight += 1
                 self.in_flight += 1
-                lease.phase, lease.online_mark = Phase.SENDING, self._online_mark
+                lease.phase = Phase.SENDING
+                lease.online_mark = self._online_mark
                 self._last_start = now
                 self._alone = lease if lease.alone else None
                 send.append(lease)
@@ -364,7 +378,9 @@ class Schedule:
         """Reuse the lease and its slot for the recipient's next message, which its owner has just claimed."""
         self._latest.pop(lease.message.message_id, None)
         self._latest[message.message_id] = lease
-        lease.message, lease.phase, lease.outcome = message, Phase.SENDING, Outcome.UNSENT
+        lease.message = message
+        lease.phase = Phase.SENDING
+        lease.outcome = Outcome.UNSENT
 
     def overlap(self, lease: Lease) -> bool:
         """Let a waiting message have the slot while this delivery is being recorded. Returns whether it may.
@@ -436,7 +452,7 @@ class Schedule:
         return release
 
     def released(self, leases: Iterable[Lease]) -> None:
-        """These have been released, or will expire."""
+        """Forget leases that the outbox has released, or has left to expire."""
         for lease in leases:
             self._recipients[lease.message.recipient_id].releasing -= 1
             if lease.recalled:
@@ -480,6 +496,7 @@ class Schedule:
         return cancel, release, lost
 
     def _withdraw(self, waiting: Iterable[Lease]) -> list[Lease]:
+        """Move waiting leases to the RELEASING phase. The outbox must release them, and then call `released`."""
         leases = list(waiting)
         for lease in leases:
             recipient = self._recipients[lease.message.recipient_id]

@@ -1,4 +1,9 @@
-"""Calling the user's send function and hooks, plain or async."""
+"""Calls the application's send function and hooks, which may be synchronous or async.
+
+Application code can block, raise anything, or be cancelled halfway, and none of that may break the delivery loop.
+`Sender` runs a synchronous function in a thread, and turns its result or exception into a `SendResult`. `GuardedTask`
+lets the outbox cancel a send without interrupting the writes to the store around it.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +40,7 @@ class NotStarted(Exception):
 class GuardedTask(asyncio.Task[None]):
     """A task that ignores `cancel()` unless it is `cancellable`.
 
-    A loop that shuts down cancels every task and waits for them. These first finish what they do in the store.
+    A loop that shuts down cancels every task and waits for them. A guarded task first finishes its store call.
     """
 
     cancellable = False
@@ -68,7 +73,10 @@ def is_cancelled() -> bool:
 
 
 def ends_task(error: BaseException) -> bool:
-    """Whether an exception from the user's code must propagate. Some others are no Exception either: a Rust panic."""
+    """Return whether an exception from application code must propagate, instead of counting as a failure.
+
+    Testing for `Exception` is not enough, because some failures, such as a Rust panic, derive from `BaseException`.
+    """
     if isinstance(error, asyncio.CancelledError):
         return is_cancelled()
     return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit) and not isinstance(error, user_errors())
@@ -87,11 +95,13 @@ async def call_hook(hook: Callable[..., Any] | None, *arguments: Any) -> BaseExc
 
 
 class Sender:
-    """Calls `send(*arguments(message))`. A truthy result means delivered.
+    """Calls `send(*arguments(message))`. A truthy result means that the message was delivered.
 
-    in_thread: run a plain function in the default executor, in the caller's context. An awaitable that it returns is
-    awaited on the loop. may_use_loop: call it on the loop once it turns out to make awaitables. thread_grace_s: how
-    long a cancelled call waits for its thread, which cannot be stopped and whose result may save a second delivery.
+    With `in_thread`, a synchronous function runs in the default executor, in the caller's context. If it returns an
+    awaitable, that is awaited on the loop. With `may_use_loop`, such a function is called on the loop from then on.
+
+    A thread cannot be cancelled, and its result may prevent a duplicate. A cancelled call therefore waits up to
+    `thread_grace_s` seconds for its thread.
     """
 
     def __init__(
@@ -150,7 +160,8 @@ class Sender:
     ) -> tuple[asyncio.Future[Any], bool]:
         """Return the finished call, and whether the caller was cancelled meanwhile."""
         loop = asyncio.get_running_loop()
-        first = threading.Lock()  # taken by the thread as it begins, or by the cancelled caller so that it never does
+        # The thread and a cancelled caller race for this lock. If the caller wins, the send never starts.
+        first = threading.Lock()
 
         def run() -> Any:
             if not first.acquire(blocking=False):
@@ -179,14 +190,15 @@ class Sender:
         return call, False
 
     def _value_of(self, call: asyncio.Future[Any], arguments: tuple[Any, ...], cancelled: bool) -> Any:
+        """Return the result of a call in a thread. If `send` failed for lack of an event loop, call it again here."""
         try:
             value = call.result()
         except RuntimeError as error:
             if cancelled or not (self._may_use_loop and _raised_by_asyncio(error)):
                 raise
-            self.in_thread = False  # it makes a Task or a Future, which needs the loop
+            self.in_thread = False  # `send` creates a Task or a Future, which needs the loop
             return self._send(*arguments)
-        if cancelled and inspect.isawaitable(value):  # the work is in it, and has not begun
+        if cancelled and inspect.isawaitable(value):  # the awaitable would do the sending, so nothing was sent
             if inspect.iscoroutine(value):
                 value.close()
             raise asyncio.CancelledError
@@ -200,6 +212,7 @@ def _is_async(function: Any) -> bool:
 
 
 def _raised_by_asyncio(error: BaseException) -> bool:
+    """Return whether the innermost frame of the traceback is in asyncio, as for "no running event loop"."""
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next

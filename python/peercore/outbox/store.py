@@ -1,4 +1,9 @@
-"""What an outbox needs from the place where messages are kept."""
+"""The interface between an outbox and the storage of its messages.
+
+One delivery loop serves both persistent and in-memory queues, so it knows only the `Store` protocol. It claims
+messages, renews their leases while it holds them, and finally records or releases each one. In the other direction, a
+store reports changes to a `Watcher`. `MemoryStore` and the persistent queue's `QueueStore` are implementations.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,7 @@ from datetime import datetime
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 Message = Any
-"""Has a unique `message_id`, a `recipient_id`, and `expires_at`: a datetime, its ISO text, or None."""
+"""Any object with a unique `message_id`, a `recipient_id`, and `expires_at`: a datetime, its ISO text, or None."""
 
 Verdict = Literal["delivered", "retry", "postponed", "dead", "lost"]
 """What a store made of an attempt. "lost": nothing was recorded, because the lease is no longer the caller's."""
@@ -74,10 +79,11 @@ class ClaimRequest(NamedTuple):
     """What `Store.claim` is to lease."""
 
     lease_s: float
-    recipients: int  # at most
-    per_recipient: int
+    recipients: int  # the most recipients to claim for
+    per_recipient: int  # the most messages to claim for each
     after: str  # the cursor of the previous claim
-    named: dict[str, bool]  # if any, no other recipient needs to be served; True overrides back-off and offline mark
+    # The recipients to claim for, or empty for a scan of all. True ignores a recipient's backoff and offline status.
+    named: dict[str, bool]
     in_order: bool  # stop at a recipient's first message that is not due, and skip recipients with a leased message
 
 

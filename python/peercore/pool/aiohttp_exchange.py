@@ -1,7 +1,8 @@
-"""What only aiohttp can do (proxies, compressed requests, middlewares …) goes through an aiohttp session.
+"""Sends a request through aiohttp if it needs a feature that the native client lacks, such as a proxy.
 
-As everything did in v1.2, with this pool's connection limit, breaker, retries and statistics around it, and with the
-peer's own settings and cookies.
+`AiohttpExchange` has the interface of the native client's request object, so `attempts` and `PooledResponse` handle
+both alike. The pool's breaker, retries and metrics still apply, as do the peer's settings and cookies. To respect
+``max_connections``, each request reserves a *slot* in the peer's native pool. Cancelling the slot frees it.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from peercore.pool.response import PooledResponse, RequestInfo
 
 
 class AiohttpExchange:
-    """An attempt through aiohttp, in the shape of `_core.HttpExchange`."""
+    """One attempt through aiohttp, with the interface of `_core.HttpExchange`."""
 
     errno = 0
     read_timed_out = False
@@ -32,7 +33,7 @@ class AiohttpExchange:
         self.headers: list[tuple[str, str]] = []
         self.content_type = ""
         self.elapsed = 0.0
-        self.sent = False
+        self.sent = False  # set by the trace hook in `aiohttp_session` once the headers are sent
         self.complete = False
         self._response: Any = None
         self._slot: _core.HttpExchange | None = None
@@ -75,10 +76,12 @@ class AiohttpExchange:
             self.cancel()
 
     async def send(self, peer: Peer, call: Call, total: float | None) -> RequestInfo:
-        """Make the attempt within `total` seconds, in one of the peer's slots; return the last request.
+        """Make the attempt within `total` seconds, and return a description of the request after any redirects.
 
-        Raises what fails before the head of the response; TypeError without aiohttp; ValueError for a peer whose keys
-        are pinned, which aiohttp cannot check, and for certificates that cannot be read."""
+        An error before the response's headers is raised, while an error in reading the body sets `failed`. Raises
+        TypeError if aiohttp is missing. Raises ValueError for unreadable certificates, and for pinned keys, which
+        aiohttp cannot check.
+        """
         began = time.monotonic()
         try:
             response = await self._request(peer, call, total)
@@ -103,13 +106,14 @@ class AiohttpExchange:
         return info
 
     async def _request(self, peer: Peer, call: Call, total: float | None) -> Any:
+        """Translate the call into aiohttp's options, wait for a slot, and return aiohttp's response."""
         aiohttp = await require_aiohttp(call.foreign)
         tls = peer.tls_for(call)
         if tls.get("spki_pins"):
             names = ", ".join(sorted(call.foreign))
             raise ValueError(f"request() option {names} needs aiohttp, which cannot check the peer's spki_pins")
         options: dict[str, Any] = {name: value for name, value in call.given.items() if name not in OWN}
-        if isinstance(options.get("data"), io.StringIO):  # read already
+        if isinstance(options.get("data"), io.StringIO):  # `body_of` has consumed it already
             options["data"] = call.body.data.decode()
         options["allow_redirects"] = call.follow
         if isinstance(call.ssl, ssl.SSLContext):
@@ -134,10 +138,13 @@ class AiohttpExchange:
         return await session.request(call.method, url, trace_request_ctx=self, **options)
 
     def _take_head(self, response: Any, history: tuple[PooledResponse, ...]) -> RequestInfo:
+        """Copy the response's status and headers. Return its request, without the peer's private default headers."""
         from peercore.pool.aiohttp_headers import PrivateValue
 
         self._response = response
-        self.status, self.reason, self.minor_version = response.status, response.reason or "", response.version.minor
+        self.status = response.status
+        self.reason = response.reason or ""
+        self.minor_version = response.version.minor
         self.headers = [(str(name), value) for name, value in response.headers.items()]
         self.content_type = response.headers.get("Content-Type", "")
         sent = response.request_info.headers.items()
@@ -161,6 +168,7 @@ def _add_default_headers(options: dict[str, Any], defaults: list[tuple[str, str]
 
 
 def _redirect(response: Any) -> PooledResponse:
+    """Convert an entry of aiohttp's redirect history to a response without a body."""
     exchange = AiohttpExchange()
     exchange.complete = True
     return PooledResponse(exchange, exchange._take_head(response, ()))

@@ -1,4 +1,8 @@
-"""The aiohttp sessions of a peer, for the requests that only aiohttp can make."""
+"""The aiohttp sessions of a peer, for the requests that only aiohttp can make.
+
+`AiohttpExchange` gets its session here. A session belongs to one event loop and has fixed connector settings, so a peer
+may need several. They are cached so that their connections are reused.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +34,7 @@ class Sessions:
     """
 
     def __init__(self) -> None:
+        # Maps (loop, socket path, keepalive timeout, fingerprint) to (session, the generator that holds it).
         self._open: dict[tuple[asyncio.AbstractEventLoop, str, float, bytes], tuple[Any, AsyncGenerator[Any]]] = {}
         self._ssl: dict[str, ssl.SSLContext] = {}
 
@@ -68,14 +73,21 @@ class Sessions:
 
 
 async def _session(socket_path: str, keepalive_timeout: float, fingerprint: bytes, jar: Any) -> AsyncGenerator[Any]:
+    """Yield one session, and close it when the generator is closed.
+
+    A server may close an idle connection just as we send on it. Like the native client, the session therefore does not
+    use a connection that is close to its idle timeout for a request that cannot be repeated.
+    """
     import aiohttp
 
     from peercore.pool.aiohttp_headers import OriginCheckedRequest
 
     async def note_sent(_session: Any, context: Any, _details: Any) -> None:
+        # This is the `AiohttpExchange`. Its flag decides whether a retry is safe.
         context.trace_request_ctx.sent = True
 
-    safe_until: weakref.WeakKeyDictionary[Any, float] = weakref.WeakKeyDictionary()  # by a connection's protocol
+    # The monotonic time until which each idle connection can be trusted, by the connection's protocol object.
+    safe_until: weakref.WeakKeyDictionary[Any, float] = weakref.WeakKeyDictionary()
 
     class Connector(aiohttp.UnixConnector if socket_path else aiohttp.TCPConnector):  # type: ignore[misc]
         async def connect(self, req: Any, *args: Any, **kwargs: Any) -> Any:
@@ -101,7 +113,7 @@ async def _session(socket_path: str, keepalive_timeout: float, fingerprint: byte
     tracing: Any = aiohttp.TraceConfig()
     tracing.on_request_headers_sent.append(note_sent)
     options: dict[str, Any] = {"limit": 0, "keepalive_timeout": keepalive_timeout}  # the native pool has the limit
-    if fingerprint and not socket_path:  # the request has the context, for a client certificate
+    if fingerprint and not socket_path:  # the request's own `ssl=` is needed for the client certificate
         options["ssl"] = aiohttp.Fingerprint(fingerprint)
     async with aiohttp.ClientSession(
         connector=Connector(socket_path, **options) if socket_path else Connector(**options),
@@ -115,7 +127,7 @@ async def _session(socket_path: str, keepalive_timeout: float, fingerprint: byte
 
 
 def _safe_idle_seconds(keep_alive: str) -> float:
-    """Return how long the peer keeps an idle connection, by its Keep-Alive field and the native client's rule."""
+    """Return how long an idle connection can be trusted: a second less than the Keep-Alive header announces."""
     announced = re.search(r"timeout=([0-9]{1,9})", keep_alive)
     return max(int(announced[1]) - 1, 0.5) if announced else ASSUMED_KEEP_ALIVE_S
 
@@ -125,7 +137,8 @@ def _ssl_context(tls: dict[str, Any]) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         if not tls.get("verify", True):
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.check_hostname = False  # must come first, or `ssl` rejects CERT_NONE
+            context.verify_mode = ssl.CERT_NONE
         elif tls.get("ca_file"):
             context.load_verify_locations(tls["ca_file"])
         else:

@@ -1,6 +1,12 @@
-"""One request from start to end: attempts, redirects, retries, the circuit breaker and the metrics.
+"""Runs one request from start to end, with its redirects, retries, circuit breaker and metrics.
 
-The fast path finishes a request whose first attempt succeeds. It hands any other over with that attempt's outcome.
+A retry must not repeat a side effect, and a caller's mistake must not open the peer's breaker. `perform`, which the
+manager calls, applies these rules in its retry loop. Each `attempt` follows redirects with a `_Hop`, and `result_of`
+converts the final response. If the C++ fast path cannot finish a request, it passes its first attempt to `perform`.
+
+An *exchange* is one HTTP request with its response. Awaiting it sends the request, and a failure sets its ``failed``
+flag. An *admission* is the breaker's permit for the whole request. It is settled once, as a success, as a failure, or
+as neutral, which only frees the permit. A parameter named `ends` is a deadline on the monotonic clock.
 """
 
 from __future__ import annotations
@@ -33,14 +39,14 @@ if TYPE_CHECKING:
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"})
-"""Fields that another origin does not get."""
+"""The headers that are dropped when a redirect leads to another origin."""
 CLIENT_ERROR = 400
 TOO_MANY_REQUESTS = 429
 SERVER_ERROR = 500
 
 
 class _Refusal(NamedTuple):
-    """What `raise_for_status` made of a status below 500: the caller's error, but no failure of the peer."""
+    """Wraps the error from `raise_for_status` for a status below 500, which the breaker counts as a success."""
 
     error: Exception
 
@@ -86,7 +92,7 @@ async def perform(
                 raise _public_error(peer, error) from None
             log_retry(peer.peer_id, call.method, retries + 1, error, delay or 0.0)
             await _pause(peer, delay or 0.0)
-            if peer.closed or not admission.still_admitted:  # unregistered, or opened by others, in the meantime
+            if peer.closed or not admission.still_admitted:  # other requests may have opened the breaker
                 metrics.record_failure()
                 raise _public_error(peer, error) from None
             metrics.record_retry()
@@ -114,7 +120,7 @@ async def perform_traced(peer: Peer, call: Call) -> Any:
 
 
 async def _prepare_to_raise(call: Call, exchange: Exchange) -> None:
-    """Import the exceptions if this response may need one, now or once its caller has it."""
+    """Import the exception classes in a thread if this response may raise one. A later import would block."""
     min_status = SERVER_ERROR if call.read_response and not call.raise_for_status else CLIENT_ERROR
     if exchange.failed or exchange.status >= min_status:
         try:
@@ -161,6 +167,7 @@ def _can_resend_body(call: Call, *, rate_limited: bool) -> bool:
 
 
 async def _settle(admission: _core.Admission | OverriddenAdmission, outcome: str) -> None:
+    """Report the request's outcome to the breaker. Only an `OverriddenAdmission` returns an awaitable."""
     pending = admission.settle(outcome)
     if pending is not None:
         await pending
@@ -172,6 +179,8 @@ async def _record_failure(
     """Tell the breaker of a failed attempt. Return whether to retry: not once the breaker has opened."""
     from peercore.pool import errors
 
+    # Errors that this side causes do not count against the peer. Those in `theirs` are ValueErrors too, but the peer's
+    # response causes them.
     ours = (errors.PoolSaturated, errors.AnswerTooLarge, errors.BodyIsGone, ValueError, TypeError)
     theirs = (json.JSONDecodeError, UnicodeDecodeError, errors.InvalidRedirect)
     blameless = isinstance(error, ours) and not isinstance(error, theirs)
@@ -300,6 +309,7 @@ async def _send_and_follow(
 
 
 async def _connections(peer: Peer, call: Call) -> _core.HttpPeer:
+    """Return the native connection pool for this call. An invalid base URL raises InvalidAddress."""
     try:
         return peer.native_for(call)
     except ValueError as error:
@@ -314,7 +324,7 @@ class _Hop:
     def __init__(self, peer: Peer, call: Call, target: _core.HttpPeer) -> None:
         self.peer = peer
         self.call = call
-        self.own = self.target = target
+        self.own = self.target = target  # `own` stays the peer's connection pool, while `target` follows redirects
         self.method = call.method
         self.path = call.path
         self.params = call.params
@@ -437,6 +447,7 @@ def _end(call: Call, ends: float | None, spent: float) -> float | None:
 
 
 def _left(ends: float | None) -> float | None:
+    """Return the seconds until a deadline. The result is never 0, which would disable the timeout."""
     return None if ends is None else max(ends - time.monotonic(), MIN_TIMEOUT_S)
 
 

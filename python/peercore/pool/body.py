@@ -1,4 +1,7 @@
-"""Request bodies: what callers give as `json=` and `data=`, as bytes or as a stream.
+"""Converts the `json=` and `data=` arguments of a request to a `Body`. `read_call` calls `body_of` for that.
+
+Callers may pass anything that aiohttp accepts, but the native client takes only bytes or a stream of chunks (`pieces`).
+A retry or a redirect needs the body again, so a streamed body also reports whether it can be rewound.
 
 The content types are aiohttp's, so that a server sees what it saw from v1.2.
 """
@@ -23,9 +26,9 @@ _PIPE_READ_BYTES = 1 << 16
 
 
 class Body(NamedTuple):
-    """A request body. `pieces` is None when `data` is all of it.
+    """A request body. It is streamed from `pieces`, unless that is None and `data` holds all of it.
 
-    length: bytes in all, or None if unknown. headers: what an aiohttp payload says of itself.
+    `length` is the total size in bytes, or None if it is unknown. `headers` are those that an aiohttp payload supplies.
     """
 
     data: bytes = b""
@@ -36,7 +39,7 @@ class Body(NamedTuple):
 
     @property
     def consumed(self) -> bool:
-        """Whether it can be sent only once."""
+        """Whether the body cannot be sent a second time. This can be true before it is first sent."""
         return self.pieces is not None and getattr(self.pieces, "consumed", True)
 
     @property
@@ -120,6 +123,7 @@ def _form(fields: list[tuple[Any, Any]]) -> Body:
 
 
 def _file(file: io.IOBase) -> Body:
+    """Return a body that streams a file from its current position."""
     import mimetypes  # slow to import, and rarely needed
 
     name = getattr(file, "name", None)
@@ -134,7 +138,10 @@ def _file(file: io.IOBase) -> Body:
 
 
 def _is_binary_temporary_file(data: Any) -> bool:
-    """A NamedTemporaryFile is not an `io.IOBase`, and neither is a SpooledTemporaryFile before Python 3.11."""
+    """Recognize the binary files of `tempfile`.
+
+    A NamedTemporaryFile is not an `io.IOBase`, and neither is a SpooledTemporaryFile before Python 3.11.
+    """
     return type(data).__module__ == "tempfile" and "b" in getattr(data, "mode", "")
 
 
@@ -168,7 +175,7 @@ def _is_seekable(file: Any) -> bool:
 
 
 class _FilePieces:
-    """A file, read off the loop: a disk may be slow. A seekable one can be sent again."""
+    """Reads a file in a thread, because a disk may be slow. Each iteration of a seekable file starts over."""
 
     def __init__(self, file: Any, length: int | None) -> None:
         # The length of a text file is unknown even if it is seekable, because the text is encoded again.
@@ -218,7 +225,7 @@ def _is_aiohttps(data: Any, name: str) -> bool:
 
 
 def _payload(payload: Any) -> Body:
-    """A body of aiohttp's: it writes itself, piece by piece."""
+    """Return a body that streams an aiohttp `Payload`."""
     headers = tuple((str(name), value) for name, value in payload.headers.items())
     return Body(pieces=_PayloadPieces(payload), length=payload.size, headers=headers)
 
@@ -237,7 +244,7 @@ def _is_rewindable(payload: Any) -> bool:
 
 
 class _PayloadPieces:
-    """aiohttp's payloads push bytes into a writer; requests here pull them."""
+    """Adapts an aiohttp payload, which pushes bytes into a writer, to an async iterator."""
 
     def __init__(self, payload: Any) -> None:
         self.rewindable = _is_rewindable(payload)
@@ -279,6 +286,7 @@ class _PayloadPieces:
 
 
 async def _write(payload: Any, writer: _Writer, pieces: asyncio.Queue[bytes | None]) -> None:
+    """Write the payload into the queue. None marks the end, also after an error."""
     try:
         await payload.write(writer)
     except Exception:
@@ -307,7 +315,7 @@ class _Writer:
             await self._pieces.put(bytes(piece))
 
     async def drain(self) -> None:
-        """Nothing: `write` waits by itself."""
+        """Do nothing, because `write` already applies backpressure."""
 
     async def write_eof(self, piece: bytes = b"") -> None:
         await self.write(piece)

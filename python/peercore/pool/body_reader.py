@@ -1,4 +1,8 @@
-"""The body of an open response as a stream, with the reading methods of aiohttp's `StreamReader`."""
+"""The body of an open response as a stream, with the reading methods of aiohttp's `StreamReader`.
+
+Code that was written for aiohttp reads ``response.content`` by size or by line, but the network delivers parts of any
+size. `BodyReader` buffers them. `PooledResponse` supplies `next_part`, which returns ``b""`` at the end of the body.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +68,7 @@ class BodyReader:
                 raise ValueError(f"no {separator!r} in {MAX_LINE_BYTES} bytes of the body: use iter_chunked()")
             if not await self._fill(size + 1):
                 return self._take(size)
-            searched = max(0, size - len(separator) + 1)
+            searched = max(0, size - len(separator) + 1)  # the separator may span two parts
         return self._take(at + len(separator) - self._buffer.tell())
 
     async def readline(self) -> bytes:
@@ -96,6 +100,7 @@ class BodyReader:
         return peeked
 
     async def _fill(self, size: int) -> bool:
+        """Buffer at least `size` unread bytes. Return False if the body ends first."""
         while self._unread < size and not self._ended:
             part = await self._next_part()
             if part:
@@ -116,6 +121,7 @@ class BodyReader:
         self._unread += len(part)
 
     def _take(self, size: int) -> bytes:
+        """Remove and return up to `size` buffered bytes."""
         if size < self._unread:
             taken = self._buffer.read(size)
         else:

@@ -1,4 +1,9 @@
-"""v1.2's CircuitBreaker on the native state machine."""
+"""The circuit breaker of both pools, with v1.2's interface.
+
+The C++ fast path consults the breaker for every request, so the state machine is in the C++ base class. That class
+provides the ``*_now`` methods, `_state_index` and `_clock`, and `_core.BreakerState` gives access to its fields.
+Applications assign, patch and pickle the attributes of v1.2's breaker, and this module keeps all of that working.
+"""
 
 from __future__ import annotations
 
@@ -14,15 +19,18 @@ from peercore.compat import V1_2, check_compat
 from peercore.pool.config import CircuitState, PeerConnectionPool, WebSocketConnectionConfig
 from peercore.pool.failure_log import log_breaker_change
 
-_STATES = (CircuitState.CLOSED, CircuitState.OPEN, CircuitState.HALF_OPEN)
+_STATES = (CircuitState.CLOSED, CircuitState.OPEN, CircuitState.HALF_OPEN)  # indexed by the native `_state_index`
 _STATE_NAMES = tuple(state.value for state in _STATES)
 _MAX_IN_FLIGHT = 65536
 
 
 class _Attribute:
-    """An attribute whose value the native breaker holds. A number reads back as it was given, until it changes there.
+    """A descriptor for a field of the native breaker.
 
-    It can be deleted, because that is how `unittest.mock.patch` undoes itself.
+    C++ converts numbers, so an assigned ``30`` could read back as ``30.0``. The descriptor therefore remembers the
+    assigned object, and returns it for as long as the native value is unchanged.
+
+    The attribute can be deleted, because that is how `unittest.mock.patch` undoes itself.
     """
 
     def __set_name__(self, owner: type, name: str) -> None:
@@ -58,7 +66,7 @@ def _given(breaker: CircuitBreaker) -> dict[str, tuple[Any, Any] | None]:
 
 
 def _state_index(state: Any) -> int:
-    """By value, so that a member of another copy of the enum is accepted too."""
+    """Return a state's native index. States are matched by value, so v1.2's own enum is accepted too."""
     try:
         return _STATES.index(CircuitState(state.value))
     except (AttributeError, ValueError):
@@ -106,7 +114,8 @@ class CircuitBreaker(_core.CircuitBreaker):
     __slots__ = ("__weakref__", "_given", "_loop_lock", "_peer_id")
     _peer_id: str  # set by `breaker_for`, for the log
 
-    # In the order in which a pickle is restored: the last failure dates the state.
+    # A pickle is restored in this order. `last_failure_time` must follow `state`, because it sets when that state
+    # began.
     failure_threshold = _Attribute()
     recovery_timeout = _Attribute()
     half_open_max_calls = _Attribute()
@@ -258,4 +267,5 @@ def states_of(breakers: Mapping[str, Any]) -> dict[str, str]:
 
 
 _ATTRIBUTES = tuple(name for name, value in vars(CircuitBreaker).items() if isinstance(value, _Attribute))
+# Register the class with the C++ core, which implements its `@native` methods.
 CircuitBreaker._bind()

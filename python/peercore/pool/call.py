@@ -1,4 +1,8 @@
-"""One call of `request`: its options read and checked, before anything is sent."""
+"""Validates the arguments of one request before anything is sent, and collects them in a `Call`.
+
+The pool accepts all of aiohttp's keywords, but its native client implements only the common ones. `read_call`, which
+the manager calls, therefore also decides whether the request has to go through aiohttp.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ NATIVE = frozenset(
         "trace_request_ctx", "read_bufsize",
     }
 )  # fmt: skip
-"""Options that this client does by itself. The last two change nothing that a caller of v1.2 could see."""
+"""The options that the native client handles. The last two are accepted, but have no visible effect."""
 
 OWN = frozenset(
     {
@@ -29,7 +33,7 @@ OWN = frozenset(
         "fingerprint", "trace_request_ctx",
     }
 )  # fmt: skip
-"""Options that aiohttp is not handed: they are done around it, or passed in another form."""
+"""The options that are not forwarded to aiohttp as they are. The pool applies or converts them itself."""
 
 AIOHTTP_ONLY = frozenset(
     {
@@ -46,13 +50,14 @@ MIN_TIMEOUT_S = 0.001
 MAX_REDIRECTS = 10
 
 UNLIMITED_REDIRECTS = 1000
-"""For `max_redirects=0`, which is no limit in aiohttp: every redirect stays in the history."""
+"""The limit for `max_redirects=0`. aiohttp then has none, but we keep every redirect in the response's history."""
 
 
 class Timeouts(NamedTuple):
-    """Seconds, named as in aiohttp's ClientTimeout; None is no timeout.
+    """Timeouts in seconds, named as in aiohttp's ClientTimeout. None sets no limit.
 
-    connect: waiting for a connection and making one. sock_connect: only making one. sock_read: the peer's silence.
+    `connect` includes the wait for a free connection, and `sock_connect` covers only opening one. `sock_read` limits
+    how long the peer may be silent.
     """
 
     total: float | None
@@ -61,9 +66,9 @@ class Timeouts(NamedTuple):
     sock_read: float | None = None
 
 
-@dataclass(eq=False, repr=False)  # what is not generated need not be compiled at every import
+@dataclass(eq=False, repr=False)  # generating these methods would slow down the import
 class Call:
-    """What one request asks for. `headers`: pairs in the caller's order, names as given.
+    """The validated arguments of one request, and the state that its attempts share.
 
     Attributes
     ----------
@@ -84,25 +89,25 @@ class Call:
     method: str
     path: str
     params: list[tuple[str, str]] | str
-    headers: list[tuple[str, str]]
+    headers: list[tuple[str, str]]  # in the caller's order and spelling
     body: Body
     timeouts: Timeouts
     read_response: bool
-    follow: bool
+    follow: bool  # follow redirects
     max_redirects: int
     raise_for_status: bool | Callable[[Any], Awaitable[None]] | None
     ssl: Any
-    decode: bool
-    deadline: float | None
+    decode: bool  # decompress the response
+    deadline: float | None  # the seconds for all attempts together
     idempotent: bool
     own_header_names: set[str]
     long_lived: bool
     cut_after: float | None = None
-    whole: bool = False
-    lease: _core.HttpLease | None = None
-    only_connect: bool = False
-    given: dict[str, Any] = field(default_factory=dict)
-    foreign: frozenset[str] = frozenset()
+    whole: bool = False  # return a `FullResponse` instead of only the body
+    lease: _core.HttpLease | None = None  # the connection that `acquire` has reserved
+    only_connect: bool = False  # obtain the connection for `acquire`, and send nothing
+    given: dict[str, Any] = field(default_factory=dict)  # the caller's original keywords
+    foreign: frozenset[str] = frozenset()  # the given options that need aiohttp; if any, aiohttp sends the request
     uploading: asyncio.Task[None] | None = None
     sent: bool = False
     status: int = 0
@@ -177,6 +182,7 @@ def read_call(
 
 
 def _has_effect(name: str, value: Any) -> bool:
+    """Return whether an option differs from aiohttp's default. Only `read_until_eof` defaults to a true value."""
     return not value if name == "read_until_eof" else bool(value)
 
 
@@ -208,7 +214,7 @@ def header_pairs(given: Any) -> list[tuple[str, str]]:
 
 
 def _params(given: Any) -> list[tuple[str, str]] | str:
-    """Pairs as yarl makes them of what aiohttp's callers give; a str is the query itself."""
+    """Convert `params=` to pairs of strings, by aiohttp's rules. A string is taken as the whole query."""
     if not given:
         return []
     if isinstance(given, str):

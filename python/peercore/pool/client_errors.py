@@ -1,4 +1,7 @@
-"""aiohttp's tree of exceptions, for where aiohttp is not installed: equal names, equal relations."""
+"""Stand-ins for aiohttp's exception classes, with the same names and the same hierarchy.
+
+The exceptions in `errors` derive from aiohttp's, but aiohttp is optional. Without it, they derive from these classes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""v1.2's dataclasses and enums of the connection pool."""
+"""The settings, counters and states that the HTTP and WebSocket pools keep for each peer.
+
+Applications construct, compare and pickle these classes, so their fields follow v1.2. Despite its name,
+`PeerConnectionPool` holds only settings.
+"""
 
 from __future__ import annotations
 
@@ -158,7 +162,8 @@ class WebSocketMetrics:
     last_heartbeat: Optional[float] = None  # noqa: UP045
     avg_latency_ms: float = 0.0
 
-    _heartbeats = 0  # no field: the seven above are what v1.2 pickles, compares and shows
+    # This has no annotation, so it is not a dataclass field. The fields must stay the seven that v1.2 has.
+    _heartbeats = 0
 
     def record_connection(self, success: bool) -> None:
         """Count a successful or a failed attempt to connect."""

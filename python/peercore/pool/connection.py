@@ -1,4 +1,8 @@
-"""One connection to a peer, for callers whose requests belong on the same one."""
+"""The object that `PooledConnectionManager.acquire` yields, for requests that belong on the same connection.
+
+The manager reserves the connection, and supplies a function that sends over it. An HTTP/1.1 connection carries one
+response at a time, so this class serializes the requests, and rejects one while the previous response is still open.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from typing import Any
 from peercore.pool.response import FullResponse, PooledResponse
 
 Send = Callable[[str, str, bool, dict[str, Any], bool], Awaitable[Any]]
-"""Sends over the connection: method, path, read_response, keywords, whether the whole response is wanted."""
+"""``send(method, path, read_response, options, whole)``. With `whole`, the result is a `FullResponse`."""
 
 
 class PeerConnection:
@@ -25,6 +29,7 @@ class PeerConnection:
         self._send = send
         self._loop = asyncio.get_running_loop()
         self._busy = asyncio.Lock()
+        # The last streamed response. The reference is weak, so that a response which the caller drops is released.
         self._open: weakref.ref[PooledResponse] | None = None
         self._ended = False
 
@@ -46,7 +51,7 @@ class PeerConnection:
         return response
 
     def end(self) -> None:
-        """Take no further requests."""
+        """Reject further requests. The pool calls this at the end of the ``acquire`` block."""
         self._ended = True
 
     async def _request(self, method: str, path: str, read_response: bool, options: dict[str, Any], whole: bool) -> Any:

@@ -1,4 +1,8 @@
-"""The cookies of one peer, kept in aiohttp's default jar as v1.2's session kept them."""
+"""Keeps the cookies of one peer.
+
+v1.2's aiohttp session sent cookies back automatically, but the native client has no cookie jar. To keep the same rules
+we use aiohttp's jar. `attempts` calls `store` for a response that sets cookies, and `added_to` before a request.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +28,14 @@ class Cookies:
     async def open_jar(self) -> Any:
         """Return the jar, made at the first call; None without aiohttp."""
         if self.jar is None and not self._unavailable:
-            await import_errors()  # and aiohttp with them
+            await import_errors()  # this also imports aiohttp, in a thread because that is slow
             try:
                 from aiohttp import CookieJar
             except ImportError:
                 self._unavailable = True
                 logger.warning("Cookies are not kept: install aiohttp for that")
             else:
-                self.jar = CookieJar() if self.jar is None else self.jar
+                self.jar = CookieJar() if self.jar is None else self.jar  # another task may have created it meanwhile
         return self.jar
 
     async def store(self, url: str, fields: list[str]) -> bool:
@@ -39,7 +43,7 @@ class Cookies:
         from http.cookies import CookieError, SimpleCookie
 
         host = parse_url(url).host
-        if ":" in host or host.replace(".", "").isdigit():  # the jar takes none from an IP address
+        if ":" in host or host.replace(".", "").isdigit():  # aiohttp's jar ignores cookies from IP addresses
             return False
         jar = await self.open_jar()
         if jar is None:
@@ -55,12 +59,15 @@ class Cookies:
         return True
 
     def added_to(self, headers: list[tuple[str, str]], url: str, given: Any) -> list[tuple[str, str]]:
-        """Return `headers` with one Cookie field: their own, then the jar's for `url`, then those `given` per call."""
+        """Return `headers` with all cookies for `url` merged into one Cookie header.
+
+        For cookies of the same name, `given` (the request's ``cookies=``) overrides the jar, which overrides `headers`.
+        """
         if self.jar is None:
             return headers
         found = dict(self.jar.filter_cookies(_url(url)))
         if given:
-            once = type(self.jar)()
+            once = type(self.jar)()  # a temporary jar, so that these cookies are not kept
             once.update_cookies(given)
             found.update(once.filter_cookies(_url(url)))
         if not found:

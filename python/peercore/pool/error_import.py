@@ -1,4 +1,8 @@
-"""The exceptions' module, imported beside the event loop: it brings aiohttp, which takes half a second."""
+"""Imports the pool's exceptions without blocking the event loop.
+
+`peercore.pool.errors` imports aiohttp, which takes half a second. Most processes never need it, so the pool imports it
+only when it has an error to raise or needs aiohttp itself.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +14,7 @@ _imported: ModuleType | None = None
 
 
 async def import_errors() -> ModuleType:
-    """Return `peercore.pool.errors`. The first time it is imported in another thread, and the loop goes on meanwhile.
-
-    Call it only when there is something to raise: most processes never need it."""
+    """Return the module `peercore.pool.errors`. The first call imports it in a thread."""
     global _imported
     if _imported is None:
         _imported = await asyncio.to_thread(importlib.import_module, "peercore.pool.errors")

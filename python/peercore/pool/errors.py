@@ -44,7 +44,7 @@ _NonHttpRedirect: Any = _newer("NonHttpUrlRedirectClientError", ClientError)
 
 
 class _Text:
-    """Shows the text alone: aiohttp's classes make theirs from objects that are not there, and may show secrets."""
+    """A mixin that shows only the message. aiohttp's formatting needs objects that we lack, and may show secrets."""
 
     args: tuple[Any, ...]
 
@@ -71,9 +71,11 @@ class _Connecting(_Text):
             self.host = parts.host
             self.port = parts.port or None
         self.os_error = self._cause(text, number)
-        self.errno, self.strerror = self.os_error.errno, self.os_error.strerror
+        self.errno = self.os_error.errno
+        self.strerror = self.os_error.strerror
 
     def _cause(self, text: str, number: int) -> OSError:
+        """Return the value for `os_error`. `number` is the errno, or 0 if there is none."""
         return OSError(number, os.strerror(number)) if number else OSError(text)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -251,6 +253,7 @@ class BadResponseHead(_ResponseError, BadAnswer, base.ClientResponseError):
 class NotJson(_ResponseError, base.ContentTypeError, json.JSONDecodeError):
     """``json()`` was called on a response of another content type. The attribute ``message`` names that type."""
 
+    # The attributes of JSONDecodeError, whose constructor is not called.
     msg = "Expecting value"
     doc = ""
     pos = 0
@@ -299,6 +302,7 @@ def failure_of(exchange: Any, request_info: Any = None) -> Exception:
     except (PeerConnectError, PeerTlsError, PeerCertificateError) as error:
         return type(error)(str(error), str(request_info.url) if request_info else "", exchange.errno)
     except PeerDisconnected as error:
+        # A status means that the headers had arrived, so the connection broke during the body.
         if exchange.status:
             return BodyTruncated(str(error))
         if exchange.errno not in (errno.ECONNRESET, errno.EPIPE, errno.ETIMEDOUT, errno.EHOSTUNREACH):

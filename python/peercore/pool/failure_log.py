@@ -1,6 +1,6 @@
-"""The log lines for retries and for changes of a circuit breaker.
+"""Logs retries and state changes of circuit breakers, at a limited rate so that an outage cannot flood the log.
 
-They quote neither a request nor an error's text, because URLs and headers hold secrets.
+The messages quote neither a request nor an error's text, because URLs and headers hold secrets.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from peercore.pool.config import CircuitState
 
 logger = get_logger("services.connection_pool")
 
-# Separate, so that neither retries nor the probes of a dead peer can hide the start or the end of an outage.
+# Each throttle allows so many lines per 60 s. They are separate, so that neither retries nor the probes of a dead peer
+# can hide the start or the end of an outage.
 _retries = LogThrottle(10, 60.0)
 _probes = LogThrottle(10, 60.0)
 _outages = LogThrottle(100, 60.0)
@@ -39,7 +40,7 @@ def log_breaker_change(peer_id: str | None, before: CircuitState, after: Circuit
 
 
 def _admit(throttle: LogThrottle, level: int) -> str | None:
-    """Return None if a line is to be left out, or else its suffix, which counts those that were."""
+    """Return None to suppress a line. Otherwise return its suffix, which counts the lines suppressed before it."""
     if not logger.isEnabledFor(level) or (suppressed := throttle.admit()) is None:
         return None
     return f" ({suppressed} similar lines were left out)" if suppressed else ""

@@ -1,4 +1,11 @@
-"""PooledConnectionManager: v1.2's HTTP pool on the native client."""
+"""`PooledConnectionManager`, the public HTTP pool. It keeps the registered peers and starts their requests.
+
+Applications read and change v1.2's private dicts, so `register_peer` fills `_pools` (the settings), `_circuit_breakers`
+and `_metrics`. The `Peer`, which owns the connections, is usually created on first use.
+
+The C++ base class runs the fast path for the peers in its `_natives` dict, which `_publish` fills. It calls
+`_find_native`, `_continue` and `_finish_in_task` by name. All other requests go through `read_call` and `perform`.
+"""
 
 from __future__ import annotations
 
@@ -145,6 +152,7 @@ class PooledConnectionManager(_core.HttpPool):
         compat: str | None = None,
     ) -> None:
         self.default_max_connections = default_max_connections
+        # `max_keepalive` applies only if the user has set it, either for the pool or for a peer.
         self._keepalive_given = default_max_keepalive is not _MAX_KEEPALIVE
         self._keepalive_given_for: set[str] = set()  # peer ids
         self.default_max_keepalive = default_max_keepalive if self._keepalive_given else int(_MAX_KEEPALIVE)
@@ -161,7 +169,7 @@ class PooledConnectionManager(_core.HttpPool):
             receive_spin=receive_spin,
             compat=compat,
         ).resolved()
-        self._peers: dict[str, Peer] = {}  # those of `_pools` that were used
+        self._peers: dict[str, Peer] = {}  # the registered peers whose `Peer` has been created
         self._sessions = SessionsView(self._peers)
         self._pools: dict[str, PeerConnectionPool] = {}
         self._circuit_breakers: dict[str, CircuitBreaker] = {}
@@ -169,7 +177,7 @@ class PooledConnectionManager(_core.HttpPool):
         self._retry_counts: dict[str, int] = {}
         self._cleanup_task: asyncio.Task[None] | None = None
         self._finishing = TaskGroup()
-        self._peers_lock = threading.RLock()  # any thread may be the first to use a peer, a monitor's too
+        self._peers_lock = threading.RLock()  # any thread, even a monitor's, may create a `Peer`
         reset_after_fork(self, _renew_lock)
         weakref.finalize(self, _close_all, self._peers).atexit = False
 
@@ -274,7 +282,8 @@ class PooledConnectionManager(_core.HttpPool):
             peer = self._peers.get(peer_id)
             breaker = self._circuit_breakers.get(peer_id) if peer is None else peer.breaker
             if before is None or breaker is None or self._options.compat == V1_2:
-                breaker, metrics = breaker_for(config, self._options.compat), ConnectionMetrics()
+                breaker = breaker_for(config, self._options.compat)
+                metrics = ConnectionMetrics()
                 self._circuit_breakers[peer_id] = breaker
                 self._metrics[peer_id] = metrics
                 if peer is not None:
@@ -292,7 +301,8 @@ class PooledConnectionManager(_core.HttpPool):
                 self._keepalive_given_for.discard(peer_id)
             if peer is not None:
                 peer.reconfigure(config, tls, keepalive_given, peer_defaults)
-                # Other keywords can be mutable or name files, and v1.2's side has something to do at every call.
+                # An identical registration can be skipped next time, unless it has keywords that may be mutable or name
+                # files. With compat="v1.2" it is never skipped, because it resets the breaker and the metrics.
                 peer.note_registration(arguments if kwargs.keys() <= _CONFIG and not self._options.v1_2 else None)
                 self._publish(peer)
             elif tls or has_peer_defaults:  # only a Peer stores these, and TLS files may be gone by the first request
@@ -300,7 +310,7 @@ class PooledConnectionManager(_core.HttpPool):
         return config
 
     def _find_peer(self, peer_id: str) -> Peer | None:
-        """Return a registered peer. It is made at its first use: that takes five times as long as registering."""
+        """Return a registered peer or None. The `Peer` is created lazily, as it costs five times a registration."""
         if (peer := self._peers.get(peer_id)) is not None:
             return peer
         with self._peers_lock:
@@ -319,7 +329,7 @@ class PooledConnectionManager(_core.HttpPool):
         return peer
 
     def _find_native(self, peer_id: str) -> tuple[Any, ...] | None:
-        """For the native methods, when `_natives` lacks a peer."""
+        """Create a peer that `_natives` lacks, and return its entry. The C++ fast path calls this."""
         self._find_peer(peer_id)
         return self._natives.get(peer_id)
 
@@ -415,7 +425,7 @@ class PooledConnectionManager(_core.HttpPool):
         return start_eagerly(self.request(peer_id, method, path, **kwargs), loop)
 
     def _finish_in_task(self, rest: Coroutine[Any, Any, Any], outcome: asyncio.Future[Any]) -> asyncio.Task[Any]:
-        """Have a Task run the rest of a submitted request, and `outcome` its result."""
+        """Finish a request of `submit` in a task, and copy the task's result to the future `outcome`."""
         task = self._finishing.spawn(rest)
 
         def forward(task: asyncio.Task[Any]) -> None:
@@ -447,7 +457,8 @@ class PooledConnectionManager(_core.HttpPool):
         The connection counts as busy until the block ends. The call waits for a connection as `request` does, and
         raises the same errors.
         """
-        peer, lease = self._peer(peer_id), _core.HttpLease()
+        peer = self._peer(peer_id)
+        lease = _core.HttpLease()
 
         async def send(method: str, path: str, read_response: bool, options: dict[str, Any], whole: bool) -> Any:
             peer = self._peer(peer_id)
@@ -494,6 +505,7 @@ class PooledConnectionManager(_core.HttpPool):
         return peer
 
     def _read(self, peer: Peer, method: str, path: str, read_response: bool, options: dict[str, Any]) -> Call:
+        """Validate a request's arguments, and combine them with the defaults of the peer and the pool."""
         return read_call(method, path, read_response, options, peer.timeouts(), self._options.raise_for_status)
 
     # -- metrics
@@ -532,13 +544,15 @@ class PooledConnectionManager(_core.HttpPool):
 
 
 def _renew_lock(manager: PooledConnectionManager) -> None:
+    """Replace the lock in a forked child, because another thread of the parent may have held it."""
     manager._peers_lock = threading.RLock()
 
 
 def _close_all(peers: Mapping[str, Peer]) -> None:
-    """A manager that is dropped without `stop()` leaves no connection behind."""
+    """Close the connections of a manager that was garbage collected without `stop`."""
     for peer in list(peers.values()):
         peer.close()
 
 
+# Register the class with the C++ core, which implements its `@native` methods.
 _core._bind_http_pool(PooledConnectionManager)

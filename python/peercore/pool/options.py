@@ -1,4 +1,8 @@
-"""The options of the HTTP pool, checked."""
+"""Validates the options of `PooledConnectionManager`, whose docstring explains each one.
+
+Several defaults depend on `compat`. Those options are None until the manager's constructor calls `resolved`, so a value
+that the caller has set always wins.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ DEFAULT_MAX_ANSWER_BYTES = 64 << 20
 """A response is held in memory. A larger one has to be read as a stream."""
 
 MAX_SPIN_S = 0.01
-"""Seconds for which a request may block its event loop."""
+"""The largest `receive_spin`. Busy-polling for a response blocks the event loop."""
 
 
 class PeerKeywords(TypedDict, total=False):
@@ -42,7 +46,8 @@ class PeerKeywords(TypedDict, total=False):
 class HttpPoolOptions(NamedTuple):
     """The options that v1.2 does not have. None is the default, which `compat` decides."""
 
-    raise_for_status: bool | None = None  # None, also when resolved: of the 4xx, only a 429 with Retry-After raises
+    # This one may stay None after `resolved`. The only 4xx response that then raises is a 429 with Retry-After.
+    raise_for_status: bool | None = None
     retry_timeouts: bool | None = None
     retry_non_idempotent: bool | None = None
     retry_jitter: float | None = None
@@ -55,11 +60,11 @@ class HttpPoolOptions(NamedTuple):
 
     @property
     def v1_2(self) -> bool:
-        """Whether v1.2's behaviour was chosen. For resolved options."""
+        """Whether v1.2's behaviour is selected. This is valid only after `resolved`."""
         return self.compat == V1_2
 
     def resolved(self) -> HttpPoolOptions:
-        """Return the options with every choice made. Raises ValueError naming the option."""
+        """Return a copy with the defaults filled in. An invalid option raises ValueError."""
         v1_2 = check_compat(self.compat)
         jitter = self.retry_jitter if self.retry_jitter is not None else (0.0 if v1_2 else 0.2)
         if not 0 <= jitter <= 1:

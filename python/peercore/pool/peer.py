@@ -1,4 +1,11 @@
-"""A registered peer: its configuration, its breaker, its statistics, and its native connections."""
+"""A registered peer: its configuration, its breaker, its statistics, and its native connections.
+
+A `_core.HttpPeer` is a C++ pool of connections to one origin with one set of TLS settings. `Peer.native` is the pool
+for the registered URL. A redirect to another origin, or a request's own ``ssl=``, needs a further pool, called a
+*variant*. A pool that is evicted or outdated is *retired*: it finishes its requests, but gets no new ones.
+
+The manager creates and reconfigures peers, and `attempts` asks them for the pool that a request should use.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +30,7 @@ from peercore.pool.refusals import CircuitBreakerOpenError
 from peercore.pool.tls import file_version, tls_settings
 
 MAX_VARIANTS = 16
-"""Other origins and TLS settings per peer whose connections are kept."""
+"""How many variants a peer keeps. The least recently used one is retired first."""
 
 
 class Peer:
@@ -47,14 +54,14 @@ class Peer:
         self.options = options
         self.defaults = defaults
         self.closed = False
-        self.through_aiohttp = 0  # attempts
+        self.through_aiohttp = 0  # the number of attempts that aiohttp has sent
         self.shared_slots: set[_core.HttpExchange] = set()  # reserved for connections of a variant
-        self.pauses: set[asyncio.Future[None]] = set()  # of requests that wait for their next attempt
+        self.pauses: set[asyncio.Future[None]] = set()  # the backoff sleeps of requests, which `close` cancels
         self.cookies = Cookies()
         self.sessions = Sessions()
         self._tls = tls
         self._keepalive_given = keepalive_given
-        self._ca_versions: dict[str, Hashable] = {}  # of the files that variants have read
+        self._ca_versions: dict[str, Hashable] = {}  # the `file_version` of each CA file that a variant has read
         self._registration: tuple[Any, ...] | None = None
         self._variants: OrderedDict[Any, _core.HttpPeer] = OrderedDict()
         self._retired: list[_core.HttpPeer] = []  # not for new requests: they finish those in flight
@@ -64,8 +71,9 @@ class Peer:
             self.native = self._connect()
 
     def _connect(self) -> _core.HttpPeer:
-        """Return the connections for the present settings. Those are noted, because callers can change `config`."""
-        self.base_url, self._limits = self.config.base_url, self._limits_of(self.config)
+        """Create the main pool, which connects on demand. Copy its settings, because callers can change `config`."""
+        self._limits = self._limits_of(self.config)
+        self.base_url = self.config.base_url
         native = self._connect_to(self.base_url, self._tls)
         if self.defaults != NO_DEFAULTS:
             self._configure_fast_path(native)
@@ -100,7 +108,7 @@ class Peer:
             raise kind(f"peer {self.peer_id!r} at {url!r}: {error}") from None
 
     def _max_keepalive(self, config: PeerConnectionPool) -> int:
-        """The default limits nothing, as in v1.2, so that the connections of one burst serve the next."""
+        """Return the limit on idle connections. As in v1.2 there is none by default, so that bursts reuse them."""
         is_set = self._keepalive_given or config.max_keepalive != PeerConnectionPool.max_keepalive
         return config.max_keepalive if is_set else sys.maxsize
 
@@ -215,6 +223,7 @@ class Peer:
         return self._registration == present and not self._ca_versions
 
     def _connections_fit(self, config: PeerConnectionPool, tls: dict[str, Any]) -> bool:
+        """Return whether the existing connections are still valid under these settings."""
         if config.base_url != self.base_url or self._limits_of(config) != self._limits or tls != self._tls:
             return False
         versions = self._ca_versions
@@ -255,7 +264,7 @@ class Peer:
 
 
 class OverriddenAdmission:
-    """The permit of a breaker whose methods callers have overridden: every outcome goes through those."""
+    """Replaces the native permit if the breaker's methods are overridden, so that the overrides see every outcome."""
 
     still_admitted = True
 
@@ -263,7 +272,7 @@ class OverriddenAdmission:
         self._breaker: CircuitBreaker | None = breaker
 
     async def settle(self, outcome: str) -> None:
-        """As Admission.settle, to be awaited."""
+        """Record "success", "failure" or "neutral", and free the permit. Only the first call has an effect."""
         breaker, self._breaker = self._breaker, None
         if breaker is None:
             return
@@ -271,7 +280,7 @@ class OverriddenAdmission:
         await breaker.record_completion()
 
     async def note(self, outcome: str) -> None:
-        """As Admission.note, to be awaited."""
+        """Record the outcome of one attempt, and keep the permit."""
         if self._breaker is not None:
             await self._record(self._breaker, outcome)
 

@@ -1,4 +1,7 @@
-"""The metrics of the pools, as plain dicts."""
+"""Converts the counters of both pools to the dicts that `get_metrics` and `snapshot` return.
+
+Applications read the keys of `get_metrics`, so these must stay as in v1.2. Additional metrics go into `snapshot`.
+"""
 
 from __future__ import annotations
 
@@ -13,22 +16,22 @@ class SupportsSnapshot(Protocol):
     """A pool that reports its metrics."""
 
     def snapshot(self) -> Mapping[str, Mapping[str, Any]]:
-        """Return peer id -> figures of that peer.
+        """Return each peer's metrics by peer id. Any key may be missing.
 
-        Keys, each of which may be missing: those of `http_metrics`; those of `websocket_metrics`, and
-        `queued` (int, messages that wait for the peer); `circuit_state` (str) and `circuit_trips` (int, times that the
-        breaker has opened); `connections`: `in_use`, `idle`, `waiting` (int, now), `opened`, `reused`, `waited` (int so
-        far), `evicted` (reason -> int so far), and whatever else the pool counts (name -> int so far); `latency`:
-        `count` (int), `sum_s` (float), `buckets` (upper bound in s -> cumulative count).
+        The keys are those of `http_metrics` or `websocket_metrics`, and those of `breaker_figures`. `queued` is the
+        number of messages that wait for the peer.
+
+        `connections` is a dict with the gauges `in_use`, `idle` and `waiting`, and with totals such as `opened`,
+        `reused` and `waited`. Its `evicted` has a total for each reason.
+
+        `latency` is a histogram with `count`, `sum_s` and `buckets`, which maps upper bounds in seconds to cumulative
+        counts.
         """
         ...
 
 
 def http_metrics(peer_id: str, metrics: ConnectionMetrics) -> dict[str, Any]:
-    """Return the nine figures of a peer that v1.2's `get_metrics` returns, under v1.2's keys.
-
-    success_rate: percent of all requests, 0.0 when there were none; it and the average are rounded to 2 decimals.
-    """
+    """Return the metrics of an HTTP peer, under v1.2's keys. `success_rate` is a percentage of all requests."""
     total = metrics.total_requests
     return {
         "peer_id": peer_id,
@@ -44,7 +47,7 @@ def http_metrics(peer_id: str, metrics: ConnectionMetrics) -> dict[str, Any]:
 
 
 def websocket_metrics(peer_id: str, metrics: WebSocketMetrics, state: WebSocketState | None) -> dict[str, Any]:
-    """Return the figures of a WebSocket peer, under v1.2's keys."""
+    """Return the metrics of a WebSocket peer, under v1.2's keys."""
     return {
         "peer_id": peer_id,
         "connections_established": metrics.connections_established,
@@ -59,5 +62,5 @@ def websocket_metrics(peer_id: str, metrics: WebSocketMetrics, state: WebSocketS
 
 
 def breaker_figures(breaker: CircuitBreaker) -> dict[str, Any]:
-    """Return `circuit_state` (str) and `circuit_trips` (int) of a peer's breaker."""
+    """Return the state of a peer's circuit breaker, and how many times it has opened."""
     return {"circuit_state": breaker.state.value, "circuit_trips": breaker.trips}

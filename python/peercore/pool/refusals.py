@@ -1,4 +1,7 @@
-"""v1.2's three exception classes, for requests that the pool itself refuses."""
+"""v1.2's three exception classes, for requests that the pool itself refuses.
+
+Unlike the exceptions in `errors`, these do not derive from aiohttp's, so they are cheap to import.
+"""
 
 from __future__ import annotations
 

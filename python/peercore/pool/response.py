@@ -123,7 +123,7 @@ class RequestInfo:
 
 
 class _ResponseHead:
-    """What the status line, the header fields and the request tell."""
+    """The properties that both response classes derive from the status, the headers and the request."""
 
     status: int
     headers: Headers
@@ -189,6 +189,7 @@ class _ResponseHead:
         return self._read_by_aiohttp("content_disposition")
 
     def _read_by_aiohttp(self, name: str) -> Any:
+        """Evaluate a property of aiohttp's response class on a stand-in object, to reuse its header parser."""
         from types import SimpleNamespace
 
         from aiohttp import ClientResponse
@@ -226,7 +227,7 @@ class FullResponse(_ResponseHead):
 
 
 class _Done:
-    """May be awaited or dropped, as the result of aiohttp's `release()`."""
+    """The result of `release`. As in aiohttp, callers may await it or ignore it."""
 
     def __await__(self) -> Generator[None]:
         yield from ()
@@ -406,7 +407,10 @@ class PooledResponse(_ResponseHead):
 
 
 class _Source:
-    """The parts of a body. Shared by a response and its `content`: the connection goes when both are dropped."""
+    """Reads the parts of a body from the exchange, which is the client's object for one request.
+
+    A response and its `content` share this object, so the connection is released only when both are garbage collected.
+    """
 
     def __init__(self, exchange: Any, uploading: asyncio.Task[None] | None) -> None:
         self.cut = False  # released before its end
@@ -443,7 +447,7 @@ class _Source:
         return error
 
     def __del__(self) -> None:
-        """Release it later: this may run in any thread, at any point."""
+        """Schedule the release on the connection's loop, because a finalizer can run on any thread at any time."""
         if not self._exchange.complete:
             with suppress(RuntimeError):  # the loop was closed, and the connection with it
                 self._loop.call_soon_threadsafe(self._exchange.cancel)

@@ -1,4 +1,7 @@
-"""Which failed attempts are retried, and after how long."""
+"""Decides which errors are worth a retry, and computes the exponential backoff.
+
+`attempts` calls these functions. It checks by itself whether the request is safe to repeat, and has attempts left.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from peercore.pool.options import HttpPoolOptions
 
 MAX_DELAY_S = 30.0
 MAX_RETRY_AFTER_S = 60.0
-"""If the peer asks for a longer wait, the request fails at once and the caller sees the field."""
+"""If the peer asks for a longer wait, the request fails at once and the caller sees the Retry-After header."""
 
 
 def is_retryable(error: Exception, options: HttpPoolOptions) -> bool:

@@ -1,4 +1,11 @@
-"""The TLS settings of a peer and of a call, and TLS by a caller's own SSLContext."""
+"""Translates TLS options into the settings dict of the native client.
+
+`client_tls` reads the options of `register_peer`, and `tls_settings` applies a request's ``ssl=`` on top. A connection
+is reused only for equal settings, so the dict also has values that change when a certificate file or a context does.
+
+The native client usually does TLS itself. If the caller passes a Python `SSLContext`, the client instead runs each
+connection's bytes through a `ContextConnection`.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +23,7 @@ from peercore import _core
 from peercore.base.paths import user_path
 
 _SHA256_BYTES = 32
-_RECORD_BYTES = 1 << 14
+_RECORD_BYTES = 1 << 14  # the most plaintext that one TLS record holds
 _FILES = ("ca_file", "client_cert", "client_key")
 
 _loaded: weakref.WeakKeyDictionary[ssl_module.SSLContext, tuple[str, Hashable]] = weakref.WeakKeyDictionary()
@@ -73,7 +80,7 @@ def tls_settings(ssl: Any, defaults: dict[str, Any]) -> dict[str, Any]:
         return {"context": ssl, "restrictions": _restrictions(ssl), "spki_pins": pins}
     fingerprint = ssl if isinstance(ssl, bytes) else getattr(ssl, "fingerprint", None)
     if isinstance(fingerprint, bytes) and len(fingerprint) == _SHA256_BYTES:
-        return {**defaults, "verify": False, "fingerprint": fingerprint}  # as in aiohttp: it stands for the chain
+        return {**defaults, "verify": False, "fingerprint": fingerprint}  # replaces the CA check, as in aiohttp
     raise TypeError(f"ssl must be a bool, a CA file, an aiohttp Fingerprint or an SSLContext, not {type(ssl).__name__}")
 
 
@@ -89,25 +96,25 @@ def _load_client_cert(context: ssl_module.SSLContext, tls: dict[str, Any]) -> No
         if loaded and loaded != certificate:
             raise ValueError(f"this SSLContext holds another peer's client_cert {loaded!r}: use one context per peer")
         try:
-            context.load_cert_chain(certificate, key or None, password="")  # or it would be asked for on the terminal
+            context.load_cert_chain(certificate, key or None, password="")  # avoids a prompt on the terminal
         except OSError as error:
             raise ValueError(f"client_cert {certificate!r} cannot be loaded: {error}") from error
         _loaded[context] = certificate, version
 
 
 def _restrictions(context: ssl_module.SSLContext) -> Hashable:
-    """Return what Python shows of a context's checks: when it changes, earlier connections are not used again."""
+    """Return a context's verification settings. If they change, earlier connections are not reused."""
     flags = context.verify_flags
     revocation_lists = 0
     if int(flags) & int(ssl_module.VERIFY_CRL_CHECK_LEAF):  # the enum's own operator is slow
-        with suppress(NotImplementedError):  # truststore
+        with suppress(NotImplementedError):  # the contexts of the truststore package lack this method
             revocation_lists = context.cert_store_stats()["crl"]
     versions = (context.minimum_version, context.maximum_version, context.options)
     return context.verify_mode, context.check_hostname, flags, revocation_lists, versions
 
 
 def raise_soon(interrupt: BaseException) -> None:
-    """Have the running loop raise what interrupted a ContextConnection."""
+    """Re-raise on the event loop an exception, such as KeyboardInterrupt, that interrupted a `ContextConnection`."""
 
     def throw() -> None:
         raise interrupt
@@ -148,10 +155,15 @@ class ContextConnection:
             self._state = "untrusted"
             reason = f"the certificate is not trusted: {why}"
         except ssl_module.SSLError as error:
-            self._state, reason = "failed", str(error)
+            self._state = "failed"
+            reason = str(error)
         return b"".join(plaintext), self._outgoing.read(), self._state, reason
 
     def _read(self, plaintext: list[bytes]) -> None:
+        """Continue the handshake, and append decrypted data to `plaintext`.
+
+        This normally ends with SSLWantReadError when the input runs out. It returns only if the peer has closed TLS.
+        """
         if self._state == "handshake":
             self._tls.do_handshake()
             if self._pins and not any(_core.public_key_digest(each) in self._pins for each in self._proven_chain()):

@@ -1,4 +1,9 @@
-"""Sends a request whose body is a stream, while its response may already be arriving."""
+"""Sends a request whose body is a stream, while its response may already be arriving.
+
+A server may respond or fail before it has read the whole body, so a separate task feeds the body while `attempts` waits
+for the response. Both use the same *exchange*, the native client's object for one request. Awaiting the exchange waits
+for the response. Its `drained` future resolves when the send buffer has drained or the exchange is complete.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +21,10 @@ UPLOAD_BUFFER = 1 << 18
 async def send_with_upload(
     exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], length: int | None
 ) -> asyncio.Task[None]:
-    """Send a request with a streamed body; wait for the response, or only its head if the caller reads the body.
+    """Send a request with a streamed body. Wait for the response, or for its headers if it is streamed too.
 
-    Return the task that sends the body. It may outlast the head: an echo server reads no further until its response is
-    read. Raises what `_feed` raises until then.
+    Return the task that sends the body. That task may still be running, because an echo server stops reading until its
+    response is read. An error that `_feed` raises before this function returns is raised here.
     """
     exchange.start()
     uploading = asyncio.create_task(_upload(exchange, pieces, length))
@@ -34,7 +39,7 @@ async def send_with_upload(
 
 
 async def _upload(exchange: _core.HttpExchange, pieces: AsyncIterator[bytes], length: int | None) -> None:
-    """Send the body, but stop when the exchange ends: its source may block for long and not notice."""
+    """Run `_feed`, and cancel it when the exchange ends, because it may be blocked on the body's source."""
     feeding = asyncio.ensure_future(_feed(exchange, pieces, length))
     try:
         try:

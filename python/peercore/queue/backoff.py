@@ -1,4 +1,7 @@
-"""ExponentialBackoff: how long to wait before a message is sent again."""
+"""`ExponentialBackoff`, the retry delays of the in-memory `MessageQueue`.
+
+This is v1.2's public class, on top of the shared `backoff_delay` function. The persistent queue does not use it.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from peercore.compat import check_compat
 MIN_DELAY_S = 0.1
 _MAX_EXPONENT = 1e9  # a larger int may not fit a float, and the delay no longer changes
 
-# Objects of their own, so that an argument that was left out can be told from one of the same value.
+# `float()` creates distinct objects, so that `is` can tell an omitted argument from an equal one that was passed.
 _INITIAL_DELAY = float("1.0")
 _MULTIPLIER = float("2.0")
 _JITTER_PERCENT = float("0.2")
@@ -107,6 +110,7 @@ class ExponentialBackoff:
 
 
 def _either(name: str, value: float, default: float, alternate_name: str, alternate: Any) -> float:
+    """Return the value of a parameter that has two names. Raises TypeError if both were given."""
     if alternate is None:
         return value
     if value is not default:

@@ -1,4 +1,8 @@
-"""Checks callers' values and converts them to what the queue's file holds, raising v1.2's errors."""
+"""Validates the arguments of the queue's methods, and converts them to the values that are stored.
+
+v1.2 passes its arguments straight to the `sqlite3` module, so applications rely on SQLite's type conversions and on
+that module's exceptions. Our engines do not use the module, so these functions reproduce both.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ _NUMBER = re.compile(r"\s*[+-]?(?:(\d{1,19})|(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)
 
 
 def _long_integer(digits: str) -> int:
-    """What `int` gives for a text of any length, a part at a time: 640 digits are allowed everywhere."""
+    """Parse an integer of any length, in parts of 640 digits. Python's limit on digits cannot be set lower."""
     number = 0
     for start in range(digits.startswith("-"), len(digits), 640):
         part = digits[start : start + 640]
@@ -33,7 +37,7 @@ _has_low_limit = 0 < getattr(sys, "get_int_max_str_digits", int)() < 4300
 scan: Callable[[str, int], tuple[Any, int]] = vars(
     json.JSONDecoder(parse_int=_long_integer if _has_low_limit else None)
 )["scan_once"]
-"""(text, index) -> (value, index behind it): what json.loads does once it has skipped the white space."""
+"""The scanner behind `json.loads`. ``scan(text, index)`` returns the value that starts at `index`, and its end."""
 
 US_PER_HOUR = 3_600_000_000
 _MAX_US = 2**62
@@ -43,7 +47,7 @@ _CannotBind = sqlite3.InterfaceError if sys.version_info < (3, 11) else sqlite3.
 
 
 def text(value: Any, column: str) -> str:
-    """The text that SQLite would store. IntegrityError for None, as v1.2's NOT NULL columns raised."""
+    """Return the string that SQLite would store in a TEXT NOT NULL column. None raises IntegrityError."""
     if type(value) is str and value.isascii():
         return value
     value = _adapted(value)
@@ -59,27 +63,28 @@ def text(value: Any, column: str) -> str:
 
 
 def _adapted(value: Any) -> Any:
-    """What sqlite3 would bind: applications register adapters for types such as UUID and Decimal."""
+    """Apply sqlite3's adapters, which applications register for types such as UUID and Decimal."""
     return value if type(value) is str else sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
 
 
 def payload_text(value: Any, compact: bool = False) -> str:
-    """A payload's JSON as v1.2 wrote it. ValueError for NaN, infinities and what could not be read back."""
-    if encoded := _core.plain_json(value, compact):
+    """Encode a payload as v1.2 does. Raises ValueError for NaN, infinities and JSON that could not be read back."""
+    if encoded := _core.plain_json(value, compact):  # the fast native encoder handles only plain JSON types
         return encoded
     try:
         encoded = _encode_compact_json(value) if compact else _encode_json(value)
     except RecursionError:
-        encoded = ""
+        encoded = ""  # rejected below
     if not _core.is_readable_payload(encoded):
         raise ValueError("payload is nested deeper than 500, or has a number too long to read")
     return encoded
 
 
 def priority(value: Any, name: str = "priority") -> int | float | str | None:
-    """What SQLite keeps of a value in an INTEGER column: "1" and 1.0 become 1, NaN None; 1.5 and "high" stay.
+    """Convert a value as SQLite does for an INTEGER column.
 
-    OverflowError for an int beyond 64 bits, TypeError for what is neither number nor text.
+    "1" and 1.0 become 1, and NaN becomes None, while 1.5 and "high" stay as they are. Raises OverflowError for an int
+    beyond 64 bits, and TypeError for a value that is neither a number nor a string.
     """
     if type(value) is int and abs(value) < 2**63:
         return value
@@ -101,7 +106,7 @@ def priority(value: Any, name: str = "priority") -> int | float | str | None:
 
 
 def max_retries(value: Any) -> int | float | None:
-    """As `priority`, but ValueError for text that is no number: v1.2 stores it, and raises at the first failure."""
+    """Convert like `priority`, but reject a non-numeric string. v1.2 stores one, and raises at the first failure."""
     number = priority(value, "max_retries")
     if isinstance(number, str):
         raise ValueError(f"max_retries must be a number, got {value!r}")
@@ -109,10 +114,7 @@ def max_retries(value: Any) -> int | float | None:
 
 
 def ttl_us(hours: Any, accept_past: bool) -> int:
-    """Microseconds of a time to live in hours.
-
-    ValueError for 0 and less unless `accept_past`, OverflowError beyond the calendar.
-    """
+    """Convert a time to live from hours to microseconds. It must be positive, unless `accept_past` is set."""
     if not (hours > 0 or accept_past):
         raise ValueError(f"ttl_hours must be positive, got {hours!r}")
     us = hours * US_PER_HOUR if type(hours) is int else timedelta(hours=hours) // timedelta(microseconds=1)
@@ -122,12 +124,12 @@ def ttl_us(hours: Any, accept_past: bool) -> int:
 
 
 def days_us(days: Any) -> int:
-    """Microseconds of an age in days. TypeError and OverflowError as datetime.timedelta raises them."""
+    """Convert days to microseconds. Invalid values raise the errors of `timedelta`."""
     return timedelta(days=days) // timedelta(microseconds=1)
 
 
 def message_id(value: Any) -> str:
-    """A caller's message id: str of 1 to 255 characters. TypeError and ValueError otherwise."""
+    """Validate the id that a caller has chosen for a new message."""
     if not isinstance(value, str):
         raise TypeError(f"message_id must be a str, not {type(value).__name__}")
     if not 1 <= len(value) <= _MAX_ID_LENGTH:
@@ -136,10 +138,10 @@ def message_id(value: Any) -> str:
 
 
 def reason(error: Any) -> str:
-    """A failure's text as it is kept: str of whatever describes it, "" for None."""
+    """Convert the description of a failure to a string that can be stored as UTF-8."""
     return "" if error is None else str(error).encode(errors="backslashreplace").decode()
 
 
 def known_id(value: Any) -> str:
-    """The id of a message to look for: None and "" match no message, as in v1.2."""
+    """Convert a message id for a lookup. As in v1.2, None matches no message and raises no error."""
     return "" if value is None else text(value, "messages.message_id")

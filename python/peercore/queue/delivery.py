@@ -1,4 +1,8 @@
-"""DeliveryWorker: an outbox on the persistent queue."""
+"""`DeliveryWorker`, which sends the messages of a persistent queue in the background.
+
+The delivery loop itself is `peercore.outbox.outbox.Outbox`. This class validates the options, creates a new outbox at
+each `start`, and turns the outbox's results into log messages and calls of the application's hooks.
+"""
 
 from __future__ import annotations
 
@@ -280,17 +284,21 @@ class DeliveryWorker:
         return f"<{type(self).__name__} {self.name} {state} {counts}>"
 
     def _live(self) -> Outbox | None:
+        """Return the outbox if it is running or still stopping, or else None."""
         outbox = self._outbox
         return None if outbox is None or outbox.has_ended() else outbox
 
     def _note_idle(self) -> None:
+        """Let the next `enqueue` offer to share its commit with this worker's claim."""
         self._queue._may_have_idle_worker = True
 
     def _claimed(self) -> list[QueuedMessage]:
+        """Return the messages that this worker holds, so that `FullDiskStore` does not claim them a second time."""
         leases = self._outbox.schedule.leases if self._outbox is not None else {}
         return [lease.message for lease in leases if lease.phase is not Phase.REPORTING]
 
     async def _report(self, message: QueuedMessage, verdict: Verdict, result: SendResult) -> None:
+        """Log a result that the store has recorded, and call its hook."""
         name = self.name
         message_id = message.message_id
         peer_id = message.recipient_id

@@ -1,4 +1,8 @@
-"""The engines that are open in this process, and what has to happen to them at exit and around a fork."""
+"""Tracks the open engines of this process, to protect them at exit and around a fork.
+
+An application may exit without closing its queue, while the engine's threads are still writing. It may also fork, and
+an SQLite connection must not be carried into a child. `QueueHandle` registers each engine that it creates.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +15,10 @@ from peercore.queue.engine import Engine
 from peercore.queue.file_engine import FileEngine
 
 lock = threading.RLock()
-"""Held while an engine is opened, and while the process forks: so no child finds a queue that is half open."""
+"""Held while an engine is created and while the process forks, so that no child inherits a half-open queue."""
 _live: weakref.WeakSet[Engine] = weakref.WeakSet()
 _paused: list[FileEngine] = []
-_prepared = False
+_prepared = False  # whether the exit handler is registered
 
 
 def register(engine: Engine) -> None:
@@ -35,8 +39,8 @@ def _finish() -> None:
 
 
 def _pause() -> None:
-    """No file may be open while the process forks: the child would inherit SQLite's lock state, but not the locks."""
-    lock.acquire()
+    """Close the SQLite files before a fork. The child would inherit SQLite's lock state, but not the locks."""
+    lock.acquire()  # released by `_resume` in the parent, and by `_forget` in the child
     for engine in list(_live):
         if isinstance(engine, FileEngine):
             engine.native.pause()
@@ -51,6 +55,7 @@ def _resume() -> None:
 
 
 def _forget() -> None:
+    """Drop the parent's engines in a forked child, where their threads do not exist."""
     _paused.clear()
     _live.clear()
     lock.release()

@@ -1,4 +1,8 @@
-"""What the offline queue raises beyond sqlite3's own classes. Each subclasses one that v1.2's callers catch."""
+"""The offline queue's own exceptions, and checks that recognize a full disk.
+
+Applications that were written for v1.2 catch sqlite3's exceptions and ValueError, so each class derives from one of
+those. The PostgreSQL engine raises sqlite3's exceptions too, with the driver's error as ``__cause__``.
+"""
 
 from __future__ import annotations
 
@@ -32,5 +36,5 @@ def is_disk_full(error: BaseException) -> bool:
 
 
 def is_write_failure(error: BaseException) -> bool:
-    """Whether a queue's file could not be written: also for a used-up quota, or no inode for the journal."""
+    """Whether a queue's file could not be written. This includes an exhausted quota, and a lack of inodes."""
     return getattr(error, "sqlite_errorname", None) in ("SQLITE_FULL", "SQLITE_IOERR", "SQLITE_CANTOPEN")

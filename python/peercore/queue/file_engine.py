@@ -1,4 +1,9 @@
-"""The engine of a queue in an SQLite file. The native core does the work."""
+"""Adapts the C++ SQLite engine to the `Engine` protocol, which documents the operations.
+
+The C++ engine works on its own threads, and callers may be on any event loop. Each operation therefore gets the
+`LoopIo` of the calling loop, a native object that wakes that loop and completes the call's future. An operation that
+returns messages or statistics also gets a `MessageFactory`, which builds the Python objects from rows.
+"""
 
 from __future__ import annotations
 
@@ -50,12 +55,14 @@ IS_SAFE_WITH_SQLITE3 = _share_locks_with_sqlite3()
 def _with_io(
     operation: Callable[Concatenate[QueueEngine, LoopIo, _P], _T],
 ) -> Callable[Concatenate[FileEngine, _P], _T]:
+    """Wrap a native operation as a method that supplies the running loop's `LoopIo`."""
     return lambda self, /, *args, **kwargs: operation(self.native, _running_io(), *args, **kwargs)
 
 
 def _with_factory(
     operation: Callable[Concatenate[QueueEngine, LoopIo, MessageFactory[QueuedMessage, QueueStats], _P], _T],
 ) -> Callable[Concatenate[FileEngine, _P], _T]:
+    """Wrap a native operation as a method that supplies the `LoopIo` and the `MessageFactory`."""
     return lambda self, /, *args, **kwargs: operation(self.native, _running_io(), self.factory, *args, **kwargs)
 
 
@@ -103,6 +110,7 @@ class FileEngine:
 
     def delay_commit(self) -> None:
         """Keep the transaction open for the writes of the tasks that this loop has already woken."""
+        # The engine holds back its commit from the creation of a `QueueBurst` until its `end`.
         asyncio.get_running_loop().call_soon(QueueBurst(self.native).end)
 
     def mark_delivered(self, message_id: str, at: int | None, generation: Generation | None = None) -> Call[bool]:
@@ -124,6 +132,7 @@ class FileEngine:
         final: bool = False,
         generation: Generation | None = None,
     ) -> Call[Verdict]:
+        # The literal True is `as_text`, which requests the verdict as a string.
         return self.native.mark_failed(
             _running_io(), message_id, error, owner, at, jitter, True, final, generation and _as_text(generation)
         )
@@ -180,7 +189,8 @@ class _PolledCall(Generic[_T]):
 
     def __init__(self, start: Callable[[LoopIo], tuple[asyncio.Future[_T], int]]) -> None:
         loop: Any = _NoLoop()
-        self._loop, self._io = loop, LoopIo(loop)  # LoopIo holds only a weak reference to its loop
+        self._loop = loop  # LoopIo holds only a weak reference to its loop
+        self._io = LoopIo(loop)
         self._future, self._ticket = start(self._io)
 
     def result(self, timeout: float) -> _T:

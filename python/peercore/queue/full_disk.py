@@ -1,4 +1,12 @@
-"""Delivery from a queue that cannot be written: leases and results are kept in memory meanwhile."""
+"""Keeps a `DeliveryWorker` delivering while the queue's disk is full.
+
+Claiming a message and recording its result are both writes, so a full disk would stop delivery. `FullDiskStore` wraps
+the queue's store. When a write fails, it selects messages with reads alone, and keeps their state in memory. Each later
+claim first tries the deferred writes again. If the process dies before they succeed, the messages are redelivered.
+
+A deferred result carries the message's *generation* (its creation and expiry times), so that it is not applied to a new
+message that has reused the id.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +31,10 @@ _MAX_BATCH = 1024
 
 
 class FullDiskStore:
-    """The queue's store, except that a write which fails for want of room is deferred.
+    """Implements `peercore.outbox.store.Store`, and defers the writes that fail for lack of space.
 
-    A message that is claimed meanwhile has no lease in the file, so other workers may send it too. A failed attempt is
-    not counted against `max_retries`. `counters["queue_errors"]` is added to. `claimed` returns the messages that the
-    worker holds.
+    A message that is claimed meanwhile has no lease in the file, so other workers may send it too. Its failed attempts
+    do not count towards `max_retries`. `claimed` is a function that returns the messages that the worker holds.
     """
 
     def __init__(
@@ -48,11 +55,14 @@ class FullDiskStore:
         self._deferred: dict[str, Callable[[], Awaitable[object]]] = {}  # by message id
         self._ended: set[str] = set()  # delivered or dead, though the file may not say so
         self._retries: dict[str, tuple[int, float]] = {}  # message id -> failures, and when it is due
-        self._backoff_end = 0.0  # monotonic; until then the file's claims would ignore a back-off that it lacks
-        self._rows: dict[str, deque[int]] = {}  # by recipient, in the order of delivery
+        # The monotonic time at which the last backoff in `_retries` ends. The file does not know these backoffs, so
+        # claims stay in memory until then.
+        self._backoff_end = 0.0
+        self._rows: dict[str, deque[int]] = {}  # the pending row ids of each recipient, in delivery order
         self._ids: dict[int, str] = {}  # the message ids of the rows that were read
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
+        # Claim from the file only if it is up to date. `flush` returns the number of writes that are still deferred.
         if not (self._deferred and await self.flush()) and self._backoff_end <= time.monotonic():
             try:
                 claim = await self._store.claim(owner, request)
@@ -120,7 +130,7 @@ class FullDiskStore:
 
     async def flush(self) -> int:
         """Make the deferred writes until one fails, and return how many are left."""
-        size = 1
+        size = 1  # try a single write first, since the disk may still be full
         while batch := dict(itertools.islice(self._deferred.items(), size)):
             results = await asyncio.gather(*(write() for write in batch.values()), return_exceptions=True)
             for (message_id, write), result in zip(batch.items(), results, strict=True):
@@ -136,6 +146,7 @@ class FullDiskStore:
             self._unleased.pop(message.message_id, None)
 
     def _defer_or_raise(self, error: sqlite3.Error) -> None:
+        """Raise `error` unless it means that the queue cannot be written. The caller then continues in memory."""
         if not (is_write_failure(error) or is_disk_full(error)):
             raise error
         self._counters["queue_errors"] += 1
@@ -149,6 +160,7 @@ class FullDiskStore:
             self._deferred.setdefault(message.message_id, release)
 
     def _recover(self) -> None:
+        """Return to normal operation, unless writes are still deferred."""
         if not self._deferred:
             self.is_failing = False
             self._ended = set()
@@ -190,7 +202,7 @@ class FullDiskStore:
     ) -> list[Message]:
         """Return a recipient's first due messages. Adds the times of those that are not due to `due_times`."""
         limit = request.per_recipient
-        at_once = request.named.get(recipient, False)
+        at_once = request.named.get(recipient, False)  # the recipient has come online, so its backoff is ignored
         rows = self._rows.setdefault(recipient, deque())
         while rows and self._ids.get(rows[0]) in self._ended:
             rows.popleft()

@@ -1,4 +1,10 @@
-"""Opening, calling and closing the offline queue's engine: the native one for a file, or that for PostgreSQL."""
+"""The base class of `PersistentOfflineQueue`, which opens, calls and closes the queue's engine.
+
+v1.2's queue works without an explicit open, and even after a close. The engine is therefore created on demand. The
+subclasses run its operations through `_read` and `_write`, which also withdraw a call if the caller is cancelled.
+
+A *watcher* is a delivery worker's callback for changes in the queue. A *slice* is one transaction of a large delete.
+"""
 
 from __future__ import annotations
 
@@ -33,9 +39,12 @@ _SLICE = 2000
 """Rows deleted or scanned in one transaction, at first."""
 _MAX_SLICE = 32_000
 _QUICK_SLICE_S = 0.5
-"""A slice that is quicker is followed by a larger one, because each commit rewrites much of the index of random ids."""
+"""After a slice faster than this, the next is larger, because each commit rewrites much of the index of ids."""
 _LOCK_POLL_S = 0.105
-"""The pause after a slice of this length or more. Others poll the lock every 100 ms, and v1.2 gives up after 5 s."""
+"""After a slice that took at least this long, we pause for this long so that other processes get the file's lock.
+
+They poll the lock every 100 ms, and v1.2 gives up after 5 s.
+"""
 _Self = TypeVar("_Self", bound="QueueHandle")
 _T = TypeVar("_T")
 
@@ -114,7 +123,7 @@ class QueueHandle:
                 except sqlite3.Error as error:
                     if size == 1 or not is_write_failure(error):
                         raise
-                    size = max_size = size // 2  # on a full disk the journal has only its reserve
+                    size = max_size = size // 2  # a smaller journal may still fit on a full disk
 
         def delete_slice(engine: Engine) -> Call[Deleted]:
             return delete(engine, after_row, size)
@@ -208,7 +217,7 @@ class QueueHandle:
         return str(self._url or self.db_path)
 
     def _time(self) -> float:
-        """The queue's time in seconds since the epoch: its `clock`'s, else its server's, else the machine's."""
+        """Return seconds since the epoch, from the `clock` option, the database server or this host, in that order."""
         if (now_us := self._now_us()) is not None:
             return now_us / 1e6
         engine = self._engine
@@ -305,6 +314,7 @@ class QueueHandle:
         self._watchers.pop(callback, None)
 
     def _notify(self, recipient_id: Any, online: bool) -> None:
+        """Tell the watchers that a recipient (None for any) has new messages, or with `online` that it came online."""
         name = None if recipient_id is None else codec.text(recipient_id, "messages.recipient_id")
         _call_watchers(self._watchers, name, online)
 
@@ -321,7 +331,7 @@ class QueueHandle:
                 return
 
     def _recall(self, recall: Recall) -> None:
-        """Stop workers from starting these sends. They are told on this thread, so it holds once this call returns."""
+        """Stop workers from starting these sends. Watchers are called on this thread, so the effect is immediate."""
         for callback, loop in list(self._watchers.items()):
             if not loop.is_closed():
                 callback(recall, False)

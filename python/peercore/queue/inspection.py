@@ -1,4 +1,9 @@
-"""Inspecting and repairing the queue's file, for operators and the command line."""
+"""The methods with which operators and the command line inspect and repair a queue.
+
+`PersistentOfflineQueue` inherits them. They reach the engine through `_read` and `_write` of `QueueHandle`, and may run
+while workers deliver. A method that adds pending messages therefore wakes the workers with `_notify`. `purge` and
+`_set_offline` use `_recall`, so that workers do not send the affected messages that they have already claimed.
+"""
 
 from __future__ import annotations
 
@@ -218,7 +223,8 @@ class QueueInspection(QueueHandle):
         if not rows:
             return 0, 0
         if offline := {row["recipient_id"] for row in rows if row.get(OFFLINE)}:
-            # First, so that no worker sends to them. A mark that this queue has is taken to be the later one.
+            # Mark recipients offline before the insert, so that no worker sends to them. A status that this queue
+            # already has is assumed to be newer.
             unknown = offline - (await self._peers()).keys()
             await asyncio.gather(*map(self._set_offline, unknown))
         attempts = {
@@ -284,7 +290,10 @@ def _filter(
     older_than: datetime | None = None,
     message_ids: Iterable[str] | None = None,
 ) -> Filter:
-    """Return the engine's filter. None matches everything."""
+    """Return the engine's filter. None matches everything.
+
+    So does an empty `message_ids`, which is why callers have to handle an empty list themselves.
+    """
     before = None
     if older_than is not None:
         aware = older_than if older_than.tzinfo is not None else older_than.replace(tzinfo=timezone.utc)

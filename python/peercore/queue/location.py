@@ -1,4 +1,9 @@
-"""Where a queue is: in a file, or on the server that a URL names."""
+"""Decides whether a queue's `db_path` names an SQLite file or a PostgreSQL server.
+
+A mistyped URL must not be taken for a file name, because the application would silently get an empty local queue.
+Anything that resembles a server's address is therefore parsed as a URL or rejected. An environment variable can replace
+the default path, so that an application moves to PostgreSQL without a code change.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from peercore.postgres.libpq import EXAMPLE, ServerUrl, parse_url
 DEFAULT_PATH = "data/offline_queue.db"
 URL_VARIABLE = "PEERCORE_QUEUE_URL"
 
-_URL = re.compile(r"\s*(?:[\w+.:-]+://|postgres(?:ql)?:/)", re.IGNORECASE)  # Path() makes one slash of two
+_URL = re.compile(r"\s*(?:[\w+.:-]+://|postgres(?:ql)?:/)", re.IGNORECASE)  # Path() turns "//" into "/"
 _MISTYPED = re.compile(r"\s*(?:postgres(?:ql)?(?:;|:|//)|\$\{?\w+}?\s*$)", re.IGNORECASE)
 """A URL without its colon or slashes, or a variable that no shell has replaced."""
 
@@ -28,7 +33,7 @@ def server_url(db_path: Any) -> ServerUrl | None:
     """
     text = os.fspath(db_path)
     if text == DEFAULT_PATH and (configured := unquoted(os.environ.get(URL_VARIABLE, ""))):
-        if not _URL.match(text := configured):  # not shown: where a password is in it cannot be told
+        if not _URL.match(text := configured):  # the error omits the value, which may contain a password
             raise ValueError(f"{URL_VARIABLE} is not a URL; write {EXAMPLE}")
     elif not (isinstance(text, str) and _URL.match(text)):
         if is_address(path := os.fsdecode(text)) or (_MISTYPED.match(path) and not os.path.lexists(path)):

@@ -1,4 +1,8 @@
-"""What the offline queue returns: v1.2's dataclasses and enums."""
+"""The dataclasses and enums that the offline queue returns. Their fields and values are v1.2's.
+
+Both engines create these objects, the SQLite engine in C++, so a change to the fields affects both. The class
+`QueuedMessage` in `retry_messages` is unrelated, and belongs to the in-memory queue.
+"""
 
 from __future__ import annotations
 

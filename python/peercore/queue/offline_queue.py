@@ -1,4 +1,9 @@
-"""PersistentOfflineQueue: v1.2's queue, in a file or on PostgreSQL, and its view as the store of an outbox."""
+"""`PersistentOfflineQueue` with v1.2's methods, and `QueueStore`, which adapts the queue for a delivery worker.
+
+Each method validates its arguments with `codec`, and passes an engine operation to `_read` or `_write`. These helpers
+come from the base class `QueueHandle`, as do `_now_us` and `_notify(recipient, online)`, which wakes the workers. The
+other base class, `QueueInspection`, adds the methods that v1.2 does not have.
+"""
 
 from __future__ import annotations
 
@@ -154,6 +159,7 @@ class PersistentOfflineQueue(QueueInspection):
         )
         super().__init__(db_path, options)
         self._lease_s = float(self._options.lease_seconds or 0.0)
+        # With an empty owner, the engine leases nothing.
         self._lease_owner = new_owner() if self._options.lease_seconds is not None else ""
 
     async def enqueue(
@@ -275,7 +281,9 @@ class PersistentOfflineQueue(QueueInspection):
         bool
             True if the message will be retried. False if this was its last attempt, or if it is not pending.
         """
-        message_id, error, jitter = codec.known_id(message_id), codec.reason(error), random.random()
+        message_id = codec.known_id(message_id)
+        error = codec.reason(error)
+        jitter = random.random()
         verdict = await self._write(lambda engine: engine.mark_failed(message_id, error, self._now_us(), jitter=jitter))
         return verdict == "retry"
 
@@ -382,6 +390,7 @@ class QueueStore:
             return await self._record_failure(message_id, result, owner, None)
         now = self._now_us()
         had_lease = await self._write(lambda engine: engine.complete(message_id, owner, now))
+        # The message has arrived, so the delivery counts even though the lease was lost.
         if not had_lease:
             await self.record_unleased(message_id, generation(message), result)
         return "delivered"
@@ -396,6 +405,7 @@ class QueueStore:
     async def _record_failure(
         self, message_id: str, result: SendResult, owner: str, sent: Generation | None
     ) -> Verdict:
+        """Postpone a message or count a failed attempt. Without a lease, `owner` is empty and `sent` is given."""
         now = self._now_us()
         if (delay_s := result.postpone_s) is not None:
             was_postponed = await self._write(lambda engine: engine.postpone(message_id, owner, delay_s, now, sent))

@@ -1,4 +1,8 @@
-"""The offline queue's options: their defaults, their checks, and what the engine gets."""
+"""The options of `PersistentOfflineQueue`, whose docstring explains each one.
+
+The queue and its engine share one `QueueOptions`. The C++ engine reads its options by name, and validates those that
+are not checked here, such as the size limits.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +20,7 @@ DEFAULT_MAX_PER_RECIPIENT = 1_000_000
 DEFAULT_MAX_MESSAGES = 10_000_000
 RETRY_LIMIT = 1000  # the default `limit` of `get_messages_for_retry`
 
+# compat="v1.2" forces these values, even if the caller has passed others.
 _V1_2_OPTIONS: dict[str, Any] = {
     "text_timestamps": True,
     "return_expired": True,
@@ -90,7 +95,11 @@ class QueueOptions:
         return self.compat == V1_2
 
     def for_engine(self) -> dict[str, Any]:
-        """Return the dict from which `_core.QueueEngine` picks its options."""
+        """Return the dict from which `_core.QueueEngine` picks its options.
+
+        `reopen_final` lets a failure change a message that is already delivered or failed. `shared_file` creates the
+        file without restricting it to its owner. An empty `vfs` selects SQLite's default file system layer.
+        """
         return {**vars(self), "reopen_final": self.v1_2, "shared_file": self.v1_2, "vfs": ""}
 
 

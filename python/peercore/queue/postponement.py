@@ -18,7 +18,7 @@ from peercore.queue.backoff import MIN_DELAY_S
 from peercore.queue.messages import QueuedMessage
 
 MAX_DELAY_S = 300.0
-"""The longest delay before a retry. The engines take more than twice this for a clock that was set back."""
+"""The longest delay before a retry. If a retry is over twice as far away, the engines assume a clock change."""
 
 _MIN_AUTOMATIC_DELAY_S = 1.0
 _MAX_POOL_DELAY_S = 10.0

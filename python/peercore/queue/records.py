@@ -1,4 +1,9 @@
-"""Records, the rows of a queue file as dicts: read in pages, and normalized from what people and programs write."""
+"""Reads records for an export, and validates them for an import. A record is a message's row as a dict.
+
+Imported records may be written by hand or by other programs, but the queue can sort and compare values only in its own
+formats. `normalized` therefore converts each column with its parser in `IMPORTED`. A copy of a damaged queue must not
+lose rows, so there are two ways to keep invalid values: the `damage` argument and the `VERBATIM` key.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,7 @@ from peercore.queue import codec
 Record = dict[str, Any]
 
 VERBATIM = "verbatim"
-"""Key of a record that is stored as it is, though no reader could use it: a copy of a damaged or foreign row."""
+"""A record in which this key is True keeps its invalid values. It is a copy of a damaged or foreign row."""
 ATTEMPTS = "attempts"
 OFFLINE = "recipient_offline"
 """Keys of an exported record whose message has failed attempts, or whose recipient is marked offline."""
@@ -41,6 +46,7 @@ _EPOCH_TIME = re.compile(r"[1-9]\d{9}((?:\d{3}){0,3})(?:\.\d+)?", re.ASCII)  # s
 async def pages(queue: Any, max_rows: int = _PAGE_ROWS, **filters: Any) -> AsyncIterator[list[Record]]:
     """Yield what `queue.records(**filters)` selects, in pages of a few megabytes. Between pages nothing is locked."""
     after_id = 0
+    # Payloads can be huge, so start with a small page, and size the next one by the largest payload in it.
     limit = 4
     while page := await queue.records(**filters, after_id=after_id, limit=limit):
         yield page
@@ -54,7 +60,7 @@ async def pages(queue: Any, max_rows: int = _PAGE_ROWS, **filters: Any) -> Async
 def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Record:
     """Return a record with every column of `IMPORTED`, in the form that the file needs.
 
-    damage: if given, the values that a `records()` of a damaged file may have are kept, and described in it.
+    If the list `damage` is given, the invalid values that `_is_tolerated` allows are kept, and described in that list.
 
     Raises
     ------
@@ -111,7 +117,7 @@ def _flag(value: Any) -> bool:
 
 
 def _is_tolerated(name: str, value: Any) -> bool:
-    """Never a time: one that cannot be read could get a live message deleted as expired."""
+    """Return whether an invalid value may be imported. An invalid time could get a message deleted as expired."""
     if name in ("payload", "status"):
         return isinstance(value, str)
     return name in ("priority", "retry_count", "max_retries") and _is_int64(value)
@@ -161,12 +167,15 @@ def _status(value: Any) -> str:
 
 
 def _time(value: Any) -> str | None:
-    """Times are compared as text, so only UTC in the file's own forms sorts correctly. No offset means UTC."""
+    """Convert a time to the stored format. A time without an offset is taken as UTC.
+
+    SQLite compares times as strings, so any other format or time zone would sort incorrectly.
+    """
     text = str(value).strip() if isinstance(value, (str, int, float, datetime)) else "?"
     if not text:
         return None
     if _STORED_TIME.fullmatch(text):
-        datetime.fromisoformat(text)  # there is no February 30
+        datetime.fromisoformat(text)  # raises for an impossible date, such as February 30
         return text
     if found := _ISO_TIME.fullmatch(text):
         *fields, fraction, sign, hours, minutes = found.groups("0")
@@ -175,6 +184,7 @@ def _time(value: Any) -> str | None:
         zone = timezone(-offset if sign == "-" else offset)
         time = datetime(year, month, day, hour, minute, second, int(fraction[:6].ljust(6, "0")), zone)
     elif found := _EPOCH_TIME.fullmatch(text):
+        # The digits after the tenth give the unit: none for seconds, three for milliseconds, and so on.
         time = _EPOCH + timedelta(microseconds=int(Decimal(text).scaleb(6 - len(found[1]))))
     else:
         raise ValueError("expected a time such as 2026-01-31T12:00:00Z, Unix time such as 1769860800, or null")
@@ -190,4 +200,4 @@ IMPORTED: dict[str, Callable[[Any], Any]] = {
     "max_retries": _number,
     **dict.fromkeys(("created_at", "expires_at", "next_retry_at", "delivered_at", "failed_at"), _time),
 }
-"""The columns that an import stores, each with what reads its value. Row ids and leases are not carried over."""
+"""The columns that an import stores, each with its parser. Row ids and leases are not carried over."""

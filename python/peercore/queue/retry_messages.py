@@ -1,4 +1,8 @@
-"""What a MessageQueue holds, and the view of it that v1.2 calls `_queue`."""
+"""The messages of the in-memory `MessageQueue`, and a view that imitates v1.2's private `_queue`.
+
+v1.2 keeps its messages in a deque, which applications read and change. We keep each `QueuedMessage` in a `MessageEntry`
+of a `MemoryStore`, and `WaitingView` presents that store as such a deque.
+"""
 
 from __future__ import annotations
 
@@ -52,18 +56,18 @@ class DeadLetter(NamedTuple):
 
 
 class MessageEntry(Entry):
-    """A message in the queue's store."""
+    """A message in the queue's store. The base class has the store's fields, such as `due` on the store's clock."""
 
     __slots__ = ("known_date", "letter", "message", "stored_id")
 
     def __init__(self, message: QueuedMessage) -> None:
         self.message = message
-        self.known_date = message.next_retry_at  # the one that `due` stands for
-        self.letter: DeadLetter | None = None
-        self.stored_id: str | None = None  # in the persistent queue
+        self.known_date = message.next_retry_at  # the value from which `due` was computed
+        self.letter: DeadLetter | None = None  # set when the message is discarded
+        self.stored_id: str | None = None  # the id under which the message is handed over to the persistent queue
 
     def follow_date(self, due_at: Callable[[datetime | None], float | None]) -> float | None:
-        """Return when it is due: by `next_retry_at` if a caller has changed that."""
+        """Return the due time. If the application has changed `next_retry_at`, convert the new date with `due_at`."""
         if self.message.next_retry_at is self.known_date:
             return self.due
         self.known_date = self.message.next_retry_at

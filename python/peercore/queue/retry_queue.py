@@ -1,4 +1,12 @@
-"""MessageQueue: an outbox in memory, with the interface that v1.2 has inside `peer_service`."""
+"""`MessageQueue`, the in-memory retry queue that v1.2 defines in its `peer_service` module.
+
+The messages are in a `MemoryStore`. It groups them into *lanes*, normally one for each target. A sender first leases
+the lane, which keeps the order between the three ways of sending: the background *processor*, `send_or_queue`, and
+v1.2's `_process_queue`. All three report to `_on_result`, which decides between a retry and a dead letter.
+
+The processor normally runs an `Outbox`. Applications may override `_process_queue`, and the processor then calls that
+method in a loop, as v1.2 does.
+"""
 
 from __future__ import annotations
 
@@ -40,10 +48,12 @@ SendFunc = Callable[[str, str, dict[str, Any]], Any]
 
 _GRACE_S = 5.0  # for sends that a stop cannot cancel: those in threads, and those of other callers
 _MAX_DELAY_S = 366 * 86400.0  # a datetime cannot hold any number of seconds
-_ROUND_PAUSE_S, _ROUND_ERROR_PAUSE_S = 1.0, 5.0  # as in v1.2
+# v1.2's pauses after a call of `_process_queue`, and after one that raised an exception.
+_ROUND_PAUSE_S = 1.0
+_ROUND_ERROR_PAUSE_S = 5.0
 _SENDS_PER_YIELD = 64  # in case `send_func` never waits
 _HANDOVER_BATCH = 100  # messages that share a commit
-_HANDOVER_POLL_S = 0.05  # the senders that it waits for may be on other loops
+_HANDOVER_POLL_S = 0.05  # a handover polls, because the sends that it waits for may be on other loops
 _send_arguments = attrgetter("message.target_id", "message.message_type", "message.payload")
 
 
@@ -133,7 +143,8 @@ class MessageQueue:
         self._store = MemoryStore(
             in_order=per_target_order and not v1_2, clock=clock or time.monotonic, on_result=on_result
         )
-        self._stats = {"queued": 0, "sent": 0, "failed": 0, "discarded": 0}  # these three under the store's lock
+        # The store's lock guards the next three attributes.
+        self._stats = {"queued": 0, "sent": 0, "failed": 0, "discarded": 0}
         self._counters = {"refused_full": 0, "dropped_oldest": 0, "handed_over": 0}
         self._dead_letters: deque[DeadLetter] = deque(maxlen=dead_letter_size)
         self._reset_processor()
@@ -189,7 +200,7 @@ class MessageQueue:
         """
         entry = MessageEntry(QueuedMessage(target_id, message_type, _copy(payload)))
         store = self._store
-        owner = asyncio.current_task() or object()  # by which `stop_retry_processor` knows a call from `send_func`
+        owner = asyncio.current_task() or object()  # lets `stop_retry_processor` detect a call from `send_func`
         with store.lock:
             dropped = self._put(entry)
             leased = entry.lane.head is entry and store.lease(entry.lane, owner)
@@ -308,7 +319,7 @@ class MessageQueue:
             await self._hand_over_all()
 
     def _release_leases_of(self, outbox: Outbox | None) -> None:
-        """For an outbox that cannot be waited for: it is on another loop, or its loop was closed."""
+        """End an outbox's leases. It may not have done so itself, if it runs on another loop or its loop was closed."""
         if outbox is not None:
             outbox.unwatch()
             self._store.end_leases(outbox.owns)
@@ -525,6 +536,7 @@ class MessageQueue:
             raise ValueError("there is no queue to hand over to: give MessageQueue persistent= and sender_id=")
 
         async def move(entry: MessageEntry) -> None:
+            # Keep the id, so that repeating an interrupted handover stores no duplicate.
             entry.stored_id = entry.stored_id or _core.new_message_id()
             await persistent.enqueue(sender_id, *_send_arguments(entry), message_id=entry.stored_id)
             with store.lock:
@@ -546,7 +558,7 @@ class MessageQueue:
         return len(entries)
 
     async def _hand_over_all(self) -> None:
-        """Hand over what waits, then what others are sending: after the grace period, at the risk of a duplicate."""
+        """Hand over the waiting messages. After a grace period, also hand over those in flight, risking duplicates."""
         await self._hand_over_waiting()
         if not self._store.owners():
             return

@@ -1,4 +1,15 @@
-"""Copies addresses from the registry to a peer service, and keeps the copies up to date."""
+"""Copies addresses from the registry to a peer service, and keeps the copies up to date.
+
+A peer service can send only to the ids in its ``peers``, but the registry may name other agents, or newer addresses.
+The router calls `sync` before sending to find those agents, wraps a send to an unknown one in `introduced`, and calls
+`remember` afterwards. Before later sends, `refresh` checks whether a remembered agent has moved.
+
+If ``peers`` is a mutable mapping, a missing address is added only for the duration of the send. Other services, such as
+a `Node`, get it through ``add_peer`` and keep it.
+
+An *endpoint* is an agent's address according to the registry. `copied` is the router's record of the endpoints that the
+peer service has kept, by peer id. `local` has the ids of the agents in this process, which need no address.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +23,13 @@ from peercore.routing.added_peers import AddedPeers
 
 
 class _Temporary(str):
-    """An address that is in `peers` only while sends need it. Its type tells it from an equal one of the user's."""
+    """An address that is in `peers` only during sends. The type distinguishes it from one that the user has set."""
 
-    senders = 0
+    senders = 0  # the number of sends in flight that use this address
 
 
 def _is_node(service: Any) -> bool:
+    """Recognize a `Node` by a class attribute, without importing the class."""
     return hasattr(type(service), "speaks_links")
 
 
@@ -63,12 +75,12 @@ def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str], adde
 
 @contextmanager
 def introduced(service: Any, peer: str, endpoint: str, added: AddedPeers) -> Iterator[None]:
-    """Let the peer service know a peer that only the registry knows, during a send. With `add_peer` it stays known."""
+    """Give the peer service an address for `peer` during the block. An address added by `add_peer` stays afterwards."""
     peers = service.peers
     own = None
     if isinstance(peers, MutableMapping):
         own = peers.setdefault(peer, _Temporary(endpoint))
-        if isinstance(own, _Temporary) and own != endpoint:  # it has moved while earlier sends are in flight
+        if isinstance(own, _Temporary) and own != endpoint:  # the peer moved while sends were in flight
             own = peers[peer] = _Temporary(endpoint)
     elif peer not in peers and hasattr(service, "add_peer"):
         if _is_node(service):
@@ -93,6 +105,7 @@ def remember(service: Any, endpoints: Mapping[str, str], copied: dict[str, str],
     for peer, endpoint in endpoints.items():
         if known.get(peer) == endpoint and type(known[peer]) is not _Temporary:
             copied[peer] = endpoint
+    # Bound `copied` by dropping the peers that the application has removed from the service.
     if len(copied) > len(known) + len(added.departed):
         for peer in copied.keys() - known.keys() - added.departed.keys():
             del copied[peer]

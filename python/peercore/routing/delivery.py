@@ -1,13 +1,21 @@
-"""Turns the outcomes of sends into what the caller of `route_message` is told."""
+"""Turns the outcomes of sends into the three lists of a `RoutingResult`. `MessageRouter` calls these functions.
+
+Applications may compare error strings, so we keep both of v1.2's formats: "Send failed" for a direct message, and
+"Failed to send to PEER" for each peer of a multicast. If a send raised an exception, its description is added.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
 Delivery = tuple[list[str], list[str], list[str]]
-"""Recipients, failed recipients, errors."""
+"""The ids of the peers that got the message, the ids of those that did not, and the error messages."""
 Outcome = bool | Exception
-"""Of one send: whether the message arrived, or what the send raised."""
+"""The result of one send: whether the message arrived, or the exception that the send raised.
+
+A peer service may return any value. The router converts it to a bool, in its native `_send` or in `_deliver_broadcast`.
+Test for success with ``is True``, because an exception is truthy too.
+"""
 
 
 def failed_direct(target: str, outcome: Outcome) -> Delivery:

@@ -1,4 +1,7 @@
-"""The options of a MessageRouter."""
+"""Validates the options of a `MessageRouter`, whose docstring explains each one.
+
+The router's constructor creates `RouterOptions` from its arguments, and keeps the result of `resolved`.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from dataclasses import dataclass
 from peercore.base.options import check_choice
 from peercore.compat import V1_2, check_compat
 
+# The values of the `anycast` option.
 RANKED = "ranked"
 FIRST = "first"
 ROUND_ROBIN = "round_robin"
@@ -30,6 +34,9 @@ class RouterOptions:
     def resolved(self) -> RouterOptions:
         """Return the options that apply. Raises ValueError naming the option."""
         if check_compat(self.compat):
+            # v1.2's behaviour, in the order of the fields above. It remembers every id forever, even after a failure,
+            # so `dedup_max_ids` is unused. It raises transport errors, and tries only the first anycast candidate. It
+            # multicasts to itself too, sends to one peer at a time, and ignores the routing table.
             return RouterOptions(True, None, 0, True, FIRST, False, True, 1, False, V1_2)
         check_choice("anycast", self.anycast, (RANKED, FIRST, ROUND_ROBIN))
         if self.dedup_ttl is not None and not self.dedup_ttl >= 0:

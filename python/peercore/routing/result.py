@@ -1,4 +1,12 @@
-"""Routing strategies and results."""
+"""The strategy that a caller passes to `MessageRouter.route_message`, and the result that the caller gets back.
+
+v1.2's result is a dataclass with three lists and a timestamp, but most callers read only ``success``. Our dataclass
+therefore stores its fields in a C++ base class. After a successful direct send, that class creates the lists and the
+timestamp only when they are first read.
+
+The C++ router creates results without calling ``__init__``. A new field must therefore also be added to
+``routing_result.hpp`` and ``routing_result.cpp`` in ``cpp/bindings/routing``.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +34,10 @@ class RoutingStrategy(Enum):
 
 
 def as_strategy(value: Any) -> RoutingStrategy | None:
-    """Return the strategy that `value` is or names; None for anything else.
+    """Convert an enum member, or a value such as ``"direct"``, to a strategy. Return None if it is unknown.
 
-    A member of another copy of v1.2's module counts as the one of its value.
+    Members of other enums are matched by value. An application can import v1.2's module both as ``message_router`` and
+    as ``services.message_router``, and each import of the original file defines its own ``RoutingStrategy``.
     """
     if value.__class__ is RoutingStrategy:
         return value
@@ -51,9 +60,11 @@ class RoutingResult(_core.RoutingResult):
     timestamp
         A datetime in UTC.
     errors
-        The reasons for the failures. v1.2's texts come first.
+        The reasons for the failures. The list begins with the messages that v1.2 reports, such as ``"Send failed"``.
+        Further details, such as the exception, follow them.
     """
 
+    # The C++ base class already has the fields, a `__dict__` for any other attributes, and weak reference support.
     __slots__ = ()
 
     success: bool
@@ -68,7 +79,7 @@ class RoutingResult(_core.RoutingResult):
         return super().__reduce_ex__(max(2, protocol))
 
     def __getstate__(self) -> dict[str, Any]:
-        """The instance dictionary that a v1.2 object has, so that pickles look alike."""
+        """Return the state in the form that v1.2 pickles. Our `__dict__` lacks the fields, so they are added here."""
         return {name: getattr(self, name) for name in self.__dataclass_fields__} | self.__dict__
 
     def __setstate__(self, state: Mapping[str, Any]) -> None:
@@ -76,9 +87,10 @@ class RoutingResult(_core.RoutingResult):
             setattr(self, name, value)
 
 
-# Only now, or the dataclass would have taken them for the fields' defaults.
+# Install the C++ accessors of the fields. If the class inherited them, `@dataclass` would mistake them for defaults.
 for _name, _descriptor in _core.ROUTING_RESULT_FIELDS.items():
     setattr(RoutingResult, _name, _descriptor)
 del _name, _descriptor
 
+# Tell the C++ router which class to instantiate, and how to convert seconds since the epoch to a `timestamp`.
 _core._bind_routing_result(RoutingResult, functools.partial(datetime.fromtimestamp, tz=timezone.utc))

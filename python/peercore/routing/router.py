@@ -1,4 +1,15 @@
-"""MessageRouter: sends a message to one peer, to all, or to those with a capability."""
+"""MessageRouter: sends a message to one peer, to all, or to those with a capability.
+
+A direct message to a known peer is the common case, so the C++ base class sends it by itself. For any other message,
+the base class checks for a duplicate, calls `_deliver`, and builds the `RoutingResult` from the returned lists.
+
+The base class is in ``cpp/bindings/routing/message_router.cpp``. It implements the methods marked ``@native``, and
+provides `_configure`, `_rank`, `_sent_count` and `_sent_ages`. It also holds `_peer_service`, `_routing_table`,
+`_agents` (the local handlers by id) and `_registry_peers` (the addresses that were copied from the registry).
+
+Several methods take `unconfirmed`, which has the registry's address for each peer whose address in the peer service is
+missing, temporary or different.
+"""
 
 from __future__ import annotations
 
@@ -301,6 +312,7 @@ class MessageRouter(_core.MessageRouter):
             outcome = await self._deliver_anycast(message, target, capability)
         else:
             outcome = await self._deliver_direct(message, target)
+        # An optional fourth item replaces the result's `message_id`.
         return (*outcome, message.get("msg_id", "unknown")) if self._options.v1_2 else outcome
 
     _failed = staticmethod(failed_direct)  # called by `route_message`
@@ -426,6 +438,7 @@ class MessageRouter(_core.MessageRouter):
             addresses.refresh(service, self.registry, self._registry_peers, peer)
 
     def _round_robin(self, capability: str | None) -> RoundRobin:
+        """Return the rotation of a capability, from an LRU cache."""
         known = self._round_robins  # the least recently used capability comes first
         round_robin = known[capability] = known.pop(capability) if capability in known else RoundRobin()
         if len(known) > _MAX_ROUND_ROBINS:
@@ -525,7 +538,7 @@ class MessageRouter(_core.MessageRouter):
                 if peer in unconfirmed and type(known.get(peer)) is not str:  # the address is missing or temporary
                     sending = self._send_introduced(peer, unconfirmed[peer], sending)
                 outcomes[index] = await sending
-                if on_wait and tasks:
+                if on_wait and tasks:  # this is the caller's task, and the worker tasks have taken over
                     return
                 if time.monotonic() > yield_at and asyncio._get_running_loop() is not None:
                     await asyncio.sleep(0)
@@ -564,6 +577,7 @@ class MessageRouter(_core.MessageRouter):
         return outcome
 
     def _next_hop(self, target: str) -> str:
+        """Return the peer to send to: the next hop if `target` has a route and is not a peer, or else `target`."""
         route = self._route_to(target)
         if route is None or target in getattr(self._peer_service, "peers", ()):
             return target
@@ -592,4 +606,5 @@ def _not_a_router(value: object) -> TypeError:
     return TypeError(f"self must be a MessageRouter, got {type(value).__name__}")
 
 
+# Register the class with the C++ core, along with the strategy that the core handles by itself.
 MessageRouter._bind(RoutingStrategy.DIRECT)

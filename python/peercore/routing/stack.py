@@ -1,6 +1,7 @@
-"""The other services of the stack that a router works with, found when they are needed.
+"""Finds the application's peer service and registry, for a router that was not given them.
 
-Only modules that are imported already are searched: a module that is not imported has no service yet.
+v1.2 keeps both in module-level singletons, and applications import those modules with or without the ``services.``
+prefix. We look for each name in `sys.modules`, because a module that has not been imported has no service yet.
 """
 
 from __future__ import annotations
@@ -21,9 +22,10 @@ def find_peer_service() -> Any:
 
 
 def agents_with(registry: Any, capability: str) -> dict[str, Any]:
-    """Return the agents with a capability, as `registry` finds them: id -> endpoint, None where it has none."""
+    """Return the addresses of the agents that have a capability, by id. An agent without an address maps to None."""
     find = registry.find_by_capability
     own = sys.modules.get("peercore.registry.service_registry")
+    # peercore's registry has a faster lookup, which we may use unless `find_by_capability` was overridden.
     if own is not None and getattr(find, "__func__", None) is own.ServiceRegistry.find_by_capability:
         endpoints: dict[str, Any] = registry.find_endpoints(capability)
         return endpoints
@@ -36,9 +38,9 @@ def lookup_by_id(registry: Any) -> Callable[[str], Any] | None:
 
 
 def find_registry(*, create: bool = True) -> Any:
-    """Return the process's service registry: the stack's own where it has one, else this package's.
+    """Return the process's service registry: the application's own if it has one, or else peercore's.
 
-    Without `create`, None where there is none yet: making one makes its folder.
+    Creating a registry also creates its data directory. With ``create=False``, return None instead of creating one.
     """
     for spelling in ("registry", "services.registry", "peercore.services.registry"):
         module: Any = sys.modules.get(spelling)

@@ -2,6 +2,9 @@
 
 Rates in this module are in bits per second, and sizes are in bytes. A `peercore.Node` does not need this module,
 because it paces its links by itself.
+
+The manager runs two tasks. One takes messages from the priority queues by weighted round robin, and waits between them
+to keep to the rate limit. The other periodically estimates the congestion, and adjusts the limit and the weights.
 """
 
 from __future__ import annotations
@@ -84,13 +87,14 @@ class _Queued(NamedTuple):
 # Each table is indexed by the level, from NONE to SEVERE.
 _LEVELS = tuple(CongestionLevel)
 _LIMIT_FACTORS = (1, 0.8, 0.6, 0.3)
+# How many messages each priority may send in one round, from CRITICAL to BACKGROUND.
 _WEIGHTS = ((100, 50, 20, 10, 5), (80, 40, 16, 8, 4), (50, 25, 10, 5, 1), (25, 12, 5, 1, 1))
-# The levels above NONE begin beyond these.
+# The thresholds for LIGHT, MODERATE and SEVERE: the used fraction of the target rate, and the fraction of failed sends.
 _UTILIZATIONS = (0.6, 0.8, 0.95)
 _ERROR_SHARES = (0.05, 0.25, 0.5)
 
 _MAX_BASE_LATENCY_S = 1.0
-"""Latency beyond this is a queue's, even if none lower was ever recorded."""
+"""Latency above this always counts as queueing delay, even if no lower latency was ever recorded."""
 _COMPRESS_ABOVE_BYTES = 1024
 _MAX_HISTORY = 100
 _MIN_INTERVAL_S = 0.001
@@ -131,13 +135,13 @@ class BandwidthAdaptationManager:
         self._metrics = BandwidthMetrics()
         self._metrics_history: list[BandwidthMetrics] = []
         self._current_congestion = CongestionLevel.NONE
-        self._limit_level = 0
+        self._limit_level = 0  # an index into `_LIMIT_FACTORS`
         self._limit = target_bandwidth_bps
-        self._pacer = _core.Pacer()
-        self._base_latency = _core.BaseDelay()
-        self._was_paced = False  # in this interval
+        self._pacer = _core.Pacer()  # computes how long to wait after sending a number of bytes
+        self._base_latency = _core.BaseDelay()  # tracks the lowest recent latency
+        self._was_paced = False  # whether the rate limit has delayed a message in this interval
         self._queues: dict[PriorityLevel, deque[_Queued]] = {priority: deque() for priority in PriorityLevel}
-        self._served: Counter[PriorityLevel] = Counter()  # in this round
+        self._served: Counter[PriorityLevel] = Counter()  # the messages that each priority has sent in this round
         self._expired = 0
         self._failures = LogThrottle(10, 60.0)
         self._callback: Callable[[Any], Any] | None = None  # None while stopped
@@ -164,7 +168,10 @@ class BandwidthAdaptationManager:
 
     async def stop(self) -> None:
         """Stop sending, and wait for the call in progress. Queued messages stay for the next `start`."""
-        sender, adapter, self._adapter, self._callback = self._sender, self._adapter, None, None
+        sender = self._sender
+        adapter = self._adapter
+        self._adapter = None
+        self._callback = None
         self._wake()
         if adapter is not None and adapter is not asyncio.current_task():
             await end_task(adapter)
@@ -254,6 +261,7 @@ class BandwidthAdaptationManager:
                 await asyncio.sleep(0)  # the callback may never wait
 
     def _next_priority(self) -> PriorityLevel | None:
+        """Choose the queue to send from, or None. A round ends when each waiting priority has had its share."""
         now = _now()
         ready = [priority for priority in PriorityLevel if self._drop_expired(priority, now)]
         if not ready or ready[0] is PriorityLevel.CRITICAL:
@@ -320,7 +328,8 @@ class BandwidthAdaptationManager:
                 logger.exception("The adaptation failed")
 
     async def _analyze_and_adapt(self) -> None:
-        """End the interval. Level and limit get worse at once, and better by one step."""
+        """Update the congestion level and the rate limit. Both worsen at once, but recover one step per interval."""
+        # Both are indexes into `_LEVELS`. `level` is reported and selects the weights, while `strain` sets the limit.
         level = strain = _level_of(self._calculate_utilization(), _UTILIZATIONS)
         metrics, self._metrics = self._metrics, BandwidthMetrics()
         self._metrics_history = [*self._metrics_history, metrics][-_MAX_HISTORY:]
@@ -343,6 +352,7 @@ class BandwidthAdaptationManager:
         return min(8 * self._metrics.bytes_sent / capacity, 1.0) if capacity > 0 else 0.0
 
     def _latency_level(self, seconds: float) -> int:
+        """Return the congestion level for the part of a latency that exceeds the lowest recent one."""
         if not seconds > 0:  # none was recorded
             return 0
         return _core.congestion_of(max(self._base_latency.add(seconds, _now()), seconds - _MAX_BASE_LATENCY_S))

@@ -27,7 +27,7 @@ CBOR_VERSION = f"peercore {_core.__version__}"
 MAX_FRAME_BYTES = 64 << 20
 
 _LENGTH = struct.Struct(">I")
-_JSON_START = ord("{")  # in CBOR a text of 4 GiB or more, never a map
+_JSON_START = ord("{")  # no CBOR map begins with this byte, so it identifies a JSON body
 _bad_frames = LogThrottle(10, 60.0)
 
 

@@ -32,7 +32,7 @@ logger = get_logger("services.chunked_transfer")
 MAX_MESSAGE_BYTES = 50 << 20
 MAX_CHUNKS = 1 << 20
 MAX_TRANSFERS = 10_000
-"""Incomplete ones in one manager."""
+"""The most incomplete transfers that one manager keeps."""
 
 _SWEEP_INTERVAL_S = 60.0
 _refusals = LogThrottle(10, 60.0)
@@ -293,7 +293,7 @@ class ChunkedTransferManager:
             raise ValueError(f"total_chunks {total_chunks} exceeds maximum {limit}; use a larger chunk_size")
 
     def _make_room(self) -> bool:
-        """Return whether one more fits. At the maximum, drop the oldest that is outgoing, done with or expired."""
+        """Return whether another transfer fits. At the limit, drop the oldest outgoing, finished or expired one."""
         if len(self._transfers) < MAX_TRANSFERS:
             return True
         for key, each in self._transfers.items():
@@ -444,7 +444,7 @@ class ChunkInfo:
         """
         text = self.get_reconstructed_data() or ""
         try:
-            if text.startswith(("{", "[")):  # which base64 does not have
+            if text.startswith(("{", "[")):  # base64 never contains these characters
                 return _from_json(text.encode())
             return _from_json(b"".join(map(base64.b64decode, re.findall("[^=]+=*", text))))
         except ValueError:
@@ -514,7 +514,7 @@ class ChunkManager:
         if total_chunks != info.total_chunks:
             return self._refuse(chunk_id, f"earlier chunks gave a total of {info.total_chunks}")
         self._stats["total_chunks_received" if info.add_chunk(chunk_index, data) else "duplicate_chunks"] += 1
-        if info._received_bytes * 3 > MAX_MESSAGE_BYTES * 4 + 8:  # base64 with its padding
+        if info._received_bytes * 3 > MAX_MESSAGE_BYTES * 4 + 8:  # base64 takes 4 characters per 3 bytes, plus padding
             del self._chunks[key]
             return self._refuse(chunk_id, f"the message exceeds {MAX_MESSAGE_BYTES} bytes")
         if not info.is_complete():

@@ -1,4 +1,9 @@
-"""v1.2's `services.dht_node`: a Kademlia node over HTTP. New programs use `peercore.dht`."""
+"""v1.2's `services.dht_node`: a Kademlia node over HTTP. New programs use `peercore.dht`.
+
+A distributed hash table (DHT) stores each value on the nodes whose ids are closest to its key. This module has the
+public classes and the handlers of the HTTP routes. ``peercore.http_dht`` does the lookups, storage and replication. A
+*contact* is another node in the routing table, and a *seed* is a bootstrap node.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +61,7 @@ BUCKET_REFRESH_INTERVAL = 3600
 """Seconds between rounds of checking contacts and republishing values."""
 
 _REJOIN_S = 5.0
-"""Between the attempts of a node that has no contact."""
+"""The seconds between attempts to rejoin the network, while the node has no contacts."""
 _node_instances: dict[str, DHTNode] = {}
 
 
@@ -91,11 +96,13 @@ class DHTNode:
         self.bootstrap_nodes = bootstrap_nodes or []
         self.data_dir = Path(user_path("data_dir", data_dir or "data/dht"))
         self._values = Values(RoutingTable(self.node_id))
-        self._store, self._contacts = self._values.store, self._values.contacts
+        self._store = self._values.store
+        self._contacts = self._values.contacts
         self._seeds: list[wire.Address] = []
         self._started = False
         self._started_at: float | None = None
         self._lifecycle = asyncio.Lock()
+        # The maintenance task and the function that stops the HTTP server, while the node is started.
         self._running: tuple[asyncio.Task[None], Callable[[], Awaitable[None]]] | None = None
 
     @property
@@ -145,7 +152,8 @@ class DHTNode:
             self.port, stop_server = await wire.serve((self.host, self.port), routes)
             files.load(self._file(), {"storage": self._load_entry, "nodes": self._load_contact}, logger)
             self._contacts.listening = self.host, self.port
-            self._started, self._started_at = True, time.monotonic()
+            self._started_at = time.monotonic()
+            self._started = True
             self._running = asyncio.create_task(self._maintain()), stop_server
         try:
             await self._bootstrap()
@@ -158,7 +166,9 @@ class DHTNode:
         async with self._lifecycle:
             if self._running is None:
                 return
-            (maintenance, stop_server), self._running, self._started = self._running, None, False
+            maintenance, stop_server = self._running
+            self._running = None
+            self._started = False
             try:
                 await asyncio.gather(end_task(maintenance), self._contacts.stop(), stop_server())
             finally:
@@ -250,6 +260,7 @@ class DHTNode:
         return found is not None and found != self.node_id
 
     async def _maintain(self) -> None:
+        """Refresh the contacts and republish the values periodically. Rejoin sooner if no contact is left."""
         due = time.monotonic() + BUCKET_REFRESH_INTERVAL
         while True:
             await asyncio.sleep(min(_REJOIN_S, BUCKET_REFRESH_INTERVAL))
@@ -281,6 +292,10 @@ class DHTNode:
             self.routing_table.add_node(wire.read_contact(node.node_id.hex, node.host, node.port, "127.0.0.1"))
 
     def _meet(self, query: wire.Query, source: str, id_name: str, host_name: str, port_name: str) -> None:
+        """Note a request's sender as a contact, unless it is a client without a port.
+
+        `source` is the address that the request came from. The other arguments name the route's query parameters.
+        """
         if query.get(id_name) and query.get(port_name, "0") not in ("0", ""):
             self._contacts.note(wire.read_contact(query[id_name], query.get(host_name), query[port_name], source))
 
@@ -292,7 +307,7 @@ class DHTNode:
         entry = ValueEntry(_hex(query, "key"), _hex(query, "value"))
         if query.get("publisher_id"):
             entry.publisher_id = NodeID(_hex(query, "publisher_id"))
-        if "copy" in query:  # of a value that was published earlier, with the seconds that it has left
+        if "copy" in query:  # a replica of an earlier value; the parameter is its remaining lifetime in seconds
             if self._store.get(entry.key):
                 return {"status": "stored", "key": query["key"]}
             left = min(max(int(query["copy"]), 0), EXPIRATION_TIME)
@@ -386,6 +401,7 @@ def _checked(name: str, data: object) -> bytes:
 
 
 def _hex(query: wire.Query, name: str) -> bytes:
+    """Decode a query parameter from hex. An empty parameter raises KeyError, like a missing one."""
     try:
         data = bytes.fromhex(query[name])
     except ValueError:

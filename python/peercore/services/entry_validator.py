@@ -27,7 +27,7 @@ __all__ = [
 ]
 
 HAS_ED25519 = True
-"""Ed25519 is part of this package: there is no mode in which everything validates."""
+"""Always True, because Ed25519 is built into peercore. There is no fallback that accepts every signature."""
 
 _validator: Optional[EntrySignatureValidator] = None  # noqa: UP045
 _key_manager: Optional[KeyManager] = None  # noqa: UP045

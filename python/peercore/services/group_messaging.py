@@ -107,7 +107,10 @@ class GroupMessage:
 
 
 _services: weakref.WeakValueDictionary[int, GroupMessagingService] = weakref.WeakValueDictionary()
-"""They hold the messages that go with a group. Managers do not refer to them, and so can be copied and pickled."""
+"""All live services, so that deleting a group can also delete its messages from them.
+
+A manager has no reference to its services, so that it can be copied and pickled.
+"""
 
 
 class GroupManager:
@@ -205,6 +208,7 @@ class GroupManager:
         return list(self._groups.values())
 
     def _end(self, group_id: str) -> None:
+        """Delete a group, and its messages in every service that uses this manager."""
         del self._groups[group_id]
         for reference in _services.valuerefs():  # a copy, since other threads may add to it
             if (service := reference()) is not None and service._group_manager is self:
@@ -226,6 +230,7 @@ def _role_in(group: Group, entity_id: str) -> str | None:
 
 
 def _may_change(group: Group, author: str, target: str, role: str | None) -> bool:
+    """Return whether `author` may give `target` this role. A role of None removes the member."""
     return RANK[_role_in(group, author)] >= RANK[needed_role(_role_in(group, target), role, own=author == target)]
 
 
@@ -380,6 +385,7 @@ class GroupMessagingService:
 
 
 def _raise_status(message: GroupMessage | None, member_id: str, status: MessageDeliveryStatus) -> None:
+    """Advance a recipient's delivery status. It never moves backwards in `_PROGRESS`."""
     if message is not None and member_id in message.delivery_status:
         message.delivery_status[member_id] = max(message.delivery_status[member_id], status, key=_PROGRESS.index)
 

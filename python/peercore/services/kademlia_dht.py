@@ -1,6 +1,10 @@
 """v1.2's `services.kademlia_dht`: finds peers by id or by capability, through a `DHTNode`.
 
 New programs should use `peercore.discovery`.
+
+A distributed hash table (DHT) can only look up exact keys. Each peer's *record* is stored under a key derived from its
+id. To allow a search by capability, the id is also added to one of that capability's *pages*, which are lists of peer
+ids under well-known keys. ``peercore.http_dht.records`` defines both formats.
 """
 
 from __future__ import annotations
@@ -113,14 +117,14 @@ class DHTRegistry:
         self.refresh_interval = refresh_interval
         self.data_dir = Path(user_path("data_dir", data_dir or "data/dht_registry"))
         self._identity = _identity_of(keypair)
-        self._number = 0
+        self._number = 0  # the sequence number of the last record that we signed
         self._dht_node: DHTNode | None = None
         self._refresh_task: asyncio.Task[None] | None = None
         self._lifecycle = asyncio.Lock()
-        self._own: dict[str, PeerInfo] = {}
-        self._peers: dict[str, PeerInfo] = {}  # the least recently found first
+        self._own: dict[str, PeerInfo] = {}  # the records that this registry renews
+        self._peers: dict[str, PeerInfo] = {}  # the cache of records, least recently found first
         self._signed: dict[str, bytes] = {}  # the signed records among them, which pin their keys
-        self._reported: set[str] = set()  # those that the callbacks were given
+        self._reported: set[str] = set()  # the peers that the callbacks have been told about
         self._peer_callbacks: list[Callable[[PeerInfo], object]] = []
         self._started_at: float | None = None
         self._registrations_sent = self._lookups_performed = 0
@@ -152,7 +156,8 @@ class DHTRegistry:
                 logger.error("Cannot start the DHT registry on port %r: %s", self.listen_port, error)
                 return False
             files.load(self.data_dir / "peer_cache.json", {"peers": lambda saved: self._cache(_read(saved))}, logger)
-            self._dht_node, self._started_at = node, time.monotonic()
+            self._started_at = time.monotonic()
+            self._dht_node = node
             self._refresh_task = asyncio.create_task(self._refresh_loop())
             return True
 
@@ -231,6 +236,8 @@ class DHTRegistry:
         self._lookups_performed += 1
         key = records.peer_key(peer_id)
         copies = [copy for copy in await node._values.copies(key) if _peer_in(key, copy.value)]
+        # `records.best` trusts the first signer. Put our cached record first while it is valid, so that another key
+        # cannot take over the peer's id.
         if (pinned := self._signed.get(peer_id)) and records.claim_of(key, pinned):
             copies.insert(0, ValueEntry(key, pinned))
         value = records.best(key, copies)
@@ -298,11 +305,14 @@ class DHTRegistry:
         self._reported.discard(peer_id)
 
     async def _search(self, capability: str, count: int, fits: Callable[[PeerInfo], bool]) -> list[PeerInfo]:
-        """Pages are hints that anybody can write, so each peer's record decides."""
+        """Return up to `count` random peers that `fits` accepts.
+
+        Anybody can write a page, so pages only supply candidates. Each candidate's own record is looked up and checked.
+        """
         if (node := self._dht_node) is None:
             return []
         keys = [records.page_key(capability, page) for page in range(records.PAGES)]
-        # v1.2's registries list nobody, but their records may be at hand.
+        # v1.2's registries write no pages, but their records may be in our cache or in our node's storage.
         held = (_peer_in(key, entry.value) for key, entry in node.storage.items())
         listed = {peer.peer_id for peer in (*self._peers.values(), *held) if peer and fits(peer)}
         for key, copies in zip(keys, await asyncio.gather(*map(node._values.copies, keys)), strict=True):

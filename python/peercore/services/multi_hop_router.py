@@ -58,5 +58,6 @@ def get_multi_hop_router() -> Optional[MultiHopRouter]:  # noqa: UP045
 # Pickles record the module, so it has to be v1.2's.
 for _public in (DeliveryConfirmation, MessageStatus, MultiHopRouter, QueuedMessage, RoutingEntry, SendOutcome):
     _public.__module__ = __name__
+# Register the class with the C++ core, which implements its `@native` methods.
 MultiHopRouter._bind()
 del _public

@@ -22,10 +22,10 @@ __all__ = ["broadcast_message", "send_message"]
 logger = get_logger("peercore.peer_messaging")
 
 _TIMEOUT_S = 10.0
-_FINAL = (400, 401, 403, 404, 422)
-_NEVER = 2**31 - 1
+_FINAL = (400, 401, 403, 404, 422)  # the HTTP statuses that are not retried
+_NEVER = 2**31 - 1  # a failure threshold at which the circuit breaker never opens
 _pools: dict[str, PooledConnectionManager] = {}
-"""By entity id. A pool works on any event loop and needs neither start nor stop."""
+"""The pool of each service, by entity id. A pool works on any event loop and needs neither start nor stop."""
 
 
 async def send_message(
@@ -64,6 +64,7 @@ async def send_message(
     TypeError, ValueError
         The payload cannot be encoded as JSON.
     """
+    # With `encrypt`, the loop makes no attempt, and this cause is logged.
     cause: object = "encrypt=True, but no v1.2 server can decrypt; use an https:// address or a peercore.Node"
     for attempt in range(0 if encrypt else max(max_retries, 1)):
         if attempt:
@@ -116,6 +117,7 @@ def _pool(service: Any, peer_id: str) -> PooledConnectionManager:
     url = service.peers[peer_id].rstrip("/")
     known = pool._pools.get(peer_id)
     if known is None or known.base_url != url:
+        # The service does not tell us when it removes a peer, so clean up once most registrations are stale.
         if len(pool._pools) > 2 * len(service.peers):
             for removed in pool._pools.keys() - service.peers.keys():
                 pool.unregister_peer(removed)

@@ -49,7 +49,7 @@ del _public, _base, _member
 
 
 def __getattr__(name: str) -> Any:
-    # Code written for v1.2 knows no worker, and need not wait for its import.
+    # v1.2 has no DeliveryWorker, so it is imported lazily to keep the startup of existing applications fast.
     if name == "DeliveryWorker":
         from peercore.queue.delivery import DeliveryWorker
 

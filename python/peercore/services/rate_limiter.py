@@ -52,7 +52,8 @@ def get_rate_limiter() -> TokenBucketRateLimiter:
     """Return the process's default limiter. The first call creates it."""
     global _default_limiter
     if _default_limiter is None:
-        # Named, since workers get here at different times and the order of creation would not agree.
+        # Worker processes that share limits match unnamed limiters by their order of creation. This one is created on
+        # demand, so that order could differ, and it needs a name.
         _default_limiter = TokenBucketRateLimiter(name="get_rate_limiter")
     return _default_limiter
 

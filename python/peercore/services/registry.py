@@ -36,7 +36,7 @@ def _renew_lock(_module: object) -> None:
     _making = MarkedLock()
 
 
-reset_after_fork(sys.modules[__name__], _renew_lock)  # another thread of the parent may have had it
+reset_after_fork(sys.modules[__name__], _renew_lock)  # another thread of the parent may have held the lock
 
 
 def reset_global_registry() -> None:

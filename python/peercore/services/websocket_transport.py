@@ -156,7 +156,9 @@ class WebSocketClient:
 
     async def disconnect(self) -> None:
         """Close the connection, and stop any attempts to connect. The message handler may call this method."""
-        connection, self._connection, self._opening = self._connection, None, None
+        connection = self._connection
+        self._connection = None
+        self._opening = None
         self.state = WSConnectionState.DISCONNECTED
         cancelled = self._tasks.cancel()
         if connection is not None:
@@ -172,6 +174,7 @@ class WebSocketClient:
         return await _send(self._connection, message)
 
     async def _open(self) -> bool:
+        """Make one attempt to connect and identify. On success, start the heartbeat and the receiving task."""
         connection = WebSocketConnection()
         try:
             url, headers = websocket_client.split_user(self.uri)
@@ -186,13 +189,15 @@ class WebSocketClient:
             if self.state is WSConnectionState.CONNECTING:
                 self.state = WSConnectionState.ERROR
             return False
-        self._connection, self.state = connection, WSConnectionState.CONNECTED
+        self._connection = connection
+        self.state = WSConnectionState.CONNECTED
         if self.config.heartbeat_interval:
             self._tasks.spawn(connection.keep_alive(self.config.heartbeat_interval, self.config.ping_timeout))
         self._tasks.spawn(self._serve(connection))
         return True
 
     async def _serve(self, connection: WebSocketConnection) -> None:
+        """Handle messages until the connection ends. Then reconnect, unless it was closed on purpose or replaced."""
         try:
             while self._connection is connection and (message := await _receive(connection)):
                 if message.message_type == "ping":
@@ -237,7 +242,7 @@ class WebSocketServer:
         self.message_handler = message_handler
         self._listener: WebSocketListener | None = None
         self._connections: set[WebSocketConnection] = set()
-        self._clients: dict[str, WebSocketConnection] = {}
+        self._clients: dict[str, WebSocketConnection] = {}  # the latest connection of each identified client
         self._tasks = TaskGroup()
 
     def __repr__(self) -> str:
@@ -297,6 +302,7 @@ class WebSocketServer:
         return connection
 
     async def _serve(self, connection: WebSocketConnection) -> None:
+        """Handle one client's messages. The client stays anonymous unless its first message is ``identify``."""
         entity_id = None
         try:
             try:

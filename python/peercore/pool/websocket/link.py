@@ -1,4 +1,9 @@
-"""One connection of the WebSocket pool, and helpers for tasks that may belong to another event loop."""
+"""One connection of the WebSocket pool, and helpers for tasks that may belong to another event loop.
+
+Many servers accept a WebSocket first, and close it at once if they reject the client. A successful handshake therefore
+must not reset the backoff for reconnecting. `Redial` carries the backoff from one `Link` to the next, until the pool's
+timer calls `mark_stable`.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +16,11 @@ from typing import Any
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.failure_log import logger
 
-_MAX_PINGS = 8
+_MAX_PINGS = 8  # how many unanswered pings a link remembers
 # Close codes that are no failure of the peer: normal closure, going away.
 _ORDERLY = {1000, 1001}
-# Codes that are no rejection if the server sent messages before: also no code, a broken connection, a restart.
+# Close codes that do not mean a rejection, provided that the server has sent messages. The additional ones are "no
+# code" (1005), "connection broken" (1006) and "service restart" (1012).
 _NO_REJECTION = {*_ORDERLY, 1005, 1006, 1012}
 
 running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_running_loop
@@ -79,10 +85,13 @@ class Link:
         self.redial.rejected = False
 
     def record_loss(self, error: Exception, received: int) -> bool:
-        """Record for the back-off how the connection ended. Return whether that counts as a failure of the peer."""
+        """Record for the back-off how the connection ended. Return whether that counts as a failure of the peer.
+
+        `received` is the current value of `Peer.received`, which shows whether messages have arrived.
+        """
         code = getattr(error, "code", None)
         redial = self.redial
-        if redial is None or self.stable_timer is None:
+        if redial is None or self.stable_timer is None:  # an accepted connection, or one that had become stable
             return code not in _ORDERLY
         self.stable_timer.cancel()
         served = code in _NO_REJECTION and (self.has_unread or received != self.received)

@@ -1,4 +1,9 @@
-"""Messages that wait until their peer connects: in order, bounded for each peer, with an expiry."""
+"""Messages that wait until their peer connects: in order, bounded for each peer, with an expiry.
+
+When the peer connects, the pool *flushes* the queue: it sends `oldest` and calls `remove_sent` until nothing is left.
+New messages must not overtake the queued ones, so their senders first call `wait_for_flush`. The flush and these
+senders take turns in a `WaitQueue`, in which the lowest priority number goes first.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,7 @@ class OfflineMessages(MutableSequence[Message]):
     __slots__ = ("_clock", "_items", "_limit", "_ttl", "dropped", "expired", "_loop", "_waiters")
 
     def __init__(self, limit: int | None, ttl: float | None, clock: Callable[[], float]) -> None:
-        self._items: deque[tuple[float, Message]] = deque()
+        self._items: deque[tuple[float, Message]] = deque()  # each message with the time at which it was queued
         self._limit = limit
         self._ttl = ttl
         self._clock = clock
@@ -38,7 +43,8 @@ class OfflineMessages(MutableSequence[Message]):
     def start_flush(self, flush: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start the task that sends the queued messages. Live messages wait for its end."""
         if self._waiters is None or self._loop is not running_loop():  # the waiters of a closed loop never leave
-            self._waiters, self._loop = WaitQueue(), running_loop()
+            self._waiters = WaitQueue()
+            self._loop = running_loop()
         waiters = self._waiters
         waiter = self._waiters.add(QUEUED)
         task = asyncio.create_task(flush)

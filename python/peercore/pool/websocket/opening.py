@@ -1,4 +1,8 @@
-"""Opening a WebSocket for the pool, whose callers catch aiohttp's exceptions."""
+"""Opens an outgoing WebSocket for the pool.
+
+peercore's WebSocket client raises OSError and its subclasses, but the pool's callers catch aiohttp's exceptions. This
+module adds a timeout to the handshake, and translates its errors.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Options of the WebSocket pool, and the keywords of `register_peer`."""
+"""Options of the WebSocket pool, and the keywords of `register_peer`.
+
+The pool's constructor creates `WebSocketPoolOptions`, which validates the values. ``compat="v1.2"`` then overrides the
+options for features that v1.2 lacks, even if the caller has set them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""v1.2's `WebSocketConnectionPool`: messages to and from peers over WebSockets, accepted or opened by this side."""
+"""v1.2's `WebSocketConnectionPool`: messages to and from peers over WebSockets, accepted or opened by this side.
+
+The pool's state is in one `Peer` for each id. Both `accept_connection` and `_dial` pass a new socket to `_attach`,
+which starts its heartbeat, its reader and the flush of queued messages. When a socket fails, `_on_lost` detaches it,
+and starts `_reconnect_loop` if the connection was outgoing. A link is outgoing if its `redial` is set.
+
+A connection can be replaced during any await. That is why the code keeps checking ``peer.link is link``.
+"""
 
 from __future__ import annotations
 
@@ -138,7 +145,7 @@ class WebSocketConnectionPool:
         # A peer can be unregistered and registered anew during any await, so public calls look it up again after one.
         self._peers_by_id = table.by_id
         self._create_views(table)
-        self._links_to_close: list[Link] = []  # their own loop is closed
+        self._links_to_close: list[Link] = []  # links whose loop is closed; the next loop closes them
         self._background_tasks = TaskGroup()
         self.default_reconnect_interval = default_reconnect_interval
         self.default_max_reconnect_attempts = default_max_reconnect_attempts
@@ -254,7 +261,10 @@ class WebSocketConnectionPool:
         peer = self._peer_table.register(peer_id)
         if peer.link is not None:
             peer.link.received -= peer.received  # traffic that only the old metrics show still counts as traffic
-        peer.config, peer.breaker, peer.metrics = config, breaker, WebSocketMetrics()
+        metrics = WebSocketMetrics()
+        peer.config = config
+        peer.breaker = breaker
+        peer.metrics = metrics
         if message_handler is not None:
             peer.handler = message_handler
         if logger.isEnabledFor(logging.INFO):
@@ -352,7 +362,8 @@ class WebSocketConnectionPool:
             then neither accepted nor closed.
         """
         peer = self._peers_by_id.get(peer_id)
-        breaker, metrics = (None, None) if peer is None else (peer.breaker, peer.metrics)
+        breaker = None if peer is None else peer.breaker
+        metrics = None if peer is None else peer.metrics
         if breaker is not None and not await breaker.can_execute():
             if metrics is not None:
                 metrics.record_connection(False)
@@ -653,7 +664,7 @@ class WebSocketConnectionPool:
                 if priority == LIVE:
                     window = peer.count_against_rate(message)
                 sent = await self._deliver(peer, link, message)
-                priority = FAILED
+                priority = FAILED  # a retry goes ahead of newer messages, and is not counted again
         finally:
             if window is not None and not sent:
                 window.refund()

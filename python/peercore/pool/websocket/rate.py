@@ -1,4 +1,8 @@
-"""The rate of live messages to one peer: a sliding window of one minute."""
+"""Enforces ``max_messages_per_minute`` for one peer, with a sliding window.
+
+The pool calls `try_acquire` before a live send, and `refund` if the message was not sent. Applications can see a window
+in v1.2's ``_message_counters``, so it can also be read like a list of timestamps.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,7 @@ class RateWindow:
     def __iter__(self) -> Iterator[float]:
         now = self._clock()
         self._expire(now)
-        offset = time.time() - now
+        offset = time.time() - now  # converts the monotonic clock to seconds since the epoch
         return iter([instant + offset for instant in self._sent])
 
     def __eq__(self, other: object) -> bool:

@@ -1,4 +1,8 @@
-"""The WebSocket pool's peers by id, and v1.2's private maps as views of them."""
+"""The WebSocket pool's peers by id, and v1.2's private maps as views of them.
+
+v1.2 has one dict for each property of a peer, such as ``_connections`` and ``_states``, and applications read and write
+those dicts. We keep all properties in one `Peer`, so a `FieldView` presents each field as such a dict.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,9 @@ class PeerTable:
     def __init__(self, options: WebSocketPoolOptions) -> None:
         self.options = options
         self.by_id: dict[str, Peer] = {}
-        self.with_config: dict[str, Peer] = {}  # v1.2's server counts these
+        # Each `with_` dict is an index of the peers that have that field. Whoever changes the field must update the
+        # index. This one exists because v1.2's server counts the registered peers.
+        self.with_config: dict[str, Peer] = {}
         # v1.2 lists peers in the order of their first state, and broadcasts in the order of their connections.
         self.with_state: dict[str, Peer] = {}
         self.with_socket: dict[str, Peer] = {}
@@ -44,7 +50,8 @@ class PeerTable:
 
     def set_state(self, peer: Peer, state: WebSocketState) -> None:
         """Change a peer's state."""
-        peer.state, self.with_state[peer.id] = state, peer
+        peer.state = state
+        self.with_state[peer.id] = peer
         self.mark_used(peer)
 
     def mark_used(self, peer: Peer) -> None:

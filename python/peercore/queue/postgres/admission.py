@@ -1,4 +1,10 @@
-"""Storing new messages: many in one statement, within the queue's limits."""
+"""Inserts a batch of new messages, and enforces the queue's size limits.
+
+Counting the pending messages under a lock is too slow for every batch, so `enqueue` has two paths. Each new message
+uses up a row id, which lets `_insert_far_from_limits` work out the highest id at which no limit can have been reached
+(`last_free_id`). Up to that id, it inserts without a lock. All remaining messages go to `_admit`, which takes the lock,
+checks for duplicates, counts, and applies the ``on_full`` policy.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +23,11 @@ from peercore.queue.postgres.rows import MAX_EXACT, MAX_KEY
 from peercore.queue.postgres.session import QueueSession
 
 _EXACT_LIMIT = 100_000
-"""Up to this limit on rows, writers take turns and count. Beyond it they may exceed it by their concurrent batches."""
-_RECOUNT_S = 10.0  # or one recipient that is full would make every batch count all rows
-_MAX_EXPIRED = 1000  # deleted at once to make room
+"""Limits up to this many messages are enforced exactly. Concurrent batches may overshoot a larger limit."""
+_RECOUNT_S = 10.0  # the pause between full counts, or one full recipient would cause a count for every batch
+_MAX_EXPIRED = 1000  # how many expired messages one statement deletes to make room
 _FIELDS = ("message_id", "sender_id", "recipient_id", "message_type", "payload", "priority", "max_retries")
+# Positions in `_FIELDS` and in `StoredValues`.
 _ID = 0
 _RECIPIENT = 2
 _PAYLOAD = 4
@@ -29,6 +36,8 @@ _STRING_OR_SPACE = re.compile(r'("[^"\\]*(?:\\.[^"\\]*)*")|\s+')
 StoredValues = tuple[Any, ...]
 """The stored values of `_FIELDS`, then `priority_tie`, `originals`, and the microseconds to live."""
 
+# $1 is the time, $2 the precision of `created_at`, and $3 the highest row id at which to insert. $4 and $5 are the
+# notification. The remaining parameters are one array for each item of `StoredValues`.
 _INSERT = f"""
 WITH room AS (SELECT coalesce((SELECT max(id) FROM peercore_messages), 0) <= $3::bigint AS is_left),
 stored AS (
@@ -94,6 +103,7 @@ async def _insert(
 async def _insert_far_from_limits(db: QueueSession, messages: list[StoredValues], at: int | None) -> set[str]:
     """Insert without a lock while no limit can be reached: each message, from whichever host, uses up a row id."""
     options = db.options
+    # 2**61 stands for no limit, and leaves room to add a row id within a bigint.
     in_all, for_one = (
         min(limit or 2**61, 2**61) for limit in (options.max_messages, options.max_messages_per_recipient)
     )
@@ -153,7 +163,7 @@ async def _admit(db: QueueSession, messages: list[StoredValues], at: int | None)
 
 
 class NoRoomYet(QueueFull):
-    """The engine keeps the call, and tries again."""
+    """The queue is full, and ``on_full`` is "block". The engine retries the call, and the caller never sees this."""
 
 
 async def _without_known(
@@ -179,6 +189,7 @@ async def _without_known(
 
 
 def _record(message: StoredValues) -> dict[str, Any]:
+    """Return a message's fields by name, with the values from its `originals` restored."""
     return {**dict(zip(_FIELDS, message, strict=False)), **rows.originals_in(message[-2])}
 
 
@@ -208,6 +219,7 @@ class _Quota:
         self._may_have_expired = not db.options.return_expired
 
     async def count(self, recipients: set[str]) -> None:
+        """Load the usage of `recipients`, and that of the whole queue if it may be near a limit."""
         options = self._db.options
         connection = self._db.connection
         sql = "SELECT count(*), {} FROM peercore_messages WHERE status = 'pending'"
@@ -233,7 +245,7 @@ class _Quota:
         return "queue" if self._total.is_full(limits.max_messages, limits.max_bytes, size) else ""
 
     async def make_room(self, recipient: str, size: int) -> str:
-        """Delete what has expired, and the oldest if that is the policy. Return the `exceeded` limit."""
+        """Delete expired messages, and the oldest if that is the policy. Return the limit still `exceeded`, or ""."""
         unleased = "(lease_until IS NULL OR lease_until <= $1)"
         while full := self.exceeded(recipient, size):
             if self._may_have_expired:

@@ -1,4 +1,9 @@
-"""Runs a queue's operations on a thread of its own, so that any event loop and any thread may call them."""
+"""Runs a queue's operations on a thread of its own, so that any event loop and any thread may call them.
+
+An asyncpg connection belongs to one event loop, so the engine runs its own. A caller appends a `_PendingCall` to the
+reading or the writing `_Lane`, and gets a future. On the engine's thread, `_serve` takes the calls from the lane,
+`_run_next` groups them into batches, and `_resolve` passes the results back to the callers' loops.
+"""
 
 from __future__ import annotations
 
@@ -35,10 +40,11 @@ logger = get_logger("services.persistent_offline_queue")
 
 _MAX_BATCH_CALLS = 1000
 _MAX_BATCH_BYTES = 2**23
-_ROOM_POLL_S = 0.1  # while calls wait for room that another process may make
-_RECONNECT_S, _PING_S = 0.5, 5.0  # of the connection that listens
+_ROOM_POLL_S = 0.1  # how often blocked enqueues are retried, since another process may make room
+_RECONNECT_S = 0.5  # the delay before the listening connection is reopened
+_PING_S = 5.0  # the interval between checks of that connection
 _SHARED_POLL_S = 0.5  # replaces listening where a pooler's other clients would get the notifications
-_MAX_DEADLOCKS = 3
+_MAX_DEADLOCKS = 3  # how many times a batch is retried after a deadlock
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -62,11 +68,11 @@ class _PendingCall:
     operation: Callable[..., Coroutine[Any, Any, Any]]
     args: tuple[Any, ...] = ()
     message_id: str = ""  # a batch has at most one call for each message
-    size: int = 0
+    size: int = 0  # the length of an enqueue's payload
     future: Any = None
     started: bool = False
     cancelled: bool = False
-    blocked_at: float | None = None
+    blocked_at: float | None = None  # the monotonic time at which an enqueue first found the queue full
 
     def cancel(self) -> bool:
         """Withdraw the call; True if it will never run. The engine sets `started` before it reads `cancelled`."""
@@ -312,7 +318,7 @@ class PostgresEngine:
                         await self._open(lane.session)
                     with contextlib.suppress(ServerReplaced):
                         await self._run_next(lane, waiting)
-            except Exception as error:  # the others would only wait as long again for the same error
+            except Exception as error:  # fail all waiting calls, or each would wait for the same error
                 _resolve((call, type(error)(*error.args)) for call in (*waiting, *_drain(lane.calls)))
         _resolve((call, self._closed_error()) for call in lane.blocked)
         lane.session.abort()
@@ -387,7 +393,8 @@ class PostgresEngine:
         for call, refusal in zip(calls, results, strict=True):
             if isinstance(refusal, admission.NoRoomYet):
                 self._counters["blocked"] += call.blocked_at is None
-                call.started, call.blocked_at = False, call.blocked_at or time.monotonic()
+                call.blocked_at = call.blocked_at or time.monotonic()
+                call.started = False  # the caller may withdraw it again
                 lane.blocked.append(call)
             else:
                 ended.append((call, refusal or call.message_id))
@@ -405,6 +412,7 @@ class PostgresEngine:
         session.unreadable.clear()
 
     async def _keep_listening(self) -> None:
+        """Pass other queues' notifications to `on_change`, from the first call of `listen` on. Reconnect as needed."""
         await self._listens.wait()
         session = QueueSession(self._server, self._options, writes=False)
         while True:
@@ -429,13 +437,14 @@ class PostgresEngine:
                 session.abort()
 
     async def _poll(self, session: QueueSession) -> None:
-        """Have the workers look for themselves, until there is a reason to connect again."""
-        session.abort()  # in a pool of sessions it would keep a process
+        """Wake the workers periodically until the server restarts. This replaces LISTEN behind a connection pooler."""
+        session.abort()  # an idle connection could occupy one of the pooler's server processes
         while session.backend.server_started == self._server.started:
             self._on_change(None)
             await asyncio.sleep(_SHARED_POLL_S)
 
     def _notified(self, _connection: object, process_id: int, _channel: str, payload: str) -> None:
+        """Handle a notification, unless our own writer sent it. The queue tells its own workers directly."""
         writer = self._writer.session
         if not (writer.is_open and writer.backend.process_id == process_id):
             for recipient in json.loads(payload) if payload else [None]:
@@ -443,9 +452,10 @@ class PostgresEngine:
 
 
 def _arguments(call: _PendingCall) -> tuple[Any, ...]:
+    """Return a call's arguments. For a blocked enqueue, advance its time `at` by how long it has waited."""
     if call.blocked_at is None or call.args[1] is None:
         return call.args
-    return call.args[0], call.args[1] + round((time.monotonic() - call.blocked_at) * 1e6)  # the clock has gone on
+    return call.args[0], call.args[1] + round((time.monotonic() - call.blocked_at) * 1e6)
 
 
 def _drain(calls: deque[_PendingCall]) -> list[_PendingCall]:

@@ -1,4 +1,12 @@
-"""Operations that lease messages. Their arguments and results are those of `Engine`."""
+"""Operations that lease messages. Their arguments and results are those of `Engine`.
+
+Workers on several hosts claim at once, but each recipient's messages may have to stay in order. `claim` therefore first
+takes an advisory lock on each recipient. It then locks their first messages, and leases those that can be sent. The
+locks end with the transaction, and from then on the leases keep other workers away.
+
+In the SQL, ``name`` is a recipient's id. ``at_once`` means that the recipient has just come online, so its backoff is
+ignored. A *suspect* is a message with an expired lease, which may have crashed its worker.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +23,9 @@ from peercore.queue.postgres.schema import ORDER, STILL_PENDING
 from peercore.queue.postgres.session import QueueSession
 from peercore.queue.postponement import MAX_DELAY_S
 
-_MAX_LOOKED_AT = 1024  # recipients, by one claim
-_MAX_WORKER_DEATHS = 5
-_CONTENDED_S = 0.05  # until a claim that had to skip something looks again
+_MAX_LOOKED_AT = 1024  # the most recipients that one claim examines
+_MAX_WORKER_DEATHS = 5  # a message that has crashed this many workers becomes a dead letter
+_CONTENDED_S = 0.05  # the delay before the next claim, if this one skipped a locked recipient or row
 
 # In the statements of a claim $1 and $2 are those of AVAILABLE, $3 is the time, and $4 whether order is kept.
 _IS_DUE = "(next_retry_at IS NULL OR next_retry_at <= $3)"
@@ -25,10 +33,12 @@ _IS_ONLINE = "NOT EXISTS (SELECT FROM peercore_peers WHERE peer_id = name AND st
 _IS_FREE = "NOT ($4 AND EXISTS (SELECT FROM peercore_messages WHERE recipient_id = name AND lease_until > $2))"
 _WAITING = f"FROM peercore_messages WHERE status = 'pending' AND recipient_id = name AND {AVAILABLE}"
 # A row lock cannot keep a recipient to one worker: another could take a more urgent message that has just come.
-# One that has just come online is waited for, since no other worker would disregard its back-off.
+# We wait for the lock of a recipient that has just come online, since no other worker would ignore its backoff.
 _LOCK_NAMED = """SELECT name, CASE WHEN at_once THEN pg_advisory_xact_lock($3, hashtext(name)) IS NOT NULL
     ELSE pg_try_advisory_xact_lock($3, hashtext(name)) END AS is_locked
     FROM unnest($1::text[], $2::bool[]) each(name, at_once) ORDER BY NOT at_once, hashtext(name)"""
+# Walks through the recipients after the cursor $6, until it has locked $7 that have a due message. $5 is the queue's
+# id. `is_locked` is NULL if a recipient has nothing to claim, and false if another worker holds its lock.
 _SCAN = f"""
 WITH RECURSIVE scan(recipient, looked_at, served, is_locked) AS (
     SELECT $6::text COLLATE "C", 0, 0, NULL::bool
@@ -95,7 +105,7 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
         else:
             steps = await db.connection.fetch(_SCAN, *common, db.queue_id, after[1:], recipients)
             if steps[-1]["served"] >= recipients or steps[-1]["looked_at"] >= _MAX_LOOKED_AT:
-                cursor = ">" + steps[-1]["recipient"]  # as the file's, so that a scan can go on in memory
+                cursor = ">" + steps[-1]["recipient"]  # the format of the SQLite engine and `full_disk`
         wanted = {step[0]: named.get(step[0], False) for step in steps if step["is_locked"]}
         arguments = (*common, list(wanted), list(wanted.values()), per_recipient)
         found = await db.connection.fetch(_FIRST_MESSAGES, *arguments) if wanted else []
@@ -106,7 +116,7 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
         await _lease(db, marked, owner + SUSPECT, lease_s, now)
         sql = "SELECT min(next_retry_at) FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $1"
         next_due = await db.connection.fetchval(sql, now)
-    # Whoever was in the way may take nothing, and then no notification follows.
+    # The transaction that held a lock may claim nothing, and then sends no notification. Look again soon.
     if any(step["is_locked"] is False for step in steps) or any(row["id"] is None for row in found):
         next_due = min(next_due or rows.LATEST, rows.shifted(now, _CONTENDED_S))
     repeat_suspects = [rows.text_of(row, "message_id") for row in marked]
@@ -141,7 +151,8 @@ async def _select_sendable(
                 if in_order:
                     break
                 continue
-            # In order, those behind a suspect are recorded one by one, so a fatal one comes first next time.
+            # With ordering, only a recipient's first such message is a suspect. The later ones are recorded one by one,
+            # so a poison message among them comes first after the next crash.
             if row["lease_owner"] is not None and not (in_order and has_suspect):
                 has_suspect = True
                 give_up = False

@@ -1,4 +1,9 @@
-"""Operations that only read. Their arguments and results are those of `Engine`."""
+"""Operations that only read. Their arguments and results are those of `Engine`.
+
+`PostgresEngine` runs them on its reading connection. `leases` reuses `select_pending` and `select_due` with
+``lock=True``, inside its own transactions. `at` is the time in microseconds since the epoch, or None for the server's
+clock. An id must pass through `rows.key` before it is compared with a column.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ AVAILABLE = "(expires_at IS NULL OR expires_at > $1) AND (lease_until IS NULL OR
 
 
 def available(db: QueueSession, now: datetime, also_leased: bool = False) -> tuple[datetime, datetime]:
-    """Return the parameters of `AVAILABLE`."""
+    """Return the parameters $1 and $2 of `AVAILABLE`. An extreme time switches the respective check off."""
     return rows.EARLIEST if db.options.return_expired else now, rows.LATEST if also_leased else now
 
 
@@ -48,7 +53,7 @@ async def _select(db: QueueSession, condition: str, values: Sequence[Any], limit
         kept = [row for row in found if db.is_readable(row) or db.options.raise_on_corrupt]
         if len(kept) >= limit or len(found) < asked:
             return kept[:limit]
-        asked *= 2
+        asked *= 2  # unreadable rows have used up part of the limit
 
 
 def _count(limit: Any) -> int:
@@ -146,6 +151,7 @@ async def attempt_records(db: QueueSession, after_id: int, limit: int) -> list[R
 
 
 async def peer_records(db: QueueSession) -> list[Record]:
+    """Return each peer's id and status. An id that is stored as a hash is recovered from one of its messages."""
     sql = f"""SELECT peer_id, status, (SELECT originals FROM peercore_messages
         WHERE length(peer_id) > {rows.MAX_KEY} AND recipient_id = peer_id LIMIT 1) FROM peercore_peers"""
     return [

@@ -1,4 +1,4 @@
-"""Messages and records as rows of `peercore_messages`.
+"""Converts between messages or records and the rows of `peercore_messages`.
 
 A queue's file holds values that a typed column cannot: NUL in text, a priority "high", a damaged time. The column then
 gets a stand-in that sorts and compares like the value, and the value goes into the column `originals`, as JSON.
@@ -24,11 +24,11 @@ EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 EARLIEST = datetime(1, 1, 2, tzinfo=timezone.utc)
 LATEST = datetime(9999, 12, 31, 23, 59, 59, tzinfo=timezone.utc)
 MAX_KEY = 255  # characters; an index entry holds 2,700 bytes
-MAX_EXACT = 2**53  # of the integers in a float8
+MAX_EXACT = 2**53  # a float8 represents integers exactly up to this size
 
 _MESSAGE_TIMES = ("created_at", "expires_at", "next_retry_at")
 _TIMES = (*_MESSAGE_TIMES, "delivered_at", "failed_at")
-_MUTABLE = {"status", "retry_count", "error_message", *_TIMES}
+_MUTABLE = {"status", "retry_count", "error_message", *_TIMES}  # an update of these columns outdates their `originals`
 
 
 def shifted(time: datetime, seconds: float) -> datetime:
@@ -45,7 +45,11 @@ def instant(us: int | None) -> datetime | None:
 
 
 def key(value: Any) -> str:
-    """Return an id as it is indexed. A stand-in is longer than every id that stands for itself."""
+    """Return the string under which an id is stored and indexed.
+
+    An id that is empty, too long or contains NUL is replaced by a padded prefix and a hash. That is longer than
+    `MAX_KEY`, so it cannot collide with an ordinary id.
+    """
     if isinstance(value, str) and 0 < len(value) <= MAX_KEY and "\0" not in value:
         return value
     return _text(value)[:MAX_KEY].ljust(MAX_KEY) + hashlib.sha256(_to_json(value).encode()).hexdigest()
@@ -61,14 +65,14 @@ def _priority(value: Any) -> float:
 
 
 def _priority_tie(value: Any) -> bytes:
-    """Return what orders the priorities that are equal as float8."""
+    """Return a second sort key for the priorities that a float8 cannot distinguish: huge numbers and strings."""
     if isinstance(value, (int, float)):
         return b"" if abs(value) < MAX_EXACT else (int(max(-(2**63), min(value, 2**63))) + 2**63).to_bytes(9, "big")
     return b"" if value is None else _text(value)[:MAX_KEY].encode()
 
 
 def time_of(value: Any) -> datetime | None:
-    """Return the time of a stored value; None if it is none."""
+    """Parse a time in any format that an import accepts. Return None if it is missing or invalid."""
     try:
         return datetime.fromisoformat(IMPORTED["created_at"](value)).replace(tzinfo=timezone.utc)
     except (TypeError, ValueError, OverflowError):
@@ -84,7 +88,7 @@ COLUMNS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "retry_count": ("bigint", lambda value: int(value) if isinstance(value, int) else 0),
     "error_message": ("bytea", lambda value: None if value is None else str(value).encode()),
 }
-"""The type of each column of a record, and what makes the stored value."""
+"""Each column's SQL type, and the function that converts a record's value to it. 5 is the default `max_retries`."""
 
 
 def to_row(record: Record) -> dict[str, Any]:
@@ -115,11 +119,13 @@ def originals_in(text: str | None) -> Record:
 
 
 def _read(name: str, value: Any) -> Any:
+    """Convert a column's value to the form that SQLite would return."""
     kind = type(value)
     if kind is float:
         return int(value) if value.is_integer() and abs(value) < MAX_EXACT else value
     if kind is datetime:
         text = value.isoformat(" ")
+        # By default, `created_at` has the form "YYYY-MM-DD HH:MM:SS", without an offset.
         return text[:19] if name == "created_at" and not value.microsecond else text
     return value.decode(errors="replace") if kind is bytes else value
 
@@ -166,7 +172,7 @@ def to_message(row: Row, text_timestamps: bool) -> QueuedMessage:
 
 
 def text_of(row: Row, column: str) -> str:
-    """Return the text that a column stands for."""
+    """Return a column's original string, even if the column holds a stand-in."""
     return _as_text(originals_in(row["originals"]).get(column, row[column]))
 
 

@@ -1,4 +1,9 @@
-"""The queue's tables on PostgreSQL, as docs/internals/formats/queue_postgres.md describes them."""
+"""Finds or creates the queue's tables. docs/internals/formats/queue_postgres.md describes them.
+
+`QueueSession` calls `open_tables` for each new connection. Several processes may start at once, so the tables are
+created under an advisory lock. A database can hold one queue in each schema, and a user's search path can change.
+`_choose` therefore refuses to create an empty queue where that could hide an existing one.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,8 @@ logger = get_logger("services.persistent_offline_queue")
 VERSION = 1
 
 _CREATION_LOCK = 0x70656572636F7265  # "peercore"
-# A published table cannot be updated without one. A key would do only if every subscriber's table had it too.
+# Logical replication rejects updates of a table without a replica identity. A primary key would serve only if every
+# subscriber's table had it too.
 _REPLICA_IDENTITY = "ALTER TABLE peercore_queue REPLICA IDENTITY FULL"
 _SET_VERSION = f"INSERT INTO peercore_queue VALUES ({VERSION}, pg_postmaster_start_time())"
 _TABLES = f"""
@@ -79,13 +85,18 @@ _LACKS_REPLICA_IDENTITY = """SELECT true FROM pg_class
 ORDER = "priority, priority_tie, created_at NULLS FIRST, id"
 """The order of delivery."""
 STILL_PENDING = "status || '' = 'pending'"
-"""For rows that are found by their key. With stale statistics the planner would scan a partial index instead."""
+"""A status check for rows that are looked up by key. The concatenation hides it from the query planner.
+
+With stale statistics, the planner would otherwise scan a partial index instead of using the key.
+"""
 
 
 async def open_tables(db: Session, was_open: bool) -> tuple[int, str]:
     """Make the tables unless they exist, and check their version.
 
     Returns a number that identifies the queue, and a search path on which no new schema can come before it.
+
+    `was_open` says that this session has seen the tables before, so their absence is logged as an error.
     """
     connection = db.connection
     name = str(db.url)
@@ -126,7 +137,7 @@ def _choose(db: Session, queues: list[Any]) -> Any:
         return queues[0]
     is_named = "search_path" in db.url.parameters.settings
     for queue in queues:
-        if queue["is_on_path"] and queue["is_own"] and not is_named:  # as when its user was given a schema
+        if queue["is_on_path"] and queue["is_own"] and not is_named:  # e.g. the user got a new schema later
             return queue
         if queue["is_usable"] and (queue["is_on_path"] or (queue["is_on_default_path"] and not is_named)):
             raise sqlite3.OperationalError(

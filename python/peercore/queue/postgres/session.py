@@ -1,4 +1,9 @@
-"""A session on the queue's tables, with the state that the queue's operations share."""
+"""One connection to the queue's database. Operations receive it as their `db` argument.
+
+The base class `Session` connects, runs statements and transactions, and records the start of an outage in
+`_outage_since`. It calls `_open_tables` for each new connection. This subclass adds what is specific to the queue: its
+tables, its notifications, and the extension of leases that their owners could not renew during an outage.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import rows, schema
 
-_MAX_NOTIFY_BYTES = 7900
+_MAX_NOTIFY_BYTES = 7900  # PostgreSQL's limit is 8000
 _MAX_UNREADABLE = 10_000
 
 _READER_SETTINGS = {"plan_cache_mode": "force_custom_plan"}
@@ -25,7 +30,7 @@ _WRITER_SETTINGS = {
 _HAS_RESTARTED = "SELECT true FROM peercore_queue WHERE server_started <> pg_postmaster_start_time()"
 _RECORD_RESTART = """UPDATE peercore_queue SET server_started = pg_postmaster_start_time()
     WHERE server_started <> pg_postmaster_start_time() RETURNING true"""
-# Workers retry every 5 s at the most.
+# Workers retry at least every 5 s, so 7 s gives each of them a chance to renew its leases.
 _EXTEND_LEASES = """UPDATE peercore_messages SET lease_until = now() + interval '7 s' WHERE id = ANY(ARRAY(
     SELECT id FROM peercore_messages WHERE lease_until BETWEEN $1 AND now() + interval '7 s' FOR UPDATE SKIP LOCKED))"""
 
@@ -33,6 +38,7 @@ _EXTEND_LEASES = """UPDATE peercore_messages SET lease_until = now() + interval 
 class QueueSession(Session):
     """One of an engine's connections. Only the one that `writes` migrates and repairs the tables."""
 
+    # The base class uses these two to recognize and explain an id sequence that is behind the table's rows.
     _serial_key = "peercore_messages_pkey"
     _sequence_remedy = "open the queue once as the owner"
 
@@ -40,11 +46,11 @@ class QueueSession(Session):
         super().__init__(server, _WRITER_SETTINGS if writes else _READER_SETTINGS, options.busy_timeout)
         self.options = options
         self._writes = writes
-        self.queue_id = 0
-        self.counted: Counter[str] = Counter()  # by the current operation
+        self.queue_id = 0  # the OID of `peercore_queue`, which identifies the queue's locks and channel
+        self.counted: Counter[str] = Counter()  # the current operation's events, which the engine adds up
         self.unreadable: dict[int, str] = {}  # message ids by row id
-        self.last_free_id = 0  # no limit is reached before this row id is
-        self.recount_at = 0.0  # no sooner are all pending rows counted again
+        self.last_free_id = 0  # `admission` may insert up to this row id without checking limits; 0 if unknown
+        self.recount_at = 0.0  # the monotonic time before which `admission` does not count all rows again
 
     @property
     def channel(self) -> str:
@@ -63,6 +69,7 @@ class QueueSession(Session):
             await self._run_optional(self._record_restart(), "extend the leases after the server's restart")
 
     async def _record_restart(self) -> None:
+        """Extend all leases if this is the first session to notice that the server has restarted."""
         if await self.connection.fetchval(_HAS_RESTARTED):
             async with self.transaction():
                 if await self.connection.fetchval(_RECORD_RESTART):  # a new process has seen no outage itself

@@ -1,4 +1,9 @@
-"""Operations that record results, mark peers and tidy up. Arguments and results are those of `Engine`."""
+"""Operations that record results, mark peers and tidy up. Arguments and results are those of `Engine`.
+
+An operation with a `batch` parameter gets one tuple of arguments for each call, and returns the results in that order.
+The whole batch uses the time `at` of its last call. That is in microseconds since the epoch, or None for the server's
+clock. A *generation* is a message's creation and expiry time, which distinguish it from a later message with its id.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +32,7 @@ async def check(db: QueueSession) -> None:
 
 
 async def mark_delivered(db: QueueSession, batch: list[tuple[str, int | None]]) -> list[None]:
+    """Mark messages as delivered, whoever has leased them. Each call is ``(message_id, at)``."""
     sql = f"""UPDATE peercore_messages SET status = 'delivered', delivered_at = coalesce($2, statement_timestamp()),
         {_UNLEASED} WHERE message_id = ANY($1) AND ($3 OR status <> 'delivered')"""
     ids = [rows.key(message_id) for message_id, _ in batch]
@@ -37,6 +43,7 @@ async def mark_delivered(db: QueueSession, batch: list[tuple[str, int | None]]) 
 
 
 async def mark_generation_delivered(db: QueueSession, batch: list[tuple[str, int | None, Generation]]) -> list[None]:
+    """Like `mark_delivered`, but only where the generation matches. Each call is ``(message_id, at, generation)``."""
     async with db.transaction():
         found = await _lock_messages(db, {message_id: generation for message_id, _, generation in batch})
         if found:
@@ -45,6 +52,7 @@ async def mark_generation_delivered(db: QueueSession, batch: list[tuple[str, int
 
 
 async def complete(db: QueueSession, batch: list[tuple[str, str, int | None]]) -> list[bool]:
+    """Mark messages as delivered if the caller holds their lease. Each call is ``(message_id, owner, at)``."""
     # A join with the batch would let the planner scan the table. A JSON object gives each row its owner instead.
     owner = "($2::jsonb ->> message_id)"
     sql = f"""UPDATE peercore_messages SET status = 'delivered', delivered_at = coalesce($3, statement_timestamp()),
@@ -61,6 +69,7 @@ async def complete(db: QueueSession, batch: list[tuple[str, str, int | None]]) -
 async def mark_failed(
     db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool, Generation | None]]
 ) -> list[Verdict]:
+    """Record failed attempts. Each call is ``(message_id, error, owner, at, jitter, is_final, generation)``."""
     verdicts: list[Verdict] = []
     retries = []
     dead = []
@@ -84,6 +93,7 @@ async def mark_failed(
 
 
 async def postpone(db: QueueSession, batch: list[tuple[str, str, float, int | None, Generation | None]]) -> list[bool]:
+    """Delay messages without counting an attempt. Each call is ``(message_id, owner, delay_s, at, generation)``."""
     sql = f"UPDATE peercore_messages SET next_retry_at = $2, {_UNLEASED} WHERE id = $1"
     results = []
     updates = []
@@ -121,7 +131,10 @@ def _has_generation(row: rows.Row, generation: Generation | None) -> bool:
 
 
 def _may_report(row: rows.Row, owner: str, now: datetime) -> bool:
-    """Without a lease the attempt was recorded before, by a call whose outcome its caller did not learn."""
+    """Return whether `owner` may record a result: it holds the lease, or the lease has expired.
+
+    An empty owner always may. If a worker finds no lease at all, it is repeating a call that was already committed.
+    """
     if not owner or row["lease_owner"] is None:
         return not owner
     return bool(row["lease_owner"] in (owner, owner + SUSPECT, owner + ALONE) or row["lease_until"] <= now)
@@ -153,7 +166,7 @@ async def set_peer(db: QueueSession, peer: str, online: bool, at: int | None) ->
 
 
 async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: int, limit: int) -> Deleted:
-    """Needs no cursor, because each kind has an index that leads straight to its rows."""
+    """Delete up to `limit` expired or old messages. Indexes lead straight to them, so the cursor does not advance."""
     now = await db.now(at)
     cutoff = rows.shifted(now, -max_age_us / 1e6)
     is_old = "coalesce(delivered_at, failed_at, created_at) < $1"
@@ -171,7 +184,11 @@ async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: 
 
 
 async def purge(db: QueueSession, filter_: Filter, after_row: int, limit: int) -> Deleted:
-    """The first slice may use any index. The later ones share one walk along the key, to pass no kept row twice."""
+    """Delete up to `limit` matching messages.
+
+    The first call has a negative `after_row`, and may use any index. Later calls continue one scan of the primary key,
+    so that they do not read the remaining rows again and again.
+    """
     condition, values = reads.where(filter_)
     if walks := after_row >= 0:
         values.append(after_row)
@@ -203,7 +220,7 @@ async def replay(db: QueueSession, filter_: Filter, expires_us: int, at: int | N
         delivered_at = NULL, error_message = NULL,
         expires_at = CASE WHEN expires_at < {expiry} THEN {expiry} ELSE expires_at END
         WHERE {condition} AND status <> 'pending'"""
-    db.last_free_id = 0
+    db.last_free_id = 0  # messages become pending without new row ids, so `admission` has to check the limits again
     async with db.transaction():
         await db.announce(None)
         return changed(await db.connection.execute(sql, *values, await db.now(at), rows.instant(expires_us)))
@@ -212,6 +229,7 @@ async def replay(db: QueueSession, filter_: Filter, expires_us: int, at: int | N
 async def import_records(
     db: QueueSession, names: list[str], values: list[list[Any]], attempts: Attempts
 ) -> tuple[int, int]:
+    """Insert all records or none. Return how many were added, and how many existed already."""
     new = [rows.to_row(dict(zip(names, each, strict=True))) for each in values]
     types = {**{name: rows.COLUMNS[name][0] for name in names}, "priority_tie": "bytea", "originals": "text"}
     arrays = ", ".join(f"${number}::{kind}[]" for number, kind in enumerate(types.values(), 1))

@@ -1,4 +1,8 @@
-"""v1.2's `services.dht.discovery`."""
+"""v1.2's `services.dht.discovery`: finds other nodes in the background.
+
+A DHT has no list of its nodes. Looking up a random id returns the nodes near it, so repeated lookups sample the
+network.
+"""
 
 from __future__ import annotations
 
@@ -43,11 +47,14 @@ class DHTDiscovery:
         if not self._running and self.bootstrap_nodes:
             await self.router.bootstrap(self.bootstrap_nodes)
         if not self._running:
-            self._running, self._discovery_task = True, asyncio.create_task(self._discovery_loop())
+            self._discovery_task = asyncio.create_task(self._discovery_loop())
+            self._running = True
 
     async def stop(self) -> None:
         """End the lookups. The router's node keeps running."""
-        task, self._discovery_task, self._running = self._discovery_task, None, False
+        task = self._discovery_task
+        self._discovery_task = None
+        self._running = False
         if task and task is not asyncio.current_task():  # a callback may call this
             await end_task(task)
 

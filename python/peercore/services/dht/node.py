@@ -1,4 +1,7 @@
-"""v1.2's `services.dht.node`."""
+"""v1.2's `services.dht.node`: the ids and contacts of DHT nodes.
+
+This `NodeInfo` adds two fields to that of ``peercore.http_dht.types``, which has the node's id, host and port.
+"""
 
 from __future__ import annotations
 
@@ -26,5 +29,6 @@ class NodeInfo(types.NodeInfo):
     def from_dict(cls, data: dict[str, Any]) -> NodeInfo:
         """Create a contact from a dict such as `to_dict` returns."""
         node = super().from_dict(data)
-        node.capabilities, node.public_key = data.get("capabilities", []), data.get("public_key")
+        node.capabilities = data.get("capabilities", [])
+        node.public_key = data.get("public_key")
         return node

@@ -1,4 +1,7 @@
-"""v1.2's `services.dht.router`."""
+"""v1.2's `services.dht.router`: a thin wrapper that delegates storage and lookups to a `DHTNode`.
+
+`DHTValue` is here for applications that import it. The router itself takes and returns bytes.
+"""
 
 from __future__ import annotations
 
