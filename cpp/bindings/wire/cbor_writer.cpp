@@ -1,3 +1,12 @@
+// Encodes Python objects as CBOR, in at most two passes.
+//
+// The first pass uses borrowed references, which is fast, but safe only while no Python code can change or free the
+// objects. So each step that might run Python code first calls `careful()`, from CborScalars. In the first pass that
+// returns false and sets `needs_care`. `write` then starts again with a careful writer, which holds references.
+//
+// There are three styles: deterministic with sorted keys, the same with keys in their given order, and that of the
+// cbor2 package. v1.2's binary protocol uses cbor2, and peercore's frames must have the same bytes.
+
 #include "wire/cbor_writer.hpp"
 
 #include <algorithm>
@@ -21,11 +30,16 @@ namespace {
 constexpr wire::cbor::Limits kLimits;
 
 struct Style {
-  PyObject* convert = nullptr;  ///< makes it write like cbor2
+  /// If set, selects cbor2's style. `convert(object)` is called for what the writer cannot encode itself. It raises, or
+  /// returns `(tag, content)`: a CBOR tag number or None, and the value to write in the object's place.
+  PyObject* convert = nullptr;
+  /// cbor2's style never sorts, but leaves this true. So it writes an OrderedDict as the underlying dict, in the order
+  /// of insertion, and ignores `move_to_end`, as cbor2's native encoder does.
   bool sorts_keys = true;
 };
 
-// Walks over a value and writes it. A careful one holds on to all that it visits.
+// Walks over a value and writes it. A method returns false if it needs the careful pass, if a Python error is set, or
+// if it rejects the value. `refusal_` collects the reason and the path to that value, and its methods return false.
 class Writer : public CborScalars {
  public:
   Writer(CborOutput& out, bool careful, Style style) : CborScalars(out, careful), style_(style) {}
@@ -54,7 +68,7 @@ class Writer : public CborScalars {
   }
 
  private:
-  // What is rare, and what derives from the plain types.
+  // Writes the less common types, and subclasses of the built-in ones.
   bool other(PyObject* value) {
     if (PyTuple_Check(value)) {
       return nested(value, &Writer::tuple);
@@ -86,6 +100,7 @@ class Writer : public CborScalars {
     if (PyAnySet_Check(value)) {
       return careful() && nested(value, &Writer::set);
     }
+    // A plain zone is None or `timezone.utc`. Asking any other for its offset may run Python code.
     if (is_datetime(value) && (has_plain_zone(value) || !like_cbor2())) {
       return (has_plain_zone(value) || careful()) && time(value);
     }
@@ -113,7 +128,7 @@ class Writer : public CborScalars {
     if (tag != Py_None) {
       head(Major::tag, PyLong_AsUnsignedLongLong(tag));
     }
-    // A tag is a level to the reader. Without one, the content is the container that counts.
+    // The decoder counts a tag as one level of nesting, so the depth limit must count it here too.
     return PyErr_Occurred() == nullptr && (tag == Py_None ? value(content) : nested(content, &Writer::value));
   }
 
@@ -133,6 +148,7 @@ class Writer : public CborScalars {
     return written;
   }
 
+  // Counts items against the limit for the whole value.
   bool claim(std::size_t items) {
     items_ += items;
     return items_ <= kLimits.items || refusal_.because("more than " + std::to_string(kLimits.items) + " items");
@@ -191,7 +207,7 @@ class Writer : public CborScalars {
     return entries_of(dict, entries.data(), ordered.data(), count);
   }
 
-  // Its order is kept beside the dict from which it derives.
+  // An OrderedDict keeps its order outside the underlying dict, so it is first copied to a dict in that order.
   bool ordered_dict(PyObject* ordered) {
     const Ref plain = Ref::steal(PyDict_New());
     if (!plain || PyDict_Merge(plain.get(), ordered, 1) != 0) {
@@ -251,6 +267,7 @@ class Writer : public CborScalars {
     return true;
   }
 
+  // Encodes a dict's key or a set's item, and moves the bytes from the output into a "piece", which can be sorted.
   bool take_piece(PyObject* key, PyObject* item, std::vector<CborPiece>& pieces) {
     const std::size_t start = out_.size();
     if (!value(key)) {
@@ -259,7 +276,8 @@ class Writer : public CborScalars {
     pieces.push_back({out_.cut(start), key, item});
     return true;
   }
-  // With keys of any kind.
+
+  // The slow path, for a dict whose keys are not all ASCII strings.
   bool mixed_dict(PyObject* dict, std::size_t count) {
     std::vector<CborPiece> pieces;
     pieces.reserve(count);
@@ -320,7 +338,7 @@ class Writer : public CborScalars {
   std::vector<Ref> held_;
 };
 
-// With the text as it was when there is an error.
+// Runs the passes. On failure, sets a Python error and restores `out` to its previous size.
 bool write(CborOutput& out, PyObject* value, std::string_view name, Style style = {}) {
   const std::size_t start = out.size();
   for (const bool careful : {false, true}) {
@@ -337,7 +355,8 @@ bool write(CborOutput& out, PyObject* value, std::string_view name, Style style 
   return false;
 }
 
-// The output buffer, kept between calls. A nested call gets its own.
+// The output buffer ("room"), which is kept between calls to save allocations. The GIL protects the static members.
+// While a careful pass runs Python code, a nested call or another thread finds `taken_` set, and gets its own buffer.
 class KeptRoom {
  public:
   KeptRoom() noexcept : text_(taken_ ? own_ : kept_), outermost_(!taken_) { taken_ = true; }

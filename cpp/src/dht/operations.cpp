@@ -1,4 +1,15 @@
-// The part of Node that runs lookups, and the stores that follow them.
+// The part of Node that runs lookups and the stores that follow them, refreshes buckets, and hands values over.
+//
+// An operation goes through `begin`, `advance` (repeatedly), `conclude`, perhaps `store`, and `finish`, which destroys
+// it. `ask` only queues a request, and `on_progress` later gets its response or its timeouts.
+//
+// An unanswered request passes three stages, in this order (see `Calls::kStageTimes`):
+// - slow: it is still awaited, but a lookup asks another node as well.
+// - late: it is no longer awaited, except by a lookup that nobody has answered. A response is still used.
+// - failed: it is forgotten.
+//
+// A hand-over gives a new contact the values for which it is among the closest nodes. `hand_over` and `on_hand_over`
+// are the sending side, and `take_over` is the receiving side.
 
 #include <algorithm>
 
@@ -10,13 +21,15 @@ namespace {
 using State = Lookup::State;
 
 constexpr Seconds kMaxLookupTime{30};
-// So many of a key's closest nodes hand it over: the very closest may be gone.
+// How many of a key's closest nodes hand its value over. One is not enough, because it may be offline.
 constexpr std::size_t kHandOverRank = 3;
-constexpr std::size_t kHandOverWindow = 8, kKeysAtOnce = 256;
-// In place of an operation's number: a single value that is passed on.
+constexpr std::size_t kHandOverWindow = 8;  // unanswered requests of one hand-over
+constexpr std::size_t kKeysAtOnce = 256;    // keys that a hand-over examines before it yields
+// The operation number for the requests with which `take_over` forwards a value. They belong to no operation.
 constexpr std::uint64_t kPassingOn = ~std::uint64_t{0};
 constexpr std::size_t kMaxWaitingToPassOn = 16384;
 
+// Whether the action combines the signed values of all the closest nodes.
 bool merges(Action action) { return action == Action::collect || action == Action::publish; }
 
 State state_of(Call::Stage stage, Action action) {
@@ -37,7 +50,8 @@ void Node::begin(Command&& command) {
   Operation& operation =
       operations_.try_emplace(number, number, std::move(command), now_.monotonic + kMaxLookupTime).first->second;
   const auto& [ticket, action, key, value] = operation.command;
-  if (action == Action::get && table_.is_among_closest(id_, key, kReplicas)) {  // else later stores have passed it by
+  // The local copy answers a get only on one of the closest nodes. Any other node may have missed later stores.
+  if (action == Action::get && table_.is_among_closest(id_, key, kReplicas)) {
     if (std::string own = values_.get(key, now_.monotonic); !own.empty()) {
       finish(operation, {ticket, true, std::move(own)});
       return;
@@ -60,6 +74,7 @@ void Node::advance(Operation& operation) {
   const Method method = command.action == Action::get || operation.merged ? Method::find_value : Method::find_node;
   while (Lookup::Candidate* next = operation.lookup.next()) {
     ask({next->contact, method, command.key, {}, operation.number});
+    // `silent_` has the endpoints that were recently late and have not been heard since. They are not awaited.
     if (silent_.find(next->contact.endpoint) != nullptr) {
       next->state = State::late;
     }
@@ -80,17 +95,19 @@ void Node::on_progress(const Call& call, const Response* response) {
   if (call.method == Method::store) {
     operation.stored = operation.stored || (response != nullptr && response->stored);
     operation.refused = operation.refused || (response != nullptr && !response->stored);
+    // Each store is counted off exactly once: at its response or on becoming late, whichever comes first.
     const bool was_awaited = response != nullptr ? call.stage < Call::Stage::late : call.stage == Call::Stage::late;
     if (was_awaited && --operation.stores == 0) {
       const bool is_refused = operation.refused && !operation.stored;
       finish(operation, {operation.command.ticket, operation.stored, is_refused ? "" : operation.command.value});
     }
   } else if (operation.storing) {
-    return;
+    return;  // the request belongs to the lookup, which is over
   } else if (response != nullptr) {
     on_found(operation, call, *response);
   } else {
     State& state = operation.lookup.find(call.to)->state;
+    // The states are ordered, so a candidate that began as late does not go back to slow.
     state = std::max(state, state_of(call.stage, operation.command.action));
     advance(operation);
   }
@@ -123,6 +140,7 @@ void Node::on_found(Operation& operation, const Call& call, const Response& resp
   advance(operation);
 }
 
+// Ends the lookup, and either stores the value or reports the result.
 void Node::conclude(Operation& operation) {
   auto& [ticket, action, key, value] = operation.command;
   if (action == Action::join) {
@@ -149,7 +167,7 @@ void Node::store(Operation& operation) {
   std::vector<Lookup::Candidate> closest = operation.lookup.closest();
   const bool is_holder = closest.size() < kReplicas || closer(id_, closest.back().contact.id, key);
   if (action == Action::republish && !is_holder) {
-    closest.clear();  // its copy may be out of date, and is left to expire
+    closest.clear();  // this node's copy may be out of date, and is left to expire
   } else if (action != Action::republish &&
              (is_holder || action == Action::publish || !values_.get(key, now_.monotonic).empty())) {
     values_.put(key, value, {}, now_);
@@ -170,7 +188,7 @@ void Node::store(Operation& operation) {
 }
 
 void Node::finish(Operation& operation, Outcome outcome) {
-  if (outcome.ticket != 0) {
+  if (outcome.ticket != 0) {  // 0 marks the node's own operations (join, refresh, republish), which nobody awaits
     outcomes_.push_back(std::move(outcome));
   }
   const std::uint64_t number = operation.number;
@@ -184,6 +202,7 @@ void Node::refresh() {
   const std::size_t depth = neighbours.size() < kReplicas ? 0 : shared_prefix(id_, neighbours.back().id) + 1;
   for (std::size_t bucket = 0; bucket < depth; ++bucket) {
     Id target = tokens_.next();
+    // Make the first `bucket` bits equal to those of the own id, and the next bit different.
     for (std::size_t i = 0; i <= bucket; ++i) {
       if ((bit(target, i) != bit(id_, i)) != (i == bucket)) {
         target[i / 8] ^= static_cast<std::uint8_t>(0x80U >> (i % 8));
@@ -193,7 +212,8 @@ void Node::refresh() {
   }
 }
 
-// Whether few of the key's closest nodes are closer than this one, apart from those that still wait for their values.
+// Whether this node should hand the key over, which it does if fewer than kHandOverRank contacts are closer to the key.
+// Contacts that are still receiving a hand-over do not count, because they may lack the value.
 bool Node::is_responsible(const Id& key) const {
   std::size_t ahead = 0;
   for (const Contact& contact : table_.closest(key, kReplicas)) {
@@ -206,11 +226,13 @@ bool Node::is_responsible(const Id& key) const {
   return true;
 }
 
-// It asks before it stores: a contact that is new to this node may be old in the network, and have a newer value.
+// Continues a hand-over with the next keys. It first asks whether the contact has each value, because a contact that is
+// new to this node may have been in the network for long, and have a newer one.
 void Node::hand_over(std::uint64_t number) {
   HandOver& transfer = hand_overs_.at(number);
   for (std::size_t examined = 0; transfer.calls < kHandOverWindow && !transfer.exhausted; ++examined) {
-    if (examined == kKeysAtOnce) {  // any response resumes it, and meanwhile others are served
+    if (examined == kKeysAtOnce) {
+      // Yield to other work. This request is sent only so that its response resumes the scan.
       ++transfer.calls;
       ask({transfer.to, Method::find_node, id_, {}, number});
       return;
@@ -228,6 +250,8 @@ void Node::hand_over(std::uint64_t number) {
   }
 }
 
+// Receives a value from a hand-over, which never replaces a stored one. Returns whether this node now has a value.
+//
 // When many nodes join at once, this one may know closer ones that the sender does not. So the value moves on until it
 // reaches the closest, which give it to the rest.
 bool Node::take_over(const Endpoint& from, const Request& request) {
@@ -238,6 +262,7 @@ bool Node::take_over(const Endpoint& from, const Request& request) {
   if (!values_.put(key, request.value, from, now_)) {
     return false;
   }
+  // A verified sender has proved its address by echoing a token. A forged address must not cause more traffic.
   if (verified_.find(from) != nullptr && calls_.waiting() < kMaxWaitingToPassOn) {
     const bool is_near = table_.is_among_closest(id_, key, kHandOverRank);
     for (const Contact& contact : table_.closest(key, is_near ? kReplicas : kHandOverRank)) {
@@ -247,6 +272,7 @@ bool Node::take_over(const Endpoint& from, const Request& request) {
   return true;
 }
 
+// Handles the progress of a request from `hand_over` or `take_over`. Requests of finished operations are ignored.
 void Node::on_hand_over(const Call& call, const Response* response) {
   const auto transfer = hand_overs_.find(call.operation);
   const bool is_transfer = transfer != hand_overs_.end();
@@ -256,12 +282,13 @@ void Node::on_hand_over(const Call& call, const Response* response) {
   const bool lacks_it =
       call.method == Method::find_value && response != nullptr && response->kind == Response::Kind::contacts;
   if (std::string value = lacks_it ? values_.get(call.key, now_.monotonic) : ""; !value.empty()) {
-    ask({call.to, Method::store, call.key, std::move(value), call.operation}, true);
+    // The flag marks the request's token, so that the receiver uses `take_over` instead of an ordinary store.
+    ask({call.to, Method::store, call.key, std::move(value), call.operation}, /*hands_over=*/true);
   } else if (is_transfer && response != nullptr) {
     --transfer->second.calls;
     hand_over(call.operation);
   } else if (is_transfer && call.stage != Call::Stage::slow) {
-    hand_overs_.erase(transfer);
+    hand_overs_.erase(transfer);  // the contact has stopped answering
   }
 }
 

@@ -17,8 +17,9 @@ struct Hlc {
 /// A node's hybrid logical clock. Its stamps only grow, whatever the wall clock does. Not thread-safe; time is an
 /// argument.
 ///
-/// Differs from v1.2: a remote stamp is merged when it arrives unless it is ahead of the wall clock by more
-/// than a bound, and a counter that is used up moves on to the next millisecond in place of overflowing.
+/// The distributed registry stamps its changes with it. It differs from the clock of v1.2's registry in two ways. A
+/// remote stamp is merged on arrival, unless it is too far ahead of the wall clock. And a counter at the maximum of
+/// int64, which a remote stamp can bring, restarts at 0 in the next millisecond instead of overflowing.
 class HybridClock {
  public:
   /// Stamp of an event of this node at `now_ms`.
@@ -28,10 +29,13 @@ class HybridClock {
   /// than `max_drift_ms` ahead of `now_ms`.
   bool merge(const Hlc& remote, std::int64_t now_ms, std::int64_t max_drift_ms) noexcept;
 
-  /// v1.2's `_merge_hlc`: adopts what is ahead with its counter + 1, else counts on. No bound.
+  /// Advances to the stamp just after the later of `last()` and `remote`, and returns it. It accepts any drift, so use
+  /// `merge` for stamps from peers. The registry calls this for v1.2's method `_merge_hlc`, and to give an entry of its
+  /// own a newer stamp before signing it again.
   Hlc merge_v1_2(const Hlc& remote) noexcept;
 
   [[nodiscard]] const Hlc& last() const noexcept { return last_; }
+  /// Overwrites the clock, for a reset or an assignment from Python. This is the only call that can move it back.
   void set(const Hlc& stamp) noexcept { last_ = stamp; }
 
  private:

@@ -17,8 +17,9 @@ struct DecoderLimits {
   /// Bytes of the decoded body, and of what any coding in between decodes to. As `ParserLimits::body_bytes`.
   std::uint64_t output_bytes = std::uint64_t{64} << 20U;
 
-  /// Bytes that `out` of `feed` may come to hold, for a body without any other bound that is taken part by part: a few
-  /// kilobytes can decode to all memory there is, before the reader takes a part.
+  /// The largest size to which `feed` may grow `out`, including what the caller has not yet removed from it. This
+  /// protects a streamed body, whose total size is unlimited: a few kilobytes could otherwise fill all memory in one
+  /// call. It does not apply to an uncompressed body.
   std::uint64_t untaken_bytes = std::numeric_limits<std::uint64_t>::max();
 
   /// Largest window a zstd frame may ask for, as a power of two: 8 MB, what RFC 9659 allows for this coding. The memory
@@ -43,9 +44,14 @@ class ContentCoding {
 };
 
 /// Undoes the Content-Encoding of one body, part by part: gzip and x-gzip (RFC 1952), deflate (with zlib's header as
-/// RFC 9110 has it, or without, as some servers send it), zstd (RFC 8878), identity; several members of each; several
-/// codings in reverse order. gzip may lack its checksum, end at a flush, or have padding behind it, as aiohttp allows;
-/// but a body that stops in the middle of its content is an error.
+/// RFC 9110 has it, or without, as some servers send it), zstd (RFC 8878), and identity. Several codings are undone
+/// in reverse order. A body may be several complete compressed streams in a row (gzip's "members", zstd's "frames"),
+/// whose contents are concatenated.
+///
+/// A truncated body is an error. But like aiohttp, the decoder accepts gzip that:
+/// - lacks its final checksum;
+/// - ends exactly after a block that is not marked as the last, as when a server flushes but never closes its stream;
+/// - has padding (CR, LF, space, tab or NUL) after a member, or one stray byte after the last.
 ///
 /// Not thread-safe. Keeps no input; holds 40 KB per deflate coding, up to the window per zstd coding. After an error it
 /// must not be used again.
@@ -60,8 +66,8 @@ class ContentDecoder {
                                                                       const DecoderLimits& limits = {});
 
   /// Appends what `in` decodes to; may be nothing yet. Errors: `http_encoding` for bytes that are not of the coding,
-  /// also after its end; `http_too_large` (then `out` holds at most the limit). Give it parts of 64 KB or so: one call
-  /// decodes all of it.
+  /// also after its end; `http_too_large` if a `DecoderLimits` value would be exceeded, and the excess is not
+  /// appended. Give it parts of 64 KB or so, because one call decodes all of `in`.
   [[nodiscard]] Result<void> feed(std::string_view in, std::string& out);
 
   /// After the last part: `http_encoding` when the stream is cut off. A body without any byte is whole in every coding.
@@ -73,8 +79,8 @@ class ContentDecoder {
   std::vector<std::unique_ptr<ContentCoding>> codings_;  // in the order they are undone
   std::vector<std::string> between_;                     // what each coding but the last decoded in this call
   DecoderLimits limits_;
-  std::uint64_t passed_ = 0;  // bytes of a body in no coding
-  bool fed_ = false;
+  std::uint64_t passed_ = 0;  // bytes copied so far, if the body has no coding
+  bool fed_ = false;          // whether any input has arrived; `finish` accepts an empty body
 };
 
 }  // namespace peercore::wire::http
