@@ -33,7 +33,7 @@ target_link_libraries(peercore_routing PUBLIC peercore_base peercore_crypto
                       PRIVATE peercore_queue peercore_wire peercore_flags)
 
 add_component(storage)
-target_link_libraries(peercore_storage PUBLIC peercore_queue Threads::Threads PRIVATE SQLite::SQLite3 peercore_flags)
+target_link_libraries(peercore_storage PUBLIC peercore_queue Threads::Threads PRIVATE SQLite3::SQLite3 peercore_flags)
 
 # Sans-I/O codecs of what goes over a connection.
 add_component(wire)

@@ -37,7 +37,7 @@ if(PEERCORE_TESTS)
   endforeach()
 
   # The tests look at files with SQLite itself, and put a file system of their own below it.
-  target_link_libraries(storage_tests PRIVATE SQLite::SQLite3)
+  target_link_libraries(storage_tests PRIVATE SQLite3::SQLite3)
 
   # What is decoded has to be encoded first.
   target_link_libraries(wire_tests PRIVATE ZLIB::ZLIB zstd)

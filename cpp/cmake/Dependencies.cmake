@@ -14,6 +14,10 @@ require_package(zstd MINIMUM 1.4.8 APT libzstd-dev DNF libzstd-devel MODULE)
 # Always the shared library, which Python's sqlite3 module usually uses too (decision 6). The import checks the version
 # again, in bindings/base/runtime.cpp.
 require_package(SQLite3 MINIMUM 3.34 APT libsqlite3-dev DNF sqlite-devel)
+# Older versions of CMake have only the name that newer ones deprecate.
+if(TARGET SQLite::SQLite3 AND NOT TARGET SQLite3::SQLite3)
+  add_library(SQLite3::SQLite3 ALIAS SQLite::SQLite3)
+endif()
 
 require_package(sodium MINIMUM 1.0.18 APT libsodium-dev DNF libsodium-devel MODULE)
 require_package(asio APT libasio-dev DNF asio-devel MODULE)
