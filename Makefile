@@ -8,6 +8,7 @@
 #   make BASE=HEAD~3 test-changed  what to compare with, instead of origin/main
 #   make PYTEST_ARGS="-k overlay" test
 #   make SANITIZED=tests/python/node sanitize-python
+#   make PLATFORMS="oldest newest" test-platforms
 
 PYTHON ?= python3
 # The default version of Debian 12, or of Debian 13.
@@ -16,6 +17,7 @@ export JOBS ?= $(shell nproc)
 FUZZ_S ?= 60
 SOAK_S ?= 1800
 DEMO_ACTS ?= switch team
+PLATFORMS ?= oldest newest wheel wheel-speed servers slim debian-13
 
 # The Python tests of each folder of bindings: those of the same name, unless others are given here. The parity tests and
 # those of whole programs are left out, because the tests of the components make the same native calls in more ways.
@@ -26,7 +28,8 @@ TESTS_OF_node := bandwidth nat node transports
 TESTS_OF_queue := outbox queue
 TESTS_OF_spaces := spaces/state
 tests_of = $(addprefix tests/python/,$(or $(TESTS_OF_$(1)),$(1)))
-export SANITIZED ?= $(foreach each,$(BINDINGS),$(call tests_of,$(each)))
+export NATIVE_TESTS := $(foreach each,$(BINDINGS),$(call tests_of,$(each)))
+export SANITIZED ?= $(NATIVE_TESTS)
 
 RELEASES := $(shell cut -d ' ' -f 1 .ci/releases)
 LAST_RELEASE := build/released/$(lastword $(RELEASES))
@@ -61,7 +64,7 @@ NATIVE_SOURCES := $(shell find cpp -type f) CMakeLists.txt pyproject.toml
 CXX_SOURCES := $(shell find cpp tests benchmarks -name '*.cpp')
 CXX_HEADERS := $(shell find cpp tests benchmarks -name '*.hpp')
 FUZZERS = $(patsubst tests/fuzz/%_fuzz.cpp,%,$(wildcard tests/fuzz/*_fuzz.cpp))
-BUILD_TOOLS = $(shell sed -n 's/^requires = \[\(.*\)\]/\1/p' pyproject.toml | sed 's/", "/" "/g')
+export BUILD_TOOLS = $(shell sed -n 's/^requires = \[\(.*\)\]/\1/p' pyproject.toml | sed 's/", "/" "/g')
 
 step = @printf '\n==> %s\n' '$(1)'
 # Rewrites the target only when the text changed, so that what depends on it is rebuilt only then.
@@ -80,8 +83,8 @@ SIM_ARGS = $(SEED) $(SIM_S:%=--seconds %) --jobs $(JOBS)
 marked = $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
 # The files that have no quick test, which `make test` does not even import.
 NOT_QUICK = $(shell grep -rlE --include='test_*.py' '^pytestmark = .*mark\.(integration|slow|released|outside)' tests)
-ON_EVERY_CHANGE := not (released or outside or soak)
-QUICK := not (integration or slow) and $(ON_EVERY_CHANGE)
+export ON_EVERY_CHANGE := not (released or outside or soak)
+export QUICK := not (integration or slow) and $(ON_EVERY_CHANGE)
 HELP = grep -hE '^[a-z-]+:.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*\#\# */\1\t/' | expand -t 18
 
 .PHONY: FORCE $(shell grep -oE '^[a-z][a-z-]*:' Makefile | tr -d :)
@@ -152,6 +155,13 @@ test-outside: test-package deps build/outside/installed $(STAMPS)/libp2p-venv  #
 	$(VENV_PYTHON) -m pytest $(call marked,outside) -m "outside and not libp2p" $(PYTEST_ARGS)
 	$(call step,Tests of the plug-in for libp2p)
 	build/libp2p/venv/bin/python -m pytest $(call marked,libp2p) -m libp2p $(PYTEST_ARGS)
+
+test-platforms: deps-build  ## other toolchains, distributions and servers, and the manylinux wheel; needs root
+	@for platform in $(PLATFORMS); do tests/platforms/$$platform; done
+
+# What only some of the scripts need.
+test-platforms: $(if $(filter wheel wheel-speed,$(PLATFORMS)),dist-manylinux)
+test-platforms: $(if $(filter wheel wheel-speed servers,$(PLATFORMS)),test-package deps)
 
 test-all:  ## test, test-integration, test-releases, test-outside, then the Python tests under sanitizers
 	@for target in test test-integration test-releases test-outside sanitize-python; do $(MAKE) $$target; done
@@ -287,6 +297,10 @@ bench-guard: deps $(LAST_RELEASE)/peercore test-package  ## the main rows beside
 
 dist: package $(STAMPS)/extra-dist  ## sdist, a manylinux wheel from it, and that tried in an empty environment
 	@.ci/dist
+
+dist-manylinux: $(STAMPS)/extra-dist  ## the wheel for glibc 2.28 in build/manylinux/dist, tested under that glibc
+	@.ci/dist-manylinux
+	@tests/platforms/glibc-2.28
 
 dist-arm:  ## the wheel for aarch64 in build/arm/dist, and tests of it under qemu
 	@for target in arm-wheel arm-test-cpp arm-test-python; do $(MAKE) $$target; done

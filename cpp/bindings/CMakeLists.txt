@@ -56,10 +56,14 @@ if(PEERCORE_PORTABLE)
   set_target_properties(_core PROPERTIES INSTALL_RPATH "$ORIGIN/lib")
   file(REAL_PATH "${SQLite3_LIBRARY}" sqlite_file)
   install(FILES "${sqlite_file}" DESTINATION peercore/lib RENAME libsqlite3.so.0)
-  foreach(package libssl-dev libsodium-dev zlib1g-dev libzstd-dev libsqlite3-dev libasio-dev)
-    install(FILES "${CMAKE_SYSROOT}/usr/share/doc/${package}/copyright"
-            DESTINATION peercore/lib/licences RENAME "${package}.txt")
-  endforeach()
+  if(PEERCORE_LICENCES)
+    install(DIRECTORY "${PEERCORE_LICENCES}/" DESTINATION peercore/lib/licences)
+  else()
+    foreach(package libssl-dev libsodium-dev zlib1g-dev libzstd-dev libsqlite3-dev libasio-dev)
+      install(FILES "${CMAKE_SYSROOT}/usr/share/doc/${package}/copyright"
+              DESTINATION peercore/lib/licences RENAME "${package}.txt")
+    endforeach()
+  endif()
   install(FILES "${pybind11_DIR}/../../../../pybind11-${pybind11_VERSION}.dist-info/licenses/LICENSE"
           DESTINATION peercore/lib/licences RENAME pybind11.txt)
 else()
