@@ -9,27 +9,65 @@ env:
   PIP_NO_INPUT: 1
 
 jobs:
-  build:
-    name: Python ${{ matrix.python }} on ${{ matrix.runner }}
-    runs-on: ${{ matrix.runner }}
+  version:
+    name: The tag matches the version
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - if: github.ref_type == 'tag'
+        run: |
+          version=$(sed -n 's/^version = "\(.*\)"$/\1/p' pyproject.toml)
+          if [ "$GITHUB_REF_NAME" != "v$version" ]; then
+            echo "::error::The tag is $GITHUB_REF_NAME, but pyproject.toml has version $version."
+            exit 1
+          fi
+
+  tests:
+    needs: version
+    uses: ./.github/workflows/ci.yml
+
+  x86-64:
+    needs: version
+    runs-on: ubuntu-latest
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --privileged # the wheel is tested in a chroot with its own mounts
+    strategy:
+      matrix:
+        python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: make dist-manylinux
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist-x86-64-${{ matrix.python }}
+          path: build/manylinux/dist/peercore-*
+          if-no-files-found: error
+
+  arm:
+    needs: version
+    runs-on: ubuntu-24.04-arm
     container: python:${{ matrix.python }}-bookworm
     strategy:
       matrix:
-        python: ["3.10", "3.11", "3.12", "3.13", "3.14"]
-        runner: [ubuntu-latest, ubuntu-24.04-arm]
+        python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v4
       - run: make dist
       # One of the jobs gives the source distribution, which is the same in all of them.
-      - run: test "${{ matrix.python }} ${{ runner.arch }}" = "3.11 X64" || rm build/dist/*.tar.gz
+      - if: matrix.python != '3.11'
+        run: rm build/dist/*.tar.gz
       - uses: actions/upload-artifact@v4
         with:
-          name: dist-${{ runner.arch }}-${{ matrix.python }}
+          name: dist-arm-${{ matrix.python }}
           path: build/dist/peercore-*
           if-no-files-found: error
 
   publish:
-    needs: build
+    needs: [tests, x86-64, arm]
     if: startsWith(github.ref, 'refs/tags/v')
     runs-on: ubuntu-latest
     environment: pypi
