@@ -16,7 +16,9 @@ run_native_tests() {
 # Optimisation would make the build several times as long.
 install_unoptimised() {
   local pip=("$1/python/bin/python" -m pip install -q --no-compile --root-user-action ignore)
-  CMAKE_EXECUTABLE=$1/cmake/bin/cmake build_wheel "$1" cmake.build-type=Debug cmake.define.CMAKE_CXX_FLAGS_DEBUG=-O0
+  # CMake adds a prefix to the search path by itself only if it lies outside the source tree.
+  CMAKE_EXECUTABLE=$1/cmake/bin/cmake build_wheel "$1" cmake.define.CMAKE_INSTALL_RPATH="$1/libraries/lib" \
+    cmake.build-type=Debug cmake.define.CMAKE_CXX_FLAGS_DEBUG=-O0
   "${pip[@]}" --only-deps ".[test]"
   "${pip[@]}" --force-reinstall --no-deps "$1"/wheel/*.whl
 }
