@@ -178,7 +178,8 @@ async def test_the_documented_rights_are_enough(postgres_server, open_queue):
     assert (await open_queue(url, read_only=True).get_stats()).pending == 0
     sql(admin, f"GRANT INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO {name}")
     await use(queue := open_queue(url))
-    with pytest.raises(sqlite3.OperationalError, match="owner"):
+    # The second message is that of PostgreSQL 17 and later.
+    with pytest.raises(sqlite3.OperationalError, match=r"(must be owner of|permission denied for) table peercore_"):
         await queue.compact()
 
 
