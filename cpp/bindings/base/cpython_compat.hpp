@@ -1,4 +1,4 @@
-// Every use of CPython's private API and object fields that the bindings share, for CPython 3.10 to 3.14. Review this
+// Every use of CPython's private API and object fields that the bindings share, for CPython 3.10 to 3.15. Review this
 // file for each new version. Included by python_api.hpp.
 #pragma once
 

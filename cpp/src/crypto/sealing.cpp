@@ -51,3 +51,9 @@ bool decrypt(const AeadContext& context, std::string_view message, std::span<std
 }
 
 }  // namespace peercore::crypto
+
+// `seal` takes its ephemeral key from libsodium's generator, which the mesh simulator must seed to be deterministic. A
+// statically linked libsodium exports nothing, so the simulator calls this function through ctypes.
+extern "C" [[gnu::visibility("default")]] int peercore_set_sodium_random(randombytes_implementation* generator) {
+  return randombytes_set_implementation(generator);
+}

@@ -264,5 +264,5 @@ def _seed_libraries(dice: random.Random) -> object:
     openssl = (ctypes.c_void_p * 6)(None, address, None, None, address, None)  # a RAND_METHOD
     sodium = (ctypes.c_void_p * 6)(None, None, None, None, address, None)  # a randombytes_implementation
     libraries.RAND_set_rand_method(openssl)
-    libraries.randombytes_set_implementation(sodium)
+    libraries.peercore_set_sodium_random(sodium)
     return draw, openssl, sodium
