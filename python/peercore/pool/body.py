@@ -17,12 +17,13 @@ from typing import Any, NamedTuple
 
 from peercore import _core
 from peercore.pool.error_import import import_errors
+from peercore.pool.upload import UPLOAD_BUFFER
 from peercore.wire.json_text import json_text
 
-_FILE_READ_BYTES = 1 << 20
-"""The read size for a seekable file. Each read costs a switch to another thread and back."""
-_PIPE_READ_BYTES = 1 << 16
-"""The read size for any other file. A read may block until it is full, which delays what a slow source has written."""
+_LARGE_READ_BYTES = 1 << 20
+"""The read size for most of a seekable file. Each read costs a switch to another thread and back."""
+_SMALL_READ_BYTES = 1 << 16
+"""The read size for a pipe, where a read may block until it is full, and for the start of any file."""
 
 
 class Body(NamedTuple):
@@ -187,20 +188,25 @@ class _FilePieces:
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         position = self._start
+        total = 0
         while True:
-            data, position = await asyncio.to_thread(self._read, position)
+            # A request fills its buffer while it still waits for a connection, and thousands may be waiting.
+            is_sending = total > UPLOAD_BUFFER
+            size = _LARGE_READ_BYTES if is_sending and not self.consumed else _SMALL_READ_BYTES
+            data, position = await asyncio.to_thread(self._read, position, size)
             if not data:
                 return
+            total += len(data)
             yield data.encode() if isinstance(data, str) else data
 
-    def _read(self, position: int) -> tuple[Any, int]:
+    def _read(self, position: int, size: int) -> tuple[Any, int]:
         """Return the piece at `position`, and the position of the next one."""
         with self._lock:
             if self.consumed:
-                return self._file.read(_PIPE_READ_BYTES), 0
+                return self._file.read(size), 0
             if self._file.tell() != position:  # any seek may make a compressed text file decompress from its start
                 self._rewind(position)
-            data = self._file.read(_FILE_READ_BYTES)
+            data = self._file.read(size)
             return data, self._file.tell()
 
     def _rewind(self, position: int) -> None:

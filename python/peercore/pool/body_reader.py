@@ -61,14 +61,15 @@ class BodyReader:
 
     async def readuntil(self, separator: bytes = b"\n") -> bytes:
         """Return all up to and including `separator`, or the rest. Raises ValueError beyond 64 MiB."""
-        searched = 0
-        while (at := self._buffer.getvalue().find(separator, self._buffer.tell() + searched)) < 0:
+        at = self._buffer.getvalue().find(separator, self._buffer.tell())
+        while at < 0:
             size = self._unread
             if size > MAX_LINE_BYTES:
                 raise ValueError(f"no {separator!r} in {MAX_LINE_BYTES} bytes of the body: use iter_chunked()")
             if not await self._fill(size + 1):
                 return self._take(size)
-            searched = max(0, size - len(separator) + 1)  # the separator may span two parts
+            # The separator may span two parts.
+            at = self._find_in_tail(separator, searched=max(0, size - len(separator) + 1))
         return self._take(at + len(separator) - self._buffer.tell())
 
     async def readline(self) -> bytes:
@@ -90,6 +91,17 @@ class BodyReader:
         """Yield what `readchunk` returns."""
         async for part in self.iter_any():
             yield part, False
+
+    def _find_in_tail(self, separator: bytes, searched: int) -> int:
+        """Return the buffer position of `separator` after the first `searched` unread bytes, or -1.
+
+        `getvalue` would free the buffer's spare capacity, and then each part of a long line could copy all of it.
+        """
+        position = self._buffer.tell()
+        start = self._buffer.seek(position + searched)
+        at = self._buffer.read().find(separator)
+        self._buffer.seek(position)
+        return start + at if at >= 0 else -1
 
     def _peek(self, arrived: bytes, limit: int | None) -> bytes:
         """Buffer the bytes that have `arrived`, and return up to `limit` unread bytes without consuming them."""

@@ -8,12 +8,15 @@ import io
 import random
 import tracemalloc
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from pool_managers import OK, PEER, manager_for
 
+from peercore.pool.body import body_of
 from peercore.pool.body_reader import BodyReader
 from peercore.pool.errors import AnswerTooLarge, BodyTruncated
+from peercore.pool.upload import UPLOAD_BUFFER
 from tests.servers.scripted import ScriptedServer, answer, chunked, half_close, json_answer, request, send
 
 BODY = random.Random(0).randbytes(3_000_000)
@@ -42,7 +45,20 @@ async def test_only_a_pipe_is_uploaded_in_small_reads(kind: type[CountedFile], r
         async with manager_for(server.url) as manager:
             assert await manager.post(PEER, "/", data=file) == OK
     assert server.requests[0].body == BODY
-    assert set(file.read_sizes) == {read_size}
+    assert set(file.read_sizes[:5]) == {1 << 16}
+    assert set(file.read_sizes[5:]) == {read_size}
+
+
+async def test_each_attempt_reads_little_of_a_file_before_it_has_a_connection() -> None:
+    pieces = body_of(io.BytesIO(BODY), None).pieces
+    assert pieces is not None
+    for _ in range(2):
+        buffered = 0
+        async for piece in pieces:
+            buffered += len(piece)
+            if buffered > UPLOAD_BUFFER:  # the upload pauses here
+                break
+        assert buffered == UPLOAD_BUFFER + (1 << 16)
 
 
 @pytest.mark.parametrize("in_chunks", [False, True])
@@ -82,6 +98,22 @@ async def test_reading_a_whole_body_does_not_copy_it() -> None:
     finally:
         tracemalloc.stop()
     assert peak < 1.5 * len(BODY)
+
+
+async def test_the_buffer_of_a_long_line_is_not_trimmed_after_each_part() -> None:
+    """`getvalue` frees the spare capacity, so that the next write may have to copy the whole buffer."""
+    trimmed_sizes = []
+
+    class Buffer(io.BytesIO):
+        def getvalue(self) -> bytes:
+            value = super().getvalue()
+            trimmed_sizes.append(len(value))
+            return value
+
+    line = bytes(100_000) + b"\n"
+    with patch("peercore.pool.body_reader.io", BytesIO=Buffer, SEEK_END=io.SEEK_END):
+        assert await reader_of(line, 1000).readline() == line
+    assert sum(trimmed_sizes) <= 2 * len(line)
 
 
 @pytest.mark.parametrize("part_size", [1, 7, 1000])
