@@ -81,4 +81,5 @@ def broadcast_rows(bench: Bench) -> list[Row]:
         samples = interleave(sides, bench.rounds, turns=3)  # within the pools' limit of 120 messages a minute
     finally:
         run(stack.aclose())
-    return [compared(f"broadcast of 10 kB JSON to {peers} Starlette WebSockets, CPU", bench.services.name, samples)]
+    name = f"broadcast of 10 kB of JSON records to {peers} Starlette WebSockets, uncompressed, CPU"
+    return [compared(name, bench.services.name, samples)]
