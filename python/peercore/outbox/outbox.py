@@ -113,8 +113,9 @@ class Outbox:
         self._ended: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._drain_timer: asyncio.TimerHandle | None = None
         self._prefetch_timer: asyncio.TimerHandle | None = None
-        self._early_messages = 0  # uncommitted messages whose transaction the next claim joins
         self._failing: set[str] = set()  # the store operations whose last call failed
+        self._early_messages: list[Storing] = []  # uncommitted messages whose transaction the next claim joins
+        self._claiming_early: list[Storing] = []  # the messages whose transaction the running claim has joined
         self._error: Exception | None = None
         self._watching = True
         store.watch(self._on_store_change)
@@ -266,20 +267,25 @@ class Outbox:
     def _on_store_change(self, change: str | Recall | Storing | None, online: bool) -> bool:
         """Handle a notification from the store, on any thread. `Watcher` explains the arguments and the result."""
         if isinstance(change, Storing):
-            return self._claim_early(change.recipient_id)
+            return self._claim_early(change)
         if isinstance(change, Recall):
+            if change.early_only and not self._claiming_early:
+                return False
             self._incoming_recalls.append(change)
             self._on_loop(self._recall, change)
         else:
             self._on_loop(self._note_change, change, online)
         return False
 
-    def _claim_early(self, recipient_id: str) -> bool:
+    def _claim_early(self, message: Storing) -> bool:
         """Claim for a message that is not committed yet. A busy outbox declines, since it batches its claims anyway."""
-        joins_others = 0 < self._early_messages < self._settings.concurrency
+        recipient_id = message.recipient_id
+        if any(each.recipient_id == recipient_id and each.priority > message.priority for each in self._claiming_early):
+            self._release_soon(self.schedule.recall(Recall(recipient_id)))  # the more urgent message goes first
+        joins_others = 0 < len(self._early_messages) < self._settings.concurrency
         if self.is_stopping or not (joins_others or self.schedule.is_idle()):
             return False
-        self._early_messages += 1
+        self._early_messages.append(message)
         self._note_change(recipient_id, False)
         return True
 
@@ -327,8 +333,8 @@ class Outbox:
         plan = self.schedule.begin_claim()
         if plan is None:
             return True
-        shares_commit = self._early_messages > 0
-        self._early_messages = 0
+        self._claiming_early = self._early_messages
+        self._early_messages = []
         self._claims += 1
         owner = f"{self._owner_prefix}{self._claims}"
         settings = self._settings
@@ -343,10 +349,11 @@ class Outbox:
             return False
         if not plan.named:
             self._scan_s = self.loop.time() - began + (self._scan_s if plan.after else 0.0)
-        if shares_commit:
+        if self._claiming_early:
             # The enqueue ended together with this claim. Its caller must get the id before the message is sent.
             for _ in range(_RESUME_ITERATIONS):
                 await asyncio.sleep(0)
+            self._claiming_early = []
         self._counters["claimed"] += self.schedule.claimed(claim, owner=owner, until=now + settings.lease_s, now=now)
         self._counters["corrupt"] += len(claim.corrupt)
         self._limit_prefetch_wait()

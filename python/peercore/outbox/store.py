@@ -42,6 +42,7 @@ class Recall(NamedTuple):
     recipient_id: str | None = None  # None: any
     message_ids: frozenset[str] | None = None  # None: any
     offline: bool = False
+    early_only: bool = False  # applies only while a claim that shares an enqueue's commit has not started its sends
 
     def matches(self, message: Message) -> bool:
         """Whether the message is selected."""
@@ -53,6 +54,7 @@ class Storing(NamedTuple):
     """Announces a message whose transaction is still open. The usual notification follows the commit."""
 
     recipient_id: str
+    priority: float
 
 
 Watcher = Callable[[str | Recall | Storing | None, bool], bool | None]

@@ -11,11 +11,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import math
 import os
 import sqlite3
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -26,7 +27,7 @@ from peercore.base.owners import make_file_for_owner, make_folder
 from peercore.base.paths import user_path
 from peercore.outbox.store import Recall, Storing, Watcher
 from peercore.queue import codec, engines
-from peercore.queue.engine import Call, Deleted, Engine
+from peercore.queue.engine import Call, Deleted, Engine, NewMessage
 from peercore.queue.errors import is_write_failure
 from peercore.queue.file_engine import FileEngine
 from peercore.queue.location import server_url
@@ -318,14 +319,17 @@ class QueueHandle:
         name = None if recipient_id is None else codec.text(recipient_id, "messages.recipient_id")
         _call_watchers(self._watchers, name, online)
 
-    def _share_commit(self, engine: Engine, recipient: str) -> None:
+    def _share_commit(self, engine: Engine, message: NewMessage) -> None:
         """Let an idle worker on this loop claim a message in the transaction that stores it, which saves a commit."""
         self._may_have_idle_worker = False
         if not isinstance(engine, FileEngine):  # on PostgreSQL, every claim is a transaction of its own
             return
+        if _is_called_for_another_thread():  # the worker cannot tell when that thread has resumed
+            return
+        priority = message.priority if isinstance(message.priority, int | float) else math.inf
         here = asyncio.get_running_loop()
         for callback, loop in list(self._watchers.items()):
-            if loop is here and callback(Storing(recipient), False):
+            if loop is here and callback(Storing(message.recipient, priority), False):
                 engine.delay_commit()
                 self._may_have_idle_worker = True  # its claim can serve the next enqueue too
                 return
@@ -336,9 +340,20 @@ class QueueHandle:
             if not loop.is_closed():
                 callback(recall, False)
 
+    def _recall_early_claim(self, recipient_id: str | None = None, message_ids: Iterable[str] = ()) -> None:
+        """Undo a claim from `_share_commit`, so that the call that directly follows an enqueue precedes the send."""
+        if self._watchers:
+            self._recall(Recall(recipient_id, frozenset(message_ids) or None, early_only=True))
+
     def __repr__(self) -> str:
         state = "open" if self._engine is not None else "closed" if self._closed else "not opened"
         return f"<{type(self).__name__} {self._name!r} {state}>"
+
+
+def _is_called_for_another_thread() -> bool:
+    """Whether `run_coroutine_threadsafe` started this task. Only the callback that passes on its result shows that."""
+    callbacks = getattr(asyncio.current_task(), "_callbacks", None) or ()
+    return any(getattr(callback, "__module__", None) == "asyncio.futures" for callback, _ in callbacks)
 
 
 def _call_watchers(watchers: dict[Watcher, asyncio.AbstractEventLoop], name: str | None, online: bool = False) -> None:

@@ -160,6 +160,8 @@ class QueueInspection(QueueHandle):
         filter_ = _filter(status, recipient_id, older_than, message_ids)
         if message_ids is not None and not filter_["message_ids"]:
             return {}
+        if not dry_run:
+            self._recall_early_claim(filter_["recipient_id"], filter_["message_ids"])
         counts = await self._read(lambda engine: engine.count(filter_))
         if dry_run:
             return counts
@@ -239,6 +241,7 @@ class QueueInspection(QueueHandle):
         return added, existing
 
     async def _set_offline(self, peer: str) -> None:
+        self._recall_early_claim(peer)
         try:
             await self._write(lambda engine: engine.set_peer(peer, False, self._now_us()))
         finally:  # a cancelled or failed write may still have been committed

@@ -227,7 +227,7 @@ class PersistentOfflineQueue(QueueInspection):
         engine = self._ensure_engine()
         future, ticket = engine.enqueue(message, now)
         if self._may_have_idle_worker:
-            self._share_commit(engine, message.recipient)
+            self._share_commit(engine, message)
         try:
             stored = await future
         except asyncio.CancelledError:
@@ -268,6 +268,7 @@ class PersistentOfflineQueue(QueueInspection):
     async def mark_delivered(self, message_id: str) -> None:
         """Mark a message as delivered, even if it is a dead letter. An unknown id is ignored."""
         message_id = codec.known_id(message_id)
+        self._recall_early_claim(message_ids=[message_id])
         await self._write(lambda engine: engine.mark_delivered(message_id, self._now_us()))
 
     async def mark_failed(self, message_id: str, error: str) -> bool:
@@ -284,6 +285,7 @@ class PersistentOfflineQueue(QueueInspection):
         message_id = codec.known_id(message_id)
         error = codec.reason(error)
         jitter = random.random()
+        self._recall_early_claim(message_ids=[message_id])
         verdict = await self._write(lambda engine: engine.mark_failed(message_id, error, self._now_us(), jitter=jitter))
         return verdict == "retry"
 

@@ -314,6 +314,32 @@ TEST_F(Delivery, OnlyTheOwnerOfAPendingMessagePostponesIt) {
   EXPECT_FALSE(queue_.postpone("a", "", 20s, kNow).value());
 }
 
+TEST_F(Delivery, AResultForAnotherGenerationChangesNothing) {
+  put("a");
+  const auto stored = store_.row("a");
+  const std::string earlier = to_text(kNow - 1us);
+  for (const Generation& other : {Generation{earlier, stored.expires_at}, Generation{stored.created_at, earlier},
+                                  Generation{stored.created_at, std::nullopt}}) {
+    EXPECT_FALSE(queue_.postpone("a", "", 20s, kNow, other).value());
+    EXPECT_TRUE(queue_.mark_failed("a", "refused", "", kNow, 0.0, true, other));
+    EXPECT_FALSE(queue_.mark_delivered("a", kNow, "", other).value());
+    EXPECT_FALSE(queue_.mark_delivered("unknown", kNow, "", other).value());
+  }
+  EXPECT_THAT(store_.tried, IsEmpty());
+  EXPECT_THAT(ids(claim(request("me"))), ElementsAre("a"));
+}
+
+TEST_F(Delivery, AResultForTheSameGenerationIsRecordedHoweverItsTimesAreSpelled) {
+  put("a");
+  std::string created_at = to_text(kNow);
+  created_at.at(created_at.find(' ')) = 'T';
+  const Generation same{created_at, store_.row("a").expires_at};
+  EXPECT_TRUE(queue_.postpone("a", "", 20s, kNow, same).value());
+  EXPECT_TRUE(queue_.mark_failed("a", "refused", "", kNow, 0.0, false, same));
+  EXPECT_EQ(store_.row("a").retry_count, 1);
+  EXPECT_TRUE(queue_.mark_delivered("a", kNow, "", same).value());
+}
+
 // ---- workers that die
 
 TEST_F(Delivery, AMarkedSuspectStaysARepeatSuspectUntilItsLeaseIsEnded) {

@@ -126,6 +126,71 @@ async def test_concurrent_enqueues_are_sent_by_priority(queue):
     assert receiver.ids == ids[::-1]
 
 
+@pytest.mark.parametrize(
+    "hold_back",
+    [
+        lambda queue, _: queue.mark_peer_offline("bob"),
+        lambda queue, message_id: queue.mark_delivered(message_id),
+        lambda queue, message_id: queue.mark_failed(message_id, "refused"),
+    ],
+    ids=["mark_peer_offline", "mark_delivered", "mark_failed"],
+)
+async def test_the_call_that_directly_follows_an_enqueue_can_prevent_the_send(queue, queue_path, hold_back):
+    receiver = Receiver()
+    async with make_worker(queue, receiver.send) as worker:
+        await worker.idle()
+        await hold_back(queue, await put(queue, "bob"))
+        await worker.idle()
+        assert receiver.ids == []
+        assert lease_count(queue_path) == 0
+
+
+@pytest.mark.parametrize(("priority", "overtakes"), [(1, True), (5, False), (9, False)])
+async def test_an_urgent_message_overtakes_the_one_enqueued_directly_before(queue, priority, overtakes):
+    receiver = Receiver()
+    async with make_worker(queue, receiver.send) as worker:
+        await worker.idle()
+        first = await put(queue, priority=5)
+        second = await put(queue, priority=priority)
+        await worker.idle()
+    assert receiver.ids == ([second, first] if overtakes else [first, second])
+    assert worker.stats()["released"] == int(overtakes)
+
+
+async def test_a_purge_directly_after_an_enqueue_undoes_its_claim(queue):
+    async with make_worker(queue, Receiver().send) as worker:
+        await worker.idle()
+        await queue.purge(message_ids=[await put(queue)])
+        await worker.idle()
+    assert worker.stats()["claimed"] > worker.stats()["delivered"]
+
+
+async def test_an_enqueue_for_another_thread_returns_before_its_message_is_claimed(queue, queue_path):
+    async def put_and_count_leases():
+        await put(queue)
+        return lease_count(queue_path)
+
+    loop = asyncio.get_running_loop()
+    async with make_worker(queue, Receiver().send) as worker:
+        for _ in range(5):
+            await worker.idle()
+            call = await asyncio.to_thread(asyncio.run_coroutine_threadsafe, put_and_count_leases(), loop)
+            assert await asyncio.wrap_future(call) == 0
+
+
+async def test_a_claim_that_fails_does_not_fail_the_enqueue_in_its_transaction(queue, queue_path):
+    receiver = Receiver()
+    first = await put(queue)
+    async with make_worker(queue, receiver.send) as worker:
+        await worker.idle()
+        execute(queue_path, "CREATE TRIGGER refuse BEFORE INSERT ON peercore_leases BEGIN SELECT RAISE(ABORT, ''); END")
+        second = await put(queue)
+        await until(lambda: worker.stats()["queue_errors"])
+        execute(queue_path, "DROP TRIGGER refuse")
+        await worker.idle()
+    assert receiver.ids == [first, second]
+
+
 async def test_an_enqueue_that_had_to_wait_for_room_still_wakes_the_worker(open_queue):
     queue = open_queue(max_messages=1, on_full="block")
     await queue.mark_peer_offline("carol")
