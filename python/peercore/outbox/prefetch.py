@@ -16,6 +16,8 @@ MAX_WAIT_S = 0.25
 """How long a prefetched recipient may wait for a slot. After that, its leases are released for other workers."""
 _FAST_SEND_S = 0.01
 _RECIPIENTS_PER_FAST_SEND = 4
+_MAX_EXTRA_RECIPIENTS = 48
+"""After a crash, each claimed recipient's first message is resent alone, so prefetching more would slow recovery."""
 
 
 class Prefetch:
@@ -44,5 +46,5 @@ class Prefetch:
         """Return how many recipients to claim."""
         if self._batch_size >= self._per_recipient:
             return free_slots
-        wanted = free_slots + _RECIPIENTS_PER_FAST_SEND * self._fast_sends
+        wanted = free_slots + min(_RECIPIENTS_PER_FAST_SEND * self._fast_sends, _MAX_EXTRA_RECIPIENTS)
         return max(free_slots, min(wanted, free_leases // self._batch_size))
