@@ -3,6 +3,7 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 #include <malloc.h>
+#include <openssl/crypto.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -178,6 +179,8 @@ TEST_F(TlsStreamTest, TheNextConnectionResumes) {
 // buffers for long records are gone that a session ticket has made. A sanitizer's allocator reports nothing.
 TEST_F(TlsStreamTest, AnIdleConnectionIsSmall) {
   constexpr std::size_t kPairs = 50;
+  // OpenSSL 3.5 defaults to a post-quantum key exchange, and keeps its larger keys with the connection.
+  const std::size_t key_share_kib = OpenSSL_version_num() >= 0x30500000 ? 10 : 0;
   connect_and_shake_hands();  // what is allocated once
   for (const auto& [text, bound] : {std::pair<std::size_t, std::size_t>{100'000, 40}, {100, 24}}) {
     std::vector<std::pair<std::unique_ptr<TlsStream>, std::unique_ptr<TlsStream>>> pairs;
@@ -196,7 +199,7 @@ TEST_F(TlsStreamTest, AnIdleConnectionIsSmall) {
     }
     const std::size_t each = (::mallinfo2().uordblks - before) / (2 * kPairs);
     RecordProperty("bytes_per_end_after_" + std::to_string(text), static_cast<int>(each));
-    EXPECT_LE(each, bound * 1024);
+    EXPECT_LE(each, (bound + key_share_kib) * 1024);
   }
 }
 
