@@ -19,7 +19,7 @@ from peercore.overlay.catalog import PACKAGE, SERVICES, is_services_folder, modu
 RETRY_AFTER = "retry_after is a float, in v1.2 whole seconds: see docs/reference/migration.md#rate-limiter"
 TIMES = "created_at and expires_at are datetimes, in v1.2 text: see docs/reference/migration.md#offline-queue"
 NAME = "imports v1.2's service by a name that is not replaced: see docs/reference/migration.md#other-names"
-PATCH = "patches something that the native services do not use: see docs/reference/migration.md#what-holds-everywhere"
+PATCH = "patches something that the native services do not use: see docs/reference/migration.md#all-services"
 
 _PATCHING = frozenset({"patch", "setattr"})  # of unittest.mock, and of pytest's monkeypatch
 _LOADING = frozenset({"spec_from_file_location", "SourceFileLoader", "run_path"})

@@ -282,7 +282,7 @@ class QueueInspection(QueueHandle):
         """Give the space of deleted rows back to the file system, by running ``VACUUM``.
 
         The call needs as much free space as the file takes, both beside the file and in SQLite's temporary folder
-        (``SQLITE_TMPDIR``). On PostgreSQL it runs ``VACUUM FULL``, which locks the tables until it ends.
+        (``SQLITE_TMPDIR``). On PostgreSQL it runs ``CLUSTER``, which locks the tables until it ends.
         """
         await self._write(lambda engine: engine.compact())
 
