@@ -14,6 +14,7 @@ from clock_warnings import forget_clock_warnings
 from stack_process import python
 from v12_dht import OldNode, request
 
+from peercore.base.eager_task import start_eagerly
 from peercore.http_dht import contacts, lookup, wire
 from peercore.services import dht, dht_node
 from peercore.services.dht_node import DHTClient, DHTNode, NodeID, NodeInfo, ValueEntry
@@ -331,6 +332,19 @@ async def test_bootstrap_says_whether_a_seed_answered(network):
     assert await router.bootstrap([f"127.0.0.1:{dead.port}", "no port"]) is False
     assert await router.bootstrap([f"127.0.0.1:{dead.port}", f"127.0.0.1:{live.port}"]) is True
     assert (await router.store(b"k", b"v"), live.get_local_value(b"k")) == (True, b"v")
+
+
+async def test_discovery_runs_if_its_task_starts_eagerly(network, monkeypatch):
+    seed = await network.node()
+    discovery = dht.DHTPeerDiscovery(dht.DHTRouter(await network.node()))
+    found = []
+    discovery.on_peer_discovered(found.append)
+    with monkeypatch.context() as patch:
+        patch.setattr(asyncio, "create_task", start_eagerly)
+        await discovery.start()
+    await network.until(lambda: found)
+    await discovery.stop()
+    assert [each.node_id for each in found] == [seed.node_id]
 
 
 async def test_discovery_reports_and_announces(network):

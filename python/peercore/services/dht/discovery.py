@@ -47,8 +47,8 @@ class DHTDiscovery:
         if not self._running and self.bootstrap_nodes:
             await self.router.bootstrap(self.bootstrap_nodes)
         if not self._running:
+            self._running = True  # first, because an eager task factory starts the loop at once
             self._discovery_task = asyncio.create_task(self._discovery_loop())
-            self._running = True
 
     async def stop(self) -> None:
         """End the lookups. The router's node keeps running."""
