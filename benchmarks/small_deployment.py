@@ -1,4 +1,4 @@
-"""Measures what a small deployment feels: one large transfer or broadcast at a time, and lookups among ten agents."""
+"""Measures what a small deployment feels: one message, transfer or broadcast at a time, and ten agents."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ PARTS = {
     "connection_pool": ("file upload", "streamed download", "memory of read()", "WebSocket broadcast"),
     "distributed_registry": ("ten agents",),
     "message_router": ("ten agents",),
+    "persistent_offline_queue": ("a worker's syncs",),
 }
-FLOORS = {"upload": 0.75, "response.read()": 1.6, "broadcast": 2.5}
-"""The lowest acceptable ratios, by the first word of a row's name."""
+FLOORS = {"upload": 0.75, "response.read()": 1.6, "broadcast": 2.5, "one message through": 0.75, "one message each": 15}
+"""The lowest acceptable ratios, by the beginning of a row's name."""
 
 
 def _fails(row: Row) -> bool:
-    return row.ratio is None or row.ratio.median < FLOORS.get(row.name.split()[0], 0)
+    floor = next((ratio for start, ratio in FLOORS.items() if row.name.startswith(start)), 0)
+    return row.ratio is None or row.ratio.median < floor
 
 
 def main(words: list[str]) -> str | None:
