@@ -1,3 +1,10 @@
+// An async method written in C++ must return an object that asyncio and inspect accept as a coroutine. Most calls
+// finish without waiting, so that object must also be cheap. This file implements it: NativeCoroutine.
+//
+// A NativeMethod pairs a C++ operation with a Python coroutine function. The first `send` runs the operation, which
+// returns, raises, awaits an object (Step::await), or leaves the call to the Python function (Step::delegate). In the
+// last two cases, `send`, `throw` and `close` are forwarded to `inner`.
+
 #include "base/coroutine.hpp"
 
 #include <array>
@@ -24,15 +31,18 @@ struct Coroutine {
   PyObject_HEAD
   NativeMethod* method;
   NativeCall call;  // owns its references
-  PyObject* inner;  // the Python coroutine that does the work after Step::delegate
+  // What is being awaited: the operation's iterator after Step::await, or the Python coroutine after Step::delegate.
+  PyObject* inner;
   PyObject* origin;
   PyObject* weak_references;
   Coroutine* next_free;
   std::size_t argument_count;  // the later arguments of `call` are null
   State state;
-  bool pooled;  // only its method has to be released before reuse
+  // Counted in `pool_size_`, whether free or in use. Such an object is untracked and has no `origin`.
+  bool pooled;
 
-  // Whether the operation goes on when `inner` has ended.
+  // Whether the operation's `resume` must be called when `inner` ends. Meaningful after the first step, which keeps
+  // `call` only in that case. Otherwise the outcome of `inner` is that of this coroutine.
   [[nodiscard]] bool resumes() const noexcept { return call.self != nullptr; }
 
   [[gnu::always_inline]] void drop_call() {
@@ -50,6 +60,8 @@ struct Coroutine {
     }
   }
 
+  // Hooks for the generic type slots that `add_type` installs. Those visit the fields in `references` themselves, so
+  // `traverse` must show the garbage collector only the other references.
   auto references() noexcept { return std::array{&inner, &origin}; }
   int traverse(visitproc visit, void* arg) const {
     for (PyObject* argument : call.arguments) {
@@ -75,9 +87,12 @@ struct Coroutine {
 [[nodiscard]] inline Coroutine* as_coroutine(PyObject* object) noexcept { return reinterpret_cast<Coroutine*>(object); }
 [[nodiscard]] inline PyObject* function_of(const Coroutine* self) noexcept { return self->method->function; }
 
-// Objects are kept for reuse, except those whose finaliser ran: CPython runs it once per allocation, so a recycled one
-// would lose its "never awaited" warning. The pool counts free objects and those in use on the fast path, so the usual
-// call does not update the count.
+// The pool saves an allocation per call. `first_free_` heads the list of its free objects. `pool_size_` also counts its
+// objects that are in use, so the usual call takes and returns one without updating the count. An object that needs
+// more cleanup, such as one that suspends, leaves the pool and may rejoin in `dealloc_slow`.
+//
+// An object whose finalizer ran is never reused: CPython runs it once per allocation, so a recycled object would lose
+// its "never awaited" warning.
 constexpr int kPoolSize = 64;
 Coroutine* first_free_ = nullptr;
 int pool_size_ = 0;
@@ -91,7 +106,7 @@ void leave_pool(Coroutine* self) noexcept { pool_size_ -= std::exchange(self->po
 
 // ---- results and errors
 
-// How a `throw` that yielded nothing ended: with a result, which is in the StopIteration that is set, or an error.
+// Call this after `throw` has raised. Turns a StopIteration into `*result`, and leaves any other error set.
 PySendResult fetch_result(PyObject** result) {
   if (PyErr_ExceptionMatches(PyExc_StopIteration) == 0) {
     return PYGEN_ERROR;
@@ -410,8 +425,8 @@ PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count
   return nullptr;
 }
 
-// Lets the operation release what it holds, as the `finally` of a coroutine that is closed would. Keeps an error that
-// is set.
+// Resumes the operation with GeneratorExit so that it releases what it holds, as a `finally` block does when a Python
+// coroutine is closed. Its outcome is discarded. An error that was set before the call is preserved.
 void abandon(Coroutine* self) {
   const SavedError saved;
   PyErr_SetNone(PyExc_GeneratorExit);
@@ -451,8 +466,8 @@ PyObject* coroutine_await(PyObject* object) {
   return Py_NewRef(object);
 }
 
-// For `yield from coroutine.__await__()`, which needs an iterable. The coroutine itself is none, or a loop over a call
-// whose `await` was forgotten would run it.
+// Returns a separate iterable for `yield from coroutine.__await__()`. The coroutine itself is deliberately not
+// iterable: otherwise `for x in method()`, with `await` forgotten, would run it instead of raising TypeError.
 PyObject* method_await(PyObject* object, PyObject* /*unused*/) {
   const Ref module = Ref::steal(PyImport_ImportModule("peercore.base.native"));
   return module ? PyObject_CallMethod(module.get(), "steps_of", "O", object) : nullptr;
@@ -505,6 +520,7 @@ void coroutine_dealloc(PyObject* object) {
     dealloc_slow(object);
     return;
   }
+  // This Ref releases the method at the end of the scope. `fill` overwrites the stale pointer on reuse.
   const Ref method = Ref::steal(reinterpret_cast<PyObject*>(self->method));
   recycle(self);
 }
@@ -530,6 +546,8 @@ PyMethodDef methods[] = {
   return self;
 }
 
+// Initializes a new or reused coroutine for one call. With `Gaps`, `arguments` may contain nulls, which stand for
+// arguments that the caller omitted. Without it, the null checks are saved.
 template <bool Gaps>
 [[gnu::always_inline]] inline PyObject* fill(Coroutine* self, NativeMethod& method, PyObject* instance,
                                              std::span<PyObject* const> arguments) {

@@ -1,3 +1,7 @@
+// Every request needs a future, and asyncio.Future pays for one `call_soon` per callback. LoopFuture follows the same
+// protocol, but queues its callbacks in the loop's Wakeups object (wakeups.hpp), which runs them in batches. Use it
+// only on the loop's thread.
+
 #include "base/loop_future.hpp"
 
 #include <algorithm>
@@ -29,14 +33,19 @@ struct LoopFuture {
   PyObject_HEAD
   PyObject* weak_references;
   PyObject* loop;
+  // The queue that runs the callbacks, shared with other futures of the loop.
   PyObject* wakeups;
   PyObject* value;
   PyObject* callback;  // the first callback and its context: most futures have no other
   PyObject* context;
   PyObject* more_callbacks;  // list of (callback, context), or null
+  // What this future waits for, or null. Cancelling the future calls its `cancel()` too.
   PyObject* source;
   State state;
+  // asyncio's `_asyncio_future_blocking`: tells a Task that the future was yielded by `await`.
   char blocking;
+  // If the loop's I/O callback completes this future, an awaiting Task resumes at the end of that callback (`end_turn`)
+  // instead of in the loop's next iteration.
   bool direct;
 
   auto references() noexcept {
@@ -62,12 +71,14 @@ PyObject* raise_invalid_state(const char* message) {
 
 // ---- completion
 
+// Queues the callback. It never runs during this call, even with `direct`.
 void wake(LoopFuture* self, PyObject* callback, PyObject* context) noexcept {
   Wakeup wakeup{Ref::share(callback), Ref::share(context), Ref::share(reinterpret_cast<PyObject*>(self))};
   (self->direct ? wake_directly : wake_soon)(self->wakeups, self->loop, std::move(wakeup));
 }
 
-// Takes over `value`.
+// Sets the final state and queues the callbacks. Steals the reference to `value`. Scheduling a callback or releasing a
+// reference may run Python code that uses this future, so all fields are updated first.
 void complete(LoopFuture* self, State state, PyObject* value) noexcept {
   PEERCORE_ASSERT(self->state == State::pending && self->value == nullptr && state != State::pending);
   self->state = state;
@@ -92,7 +103,9 @@ PyObject* cancelled_error(LoopFuture* self) {
   return type == nullptr ? nullptr : no_message ? PyObject_CallNoArgs(type) : PyObject_CallOneArg(type, self->value);
 }
 
-// Returns the exception of a failed future. Null for a finished one, and with an error set for any other.
+// For a failed future, returns a new reference to its exception and marks it as retrieved, so that the finalizer does
+// not report it. Otherwise returns null: with no error set if there is a result, with InvalidStateError if the future
+// is pending, and with CancelledError if it was cancelled.
 PyObject* retrieve_exception(LoopFuture* self) {
   switch (self->state) {
     case State::pending:
@@ -149,6 +162,7 @@ PyObject* method_cancel(PyObject* object, PyObject* args, PyObject* kwargs) {
   }
   const Ref source = Ref::steal(std::exchange(self->source, nullptr));
   complete(self, State::cancelled, Py_NewRef(message));
+  // `result` is only tested for null, which means that `source.cancel()` raised. Py_True is a non-null placeholder.
   const Ref result = source ? Ref::steal(PyObject_CallMethod(source.get(), "cancel", nullptr)) : Ref::share(Py_True);
   return result ? Py_NewRef(Py_True) : nullptr;
 }
@@ -208,7 +222,9 @@ PyObject* method_add_done_callback(PyObject* object, PyObject* const* args, Py_s
 PyObject* method_remove_done_callback(PyObject* object, PyObject* callback) {
   LoopFuture* self = as_future(object);
   long removed = 0;
-  // Comparing may run code that completes the future, or removes callbacks.
+  // A callback's `__eq__` may complete the future or change its callbacks. Holding references and clamping `i` keeps
+  // that memory-safe. Removal is by position, however, so an `__eq__` that changes the callbacks and then returns true
+  // can cause a different callback to be removed.
   if (const Ref first = Ref::share(self->callback)) {
     const int same = PyObject_RichCompareBool(first.get(), callback, Py_EQ);
     if (same < 0) {

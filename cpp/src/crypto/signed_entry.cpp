@@ -1,3 +1,9 @@
+// The signer and the verifier of a registry entry must derive exactly the same bytes from its fields. This file builds
+// those bytes, so a change to either payload invalidates existing signatures.
+//
+// Scheme v1 is that of protocol v1.2, and joins some fields with '|'. Scheme v2 covers more fields, and prefixes each
+// text with its length.
+
 #include "peercore/crypto/signed_entry.hpp"
 
 #include <algorithm>
@@ -24,6 +30,8 @@ constexpr std::string_view kV2Name = "peercore-entry-v2\n";
 constexpr std::size_t kLengthBytes = 4;
 constexpr std::size_t kNumberBytes = 8;
 
+// The `put_*` functions write at `at` and return the end, without checking bounds. For the fields of an entry, the
+// caller provides `kFixedBytes + bytes_in(entry)` bytes. A new field must be counted there too.
 char* put_text(char* at, std::string_view text) noexcept {
   return copy_text(put_number<kLengthBytes>(at, text.size()), text);
 }
@@ -32,6 +40,8 @@ char* put_signed(char* at, std::int64_t number) noexcept {
   return put_number<kNumberBytes>(at, static_cast<std::uint64_t>(number));
 }
 
+// Writes the fields that v1 verification depends on. This is not the v1 payload: it is used in the v1 cache key and as
+// the first part of the v2 payload, so changing it breaks v2 signatures.
 char* put_v1_fields(char* at, const SignedEntry& entry) noexcept {
   at = put_text(put_text(at, entry.entity_id), entry.endpoint);
   at = put_number<kLengthBytes>(at, entry.capabilities.size());
@@ -42,6 +52,7 @@ char* put_v1_fields(char* at, const SignedEntry& entry) noexcept {
   return put_text(put_text(at, entry.node_id), entry.public_key);
 }
 
+// Nothing is sorted here. The order of the capabilities is signed, and the caller must pass the clock sorted by node.
 char* put_v2_fields(char* at, const SignedEntry& entry) noexcept {
   at = put_text(put_text(put_v1_fields(at, entry), entry.entity_name), entry.status);
   at = put_number<kLengthBytes>(at, entry.clock.size());
@@ -53,9 +64,11 @@ char* put_v2_fields(char* at, const SignedEntry& entry) noexcept {
 
 // ---- Size limits
 
-// Lengths and numbers that every entry has.
+// What `put_v2_fields` writes for every entry: the lengths of 7 texts and 2 lists, and the numbers `version`, `hlc_ms`
+// and `hlc_counter`.
 constexpr std::size_t kFixedBytes = 9 * kLengthBytes + 3 * kNumberBytes;
 
+// The rest of the encoded size: the texts, and the list items with their lengths and counts.
 std::size_t bytes_in(const SignedEntry& entry) noexcept {
   std::size_t bytes = entry.entity_id.size() + entry.endpoint.size() + entry.registered_at.size() +
                       entry.node_id.size() + entry.public_key.size() + entry.entity_name.size() + entry.status.size();
@@ -77,6 +90,8 @@ Result<void> check_size(const SignedEntry& entry, std::size_t max_bytes) {
   return {};
 }
 
+// Must match protocol v1.2, which hashes the sorted list as Python's `json.dumps` writes it (hence the space in ", ")
+// and keeps the first 16 hexadecimal digits.
 std::string capabilities_hash(std::span<const std::string_view> capabilities) {
   std::vector<std::string_view> sorted(capabilities.begin(), capabilities.end());
   std::sort(sorted.begin(), sorted.end());  // bytes of UTF-8 sort as Python sorts code points
@@ -92,6 +107,8 @@ std::string capabilities_hash(std::span<const std::string_view> capabilities) {
 }
 
 Result<std::string> v1_payload(const SignedEntry& entry) {
+  // `registered_at` needs no check. It is an ISO timestamp, and as long as no other field can contain the delimiter,
+  // the payload splits in only one way whatever this one contains.
   const std::array<std::pair<const char*, std::string_view>, 3> texts = {
       {{"entity_id", entry.entity_id}, {"endpoint", entry.endpoint}, {"node_id", entry.node_id}}};
   for (const auto& [name, text] : texts) {
@@ -131,6 +148,9 @@ Result<std::string> signed_message(const SignedEntry& entry, SignatureScheme sch
   return std::string(view_of(sha256(payload.value())));
 }
 
+// Builds the key under which bindings/registry/entry_verifier.cpp caches the result of a verification. It must include
+// everything that the result depends on, or an altered entry could pass as verified. The returned view points into
+// `room`, a reusable buffer.
 std::string_view write_content(const SignedEntry& entry, std::string_view signature, SignatureScheme scheme,
                                std::string& room) {
   const std::size_t max = 1 + kFixedBytes + bytes_in(entry) + kLengthBytes + signature.size();

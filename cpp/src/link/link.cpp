@@ -1,3 +1,17 @@
+// Two nodes must exchange messages securely over connections that may break or be replaced. A Link runs the protocol on
+// one connection: a handshake, a hello from each side that says where to resume, then encrypted records that contain
+// frames. It does no I/O: its owner passes in received bytes and the time, and writes what `output` returns.
+//
+// The Session outlives the link, and keeps unacknowledged messages in lanes: ordered streams, each with its own flow
+// control. A `report` frame acknowledges a lane's data and grants credit for more. "Packed" means compressed.
+//
+// A small input can decompress to a large one, so decompression has backpressure. `context_.unpacked_` counts the
+// decompressed bytes of all links, and `unpacked_` is this link's share, which `output` subtracts again. At the limit,
+// the link sets `behind_` and keeps the remaining input. A later `receive` processes it in this order:
+// 1. `deferred_[lane]`: a lane's data that has not been split into messages.
+// 2. `deferred_frames_`: the rest of a decrypted record, starting at a compressed frame.
+// 3. `deferred_input_`: the bytes after that record, still encrypted.
+
 #include "peercore/link/link.hpp"
 
 #include <algorithm>
@@ -25,7 +39,8 @@ Reason reason_of(std::uint8_t sent) noexcept {
   return sent <= static_cast<std::uint8_t>(Reason::released) ? static_cast<Reason>(sent) : Reason::leaving;
 }
 
-// Reserved at the end of a record for the ping, leaving, drained, end and rekey frames.
+// Reserved for the frames that may follow the data in a record. A ping takes 1 + kMaxVarint bytes. The 8 covers leaving
+// (2), drained (1), end (2) and rekey (1), with 2 bytes to spare.
 constexpr std::size_t kTrailerBytes = 1 + kMaxVarint + 8;
 using Microseconds = std::chrono::duration<double, std::micro>;
 // How often a failed memory reservation is retried.
@@ -118,8 +133,11 @@ void Link::fail(Violation violation) {
   }
 }
 
+// Starts a graceful close, or ends the link at once if `reason` needs no draining or the peer cannot have authenticated
+// this node yet (`unknown`). A repeated call adds the messages queued since then to those that are drained.
+//
 // Once the peer has authenticated this node, it may replace its old link with this one. Outstanding data can then only
-// be acknowledged here, so this link must open before it ends.
+// be acknowledged here, so this link must open before it ends. In that case `on_hello` schedules the leaving frame.
 void Link::leave(Reason reason, Seconds now) {
   const bool unknown = state_ == State::handshake && !handshake_->awaits_last();
   if (state_ == State::ended || unknown || !drains(reason)) {
@@ -271,6 +289,7 @@ void Link::continue_handshake(std::string_view& bytes, Seconds now) {
     shaper_.path().on_handshake(now - began_at_, now);
     on_peer_known();
   } else if (!response.empty()) {
+    // The peer will answer this handshake message, so the first round-trip time is measured from here.
     began_at_ = now;
   }
 }
@@ -280,18 +299,22 @@ void Link::continue_handshake(std::string_view& bytes, Seconds now) {
 void Link::on_peer_known() {
   PEERCORE_ASSERT(state_ == State::handshake && session_ == nullptr);
   state_ = State::hello;
+  // From here on, `lanes_ == kLanes` is the test for `kBandwidthFeature`: such a peer has all lanes, and also
+  // understands compressed frames and timed pongs.
   lanes_ = (peer_->features & kBandwidthFeature) != 0 ? kLanes : kBasicLanes;
   leads_ = context_.identity_.public_key() < peer_->public_key;
   session_ = observer_.on_peer(*this, *peer_);
   if (session_ == nullptr) {
     end(Reason::refused);
   } else if (leads_) {
+    // `turn_` numbers the leader's hellos, so that the peer can ignore an older one that arrives late on another link.
     ++session_->turn_;
     carry(*session_);
     due_.hello = true;
   }
 }
 
+// Makes this the session's link, and ends the previous one.
 void Link::carry(Session& session) {
   Link* const other = std::exchange(session.link_, nullptr);
   if (other != nullptr && other != this) {
@@ -403,7 +426,7 @@ Violation Link::on_frame(std::uint8_t kind, Reader& reader, Seconds now) {
   }
 }
 
-// The frames of `kBandwidthFeature`.
+// Handles the frame kinds that `kBandwidthFeature` added to the protocol: timed pongs and compressed data.
 Violation Link::on_new_frame(std::uint8_t kind, Reader& reader, Seconds now) {
   if (kind == number(FrameKind::timed_pong)) {
     const std::uint64_t ping = reader.varint();
@@ -577,7 +600,9 @@ Violation Link::on_report(std::size_t lane, Reader& reader) {
   return Violation::none;
 }
 
-// The owner knows moved messages by their first lanes.
+// If the peer lacks a lane, `Session::set_peer_lanes` moves its queued messages to a basic lane. The link's owner still
+// identifies them by the Place that `Session::send` returned, so acknowledgements are also reported for the original
+// lane.
 void Link::acknowledge_moved() {
   for (std::size_t index = 0; session_ != nullptr && index < session_->moved_.size(); ++index) {
     observer_.on_acknowledged(*this, session_->acknowledged(session_->moved_[index].lane));
@@ -589,7 +614,9 @@ void Link::acknowledge_moved() {
 
 void Link::on_end(Reason reason) {
   if (reason == Reason::protocol_error && state_ == State::hello && session_ != nullptr) {
-    // The peer would refuse the same positions for ever. Under an id that is not its own, it counts as restarted.
+    // The peer rejected our hello, and would reject the same resume positions on every new link. Overwrite our record
+    // of its session id, so that the next link treats it as restarted. Our own id serves as a value that cannot match
+    // the peer's. Zeros would mean a first contact, for which no restart is reported.
     session_->peer_ = session_->id();
   }
   end(reason);
@@ -610,6 +637,7 @@ std::string_view Link::output(Seconds now) {
     }
   }
   if (writer_.unsent().empty()) {
+    // Return the buffer to the pool: `write_record` takes one even when there is nothing to write.
     writer_.sent(0);
   }
   return writer_.unsent();
@@ -708,6 +736,7 @@ char* Link::write_first(char* at) noexcept {
   if (std::exchange(due_.pong, false)) {
     at = put_varint(put_kind(at, lanes_ == kLanes ? FrameKind::timed_pong : FrameKind::pong), pong_);
     if (lanes_ == kLanes) {
+      // The ping's arrival time. `began_at_` is constant after the handshake, and serves as the origin.
       at = put_varint(at, static_cast<std::uint64_t>(Microseconds(pinged_at_ - began_at_).count()));
     }
   }

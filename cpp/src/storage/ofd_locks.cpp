@@ -1,3 +1,9 @@
+// A process may contain two copies of SQLite: ours and the application's. SQLite's POSIX locks belong to the process,
+// so the copies do not see each other's locks and can corrupt a database that both have open.
+//
+// This file replaces `open`, `close` and `fcntl` in our copy, so that our databases use Linux's open file description
+// (OFD) locks. These belong to one `open` of a file, and conflict with POSIX locks even within a process.
+
 #include "peercore/storage/ofd_locks.hpp"
 
 #include <fcntl.h>
@@ -100,6 +106,10 @@ class LockedFile {
     return true;
   }
 
+  // Locks through the newest lock descriptor, and unlocks through both if there are two.
+  //
+  // The kernel treats the two as different owners. A read lock that remains on the first therefore makes our own write
+  // lock on the second fail (SQLITE_BUSY) until SQLite unlocks that range.
   int set_lock(struct flock range) {
     range.l_pid = 0;  // OFD locks require it, and SQLite leaves it uninitialized
     if (range.l_type == F_UNLCK && lock_fds_.size() > 1) {
@@ -113,7 +123,12 @@ class LockedFile {
     return ::fcntl(lock_fds_.back(), F_OFD_GETLK, &range);
   }
 
-  // Closes all descriptors, unless one is in use or the application might lose a lock.
+  // Closes all descriptors and returns true, unless one is in use or the application might lose a POSIX lock. Getting a
+  // write lock on the whole file proves that nobody else has a lock.
+  //
+  // A deleted file is closed even without that proof: its descriptors cannot be reused, and would keep its disk space
+  // allocated. A read-only lock descriptor cannot take a write lock, so such a file stays open for reuse until it is
+  // deleted or opened for writing.
   bool try_close() {
     if (in_use()) {
       return false;
@@ -176,6 +191,8 @@ class LockedFiles {
     void* const argument = va_arg(arguments, void*);
     va_end(arguments);
 
+    // The blocking F_SETLKW is not translated, and would take a POSIX lock. SQLite as built by default does not use it:
+    // it retries F_SETLK from its busy handler.
     if (command == F_SETLK || command == F_GETLK) {
       const auto inode = inode_of(fd);
       const MutexLock lock(mutex_);
@@ -302,7 +319,9 @@ int note_connection(sqlite3* /*connection*/, char** /*error*/, const sqlite3_api
 
 }  // namespace
 
-// Neither versions nor symbols can tell: two copies may have one version, and a static copy may hide its symbols.
+// Registers a hook that our copy of SQLite runs for each new connection, and checks whether `connect` triggers it.
+// Comparing version numbers would not work, because two copies may have the same version. Nor would comparing symbol
+// addresses, because a statically linked copy may hide its symbols.
 bool uses_our_sqlite(const std::function<void()>& connect) {
   const auto on_connection = reinterpret_cast<void (*)()>(&note_connection);
   saw_connection = false;
