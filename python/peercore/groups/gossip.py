@@ -3,6 +3,10 @@
 A member passes each change to a few random peers, which is fast but may miss some. In addition, the members form a ring
 sorted by peer id, and each keeps its next online successor up to date, which eventually reaches all. No requests are
 sent while nothing changes. `Session` calls this module, which only chooses whom to contact or dial.
+
+`Presence` supplies two facts about a peer. It *is lasting* if it stores its groups in a directory, and so reconnects by
+itself after a restart. It *runs groups* if it is live and advertises that it is in at least one group. A member that
+restarted without a directory does not, until somebody gives it the member list again.
 """
 
 from __future__ import annotations
@@ -28,7 +32,9 @@ class Gossip:
         self._linked = channel.linked
         self._dial = channel.dial_nowait
         self._turns = itertools.count()  # round-robin counter for dialling lost members
-        self._told: dict[str, object] = {}  # successor -> the member list that it was last given, and in which run
+        # Successor -> the version of the member list and the successor's state when an exchange was last scheduled.
+        # The values are only compared: a new list, or a restart of the successor, causes another exchange.
+        self._told: dict[str, object] = {}
 
     def is_present(self, peer: str) -> bool:
         """Whether a peer has a link, or the membership considers it live."""
@@ -39,9 +45,12 @@ class Gossip:
 
         A known offline peer with no pending messages needs no retry: the ring updates it when it returns.
         """
-        self._told.pop(peer, None)
+        self._told.pop(peer, None)  # if it is a successor, the next tick contacts it again
+        # The ring covers only peers whose membership record was seen, and a node that has left is not part of it.
         can_wait = self._replica.is_member and peer in self._presence.archive.seen and not self.is_present(peer)
-        return not can_wait or any(self._replica.log.due(peer))
+        if not can_wait:
+            return True
+        return any(self._replica.log.due(peer))  # the ring spreads only the member list, not messages
 
     def spread(self) -> None:
         """Pass on a change that another member has made."""
@@ -51,6 +60,7 @@ class Gossip:
 
     def on_reachable(self, peer: str) -> None:
         """Act on a peer's new link or record."""
+        # While this node is a member, `cursors` has the same peers as the tuple `recipients`, and is faster to search.
         if self._replica.is_member and peer in self._replica.log.cursors:
             if not self._presence.runs_groups(peer):
                 self._contacts.add(peer)  # it may have lost the group
@@ -67,6 +77,7 @@ class Gossip:
             self._dial(lost[next(self._turns) % len(lost)])
 
     def _peers(self) -> tuple[str, ...]:
+        """Return the other members, or none if this node is no longer a member."""
         return self._replica.log.recipients if self._replica.is_member else ()
 
     def _tell_successors(self) -> None:
@@ -89,7 +100,10 @@ class Gossip:
             self._dial(peer, self._dial_forwarders)
 
     def _dial_forwarders(self) -> None:
-        """Link to all live members after a failed dial-back, since the peer may pick any of them as its forwarder."""
+        """Link to all live members after a failed dial-back, since the peer may pick any of them as its forwarder.
+
+        A forwarder is a third member that passes requests between two members that cannot reach each other.
+        """
         for peer in self._peers():
             if peer not in self._linked and self._presence.is_living(peer):
                 self._dial(peer)

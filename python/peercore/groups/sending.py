@@ -44,7 +44,8 @@ class Batch:
     header: bytes = b""
     piece_count: int = 0
     stream: bytes = b""
-    depth: int = 0  # as in its header
+    # The header's `depth`, set when a batch is received or loaded. Only `Copies` reads it, so `SendLog` leaves it at 0.
+    depth: int = 0
     pieces: list[bytes] | None = field(default=None, repr=False)  # None: they are only on disk
     waiting: int = 0  # the number of recipients whose cursor has not passed it
     failed: dict[str, int] = field(default_factory=dict)  # recipient -> the first message that it does not get
@@ -69,14 +70,15 @@ def first_pieces(batches: Iterable[Batch], next_piece: int) -> list[tuple[Batch,
 class SendLog:
     """The undelivered batches of one sender in one group.
 
-    ========  =================================  ==========================================================
-    Batch     Holds when                         Meaning
-    ========  =================================  ==========================================================
-    open      it has no header                   more messages can join; only the newest batch can be open
-    closed    its last number is above `stored`  it is encrypted and signed, and `discard` can take it back
-    stored    that is above `released`           it is on disk, and waits for more to share its requests
-    released  some cursor is below that          it goes to the recipients, and is freed when all have it
-    ========  =================================  ==========================================================
+    The message numbers ``released <= stored <= last`` divide the log. A batch passes through four states:
+
+    1. Open: it has no header, and more messages can join. Only the newest batch can be open.
+    2. Closed (``stored < batch.last``): it is encrypted and signed, and `discard` can still take it back.
+    3. Stored (``released < batch.last <= stored``): it is on disk, and waits so that later ones can share its requests.
+    4. Released (``batch.last <= released``): it goes to the recipients, and is freed when all cursors have passed it.
+
+    `Saver` advances `stored` after each write. `Session.release` advances `released`, and also `stored` if there is no
+    directory to write to.
 
     Nothing leaves before it is stored, so no recipient has a message whose `send` has failed.
     """
@@ -85,7 +87,7 @@ class SendLog:
         self.stream = randomness.token(16)
         self.last = self.stored = self.released = last
         self.batches: list[Batch] = []
-        self.cursors: dict[str, int] = {}
+        self.cursors: dict[str, int] = {}  # recipient -> the last message that was delivered to it or has failed
         self.recipients: tuple[str, ...] = ()
         self.size = 0
         self.sent = 0
@@ -171,15 +173,22 @@ class SendLog:
         messages = self._open
         self._open = []
         assert len(messages) == batch.last - batch.first + 1, "the open batch is the newest"
+        # These are the fields of `records.Header` from `group` to `key_digest`. The encryption authenticates them too.
         context = [self._group, self._epoch, self.stream, batch.first, batch.last, records.digest(batch.key)]
         data = _core.aead_encrypt(batch.key, cbor.encode([self._identity.peer_id, *context]), cbor.encode(messages))
 
         # These are the `Header` fields from `depth` to `newcomers`. They let the receiver of a copy detect a gap.
-        order: list[object] = [self._depth, self.batches[0].first, b"", 0, []]
+        oldest = self.batches[0].first
+        previous_stream = b""
+        previous_last = 0
+        newcomers: list[str] = []  # the recipients for whom this batch is the first
         if len(self.batches) > 1:
             previous = self.batches[-2]
+            previous_stream = previous.stream
+            previous_last = previous.last
             newcomers = [peer for peer, cursor in self._admitted.items() if cursor >= previous.last]
-            order[2:] = previous.stream, previous.last, newcomers
+        order: list[object] = [self._depth, oldest, previous_stream, previous_last, newcomers]
+
         batch.header = records.BATCH.sign(self._identity, *context, len(data), records.digest(data), *order)
         batch.pieces = [data[at : at + PIECE_BYTES] for at in range(0, len(data), PIECE_BYTES)]
         batch.piece_count = len(batch.pieces)
@@ -220,12 +229,14 @@ class SendLog:
         """Record that a recipient has the messages up to `number`, or will never get them."""
         if number <= (cursor := self.cursor_of(peer)):
             return
+        # Count batch by batch, because `discard` leaves gaps in the numbers.
         count = 0
         for batch in self.between(cursor, number):
+            # Add the batch's messages after the old cursor.
             count += batch.last - (cursor if cursor >= batch.first else batch.first - 1)
             if failed:
                 batch.failed[peer] = cursor + 1
-            if batch.last > number:
+            if batch.last > number:  # the cursor stops inside this batch, so the rest is still pending
                 count -= batch.last - number
             else:
                 batch.waiting -= 1
@@ -240,11 +251,15 @@ class SendLog:
         self._prune()
 
     def discard(self) -> None:
-        """Roll back the messages that are not stored, after a failed write."""
+        """Roll back the messages that are not stored, after a failed write.
+
+        `Saver` calls this and makes their `send` calls fail, so the counters treat them as never sent.
+        """
         self.close_batch()
         while self.batches and self.batches[-1].last > self.stored:
             batch = self.batches.pop()
             self.size -= batch.size
+            # It was never released, but it may have been counted as failed for recipients that were dropped.
             self.failed -= len(batch.failed) * (batch.last - batch.first + 1)
         self.sent -= self.last - self.stored
         self.stored = self.last  # the numbers are not used again, because receipts and cursors may hold them
@@ -295,6 +310,9 @@ class Receipt:
     async def wait(self, timeout: float | None = None) -> dict[str, str]:
         """Return `status` when nothing is pending, or after `timeout` seconds, or when the protocol has stopped.
 
+        A timeout raises no error, and delivery continues. Messages are sent in batches, and the wait lasts until this
+        message's whole batch is delivered or has failed.
+
         Raises
         ------
         NotPermitted
@@ -303,12 +321,12 @@ class Receipt:
         if timeout is not None:  # what is left until a deadline may be negative
             timeout = check_seconds("timeout", max(timeout, 0), allow_zero=True, allow_infinite=True)
         if (batch := self._batch).waiting:
-            done = batch.done = batch.done or asyncio.Event()
-            self._log.on_wait()
+            done = batch.done = batch.done or asyncio.Event()  # shared by all receipts of the batch
+            self._log.on_wait()  # `Session` skips the batching delay, or sets `done` if nothing can be delivered
             with contextlib.suppress(asyncio.TimeoutError):
                 await wait_for(done.wait(), None if timeout == math.inf else timeout)
             if batch.waiting and "pending" in self.status.values():
-                self._log.on_wait_failed()
+                self._log.on_wait_failed()  # `Session` raises NotPermitted here if this member was removed
         return self.status
 
     def __repr__(self) -> str:

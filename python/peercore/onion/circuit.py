@@ -44,7 +44,10 @@ _REOPEN_AFTER_S = 0.1
 
 
 class _Request(NamedTuple):
-    """A message that awaits its response. `expires` is on the loop's clock."""
+    """A message that awaits its response. `expires` is on the loop's clock.
+
+    The C++ line resolves `response` when a frame with the message's number returns. `_expire` and `close` fail it.
+    """
 
     body: bytes
     response: _core.LoopFuture
@@ -76,12 +79,13 @@ class Circuit:
         self._numbers = itertools.count(_PING + 1)
         self._pending: dict[int, _Request] = {}
         self._pending_bytes = 0
-        self._waiters = WaitQueue()
-        self._room = asyncio.Event()  # wakes the first of them
+        self._waiters = WaitQueue()  # the senders that wait for room, in the order of their calls
+        self._room = asyncio.Event()  # only the first of them waits on this; the others wait for their turn
         self._expires = math.inf  # when the `_expiry` timer fires
         self._expiry: asyncio.TimerHandle | None = None
-        self._watch: asyncio.TimerHandle | None = None  # the next `_check_alive`
-        self._busy_since = 0.0  # when the oldest pending message was sent
+        # The timer for the next `_check_alive`. While there is no line, it is also the pause before opening one.
+        self._watch: asyncio.TimerHandle | None = None
+        self._busy_since = 0.0  # when `_pending` last stopped being empty; silence before that does not count
         self._silent_lines = 0  # consecutive lines on which nothing arrived
         self._closed = False
         self._line: _core.CircuitLine | None = open_line(self, self._session)
@@ -114,10 +118,12 @@ class Circuit:
         return read_response(await self._exchange({"type": message_type, "payload": payload, ANSWER: []}, timeout))
 
     def close(self) -> None:
-        """Close the circuit. Pending calls raise `NodeClosed`."""
+        """Close the circuit for good. Pending and later calls raise `NodeClosed`."""
         if self._closed:
             return
         self._closed = True
+        # Only `_check_alive` and a new message reopen a line. Once the line is dropped, nothing calls `ended`, so the
+        # timer is not set again.
         for timer in (self._watch, self._expiry):
             if timer is not None:
                 timer.cancel()
@@ -160,13 +166,15 @@ class Circuit:
                     self._line.request(number, body, response)
                 except NodeError:
                     self.ended()
-            elif self._watch is None:
+            elif self._watch is None:  # otherwise `_check_alive` opens a line after the pause, and sends this
                 self._renew()
             if self._watch is None:
                 self._watch = self._loop.call_later(_PING_AFTER_S, self._check_alive)
             result: bytes = await response
             return result
         except BaseException:
+            # The call has timed out or was cancelled. `forget` stops waiting for the response, and returns False if
+            # the message is still queued on this node. Only closing the line withdraws it then.
             if self._line is not None and not self._line.forget(number):
                 self.ended()  # a line cannot skip a cell, so the other messages move to a new one
             raise

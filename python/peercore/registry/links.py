@@ -3,6 +3,9 @@
 A node starts out knowing only its bootstrap peers, which may go offline. This module then *introduces* other peers to
 it, with addresses from the registry's entries. An introduced peer that has lost both its link and its entry has
 *departed*, and is removed again. `moves` makes the changes to the node's peer table.
+
+An address outside `moves.LINK_SCHEMES`, such as an HTTP URL, is given to the node too. It yields no link whose loss
+would show a departure, so such a peer does not count as introduced and is not removed.
 """
 
 from __future__ import annotations
@@ -64,7 +67,8 @@ class LinkGossip:
         """Tell the registry the node's peers, and the node their current addresses."""
         peers = set(self._node.peers)
         for peer in peers.difference(self._table.nodes()):
-            self._table.note_node(peer, 0.0)  # it has not been heard yet: rounds go mostly to those that have
+            # The time at which it was last heard is 0.0, meaning never. Rounds go mostly to peers that were heard.
+            self._table.note_node(peer, 0.0)
         self._addresses = self._listed_addresses(get_entry, get_all_entries)
         for peer in peers & self._addresses.keys():
             self._follow(peer, self._addresses[peer])
@@ -72,7 +76,9 @@ class LinkGossip:
 
     def _follow(self, peer: str, address: str) -> None:
         """Give the node a peer's address from the registry, and record whether that introduced the peer."""
-        if moves.follow(self._node, peer, address) or self._departed.get(peer) == address:
+        # `moves.follow` replaces an address from the registry, but not one that the application chose.
+        had_no_address = moves.follow(self._node, peer, address)
+        if had_no_address or self._departed.get(peer) == address:
             self._departed.pop(peer, None)
             if address.startswith(moves.LINK_SCHEMES):
                 self._introduced.add(peer)
@@ -80,12 +86,17 @@ class LinkGossip:
     def _remove_departed(self) -> None:
         """Remove the introduced peers that have neither a link nor an entry, or broadcasts would wait for them."""
         links = self._node.links
+        # Take back the departed peers that have a link again.
         for peer in self._departed.keys() & links:
             self._follow(peer, self._departed[peer])
+
+        # Probe one of the others, and move it to the end so that they take turns.
         if self._departed:
             peer = next(iter(self._departed))
             self._departed[peer] = self._departed.pop(peer)
             moves.probe(self._node, peer, self._departed[peer])
+
+        # Remove those that have just departed. `unfollow` keeps a peer whose address the application has set since.
         for peer in self._introduced.difference(self._addresses, links):
             self._introduced.remove(peer)
             if address := moves.unfollow(self._node, peer):
@@ -119,7 +130,11 @@ class LinkGossip:
         self._sending.cancel()
 
     async def send(self, node_id: str, message: dict[str, Any]) -> None:
-        """Send one gossip message, or drop it if too many are waiting for that node."""
+        """Send one gossip message, or drop it if too many are waiting for that node.
+
+        This is a gossip callback, and the registry runs each call in a task of its own. `stop` can therefore cancel
+        the current task without affecting other work.
+        """
         if self._waiting[node_id] >= _MAX_WAITING + self._table.size() // _ENTRIES_PER_MESSAGE:
             return
         task = asyncio.current_task()
@@ -131,11 +146,14 @@ class LinkGossip:
             if address is not None and node_id not in self._node.links and self._lacks_links():
                 self._follow(node_id, address)
 
-            async def send(_: object = None) -> list[bool]:
+            # This has the signature that `moves.resend` needs: it takes a list of peers, and returns a result for each.
+            async def attempt(_peers: object = None) -> list[bool]:
                 return [await self._node.send_message(node_id, TYPE, message)]
 
-            if await send() == [False] and address is not None and not address.startswith(moves.LINK_SCHEMES):
-                await moves.resend(self._node, {node_id: address}, send)
+            # The peer may have moved. `moves.follow` tests a new link address with a handshake, but any other address
+            # can be tested only by sending to it.
+            if await attempt() == [False] and address is not None and not address.startswith(moves.LINK_SCHEMES):
+                await moves.resend(self._node, {node_id: address}, attempt)
         finally:
             self._sending.discard(task)
             self._waiting[node_id] -= 1

@@ -58,6 +58,9 @@ class TopicsEndpoint:
         except BaseException:
             reply.close()
             raise
+        # The reply cannot have closed during the await. Disconnects are noticed only once it is being sent, and the
+        # memory limit closes only replies with unread messages, which arrive later, in a task of the subscription.
+        # A gateway that stops may have finished it, but it is then still sent and closed.
         reply.on_close = lambda: self._cancelling.spawn(subscription.cancel())
         reply.begin_stream()
         return reply

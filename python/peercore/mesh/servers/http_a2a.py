@@ -52,6 +52,8 @@ class _Client(httpx.AsyncClient):
 
     async def send(self, request: httpx.Request, **options: Any) -> httpx.Response:
         response: httpx.Response = await http_rules.send(httpx, partial(super().send, **options), request, self.entry)
+        # Unauthorized (401) and Too Many Requests (429) mean that the call has not run, so another provider may get it.
+        # Other statuses, including 403, are left to the SDK, whose HTTP errors count as calls that may have run.
         if response.status_code in (401, 429):
             await response.aclose()
             raise Refused(rpc.INTERNAL_ERROR, http_rules.describe(response.status_code))
@@ -59,7 +61,10 @@ class _Client(httpx.AsyncClient):
 
 
 class HttpA2aAgent(A2aAgent):
-    """Passes each request on. Calls go to the origin of the entry's URL, whichever host the card names."""
+    """Passes each request on. Calls go to the origin of the entry's URL, whichever host the card names.
+
+    `run`, `as_rpc_error`, `_card`, `_card_json` and `_handle` override methods of `A2aAgent`. The rest are helpers.
+    """
 
     runs_user_code = False
     _http: _Client | None = None
@@ -129,7 +134,12 @@ class HttpA2aAgent(A2aAgent):
         return self._mask.card(super()._card_json(card))
 
     def _handle(self, handler_name: str, request: Any, context: Any) -> Any:
-        """Forward a request to the server, by the client's method that matches the handler's."""
+        """Forward a request to the server, by the client's method that matches the handler's.
+
+        `handler_name` names a method of the SDK's server-side handler. The client's method lacks the prefix, so
+        "on_get_task" becomes `get_task`. The exceptions are "on_message_send" and the two streaming methods.
+        The result is an async iterator for the streaming methods, and an awaitable otherwise.
+        """
         extensions = ",".join(sorted(context.requested_extensions))
         onward = ClientCallContext(service_parameters={HTTP_EXTENSION_HEADER: extensions} if extensions else None)
         if handler_name in _STREAMING_CLIENT_METHODS:
@@ -145,13 +155,15 @@ class HttpA2aAgent(A2aAgent):
     async def _stream(self, name: str, request: Any, context: ClientCallContext) -> AsyncIterator[Any]:
         """Yield a task's events, and resubscribe if the stream ends before the task does.
 
-        A new subscription begins with the task's full current state.
+        A new subscription begins with the task's full current state. There is no limit on resubscriptions while the
+        server reports the task as running, since every event resets the `_RESUME_S` deadline. A failure before the
+        first event is raised at once, because there is no task id to subscribe to yet.
         """
-        streams = (self._cached_card or await self._card()).capabilities.streaming
+        server_can_stream = (self._cached_card or await self._card()).capabilities.streaming
         client = await self._client(streaming=True)
         task_id = ""
         is_running = True
-        failed_at = None
+        failed_at = None  # the time of the first failure since the last event
         events = getattr(client, name)(request, context=context)
 
         while True:
@@ -161,15 +173,18 @@ class HttpA2aAgent(A2aAgent):
                         failed_at = None
                         payload = _payload(event)
                         task_id = payload.id if isinstance(payload, Task) else payload.task_id
+                        # An artifact has no status, and a plain message is a final response.
                         if not event.HasField("artifact_update"):
                             is_running = not event.HasField("message") and payload.status.state in _RUNNING
                         yield payload
-                if not (task_id and is_running and streams):
+                should_resubscribe = task_id and is_running and server_can_stream
+                if not should_resubscribe:
                     return
                 failure: Exception = Interrupted("the server's stream has ended before its task")
             except (A2AClientError, Refused) as error:
                 if not (task_id and _is_transient(error)):
                     raise
+                # The task has started, so a refusal must no longer claim that the call has not run.
                 failure = rpc.after_running(error) if isinstance(error, Refused) else error
 
             failed_at = failed_at or clock.monotonic()

@@ -1,7 +1,11 @@
 """Keeps a member's agents in sync with its configuration files.
 
 Users edit these files while the member runs. `Servers` polls each loaded file, and restarts only the agents whose
-entries have changed. If a file becomes invalid, its servers keep running, unless a readable file now forbids them.
+entries have changed.
+
+A loaded file may belong to an MCP host application, whose other settings files can disable servers or deny tools.
+`read_config` reads those too. If the loaded file becomes invalid, its servers keep running. If only a settings file
+does, nothing new starts, but the remaining files can still stop a server.
 """
 
 from __future__ import annotations
@@ -60,7 +64,7 @@ class Servers:
         """Start polling the files that have been loaded."""
         self._is_running = True
         for file in self._files.values():
-            file.reading = asyncio.Lock()
+            file.reading = asyncio.Lock()  # a lock is bound to one event loop, and a restart may use another
             self._following.spawn(self._follow(file))
 
     async def stop(self) -> None:
@@ -80,6 +84,7 @@ class Servers:
                 self._following.spawn(self._follow(file))
         else:
             await self._reload(file)
+        # `host` runs this member's agents. Give the new ones time to start and announce their tools.
         await self._agents.host.settled()
         return list(file.served)
 
@@ -108,7 +113,11 @@ class Servers:
                     await self._apply_readable_restrictions(file)
 
     async def _apply_readable_restrictions(self, file: _ConfigFile) -> None:
-        """Stop what the readable files no longer allow. Start nothing, since an unreadable one may forbid it."""
+        """Reload without the unreadable settings files, and stop the agents whose entries are gone or have changed.
+
+        Nothing starts or restarts, since a skipped file may forbid it. Raises OSError or ValueError if the loaded file
+        itself is the invalid one.
+        """
         async with file.reading:
             entries, _ = await asyncio.to_thread(read_config, file.path, skips_unreadable=True)
             # Keep the denials that came from the unreadable file, or their absence would look like a change.
@@ -144,13 +153,16 @@ class Servers:
         if name in self._agents.list_agents():
             raise ValueError("this member has another agent of that name")
 
+        # Redact secrets from logs and errors, but leave the program's name legible even if it contains one.
         mask = Mask(entry.secrets).keeping_program(entry.program)
         if entry.url:
             mask.cover_http_logs()
         if entry.url and entry.allow is None:
             # The URL may be a gateway of this same mesh, whose permissions every member could then use. This header
             # lets such a gateway recognize and reject the request.
-            salt = randomness.token(8).hex()  # the mesh's id is known only once the member has joined
+            salt = randomness.token(8).hex()  # makes the header differ for each entry, so outsiders cannot match them
+            # This is a function because the mesh's id is known only once the member has joined. `Entry` ignores the
+            # field in comparisons, so setting it does not look like a change at the next reload.
             entry.own_headers = lambda: {MARK_HEADER: mark_of(self._agents.mesh_id, salt)}
 
         if entry.type == "a2a":
@@ -159,7 +171,7 @@ class Servers:
             agent: Agent = HttpA2aAgent(name, entry, mask, lambda: self._members.own.name)
         else:
             agent = _mcp_agent(name, entry, mask, self._agents.host.withdrawals())
-        agent.spread = entry.spread
+        agent.spread = entry.spread  # whether calls may be load balanced over equal agents on other members
         agent.mask = mask
         self._agents.register_agent(name, agent, allow=entry.allow)
 
@@ -188,4 +200,5 @@ def _mcp_agent(name: str, entry: Entry, mask: Mask, withdrawals: set[asyncio.Tas
         return Guarded(name, inner, entry, mask) if is_guarded else inner
 
     make = SharedAgent if entry.shared else StdioAgent
+    # `runs_twice` says that two connections can be open at once. A URL allows that, but a process may hold a lock.
     return make(name, connect, Roots(name, entry.roots), start_timeout=entry.start_timeout, runs_twice=bool(entry.url))

@@ -1,9 +1,9 @@
 """The topology of a space: which links carry news, which carry only digests, and which are unused.
 
 A few holders all send news to each other, but that does not scale. Many holders form a tree instead. It is the same
-tree for all authors, so that an event does not overtake its parents. Each holder computes its position from the peer
-ids alone, and one that joins or leaves affects only those next to it. Digests also go round the ring of sorted ids, and
-so repair what a broken tree has lost.
+tree for all authors, so that an event does not arrive by a shorter path before the earlier events that it depends on.
+Each holder computes its position from the peer ids alone, and one that joins or leaves affects only those next to it.
+Digests also go round the ring of sorted ids, and so repair what a broken tree has lost.
 
 Each end of a link tells the other its *wish*: the level of traffic that it wants. The higher wish applies in both
 directions, so a child only has to ask its parent for news. `Partners` dials the holders that `choose` returns, and
@@ -27,9 +27,10 @@ class Overlay:
     Attributes
     ----------
     partners
-        The linked peers that hold the space.
+        The linked peers that hold the space. `Exchange.set_partner` changes this set in place, and removes the wish of
+        a partner that has gone.
     their_wishes
-        A partner that has told none gets news, as 0.8.0 expects.
+        Each partner's last wish. One that has told none gets news, as 0.8.0 expects.
     """
 
     def __init__(self, own_id: str) -> None:
@@ -53,10 +54,16 @@ class Overlay:
         return {*ring[: min(end, _MAX_TRIED)], *successors, *parents[:1], *reachable_parents[:1]}
 
     def arrange(self, holders: Collection[str], compared: Set[str]) -> list[str]:
-        """Wish for news from a parent and for digests from `compared`. Return the partners whose wish has changed."""
+        """Wish for news from a parent and for digests from `compared`. Return the partners whose wish has changed.
+
+        `compared` has the peers to compare digests with. `Partners` passes those that it dials and the membership's
+        neighbours, or all partners while one that it dials is unreachable.
+        """
         before = {each: self._wish_for(each) for each in self.partners}
         self.is_tree = len(holders) > FEW
-        # The root turns to the next holder. That is its child anyway, unless the root cannot be dialled.
+        # A holder with no lower partner is a root, and asks its lowest partner for news. That is its child anyway,
+        # unless the root cannot be dialled. Two holders that choose each other share one link, which is no cycle.
+        # Choosing the lowest partner rules out longer cycles.
         parents = self._parents_among(self.partners) or sorted(self.partners)
         self._own_wishes = dict.fromkeys(compared, DIGESTS) | dict.fromkeys(parents[:1], NEWS)
         return [each for each, wish in before.items() if wish != self._wish_for(each)]
@@ -70,7 +77,11 @@ class Overlay:
         return self._wish_for(peer_id), self.their_wishes.get(peer_id)
 
     def take_wishes(self, peer_id: str, told: list[object]) -> bool:
-        """Store a peer's `wishes_to_tell`, and return whether its idea of this holder's wish is out of date."""
+        """Store a peer's `wishes_to_tell`, and return whether its idea of this holder's wish is out of date.
+
+        If so, `Exchange` replies with digests, which carry the wish. Without a tree the wish is `NEWS`, and this
+        returns False. An empty `told`, as from 0.8.0, or an invalid one is ignored.
+        """
         match told:
             case [int(wish), known, *_] if NOTHING <= wish <= NEWS:
                 self.their_wishes[peer_id] = wish
@@ -88,7 +99,11 @@ class Overlay:
         return {each for each in self.partners if self.carries(each, traffic)} if self.is_tree else self.partners
 
     def are_branches(self, peer_ids: Set[str]) -> bool:
-        """Return whether these partners pass news along the tree, so that nobody gets it from two of them."""
+        """Return whether these partners pass news along the tree, so that nobody gets it from two of them.
+
+        A partner that has told no wish may run 0.8.0, which forwards to everybody. `Exchange` then lists in each
+        message who has been sent it already, as it does without a tree.
+        """
         return self.is_tree and peer_ids <= self.their_wishes.keys()
 
     def _parents_among(self, peer_ids: Collection[str]) -> list[str]:
