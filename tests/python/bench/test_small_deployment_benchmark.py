@@ -9,5 +9,5 @@ from benchmarks.small_deployment import FLOORS, main
 def test_a_quick_run_prints_the_rows(capsys):
     assert main(["--quick"]) is None
     printed = capsys.readouterr().out
-    assert all(f"| {first_word} " in printed for first_word in FLOORS)
+    assert all(f"| {start} " in printed for start in FLOORS)
     assert "not installed" not in printed

@@ -45,8 +45,7 @@ struct SignedEntry {
 /// Errc::invalid_argument when the fields total more than `max_bytes`. Call this first.
 [[nodiscard]] Result<void> check_size(const SignedEntry& entry, std::size_t max_bytes = Limits{}.max_signed_bytes);
 
-/// Errc::invalid_argument when an id or the endpoint contains '
-/// ', since two entries could then share a payload.
+/// Errc::invalid_argument when an id or the endpoint contains '|', since two entries could then share a payload.
 [[nodiscard]] Result<std::string> v1_payload(const SignedEntry& entry);
 
 [[nodiscard]] std::string v2_payload(const SignedEntry& entry);
