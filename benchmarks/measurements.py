@@ -85,6 +85,7 @@ SUBJECTS = {
             "durable enqueue, 100 waiting, rollback journal",
             "durable enqueue, one at a time, rollback journal",
             "other libraries, rollback journal",
+            "a worker's syncs",
             "PostgreSQL",
         ),
         "Every side acknowledges a message when it is synced to disk. With 100 waiting, 100 callers enqueue at once,\n"
