@@ -9,6 +9,8 @@ pytestmark = pytest.mark.released
 SPACE = "(await mesh.space('plan'))"
 CONTENT = f"[{SPACE}.counter('writes').value, len({SPACE}.history())]"
 WRITE = f"{SPACE}.counter('writes').add() or await {SPACE}.append('note', bytes({{}}))"
+# Unlike setattr, this fails if the attribute has been renamed.
+PATCH = "__import__('unittest.mock').mock.patch.object"
 
 
 @pytest.mark.parametrize("old", ["0.8.0", LAST])
@@ -37,8 +39,8 @@ async def test_an_older_hub_takes_the_last_writes_of_a_member_that_stops(team, o
     hub = await team.start(old, "hub", create=True, hub=True)
     worker = await team.join(NEW, "worker", hub)
     # Without news and digests, only the handover can bring the writes to the hub.
-    await worker.ask(f"setattr({SPACE}._replica.channel, 'reserve', lambda *_: False)")
-    await worker.ask(f"setattr({SPACE}._replica.exchange, '_tell_digests', lambda *_, **__: None)")
+    await worker.ask(f"{PATCH}({SPACE}._replica.channel, 'reserve', return_value=False).start() and None")
+    await worker.ask(f"{PATCH}({SPACE}._replica.exchange, '_send_digests').start() and None")
     await worker.ask(WRITE.format(10))
     await worker.stop()
     assert await hub.ask(CONTENT) == [1, 1]
