@@ -17,12 +17,12 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mappin
 from contextlib import AsyncExitStack, nullcontext, suppress
 from datetime import timedelta
 from itertools import chain, count, islice
-from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar, overload
+from typing import Any, Generic, TypedDict, TypeVar, overload
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
 from peercore.base.log_throttle import LogThrottle
-from peercore.base.options import check_int, check_seconds, check_text, read_flag
+from peercore.base.options import Unpack, check_int, check_seconds, check_text, read_flag
 from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, Member, logger
@@ -45,9 +45,6 @@ from peercore.mesh.tasks.wire import Wire
 from peercore.mesh.tasks.worker import Service, Worker
 from peercore.node.errors import NodeClosed
 from peercore.node.gate import HandlerKind
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 _Returned = TypeVar("_Returned")
 
