@@ -11,7 +11,7 @@ from peercore.bench.rounds import middle
 
 BUILD_FOLDERS = (Path("build/bench"), Path("build"), Path("build/release"))
 _SECONDS = 0.5
-"""Of all repetitions of one benchmark."""
+"""The total duration of all repetitions of one benchmark."""
 _NS = {"ns": 1, "us": 1e3, "ms": 1e6}
 
 

@@ -34,7 +34,7 @@ class MeshBench(Bench):
 
     @property
     def size(self) -> int:
-        """Of a small cluster."""
+        """The number of members in a small cluster."""
         return self.scale.pick(8, 3)
 
     @property

@@ -197,7 +197,7 @@ def _row(name: str, trials: int, unasked: str) -> Row:
 
 
 def nat_rows(bench: NodeBench) -> list[Row]:
-    """Of ten new pairs of nodes, how many get a direct link; and the time from the first request.
+    """Measure how many of ten new pairs of nodes get a direct link, and the time from the first request.
 
     Behind routers that reject, the nodes listen on QUIC and have a STUN server.
     """

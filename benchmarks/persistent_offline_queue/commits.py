@@ -14,8 +14,8 @@ FSYNCS_PER_COMMIT = {"delete": 5, "wal": 1}
 journal's overwritten header; or the WAL, of which a checkpoint, once per 1000 pages, takes two more. Counted with
 strace on SQLite 3.40."""
 FSYNCS_V1_2 = {"delete": 4, "wal": 5}
-"""Of v1.2, which closes the file after each commit. It removes the rollback journal without syncing the folder: a loss
-of power just then can undo the commit. Of a WAL it is the only user each time, so closing takes the log over."""
+"""The syncs per commit in v1.2, which closes the file each time. It removes the rollback journal without syncing the
+folder, so a power loss can undo the commit. In WAL mode it has the only connection, so closing runs a checkpoint."""
 _CHANGE_COUNTER = slice(24, 28)
 
 

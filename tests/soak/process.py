@@ -46,7 +46,7 @@ class Process:
 
     @property
     def pid(self) -> int:
-        """Of its present life, or its last."""
+        """The id of the running process, or of the last one."""
         assert self._process is not None
         return self._process.pid
 

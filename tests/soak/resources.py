@@ -10,7 +10,7 @@ from statistics import median
 from typing import NamedTuple
 
 SHORTEST_S = 120.0
-"""Of a life to be judged: before that caches fill and connections are made."""
+"""The shortest process lifetime that is judged. Until then, caches fill and connections are made."""
 SLACK = {"resident_mib": 6.0, "descriptors": 8.0, "threads": 2.0}
 """By how much the last quarter may exceed the second: allocators keep what they had in a busy moment, connections come
 and go, and a pool starts its threads when they are first needed."""

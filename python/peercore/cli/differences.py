@@ -21,7 +21,7 @@ TIMES = "created_at and expires_at are datetimes, in v1.2 text: see docs/referen
 NAME = "imports v1.2's service by a name that is not replaced: see docs/reference/migration.md#other-names"
 PATCH = "patches something that the native services do not use: see docs/reference/migration.md#all-services"
 
-_PATCHING = frozenset({"patch", "setattr"})  # of unittest.mock, and of pytest's monkeypatch
+_PATCHING = frozenset({"patch", "setattr"})  # unittest.mock.patch and pytest's monkeypatch.setattr
 _LOADING = frozenset({"spec_from_file_location", "SourceFileLoader", "run_path"})
 _NOT_USED = frozenset({"aiohttp", "time"})  # modules that v1.2's services do their work with
 

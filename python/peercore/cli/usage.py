@@ -87,7 +87,7 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
     fits = {name: _fit(name, module, replaced[name], readers) for name, module in SERVICES.items()}
     for name, graft in NAMED_GRAFTS.items():
         host = trees.get(Path(services.get(graft.host, "")), ast.Module([], []))
-        last = {each.name: each for each in _classes(host) if each.name in graft.names}  # of two, the later one counts
+        last = {each.name: each for each in _classes(host) if each.name in graft.names}  # the last definition wins
         fits[name] = _fit(name, graft.module, _Original([*last.values()]) if last else None, readers)
     used = {node.attr for tree in trees.values() for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
     for name, module in SERVICES.items():

@@ -25,10 +25,11 @@ from peercore.services.distributed_registry import DistributedRegistry
 READY = "ready"
 SPEED = 40.0
 """How many times as fast as real time the act's clocks run. An agent expires after 3 s instead of 120 s."""
+
+# These intervals are in real seconds.
 GOSSIP_S = 0.2
 HEARTBEAT_S = 0.4
 CLEANUP_S = 0.5
-"""Real seconds between two rounds, heartbeats, cleanups."""
 
 
 @dataclass(frozen=True)

@@ -28,8 +28,9 @@ from peercore.signed import fields
 
 _SURVEY = "peercore.mesh.2.survey"
 _FIRST_S = 30.0
+"""How long to wait for the first member."""
 _OTHERS_S = 10.0
-"""How long to wait for the first member, and after that for the other living ones."""
+"""How long to wait for the other live members after that."""
 _POLL_S = 0.02
 _RETRY_S = 1.0
 _ANY_MEMBERS = 3  # how many ordinary members are asked if no admin, hub or linked member is live

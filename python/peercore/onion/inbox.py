@@ -24,8 +24,9 @@ Respond = Callable[[bytes], None]
 """Sends the response to a message."""
 
 RECEIPT = "receipt"
+"""The key of a one-way message's reply blocks."""
 ANSWER = "answer"
-"""The keys under which a one-way message and a request have their reply blocks."""
+"""The key of a request's reply blocks."""
 _MAX_REMEMBERED = 50_000
 _MAX_RESPONSE_BYTES = 16 << 20  # the total size of cached responses
 _SMALL_RESPONSE_BYTES = 64  # responses up to this size do not count towards that total

@@ -22,8 +22,9 @@ Record = dict[str, Any]
 VERBATIM = "verbatim"
 """A record in which this key is True keeps its invalid values. It is a copy of a damaged or foreign row."""
 ATTEMPTS = "attempts"
+"""An exported record has this key if its message has failed attempts."""
 OFFLINE = "recipient_offline"
-"""Keys of an exported record whose message has failed attempts, or whose recipient is marked offline."""
+"""An exported record has this key if its recipient is marked offline."""
 STATUSES = {"pending": "pending", "delivered": "delivered", "failed": "failed", "dead": "failed"}
 """The words for each status. The metrics call failed messages dead."""
 

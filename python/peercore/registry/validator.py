@@ -26,9 +26,10 @@ logger = get_logger("services.entry_validator")
 
 SCHEMES = ("v1", "v2")
 MAX_CACHE_BYTES = 16 << 20
+
+# v1.2 writes these placeholders when it cannot sign.
 STUB_SIGNATURE = "stub-signature"
 STUB_PUBLIC_KEY = "stub-public-key"
-"""What v1.2 writes where it cannot sign."""
 
 _Entry = TypeVar("_Entry")
 

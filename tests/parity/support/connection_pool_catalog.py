@@ -65,7 +65,7 @@ class _Session:
 
 @functools.cache
 def _url() -> str:
-    """Of a server that runs until the end of the tests."""
+    """Return the URL of a server that runs until the end of the tests."""
     stack = ExitStack()
     atexit.register(stack.close)
     return stack.enter_context(asgi.running()).url

@@ -26,7 +26,7 @@ CALLERS = 100
 MAX_CONNECTIONS = 16
 LOOPS = [asyncio.new_event_loop, uvloop.new_event_loop]
 SOAK_REQUESTS = 1_000_000
-"""Of the long version, its four parts together."""
+"""The total for all four parts of the soak test."""
 AWAITS = {"_pause", "send_with_upload", "attempt", "get", "post"}
 """Functions of the pool and of its callers that often have to wait; Tasks are cancelled in all of them."""
 

@@ -406,7 +406,7 @@ def test_threads_that_need_other_connections_at_once_share_them(monkeypatch: pyt
 
 
 def test_other_connections_that_are_in_use_stay() -> None:
-    """Of too many those go that nobody has asked for the longest time."""
+    """When there are too many, the least recently used ones are dropped."""
     pool = PooledConnectionManager()
     pool.register_peer(PEER, "http://127.0.0.1:1")
     peer = pool._peer(PEER)

@@ -31,7 +31,7 @@ _WORK = (
 _PACE = 3.0
 _SETTLE_S, _PART_S = 10.0, 15.0
 _LOOKS_A_SECOND = 10
-"""Of all members together, since each look judges a whole list."""
+"""The rate for all members together, since each look judges a whole list."""
 
 
 def plan_for(members: int, seed: int) -> Plan:

@@ -33,7 +33,7 @@ from tests.sim.mesh.world import ORIGIN, World
 
 _COLLECT_EVERY_S = 120.0
 _TROUBLE_S, _CALM_S, _AFTERMATH_S = 65.0, 10.0, 5.0
-"""Of work while faults begin, and of work without faults before and after that."""
+"""How long the workload runs while faults begin, and without faults before and after that."""
 _REST_S = 150.0
 """Within it, the mesh must have come to rest."""
 _ALL_PERIODS_S, _LEAVING_S = 18.0, 6.0

@@ -20,7 +20,7 @@ from peercore import _core
 from peercore.base import clock, randomness
 
 ORIGIN = 1e9
-"""Of the monotonic clock. The core still sets a timer of the system, and no machine has been up for so long."""
+"""Where the monotonic clock starts. The core still sets a system timer, and no machine has been up for so long."""
 _EPOCH = 1.8e9
 _TURN_S = 20e-6
 """What one iteration of a loop takes. Without it, code that polls the clock would never see it move."""

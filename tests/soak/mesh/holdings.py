@@ -22,7 +22,7 @@ _HEADER_BYTES, _SEGMENT_BYTES = 66, 1448
 
 @dataclass(frozen=True)
 class Holdings:
-    """Of one member at one rest.
+    """The resources that one member holds during one pause in the workload.
 
     jobs: that it has submitted in this life. idle_bytes: that it sends in a second. relayed_links: that it has, or
     carries as a hub. rows: of each table in its folder. details: for whoever hunts a leak. orphans_bytes: at most

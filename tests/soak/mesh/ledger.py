@@ -50,7 +50,7 @@ class _Call:
 
 @dataclass
 class _Writes:
-    """Of one member. Each write also adds 1 to the member's counter.
+    """One member's writes. Each write also adds 1 to the member's counter.
 
     begun: the time of each. latest: by key, of the acknowledged ones. spread: likewise, of those at a steady member.
     """

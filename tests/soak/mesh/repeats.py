@@ -9,7 +9,7 @@ Message = tuple[str, Id]
 
 
 class Repeats:
-    """Of one member. Each excuse is good for one repeat."""
+    """Tracks one member's repeats. Each excuse is good for one repeat."""
 
     def __init__(self) -> None:
         self._excused: set[Message] = set()

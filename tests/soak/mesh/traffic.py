@@ -30,7 +30,7 @@ _WEIGHTS = {CALL: 6, MAIL: 4, TOPIC: 2, GROUP: 1, WRITE: 1, EVENT: 1}
 _CALL_TIMEOUT_S = 25.0
 _BEAT_EVERY, _STREAM_EVERY, _LEAVE_EVERY = 40, 4, 20
 _LONGEST = {CALL: 300_000, MAIL: 300_000, TOPIC: 20_000, GROUP: 20_000}
-"""Of the text in a message. Mail above 256 KiB takes another path. What is stored for good stays short."""
+"""The longest text in a message. Mail above 256 KiB takes another path. What is stored for good stays short."""
 _HELLO = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "soak", "version": "1"}}
 
 

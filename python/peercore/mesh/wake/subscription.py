@@ -26,7 +26,7 @@ _MAX_ORIGIN_LENGTH = 200
 _PORTS = {"https": 443, "http": 80}
 # Narrower than RFC 3986, so that no two parsers can disagree about the host: no user, backslash or fragment.
 _URL = re.compile(r"(?ai)https?://(?:[a-z0-9_.-]+|\[[0-9a-f:.]+\])(?::[1-9]\d*)?(?:/[!\"$-\[\]-~]*)?")
-_CURVE_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551  # of P-256
+_CURVE_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551  # the order of P-256
 
 
 @dataclass(frozen=True)

@@ -115,7 +115,7 @@ class Waker(Protocol):
                     return await self._subscribe(request.sender, None if fields is None else Subscription.read(fields))
                 case ["due", bytes(epoch), int() | None as through, *_]:
                     return ["due", self._mail.last_due(request.sender, epoch, through)]
-                case [str(kind), *_] if kind not in ("subscribe", "due"):  # of a later release, which is no fault
+                case [str(kind), *_] if kind not in ("subscribe", "due"):  # a later release may add kinds
                     return ["refused", "its release does not know the request"]
             raise ValueError("the request is not one of the wake protocol")
         except ValueError as error:

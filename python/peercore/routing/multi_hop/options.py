@@ -19,8 +19,9 @@ DEFAULT_MAX_PAYLOAD_BYTES = 4 * 2**20
 _MAX_ONION_PAYLOAD_BYTES = 2_000_000
 """Leaves room in one onion request for the ids that travel with the payload."""
 _REMEMBERED_S = 3600
-_SIGNED_REMEMBERED_S = 7 * 86400
 """How long a router remembers the ids that it has seen, unless `default_ttl` is longer. It keeps at most 100,000."""
+_SIGNED_REMEMBERED_S = 7 * 86400
+"""Replaces `_REMEMBERED_S` in a router that has a `verifier`."""
 
 Resolver = Callable[[str], "str | Awaitable[str | None] | None"]
 """Peer id -> URL that `/message` is appended to, or None if it is unknown."""

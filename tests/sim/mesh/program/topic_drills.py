@@ -54,7 +54,7 @@ class TopicDrills:
         return listener
 
     async def _stay_away(self, absent: App, publisher: App) -> None:
-        """Of what is older than two minutes, only a retained message still comes."""
+        """A message older than two minutes is delivered only if it is retained."""
         listener, is_followed = await self._listen(absent, "$away"), self._topics.dice.random() < 0.7
         expected = [await self._publish(publisher, "$away") for _ in range(self._topics.dice.randrange(2))]
         await asyncio.sleep(1)

@@ -13,10 +13,10 @@ from peercore.base import clock
 from peercore.mesh.spaces.part import MAX_ITEM_BYTES
 from peercore.signed import FromLaterRelease
 
+# A collection is stored under one of these prefixes, followed by its name. Other prefixes are kept but not shown.
 MAP = "m"
 SET = "s"
 COUNTER = "c"
-"""A collection of the store is one of these letters and then the name. Other letters are kept but not shown."""
 TYPE_NAMES = {MAP: "map", SET: "set", COUNTER: "counter"}
 
 # A writer's id is a nonce that is new for each start, followed by the member's 32-byte public key.

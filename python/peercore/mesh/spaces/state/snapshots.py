@@ -25,8 +25,9 @@ from peercore.signed import fields
 WRITERS, EDGES, BATCHES = range(3)
 """The kinds of query."""
 SAME = False
+"""The result for a range that is equal on both sides."""
 SPLIT = True
-"""The results for a range that is equal on both sides, and for one that differs and is too full to list."""
+"""The result for a range that differs and is too full to list."""
 MAX_LISTED_WRITERS = 16
 MAX_LISTED_EDGES = 64
 MAX_QUERIES = 256
