@@ -42,7 +42,7 @@ function(fail_if_unmet)
   # CMake does not wrap indented lines, so the commands can be copied.
   message(FATAL_ERROR
     "peercore cannot be built:\n${problems}"
-    "On Debian or Ubuntu:\n  apt-get install${apt}\n"
+    "On Debian or Ubuntu:\n  apt-get update\n  apt-get install${apt}\n"
     "On Fedora, or on RHEL with the EPEL and CRB repositories:\n  dnf install${dnf}\n"
     "To use libraries from another prefix, set CMAKE_PREFIX_PATH. To use another compiler, set CXX.")
 endfunction()

@@ -58,8 +58,17 @@ def test_without_a_compiler_the_error_names_the_packages_of_the_dockerfile(tmp_p
 
     assert result.stderr.count("CMake Error") == 1
     assert "a C++ compiler was not found (looked for no-such-compiler)" in result.stderr
-    packages = re.search(r"apt-get install (.*)", result.stderr)[1].split()
+    packages = re.search(r"apt-get update\s+apt-get install (.*)", result.stderr)[1].split()
     assert " ".join(sorted(packages)) in (ROOT / "docs/services/install.md").read_text()
+
+
+def test_uv_watches_every_source_of_the_package():
+    patterns = re.findall(r'{ file = "(.+?)" }', (ROOT / "pyproject.toml").read_text())
+    watched = {path for pattern in patterns for path in ROOT.glob(pattern)}
+
+    sources = [ROOT / "pyproject.toml", ROOT / "CMakeLists.txt", *ROOT.glob("cpp/**/*"), *ROOT.glob("python/**/*")]
+    for source in filter(Path.is_file, sources):
+        assert source in watched or "__pycache__" in source.parts
 
 
 @pytest.mark.integration
