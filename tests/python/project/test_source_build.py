@@ -132,3 +132,24 @@ def test_every_compiler_runs_in_the_limited_pool(tmp_path):
     compilations = [statement for statement in statements if ": CXX_COMPILER__" in statement]
     assert compilations
     assert all("pool = memory" in statement for statement in compilations)
+
+
+@pytest.mark.integration
+@pytest.mark.skipif(os.cpu_count() == 1, reason="one core needs no limit")
+def test_link_time_optimization_is_limited_by_memory(tmp_path):
+    project = f"""
+        cmake_minimum_required(VERSION 3.25)
+        project(limited CXX)
+        set(CMAKE_INTERPROCEDURAL_OPTIMIZATION ON)
+        include("{ROOT}/cpp/cmake/MemoryLimit.cmake")
+        limit_jobs_by_memory(1500)
+        add_library(limited MODULE limited.cpp)
+        target_link_options(limited PRIVATE -v -flto-partition=max)
+    """
+    write_files(tmp_path, {"CMakeLists.txt": project, "limited.cpp": "int one() { return 1; } int two() { return 2; }"})
+    subprocess.run(["cmake", "-G", "Ninja", "-DCMAKE_CXX_COMPILER=g++", "."], cwd=tmp_path, check=True)
+
+    output = subprocess.check_output(["ninja"], cwd=tmp_path, text=True)
+
+    assert "-fltrans" in output
+    assert "\nmake " not in output  # GCC starts its parallel jobs through make
