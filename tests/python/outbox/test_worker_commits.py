@@ -277,7 +277,7 @@ def test_an_empty_claim_ends_prefetching_only_if_the_backlog_is_gone():
     for _ in range(100):
         sizing.sent(0.0)
     sizing.claimed(Counter(), has_backlog=True)
-    assert sizing.recipients(free_slots=16, free_leases=256) == 128
+    assert sizing.recipients(free_slots=16, free_leases=256) == 64
     sizing.claimed(Counter(), has_backlog=False)
     assert sizing.recipients(free_slots=16, free_leases=256) == 16
 
