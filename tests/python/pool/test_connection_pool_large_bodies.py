@@ -90,6 +90,7 @@ def reader_of(body: bytes, part_size: int) -> BodyReader:
     return BodyReader(next_part)
 
 
+@pytest.mark.rss
 async def test_reading_a_whole_body_does_not_copy_it() -> None:
     tracemalloc.start()
     try:
