@@ -22,6 +22,7 @@ from benchmarks.measurements import SUBJECTS, page
 from peercore.bench import components, plot
 from peercore.bench.harness import installed
 from peercore.bench.report import Report, Row, Section
+from peercore.bench.report_page import markdown_table
 from peercore.bench.rounds import Spread
 from peercore.bench.scale import FULL
 from peercore.bench.short import BARS, Headline
@@ -33,35 +34,41 @@ README = Path("README.md")
 MEASUREMENTS = Path("docs/reference/measurements.md")
 PLOT = Path("docs/reference/services.png")
 START, END = "<!-- figures -->", "<!-- /figures -->"
-"""The README's table stands between these lines."""
+"""The README's tables are between these lines."""
 
 
-class Service(NamedTuple):
-    """A row of the README's table.
+class Alternatives(NamedTuple):
+    """A row of the README's second table, which shows the fastest of several alternatives.
 
-    alternatives: how the names of the libraries, or of our own tuned Python, that do this work begin.
-    their_row: the row in which they are measured, if that is not the headline's.
+    `row` is the name of their rows in the report, and `prefixes` are the beginnings of their own names.
     """
 
-    headline: Headline
-    alternatives: tuple[str, ...] = ()
-    their_row: str = ""
+    label: str
+    component: str
+    row: str
+    prefixes: tuple[str, ...]
 
 
 def _bar(label: str, new_label: str) -> Headline:
     return next(bar for bar in BARS if bar.label == label)._replace(label=new_label)
 
 
-TABLE = (
-    Service(_bar("find_by_capability among 10,000", "Registry: a search among 10,000 agents"), ("dict index",)),
-    Service(_bar("route_message to a peer", "Router: a message to a peer")),
-    Service(
-        _bar("check_rate_limit", "Rate limiter: a check"), ("rust-py-rate-limit", "aiolimiter"), "allow, warm cache"
-    ),
-    Service(_bar("HTTP get, 50 in flight", "Pool: a GET, 50 in flight"), ("aiohttp", "aiosonic", "wreq")),
-    Service(
-        _bar("durable enqueue, 100 at once", "Queue: a durable enqueue, 100 at once"), ("persist-queue", "group commit")
-    ),
+_SEARCH = _bar("find_by_capability among 10,000", "Registry: `find_by_capability`, 10,000 agents")
+_GET = _bar("HTTP get, 50 in flight", "Pool: `get`, 50 concurrent")
+_ENQUEUE = _bar("durable enqueue, 100 at once", "Queue: durable `enqueue`, 100 concurrent")
+HEADLINES = (
+    _bar("a whole FastAPI server", "**Whole FastAPI server**: a rate-limited registry lookup"),
+    _SEARCH,
+    _bar("route_message to a peer", "Router: `route_message` to a peer"),
+    _bar("check_rate_limit", "Rate limiter: `check_rate_limit`"),
+    _GET,
+    _ENQUEUE,
+)
+ALTERNATIVES = (
+    Alternatives(_SEARCH.label, _SEARCH.component, _SEARCH.row, ("dict index",)),
+    Alternatives("Rate limiter: `allow`", "rate_limiter", "allow, warm cache", ("rust-py-rate-limit", "aiolimiter")),
+    Alternatives(_GET.label, _GET.component, _GET.row, ("aiohttp", "aiosonic", "wreq")),
+    Alternatives(_ENQUEUE.label, _ENQUEUE.component, _ENQUEUE.row, ("persist-queue", "group commit")),
 )
 
 
@@ -98,44 +105,44 @@ def _rows(report: Report, headlines: Iterable[Headline]) -> list[Row]:
     return rows
 
 
-def _other_side(row: Row) -> str:
+def _speedup(row: Row) -> float:
     if row.ratio is None:
         raise ValueError(f"the report has no figure for {row.name} ({row.opponent}: {row.absent})")
-    return f"{figure(row.theirs, row.unit)} ({times(row.ratio.median)}×)"
+    return row.ratio.median
 
 
-def _fastest_alternative(report: Report, service: Service) -> str:
-    name = service.their_row or service.headline.row
-    rows = [row for row in report.rows if row.name == name and row.opponent.startswith(service.alternatives)]
-    if not rows:
-        return "none measured"
-    fastest = min(rows, key=lambda row: row.ratio.median if row.ratio else 0)  # so an absent library is an error
-    call, ours = name.partition(",")[0], figure(fastest.ours, fastest.unit)
-    other_call = f" beside our `{call}` at {ours}" if service.their_row else ""
-    return f"{fastest.opponent}, {_other_side(fastest)}{other_call}"
+def _results(row: Row) -> tuple[str, str, str]:
+    return figure(row.theirs, row.unit), figure(row.ours, row.unit), f"{times(_speedup(row))}×"
 
 
-def _table(report: Report) -> str:
-    lines = [("Work", "peercore", "Baseline of v1.2", "Fastest alternative"), ("---",) * 4]
-    for service in TABLE:
-        (row,) = _rows(report, [service.headline])
-        lines.append((row.name, figure(row.ours, row.unit), _other_side(row), _fastest_alternative(report, service)))
-    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+def _baseline_table(report: Report) -> str:
+    lines = [(row.name, *_results(row)) for row in _rows(report, HEADLINES)]
+    return markdown_table(("Time per call", "Baseline", "peercore", "Speedup"), lines)
+
+
+def _alternatives_table(report: Report) -> str:
+    lines = []
+    for each in ALTERNATIVES:
+        rows = [row for row in report.rows if row.name == each.row and row.opponent.startswith(each.prefixes)]
+        if not rows:
+            raise ValueError(f"the report has no figure for the alternatives to {each.row}")
+        fastest = min(rows, key=_speedup)
+        lines.append((each.label, fastest.opponent, *_results(fastest)))
+    return markdown_table(("Time per call", "Fastest alternative measured", "Theirs", "peercore", "Speedup"), lines)
 
 
 def caption(report: Report) -> str:
-    """Return the line below the plot, which names the run."""
+    """Return the line below the plot, which names the version and the machine."""
     about = report.environment
-    return (
-        f"peercore {about['native']['version']}, {about['date']}. The scale is logarithmic. Lines show the quartiles."
-    )
+    machine = f"{about['cpu']}, {about['cpus']} cores"
+    return f"peercore {about['native']['version']} on {machine}. Logarithmic scale. Lines show the quartiles."
 
 
 def draw(report: Report, path: Path) -> None:
     """Write the plot of the five services. Raises ImportError without matplotlib."""
     groups = groupby(BARS, key=lambda bar: bar.component)
     sections = [Section(SUBJECTS[component].title, 0, _rows(report, bars)) for component, bars in groups]
-    plot.save(replace(report, sections=sections), path, "How many times as fast as the baseline", caption(report))
+    plot.save(replace(report, sections=sections), path, "Speedup over the baseline", caption(report))
 
 
 def update(root: Path, source: Path | None = None) -> Report:
@@ -146,7 +153,7 @@ def update(root: Path, source: Path | None = None) -> Report:
     if report.quick:
         raise ValueError("a quick run's figures are not to be quoted")
     _rows(report, BARS)
-    table = f"{START}\n{_table(report)}\n{END}"
+    table = f"{START}\n{_baseline_table(report)}\n\n{_alternatives_table(report)}\n{END}"
     readme, places = re.subn(f"(?s){START}.*?{END}", lambda _: table, (root / README).read_text(encoding="utf-8"))
     if places != 1:
         raise ValueError(f"{README} must have {START} and {END} once, not {places} times")

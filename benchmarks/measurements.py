@@ -29,54 +29,51 @@ class Subject(NamedTuple):
 
 _INTRODUCTION = """# Measurements
 
-All figures on this page are from one run of `python -m benchmarks.figures record`, which also writes the page. A ratio
-is how many times as long the other side took, so a ratio above 1 is in peercore's favour. It is the median of
-interleaved rounds, with its quartiles. The machine's speed drifts during a run, so compare times only within a row.
-The baseline is our plain-Python implementation of v1.2's services. [Benchmarks](../../benchmarks/README.md) has the
-method, and the commands for these rows and for many more."""
+All results on this page come from one run of `python -m benchmarks.figures record`. The *baseline* is our pure-Python
+implementation of the v1.2 services. See [Benchmarks](../../benchmarks/README.md) for the method and more benchmarks.
 
-_MESH = """Messages, streams and calls go between processes, over TCP on loopback. The rows for `mesh.send` are the CPU
-time of all processes concerned, until each message is handled. Our receiver is running, so peercore does not store
-these messages. JetStream stores each one, without a sync or encryption, and its consumer acknowledges it through
-nats-py. A message that waits at a hub costs much more, which `python -m benchmarks.mesh.mail` measures.
+The ratio is their result divided by peercore's, so above 1 peercore is faster or uses less. The implementations
+alternate for several rounds, and each row shows the round with the median ratio. The machine's speed varies between
+rounds, so two rows can show different times for the same call. Compare times only within a row."""
 
-- serf runs with encryption and its LAN profile, at the same time as ours. A death is timed from SIGKILL or SIGSTOP
-  until the last of the others has reported it. A kill closes the victim's connections, whereas a machine that loses
-  power is like a frozen member.
-- Idle bytes are all packets of one minute, with their IP, TCP and UDP headers. They are counted once.
-- For the joins, all members have folders and share one event loop. Before 200 members, that loop falls so far behind
-  that a join fails.
-- The benchmark writes what 2,000 members with named tickets would leave behind, and measures the founder. It does not
-  time the first start, which checks their signatures."""
+_MESH = """Messages, streams and calls run between processes, over loopback TCP. The `mesh.send` rows show the CPU
+time of all processes until a message is handled. The receiver is online, so peercore does not store these messages.
+JetStream stores each one without fsync or encryption, and its consumer acknowledges it through nats-py. Storing a
+message at a hub costs much more; `python -m benchmarks.mesh.mail` measures that.
 
-_SPACES = """Two members with folders link over TCP between network namespaces. Values have 16 bytes. Our writes return
-at once, without an acknowledgement or a sync. JetStream has file storage, runs on the reader's machine, and has 100
-puts in flight through nats-py. It neither signs nor encrypts, and does not sync an append to disk.
+- serf uses encryption and its LAN profile. Failure detection is timed from SIGKILL or SIGSTOP until all other members
+  have reported it. SIGKILL closes the connections, whereas a power failure looks like a frozen member.
+- Idle traffic is one sample of one minute, including IP, TCP and UDP headers.
+- In the join benchmark, all members are persistent and share one event loop.
+- The rows with 2,000 stopped members measure the founder, using generated membership records. They exclude the first
+  start, which verifies the signatures."""
 
-The catch-up leaves out the bytes of a start without changes. The disk is measured once, at a stopped member that has
-flushed every 1,000 writes. It includes the room that a member sets aside for a full disk."""
+_SPACES = """Two persistent members are connected over TCP between network namespaces. Values are 16 bytes long.
+peercore's writes return immediately, without an acknowledgement or fsync. JetStream uses file storage on the reader's
+machine, with 100 concurrent puts through nats-py. It does not sign, encrypt or fsync them.
 
-_TASKS = """The submitter and each worker are processes, linked by TCP on loopback. Ours syncs each job and each result
-to disk, and has 100 submits in flight. Our empty task is async, and up to 100 of them run on the worker's event loop.
-Celery and dramatiq keep jobs and results in a Redis without persistence, and get their jobs from one thread.
+The catch-up row excludes the traffic of a start without changes. Disk usage is measured once, after stopping a member
+that flushed every 1,000 writes. It includes the space that a member reserves in case the disk fills up."""
 
-- Celery has its default settings, and was not tuned. It runs one task at a time in a child process for each core.
-- dramatiq has 100 threads. Its worker polls for tasks, and waits longer the longer it has been idle. One task wakes it
-  before each sample.
-- The tasks of 50 ms are pure Python, and two of them run at a time."""
+_TASKS = """The submitter and the workers are separate processes, connected over loopback TCP. peercore syncs every job
+and result to disk, with 100 concurrent submits. Its empty task is async, and a worker runs up to 100 at once. Celery
+and dramatiq use Redis without persistence, and one thread submits their jobs.
 
-_METHODS = """Each public method of the services runs on an object with default arguments and 1,000 agents, keys, peers
-or messages. Of the {compared} calls that the baseline has too, {slower} are slower in peercore. These are the ten with
-the lowest ratios. `python -m benchmarks.methods` prints all rows. The first row of `MessageQueue` has a send function
-that does nothing. The second has a real one, and peercore sends to its ten targets concurrently, where the baseline
-sends one message at a time."""
+- Celery uses its default settings: one child process per core, each running one task at a time.
+- dramatiq uses 100 threads. Its worker polls less often while idle, so an extra task wakes it before each sample.
+- The 50 ms tasks are pure Python, and two run at a time."""
+
+_METHODS = """This benchmark calls every public method, on services with default settings and 1,000 agents, keys, peers
+or messages. Of the {compared} calls that the baseline also has, {slower} are slower in peercore. The table shows the
+ten lowest ratios, and `python -m benchmarks.methods` prints them all. The first `MessageQueue` row uses a no-op send
+function. In the second, peercore sends to ten targets concurrently, and the baseline sends sequentially."""
 
 SUBJECTS = {
     "rate_limiter": Subject(
         "The rate limiter",
         ("whole server", "check_rate_limit, all admitted", "other libraries", "shared memory", "Redis"),
-        "Calls are CPU time. Redis and the whole server (one uvicorn worker that wrk loads) are wall time. In that\n"
-        "server, our middleware is plain ASGI, where the baseline's is a `BaseHTTPMiddleware`. `limits` and\n"
+        "The Redis rows and the whole server (one uvicorn worker, loaded by wrk) show wall time, and the others CPU\n"
+        "time. peercore's middleware is pure ASGI, whereas the baseline's is a `BaseHTTPMiddleware`. `limits` and\n"
         "`rust-py-rate-limit` use a fixed window, and the latter is synchronous.",
     ),
     "persistent_offline_queue": Subject(
@@ -88,29 +85,30 @@ SUBJECTS = {
             "a worker's syncs",
             "PostgreSQL",
         ),
-        "Every side acknowledges a message when it is synced to disk. With 100 waiting, 100 callers enqueue at once,\n"
-        "and peercore lets them share a sync.",
+        "Every queue here syncs a message to disk before acknowledging it. *100 waiting* means 100 concurrent\n"
+        "callers, which share one commit in peercore. The row with 1,000 recipients is a best case, with concurrent\n"
+        "enqueues and sends that return immediately.",
         ("delivery from PostgreSQL",),
     ),
     "distributed_registry": Subject(
         "The registry",
         ("find_by_capability", "index by hand", "ten agents", "on_gossip", "ServiceRegistry"),
-        "Gossip gains from its batches. A message with a single new entry takes about as long as in the baseline.",
+        "Gossip benefits from batching. A message with a single new entry takes about as long as in the baseline.",
     ),
     "connection_pool": Subject(
         "The connection pool",
         (CONCURRENT.name, SINGLE_NGINX.name, *small_deployment.PARTS["connection_pool"]),
-        "Client and server are two processes, on loopback. Times are per request.",
+        "The client and server are separate processes on loopback. Times are per request.",
         ("aiosonic", "asyncio streams"),
     ),
     "message_router": Subject(
         "The message router",
         ("route_message to a peer", "by capability", "ten agents"),
-        "Both sides send through the same peer service in Python, whose time is included. MULTICAST and ANYCAST\n"
-        "include each side's lookup in its registry, which is where peercore gains if there are many agents.",
+        "Times include the Python peer service that both routers send through. MULTICAST and ANYCAST\n"
+        "also include a registry lookup, which accounts for the speedup with many agents.",
     ),
     "multi_hop_router": Subject("The multi-hop router", ("send_message, 200 B, queued",)),
-    "methods": Subject("Where the services gain least", note=_METHODS),
+    "methods": Subject("Where peercore is slower", note=_METHODS),
     "mesh": Subject(
         "The mesh",
         note=_MESH,
@@ -118,31 +116,31 @@ SUBJECTS = {
     ),
     "agents": Subject(
         "MCP tools",
-        note="The other sides use the official SDK at both ends. `call_agent` does without the SDK's client.",
+        note="The alternatives use the official SDK at both ends. `call_agent` bypasses the SDK's client.",
         left_out=("a plain function",),
     ),
     "gateway": Subject(
         "The gateway",
-        note="The official client calls one stdio server that all its sessions share. Ours has two members on one\n"
-        "machine, and `mcp-proxy` 0.13.0 has no link. Both use uvicorn with h11. The CPU time is without the\n"
-        "clients' and the stdio server's.",
+        note="The official client calls one stdio server, shared by all sessions. peercore forwards each call\n"
+        "between two members on one machine, whereas `mcp-proxy` 0.13.0 has no such hop. Both use uvicorn with h11.\n"
+        "CPU time excludes the clients and the stdio server.",
         left_out=("/mcp/MEMBER",),
     ),
     "tasks": Subject("Tasks", ("many", "single", "killed", "processes"), _TASKS),
     "spaces": Subject("Spaces", note=_SPACES),
-    "topics": Subject("Topics", ("over TCP",), "The other sides are not encrypted. Times are per message of a burst."),
-    "groups": Subject("Groups", note="The other side only encrypts and signs for each member; it sends nothing."),
+    "topics": Subject("Topics", ("over TCP",), "The alternatives do not encrypt. Times are per message in a burst."),
+    "groups": Subject("Groups", note="The alternative only encrypts and signs for each member; it sends nothing."),
     "node": Subject(
         "Links",
         ("over TCP", "requests", "over QUIC", "over WebSocket", "through brokers", "through NATs"),
-        "The ends are two processes. Our links are encrypted; the other sides are not. Where ours use shared memory,\n"
-        "the other sides use loopback. The pause over QUIC is the longest of nine changes of address.",
+        "Each row uses two processes. peercore encrypts, and the alternatives do not. Where peercore uses shared\n"
+        "memory, they use loopback. The QUIC pause is the longest of nine address changes.",
         ("memory://", "SLIM", "asyncio streams"),
     ),
     "bandwidth": Subject(
-        "Slow lines",
+        "Low-bandwidth links",
         ("status reports",),
-        "The line is three network namespaces with a token bucket filter on the router.",
+        "The link is emulated with three network namespaces and a token bucket filter on the router.",
         ("0.5.9", "payload meanwhile"),
     ),
     "dht": Subject("The DHT", ("set_get",)),

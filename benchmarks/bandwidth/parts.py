@@ -61,11 +61,9 @@ def report_rows(bench: Bench, line: Line) -> list[Row]:
     count = bench.scale.pick(10_000, 500)
     sizes = play(line, "reports", count=count, device=DEVICE, node={"shared_compression": True})
     name = (
-        f"bytes on the line for {count:,} status reports of {sizes['cbor'] // count} B, 500 in flight, shared context"
+        f"bytes on the wire for {count:,} status reports of {sizes['cbor'] // count} B, 500 in flight, shared context"
     )
-    return [
-        compared(name, "their CBOR", {PEERCORE: [sizes["line"] / 1e3], "their CBOR": [sizes["cbor"] / 1e3]}, unit="kB")
-    ]
+    return [compared(name, "raw CBOR", {PEERCORE: [sizes["line"] / 1e3], "raw CBOR": [sizes["cbor"] / 1e3]}, unit="kB")]
 
 
 def changing_rows(bench: Bench, line: Line) -> list[Row]:

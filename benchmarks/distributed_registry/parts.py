@@ -30,7 +30,7 @@ from peercore.bench.registry_sides import (
 from peercore.bench.report import Curve, Row, compared
 from peercore.bench.rounds import ResultsDiffer, Samples
 
-INDEX = "dict index by hand"
+INDEX = "dict index in Python"
 _WARM_UP = 1000
 
 

@@ -65,7 +65,7 @@ def _death_rows(what: str, sent: signal.Signals, bench: MeshBench) -> list[Row]:
         for victim in range(bench.rounds)
     ]
     samples = {side: [each[side][0] for each in rounds] for side in bench.sides}
-    return [compared(f"a {what} member of {bench.size} is dead at all others", _SERF, samples, unit="s")]
+    return [compared(f"failure detection: a {what} member of {bench.size}", _SERF, samples, unit="s")]
 
 
 def _pause_rows(bench: MeshBench) -> list[Row]:
@@ -81,7 +81,7 @@ def _pause_rows(bench: MeshBench) -> list[Row]:
 
 def _idle_rows(bench: MeshBench) -> list[Row]:
     """A minute has two of serf's exchanges of the whole state."""
-    name, small, large = "bytes that an idle member sends among {}", f"ours among {bench.size}", bench.scale.pick(50, 4)
+    name, small, large = "idle traffic per member, {} members", f"{bench.size} members", bench.scale.pick(50, 4)
     sides: Clusters = {**bench.sides, "large": (MeshCluster, large)}
     samples = bench.sample(sides, 15, partial(Cluster.idle_rate, seconds=bench.scale.pick(60, 3)))
     return [

@@ -34,7 +34,7 @@ INSIDE = ("192.168.1.2", "192.168.2.2")
 _CLONE_NEWNET = 0x40000000
 _DIRECT_WITHIN_S = 5.0
 _ROW = "direct within 5 s, through two ordinary NATs"
-_REJECTING_ROW = "direct within 5 s, through two NATs that reject unasked packets"
+_REJECTING_ROW = "direct within 5 s, through two NATs that reject unsolicited packets"
 _RULES = """
 flush ruleset
 table inet filter {{

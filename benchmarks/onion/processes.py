@@ -21,8 +21,8 @@ from peercore import Identity, Node
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.node import BYTES
 from peercore.bench.node_server import ASK, COUNT, NOTE, Counter
-from peercore.bench.report import Row
-from peercore.bench.rounds import ResultsDiffer, Spread, order_of
+from peercore.bench.report import Row, compared
+from peercore.bench.rounds import ResultsDiffer, order_of
 from peercore.bench.scale import Scale
 from peercore.bench.serving import stdin_closed
 
@@ -58,18 +58,10 @@ async def circuit_rows(relays: int, scale: Scale) -> list[Row]:
                 arrived = await circuit.request(COUNT)
             if arrived != math.prod(_bursts(scale)):
                 raise ResultsDiffer(f"{arrived} messages came over the circuit")
-    over_circuit, over_link = zip(*asked, strict=True)
-    ratio = Spread.of([link / circuit for circuit, link in asked])
+    samples = {"peercore": [circuit for circuit, _ in asked], "a direct link": [link for _, link in asked]}
     name = f"request and reply over a circuit of {relays} relays, shared memory, p50, {relays + 2} processes"
     return [
-        Row(
-            name,
-            "µs",
-            "a direct link",
-            statistics.median(over_circuit),
-            statistics.median(over_link),
-            ratio,
-        ),
+        compared(name, "a direct link", samples, unit="µs"),
         Row("a cell over a relay, shared memory, its processor time", "ns", ours=relay),
     ]
 

@@ -30,7 +30,7 @@ def server_rows(bench: Bench) -> list[Row]:
     require("fastapi", "uvicorn")
     opponent.file("registry")
     if not shutil.which("wrk"):
-        return [Row(NAME, "µs", absent="not installed", note="apt-get install wrk")]
+        return [Row(NAME, "µs", absent="not installed", note="needs wrk: apt-get install wrk")]
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         (folder / "services").symlink_to(opponent.folder)

@@ -37,6 +37,7 @@ _ONLY_IN_CHECKOUT = (
 )
 COMPONENTS = (*SERVICES, "node", "cbor", *_ONLY_IN_CHECKOUT)
 _MISSING = (ModuleNotFoundError, FileNotFoundError, NoBaseline)  # a library, a program, or a module of the other side
+_NEEDS_CHECKOUT = "needs a checkout of peercore: run the command there"
 Announce = Callable[[str], object]
 
 
@@ -115,7 +116,7 @@ def _section(
             announce(f"{name}: {part}")
             try:
                 if part not in module.PARTS:
-                    raise lack or NoBaseline("needs a checkout of peercore")
+                    raise lack if lack and baseline.checkout() else NoBaseline(_NEEDS_CHECKOUT)
                 results += module.PARTS[part](bench)[: 1 if scale.short else None]
             except _MISSING as error:
                 results.append(_skipped(part, error))
@@ -145,8 +146,15 @@ def _skipped(name: str, error: Exception) -> Row:
 
 
 def _reason(error: Exception) -> str:
+    """Name what is missing, and the command that installs it if we know one."""
     cause = error.__cause__ or error
-    if isinstance(cause, ModuleNotFoundError) and cause.name:
-        is_ours = cause is error or cause.name in environment.PACKAGES  # a user's services may import anything
-        return f"needs {cause.name}" + ": pip install 'peercore[bench]'" * is_ours
-    return str(error)
+    if not isinstance(cause, ModuleNotFoundError) or not cause.name:
+        return str(error)
+    package = cause.name.partition(".")[0]
+    if package in environment.PACKAGES:
+        return f"needs {package}: pip install {package}"
+    # Another module may have a different name on PyPI, or be part of the user's application.
+    imported_by_benchmark = cause is error
+    if imported_by_benchmark:
+        return f"needs {package}: pip install 'peercore[bench]'"
+    return f"needs {cause.name}"

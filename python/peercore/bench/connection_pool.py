@@ -103,7 +103,7 @@ class PoolBench(Bench):
         self.servers: dict[str, Target] = {}
         self.missing: dict[str, str] = {}
         if nginx.find() is None:
-            self.missing = dict.fromkeys((NGINX, TLS), "apt-get install nginx-light")
+            self.missing = dict.fromkeys((NGINX, TLS), "needs nginx: apt-get install nginx-light")
             yield
             return
         with TemporaryDirectory(prefix="peercore-nginx-") as folder:
@@ -111,7 +111,7 @@ class PoolBench(Bench):
             with nginx.running(Path(folder), tls) as server:
                 self.servers[NGINX] = Target(server.url)
                 if tls is None:
-                    self.missing[TLS] = "pip install cryptography"
+                    self.missing[TLS] = "needs cryptography: pip install cryptography"
                 else:
                     self.servers[TLS] = Target(server.tls_url, ca_file)
                 yield

@@ -17,6 +17,7 @@ from typing import Any
 PACKAGES = (
     "fastapi",
     "starlette",
+    "uvicorn",
     "anyio",
     "aiolimiter",
     "rust-py-rate-limit",

@@ -12,7 +12,7 @@ from peercore.bench.report import Kind, Report, Row
 from peercore.bench.table import circumstances, ratio
 
 SUFFIXES = (".png", ".svg", ".pdf")
-_TITLE = "How many times as quick, or as small, as the baseline (or the side named)"
+_TITLE = "Speedup or size reduction, compared with the baseline or the named alternative"
 _COLOUR = "#2a7f62"
 # The layout, in inches.
 _WIDTH = 10.5  # the width of a column
@@ -34,7 +34,7 @@ def beside(picture: Path, kind: Kind) -> Path:
 def save(report: Report, path: Path, title: str = _TITLE, caption: str | None = None) -> None:
     """Write the picture to `path`, in the format of its suffix. Raises ImportError without matplotlib.
 
-    caption: by default the circumstances of the run. It is also the title in the file's metadata.
+    caption: by default the circumstances of the run. It is also in the file's metadata, with the run's date.
     """
     import matplotlib as mpl
 
@@ -55,7 +55,7 @@ def save(report: Report, path: Path, title: str = _TITLE, caption: str | None = 
     caption = caption or circumstances(report)
     figure.suptitle(title + "; QUICK RUN" * report.quick, fontsize=13, fontweight="bold", x=0.01, ha="left")
     figure.supxlabel(fill(caption, 170 * len(columns)), fontsize=7, color="0.35", x=0.01, ha="left")
-    figure.savefig(path, dpi=120, metadata={"Title": caption})
+    figure.savefig(path, dpi=120, metadata={"Title": f"{caption} ({report.environment['date']})"})
     pyplot.close(figure)
 
 

@@ -5,16 +5,17 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
+from statistics import median_low
 from typing import Any, Literal
 
-from peercore.bench.rounds import Samples, Spread, middle, ratios
+from peercore.bench.rounds import Samples, Spread, ratios
 
 Absent = Literal["not installed", "not built", "not measured"]
 
 
 @dataclass
 class Row:
-    """One line of the table. `ours` and `theirs` are medians in `unit`; `ratio` is the spread of per-round ratios."""
+    """One line of the table. `ours` and `theirs` are in `unit`; `ratio` is the spread of per-round ratios."""
 
     name: str
     unit: str
@@ -30,12 +31,22 @@ class Row:
 def compared(
     name: str, opponent: str, samples: Samples, ours: str = "peercore", unit: str = "ns", note: str = ""
 ) -> Row:
-    """Make the row that compares side `ours` with side `opponent`. One without samples is not installed."""
+    """Make the row that compares side `ours` with side `opponent`. One without samples is not installed.
+
+    Both values come from the round with the median ratio, so that dividing them gives that ratio. Each side's own
+    median could come from a different round, in which the machine ran at a different speed.
+    """
     if opponent not in samples:
         return Row(name, unit, opponent, note=note, absent="not installed")
     mine = samples[ours]
     theirs = samples[opponent]
-    return Row(name, unit, opponent, middle(mine), middle(theirs), Spread.of(ratios(theirs, mine)), note)
+    round_ratios = ratios(theirs, mine)
+    median = median_low(round_ratios)
+    median_round = round_ratios.index(median)
+    quartiles = Spread.of(round_ratios)
+    # With only two rounds, the interpolated quartile lies above the lower of them.
+    spread = Spread(median, min(quartiles.low, median), quartiles.high)
+    return Row(name, unit, opponent, mine[median_round], theirs[median_round], spread, note)
 
 
 Kind = Literal["scaling", "latency"]

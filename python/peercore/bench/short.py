@@ -62,8 +62,8 @@ def show(report: Report, console: Console) -> None:
         if row.note and not row.ratio:
             notes.append(f"{bar.label}: {row.note}")
         elif row.name != bar.row:
-            notes.append(f"Unlike in the README: {row.name}")
+            notes.append(f"Measured with a different setup than the README's plot: {row.name}")
     console.print(table)
-    rounds = "QUICK: not to be quoted" if report.quick else f"Medians of {report.sections[0].rounds} rounds"
+    rounds = "QUICK RUN (imprecise)" if report.quick else f"Median of {report.sections[0].rounds} rounds"
     about = f"{rounds}. Python {report.environment['python']}, {report.environment['python_build']}."
     console.print("", about, *notes, *advice(report), sep="\n", markup=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rich.console import Console
 from rich.table import Table
 
-from peercore.bench.baseline import ALONE
+from peercore.bench.baseline import ALONE, OURS, YOURS
 from peercore.bench.report import Curve, Report, Row, Section
 
 _TIMES = ("ns", "µs", "ms", "s")
@@ -23,16 +23,21 @@ def show(report: Report, console: Console) -> None:
 
 
 def advice(report: Report) -> list[str]:
-    """Say how to get the figures that the report lacks."""
+    """Say how to get missing results, unless their rows' notes already do."""
     if report.environment["opponent"] == ALONE.name:
-        return ["These are peercore's own times. To compare, add --against PATH/TO/STACK, or run this in a checkout."]
-    if any(row.absent == "not installed" for row in report.rows):
-        return ["For the skipped rows: pip install 'peercore[bench]', and in a checkout `make deps-bench`."]
+        return ["Only peercore was measured. To compare, add --against PATH/TO/APP, or run this in a checkout."]
+    if any(lacks_alternative(row) for row in report.rows):
+        return ["To compare with other libraries, run `pip install '.[bench]'` and `make deps-bench` in the checkout."]
     return []
 
 
+def lacks_alternative(row: Row) -> bool:
+    """Return whether the row was skipped because the third-party software that it compares with is missing."""
+    return row.absent == "not installed" and row.opponent not in ("", OURS, YOURS)
+
+
 def _show(section: Section, quick: bool, console: Console) -> None:
-    title = f"{section.component}, {section.rounds} interleaved rounds" + (", QUICK: not to be quoted" if quick else "")
+    title = f"{section.component}, {section.rounds} interleaved rounds" + (", QUICK RUN (imprecise)" if quick else "")
     table = Table(title=title, title_justify="left")
     table.add_column("Work", overflow="fold")
     table.add_column("Compared with", overflow="fold")
@@ -64,7 +69,7 @@ def _show_curve(curve: Curve, console: Console) -> None:
 
 
 def figure(value: float | None, unit: str) -> str:
-    """Format a value with its unit, or return "" for None. Times are rescaled, so 1600 ns becomes 1.6 µs."""
+    """Format a value with its unit, or return "" for None. Times are rescaled, so 1600 ns becomes 1.60 µs."""
     if value is None:
         return ""
     if unit not in _TIMES:
@@ -77,7 +82,8 @@ def figure(value: float | None, unit: str) -> str:
     while value < 0.9995 and place > 0:
         value = value * 1000
         place = place - 1
-    digits = 0 if value >= 99.95 or (place == 0 and value >= 9.95) else 1
+    # Three significant digits, so that dividing two printed times gives the printed ratio.
+    digits = 0 if value >= 99.95 else 1 if value >= 9.995 else 2
     return f"{value:,.{digits}f} {_TIMES[place]}"
 
 
@@ -90,7 +96,7 @@ def ratio(row: Row) -> str:
 
 
 def curve_cells(curve: Curve) -> list[list[str]]:
-    """A curve as a table, its headings first: a line for each point, a column for each side, ``1.6 µs, 6.3×``."""
+    """A curve as a table, its headings first: a line for each point, a column for each side, ``1.60 µs, 6.3×``."""
     lines = [[curve.axis, *curve.sides]]
     for point in curve.points:
         cells = [figure(spread.median, curve.unit) for spread in point.times.values()]

@@ -44,23 +44,23 @@ def bench(
         typer.Option(
             "--json",
             metavar="FILE",
-            help="Write the report to this file as JSON. Give - to print the JSON in place of the table.",
+            help="Write the report to this file as JSON. Use - to print JSON instead of the table.",
         ),
     ] = None,
     markdown: Annotated[
         OptionalPath,
         option(
             "FILE",
-            "Write the report to this file as a Markdown page, which includes the chart of --plot. Give - to "
-            "print the page in place of the table.",
+            "Write the report to this file as Markdown, including the --plot chart. Use - to print Markdown instead "
+            "of the table.",
         ),
     ] = None,
     plot: Annotated[
         OptionalPath,
         option(
             "FILE",
-            "Draw a chart of the speed ratios into this .png, .svg or .pdf file. Charts of scaling and latency go "
-            "into files whose names end in -scaling and -latency. Needs matplotlib.",
+            "Save a chart of the speedups to this .png, .svg or .pdf file. Scaling and latency charts are saved next "
+            "to it, with -scaling and -latency suffixes. Requires matplotlib.",
         ),
     ] = None,
     against: Annotated[
@@ -69,7 +69,7 @@ def bench(
             exists=True,
             file_okay=False,
             metavar="DIR",
-            help="Compare with the v1.2 services in this folder. Default: the plain Python services in peercore's "
+            help="Compare with the v1.2 services in this directory. Default: the pure-Python baseline in peercore's "
             "checkout.",
         ),
     ] = None,
@@ -79,53 +79,52 @@ def bench(
             exists=True,
             file_okay=False,
             metavar="DIR",
-            help="The folder for the files of the queue benchmark, which should be on a disk and not in memory. "
-            "Default: the first writable one of build/, the current folder and the folder for temporary files.",
+            help="The directory for the queue benchmark's files. It must be on a disk, not on tmpfs. Default: the "
+            "first of build/, the current directory and the temporary directory that is writable.",
         ),
     ] = None,
     short: Annotated[
         bool,
-        typer.Option("--short", help="Measure only two main rows of each of the five services, in about a minute."),
+        typer.Option("--short", help="Run only two benchmarks per service, in about a minute."),
     ] = False,
     quick: Annotated[
         bool,
-        typer.Option("--quick", help="Run for seconds instead of minutes. The figures are then too rough to quote."),
+        typer.Option("--quick", help="Run a smoke test in seconds. Its results are imprecise."),
     ] = False,
     gate: Annotated[
-        bool, typer.Option("--gate", help="This option has no effect. Different results always give exit code 1.")
+        bool, typer.Option("--gate", help="Has no effect. Mismatched results always cause exit code 1.")
     ] = False,
 ) -> None:
-    """Compare the speed of peercore's services with that of plain Python ones.
+    """Benchmark peercore's services against pure-Python implementations.
 
-    The two implementations take turns, so that both run under the same conditions. Run the command in a checkout of
-    peercore, which has the plain Python services and the comparisons with other libraries. Outside a checkout, name
-    your own services with --against, or you get only peercore's times. A row that lacks a library or a server is
-    skipped, and the report says what to install.
+    The implementations alternate, so that both run under the same conditions. Use --against to compare with your own
+    services. The pure-Python baseline and the comparisons with other libraries require a checkout of peercore. If a
+    benchmark needs a missing library or server, the report skips it and says what to install.
 
     \b
     Exit codes:
       0    Success.
       1    The two implementations gave different results.
-      2    Wrong usage.
+      2    Usage error.
 
     \b
     Examples:
       peercore bench --short
       peercore bench --json report.json --plot report.png
-      peercore bench rate_limiter message_router --against ~/stack/services
+      peercore bench rate_limiter message_router --against PATH/TO/APP
     """
     for name in components or ():
         if name not in COMPONENTS:
-            raise typer.BadParameter(f"no benchmark for {name!r}; there is one for: {', '.join(COMPONENTS)}")
+            raise typer.BadParameter(f"no benchmark for {name!r}; choose from: {', '.join(COMPONENTS)}")
         if short and name not in main_rows.PARTS:
-            raise typer.BadParameter(f"--short has no row of {name}; it has rows of: {', '.join(main_rows.PARTS)}")
+            raise typer.BadParameter(f"--short has no benchmark for {name}; choose from: {', '.join(main_rows.PARTS)}")
     if plot is not None and environment.version_of("matplotlib") is None:
-        raise typer.BadParameter("--plot needs matplotlib: pip install 'peercore[bench]'")
+        raise typer.BadParameter("--plot needs matplotlib: pip install matplotlib")
     for flag, path in (("--json", json_file), ("--markdown", markdown), ("--plot", plot)):
         if path is not None and path != _STDOUT:
             _check_writable(flag, path)
     if plot is not None and plot.suffix not in picture.SUFFIXES:
-        raise typer.BadParameter(f"--plot: no picture is drawn as {plot.name}; use {', '.join(picture.SUFFIXES)}")
+        raise typer.BadParameter(f"--plot: {plot.name} has an unsupported format; use {', '.join(picture.SUFFIXES)}")
     for path in [] if plot is None else [picture.beside(plot, kind) for kind in KINDS]:
         _check_writable("--plot", path)
     try:
@@ -136,7 +135,7 @@ def bench(
         raise typer.Exit(_USAGE_ERROR) from None
     except ResultsDiffer as error:
         typer.echo(
-            f"peercore bench: the sides gave different results, so their times are not comparable: {error}",
+            f"peercore bench: the implementations gave different results, so their times are not comparable: {error}",
             err=True,
         )
         raise typer.Exit(_CHECK_FAILED) from None

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import peercore
-from benchmarks.figures import BARS, TABLE
+from benchmarks.figures import ALTERNATIVES, BARS
 from peercore.bench import baseline, child_environment, environment, queue_disk
 from peercore.bench.components import COMPONENTS, SERVICES, chosen, run
 from peercore.bench.queue_disk import file_system_of
@@ -122,7 +122,7 @@ def test_wrong_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: py
     for options, text in (
         (["no_such_service"], "no benchmark for"),
         (["cbor", "no_such_service"], "no benchmark for 'no_such_service'"),
-        (["--short", "cbor"], "--short has no row of cbor"),
+        (["--short", "cbor"], "--short has no benchmark for cbor"),
         (["cbor", "message_router", "--against", str(tmp_path)], "no message_router.py"),
         (["--plot", str(tmp_path / "p.png")], "matplotlib"),
         (["--against", str(tmp_path)], "no rate_limiter.py"),
@@ -213,7 +213,7 @@ def test_a_missing_library_costs_only_its_own_figures(tmp_path: Path) -> None:
     assert (first["rate_limiter"]["ours"] > 0, first["rate_limiter"]["ratio"]) == (True, None)
     assert first["node"]["absent"] == first["methods"]["absent"] == "not installed"
     for module in ("fastapi", "aiohttp"):
-        assert f"needs {module}: pip install 'peercore[bench]'" in done.stdout
+        assert f"needs {module}: pip install {module}" in done.stdout
 
 
 @pytest.mark.integration
@@ -258,6 +258,20 @@ def test_after_the_readme_s_install_short_skips_only_the_web_server(tmp_path: Pa
     assert done.returncode == 0, done.stderr
     (skipped,) = [row for row in json.loads(done.stdout)["rows"] if not row["ours"]]
     assert "server" in skipped["name"]
+    assert skipped["note"] == "needs fastapi: pip install fastapi"
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("missing", "installs"), [((), []), (("fastapi",), ["fastapi"])])
+def test_outside_a_checkout_short_names_only_what_is_missing(tmp_path: Path, missing, installs) -> None:
+    shutil.copytree(Path(peercore.__file__).parent, tmp_path / "peercore")
+    shutil.copytree(BASELINE, tmp_path / "services")
+    options = ("rate_limiter", "--short", "--against", ".", "--markdown", "report.md")
+    done = bench(*options, cwd=tmp_path, PYTHONPATH=without(tmp_path, *missing))
+    assert done.returncode == 0, done.stderr
+    for report in (done.stdout, (tmp_path / "report.md").read_text(encoding="utf-8")):
+        assert "needs a checkout of peercore" in report
+        assert re.findall(r"pip install (\S+)", report) == installs
 
 
 @pytest.mark.soak
@@ -271,6 +285,5 @@ def test_every_part_runs_in_a_checkout(component: str) -> None:
     assert all(len(curve["points"]) >= 2 for curve in report["curves"])
     skipped_parts = [row for row in report["rows"] if row["absent"] == "not installed" and not row["unit"]]
     assert not skipped_parts
-    headlines = {stem(each.row) for each in BARS if each.component == component}
-    headlines |= {stem(each.their_row) for each in TABLE if each.their_row and each.headline.component == component}
+    headlines = {stem(each.row) for each in (*BARS, *ALTERNATIVES) if each.component == component}
     assert headlines <= {stem(row["name"]) for row in report["rows"]}

@@ -42,6 +42,16 @@ def test_a_ratio_is_the_median_of_the_ratios_of_the_rounds() -> None:
     assert (row.ours, row.theirs, row.ratio) == (2.0, 18.0, Spread(9.0, 8.5, 9.5))
 
 
+@pytest.mark.parametrize(
+    ("ours", "theirs", "shown"),
+    [([1.0, 2.0, 3.0], [4.0, 20.0, 9.0], (1.0, 4.0, 4.0)), ([1.0, 2.0], [5.0, 6.0], (2.0, 6.0, 3.0))],
+)
+def test_times_and_ratio_come_from_the_same_round(ours, theirs, shown) -> None:
+    row = compared("work", "baseline", {"peercore": ours, "baseline": theirs})
+    assert (row.ours, row.theirs, row.ratio.median) == shown
+    assert row.ratio.low <= row.ratio.median <= row.ratio.high
+
+
 def test_a_point_has_the_spread_of_each_side_and_of_the_rounds_own_ratios() -> None:
     curve = scaling("work", "keys", "ns", SAMPLES)
     assert [(point.at, list(point.times), list(point.ratios)) for point in curve.points] == [
@@ -91,14 +101,14 @@ def test_a_page_has_a_table_for_each_and_its_pictures_are_there(
     command._publish(full_report(), None, tmp_path / "report.md", tmp_path / "p.png")
     page = (tmp_path / "report.md").read_text(encoding="utf-8")
     for line in (
-        "| fast | baseline | 1.6 µs | 251 ns | 6.3× (5.8–6.7) |",
+        "| fast | baseline | 1.60 µs | 251 ns | 6.3× (5.8–6.7) |",
         "| huge | a \\| rival | 120 ms | 600 ns | 190,000× (167,000–250,000) |",
         "| memory |  |  | 74 B |  |",
         "- fast (against baseline): a note",
         "- absent one (not installed): fast",
         "| keys | peercore | baseline |",
-        "| 10 | 2.0 µs | 10.0 µs, 5.0× |",
-        "| 1,000 | 2.0 µs | 90.0 µs, 45.0× |",
+        "| 10 | 2.00 µs | 10.0 µs, 5.0× |",
+        "| 1,000 | 2.00 µs | 90.0 µs, 45.0× |",
         "| p50 | 50.0 µs |",
         "Not measured: a rival (not installed).",
         "Not measured: peercore (no server).",

@@ -47,19 +47,25 @@ def test_a_new_report_changes_its_rows_everywhere(copy: Path) -> None:
     update(copy, report(copy, rows=rows))
     figures, readme, measurements = texts(copy)
     assert row in json.loads(figures)["rows"]
-    assert " | 480 ns | 2.4 µs (5.0×) | " in readme
-    assert " | baseline | 2.4 µs | 480 ns | 5.0× (4.9–5.2) |" in measurements
+    assert " | 2.40 µs | 480 ns | 5.0× |" in readme
+    assert " | baseline | 2.40 µs | 480 ns | 5.0× (4.9–5.2) |" in measurements
 
 
 def test_the_readme_names_the_fastest_alternative(copy: Path) -> None:
     rows = json.loads(texts(ROOT)[0])["rows"]
-    faster = {"theirs": 6.0, "ratio": {"median": 0.5, "low": 0.4, "high": 0.6}}
+    faster = {"theirs": 6.0, "ours": 12.0, "ratio": {"median": 0.5, "low": 0.4, "high": 0.6}}
     update(copy, report(copy, rows=[row | faster if row["opponent"] == "aiosonic" else row for row in rows]))
-    assert " | aiosonic, 6.0 µs (0.50×) |" in texts(copy)[1]
+    assert " | aiosonic | 6.00 µs | 12.0 µs | 0.50× |" in texts(copy)[1]
 
 
 def test_the_plot_is_of_the_recorded_run() -> None:
-    assert caption(load(ROOT / FIGURES)).encode() in (ROOT / PLOT).read_bytes()
+    recorded = load(ROOT / FIGURES)
+    assert f"{caption(recorded)} ({recorded.environment['date']})".encode() in (ROOT / PLOT).read_bytes()
+
+
+def test_every_recorded_ratio_is_the_quotient_of_its_times() -> None:
+    rows = [row for row in load(ROOT / FIGURES).rows if row.ratio]
+    assert [row.theirs / row.ours for row in rows] == pytest.approx([row.ratio.median for row in rows])
 
 
 def test_a_report_without_an_opponent_of_the_page_is_refused(copy: Path) -> None:

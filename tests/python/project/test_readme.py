@@ -130,7 +130,7 @@ def stack(tmp_path: Path) -> Path:
     stack: Path = copy_stack(tmp_path)
     for folder in ("PATH/TO", "data/agents"):
         (stack / folder).mkdir(parents=True)
-    (stack / "PATH/TO/STACK").symlink_to(stack)
+    (stack / "PATH/TO/APP").symlink_to(stack)
     (stack / "data/agents/registry.json").write_text(json.dumps({"services": [record("grün")]}))
     mixed_file(stack / "data/offline_queue.db")
     return stack
