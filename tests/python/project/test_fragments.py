@@ -223,3 +223,18 @@ async def test_the_gossip_transport_replies_to_the_sender(run, service_names):
         assert response.status_code == 200
         await until(lambda: paths)
     assert paths == ["/gossip/node-a"]
+
+
+async def test_the_gossip_transport_broadcasts_past_a_failing_peer(run, service_names):
+    await run(fragment_with("add_gossip_callback"), service_names)
+    reached = []
+
+    async def post(peer, path, json):
+        if peer == "node-b":
+            raise ConnectionRefusedError
+        reached.append(peer)
+
+    service_names["pool"].post = post
+    with pytest.raises(ConnectionRefusedError):
+        await service_names["send_gossip"]("node-a", {})
+    assert reached == ["node-c"]
