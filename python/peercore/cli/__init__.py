@@ -31,7 +31,7 @@ from collections.abc import Sequence
 from peercore.cli.program import PROGRAM, loading
 
 _MISSING_EXTRA = f"""\
-{PROGRAM}: this command needs the packages typer and rich: pip install 'peercore[cli]'
+{PROGRAM}: this command requires the typer and rich packages: pip install 'peercore[cli]'
 Without them only `{PROGRAM} run` works."""
 
 

@@ -65,10 +65,9 @@ These commands run a `P2PNode`, which has no members and no tickets.
 \b
 Exit codes:
   0    Success.
-  1    No node of --bootstrap responded, or a call failed or got no
-       response.
-  2    Wrong usage.
-  130  Ctrl-C interrupted the command.
+  1    No bootstrap node responded, or a call failed or got no response.
+  2    Usage error.
+  130  Interrupted by Ctrl-C.
 
 \b
 Examples:
@@ -79,7 +78,7 @@ Examples:
   {PROGRAM} agent connect 5f1c…:time --bootstrap tcp://10.0.0.2:7400 --identity laptop.pem
 """
 
-app = new_app("Serve and call MCP servers on plain nodes.", _EPILOG)
+app = new_app("Serve and call MCP servers on standalone nodes.", _EPILOG)
 
 
 def _several(metavar: str, text: str, callback: Callable[[Any], Any]) -> Any:
@@ -103,8 +102,8 @@ Seeds = Annotated[
     Texts,
     _several(
         "ADDRESS",
-        "A running node through which to find the others, as ADDRESS or PEER_ID=ADDRESS. `ls`, `call` and "
-        "`connect` need at least one.",
+        "A running node to discover peers through, as ADDRESS or PEER_ID=ADDRESS. Required for `ls`, `call` and "
+        "`connect`.",
         checked_by(_check_seeds),
     ),
 ]
@@ -112,8 +111,8 @@ Listen = Annotated[
     Texts,
     _several(
         "ADDRESS",
-        "An address to listen on. Default: a free port on 127.0.0.1. An address that other machines can reach "
-        "needs --allow or --network-key.",
+        "An address to listen on. Default: a free port on 127.0.0.1. An externally reachable address requires "
+        "--allow or --network-key.",
         ADDRESSES,
     ),
 ]
@@ -121,8 +120,8 @@ Allowed = Annotated[
     Texts,
     _several(
         "ID",
-        "The peer id of a node that may call the agent. Default: every node that has the network key or, "
-        "without --network-key, only this user's processes on this machine.",
+        "The peer id of a node that is allowed to call the agent. Default: any node with the network key. Without "
+        "--network-key, only the current user's local processes are allowed.",
         PEER_IDS,
     ),
 ]
@@ -130,9 +129,9 @@ PassRoots = Annotated[
     Optional[bool],  # noqa: UP045
     typer.Option(
         "--roots/--no-roots",
-        help="Whether to pass a caller's roots to the MCP server. Roots are the folders that an MCP client names. "
-        "A file server may serve them in place of the folders on its command line, so use --no-roots for a "
-        "file server. Default: pass the roots, and log a warning.",
+        help="Whether to forward the client's MCP roots (its working directories) to the server. Use --no-roots for "
+        "a file server, where roots may override the directories on its command line. Default: forward them and "
+        "log a warning.",
         show_default=False,
     ),
 ]
@@ -150,7 +149,7 @@ Params = Annotated[str, typer.Argument(metavar="JSON", help="The parameters of t
 
 @app.command()
 def serve(
-    name: Annotated[str, argument("The name under which callers find the agent.", checked_by(check_agent_name))],
+    name: Annotated[str, argument("The name to publish the agent under.", checked_by(check_agent_name))],
     command: Annotated[
         list[str], argument("The command that starts the MCP server, with its arguments.", metavar="-- COMMAND...")
     ],
@@ -164,17 +163,19 @@ def serve(
     stun: Stun = None,
     turn: Turn = None,
 ) -> None:
-    """Offer a stdio MCP server as an agent.
+    """Serve a stdio MCP server as an agent.
 
-    The first line of the output is a JSON object with the peer id and the addresses of the node. The command runs until
-    Ctrl-C or SIGTERM.
+    The first line of output is a JSON object with the node's peer id and addresses. Runs until Ctrl-C or SIGTERM.
     """
     from peercore.agents import P2PNode
 
     program = program_in(command[0], "COMMAND")
     servers = stun_and_turn(stun, turn, listen or [])
     if not allow and network_key is None and (relays or not all(map(is_local, listen or ()))):
-        complain("agent serve", "other machines could reach this node: say who may call with --allow PEER_ID (allow=)")
+        complain(
+            "agent serve",
+            "this node would be reachable from other machines: restrict callers with --allow PEER_ID (allow=)",
+        )
         raise typer.Exit(2)
     logging.basicConfig(format=f"{PROGRAM} agent serve: %(message)s")
 
@@ -194,10 +195,10 @@ def serve(
 
 @app.command()
 def connect(target: Target, identity: KeyFile = None, bootstrap: Seeds = None, network_key: NetworkKey = None) -> None:
-    """Act as a stdio MCP server that forwards to an agent.
+    """Run a stdio MCP server that proxies to an agent.
 
-    Put this command into an MCP client's configuration file, such as an editor's. The command reconnects whenever it
-    loses the agent. It exits when its input has ended and every request has a response.
+    Add this command to the configuration of an MCP client, such as an editor. It reconnects automatically, and exits
+    once stdin is closed and all requests have completed.
     """
     from peercore.agents.bridge import Bridge
 
@@ -223,8 +224,8 @@ def call(
 ) -> None:
     """Call an agent and print the result as JSON.
 
-    If the call fails, the command prints the JSON-RPC error on stderr and exits with 1. The exit code is also 1 if an
-    MCP tool reports a failure in its result.
+    If the call fails, prints the JSON-RPC error to stderr and exits with 1. Also exits with 1 if an MCP tool returns an
+    error result.
     """
     value = params_in(method, params)
     run_async(_call(_guest(identity, bootstrap, network_key), target, method, value))
@@ -232,11 +233,9 @@ def call(
 
 @app.command("id")
 def show_id(
-    identity: Annotated[
-        Path, typer.Option(metavar="FILE", help="The file with the private key. A missing file is created.")
-    ],
+    identity: Annotated[Path, typer.Option(metavar="FILE", help="The private key file. Created if it does not exist.")],
 ) -> None:
-    """Print the peer id of a key, to give to `serve --allow`."""
+    """Print a key's peer id, for use with `serve --allow`."""
     with reported("agent id"):
         typer.echo(identity_in(identity).peer_id)
 
@@ -246,7 +245,11 @@ def program_in(word: str, param_hint: str) -> str:
     with wrong_usage(param_hint):
         program = user_path("the program", word)
     if shutil.which(program) is None:
-        hint = ". No shell runs the command, so put `env` in front to set a variable" if "=" in word else ""
+        hint = (
+            ". The command does not run in a shell; prefix it with `env` to set an environment variable"
+            if "=" in word
+            else ""
+        )
         raise typer.BadParameter(f"no such program: {word!r}{hint}", param_hint=param_hint)
     return program
 
@@ -268,7 +271,7 @@ def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None)
     from peercore.agents import P2PNode
 
     if not seeds:
-        raise typer.BadParameter("give the address of a running node", param_hint="--bootstrap")
+        raise typer.BadParameter("specify the address of a running node", param_hint="--bootstrap")
     node = P2PNode(Identity.create(), None, seeds, allow=(), network_key=network_key_in(network_key))
     if path is not None:
         with reported():
@@ -284,7 +287,7 @@ async def _joined(node: P2PNode) -> AsyncIterator[None]:
             if await join:
                 break
         else:
-            raise ConnectionError("no seed responds: check --bootstrap and --network-key")
+            raise ConnectionError("no bootstrap node responded: check --bootstrap and --network-key")
         yield
 
 

@@ -23,9 +23,9 @@ _EPILOG = f"""\b
 Exit codes:
   0    Success.
   1    The command or one of its checks failed.
-  2    Wrong usage or a missing package.
+  2    Usage error or missing package.
 
-`run` exits with the code of the program that it runs.
+`run` returns the program's exit code.
 
 \b
 Examples:
@@ -43,7 +43,7 @@ Examples:
 _DOCTOR_EPILOG = f"""\b
 Examples:
   {PROGRAM} doctor
-  {PROGRAM} doctor ~/stack --json
+  {PROGRAM} doctor PATH/TO/APP --json
   {PROGRAM} doctor --node tcp://127.0.0.1:7400 --identity operator.pem
 """
 
@@ -77,10 +77,10 @@ class _GroupedCommands(TyperGroup):
 
 def _mesh_advice(name: str) -> str:
     instead = _BELOW_THE_MESH.get(name)
-    return f"This command works below the mesh. With a mesh, use {instead}." if instead else ""
+    return f"This command runs outside the mesh. With a mesh, use {instead}." if instead else ""
 
 
-app = new_app("Run a mesh of agents, or the native services for Peer Communication Protocol v1.2.", _EPILOG)
+app = new_app("Drop-in replacements for the Peer Communication Protocol v1.2 services, and a mesh for agents.", _EPILOG)
 
 
 @app.callback(cls=_GroupedCommands, invoke_without_command=True)
@@ -88,7 +88,7 @@ def root(
     context: typer.Context,
     version: Annotated[bool, typer.Option("--version", help="Show the version and exit.")] = False,
 ) -> None:
-    """Run a mesh of agents, or the native services for Peer Communication Protocol v1.2."""
+    """Drop-in replacements for the Peer Communication Protocol v1.2 services, and a mesh for agents."""
     if version:
         typer.echo(_version())
     else:
@@ -109,8 +109,8 @@ def doctor(
         typer.Argument(
             exists=True,
             file_okay=False,
-            help="The root folder of a v1.2 stack, or its services folder. Default: look for the services in the "
-            "current folder and on the import path.",
+            help="The root directory of a v1.2 application, or its services directory. Default: search the current "
+            "directory and the import path for the services.",
             show_default=False,
         ),
     ] = None,
@@ -119,7 +119,7 @@ def doctor(
         typer.Option(
             "--node",
             metavar="ADDRESS",
-            help="Also test a link to the node at this address. Can be repeated.",
+            help="Also test the connection to the node at this address. Can be repeated.",
             show_default=False,
             callback=_node_addresses,
         ),
@@ -130,8 +130,8 @@ def doctor(
             exists=True,
             dir_okay=False,
             metavar="FILE",
-            help="The file with the private key to use for --node. A node that lets this key ask for its status also "
-            "reports its own links. Default: a new key.",
+            help="The private key file to use with --node. If the node allows this key to read its status, the "
+            "report includes the node's links. Default: a temporary key.",
             show_default=False,
         ),
     ] = None,
@@ -141,23 +141,22 @@ def doctor(
             exists=True,
             dir_okay=False,
             metavar="FILE",
-            help="The file with the network key, if the nodes of --node use one.",
+            help="The network key file to use with --node, if required.",
             show_default=False,
         ),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the report as JSON.")] = False,
-    verbose: Annotated[bool, typer.Option("--verbose", help="Also print what needs no action.")] = False,
+    verbose: Annotated[bool, typer.Option("--verbose", help="Print the full report.")] = False,
 ) -> None:
-    """Check the installation, and whether peercore fits a stack.
+    """Check the installation and an application's compatibility.
 
-    The report shows what needs action, and ends with a verdict. --verbose adds the versions, which native code is
-    active, the checks that pass, and which v1.2 modules `peercore run` would replace or keep.
+    Reports any problems, followed by a verdict. --verbose adds versions, active native fast paths, passed checks, and
+    the v1.2 modules that `peercore run` would replace or keep.
 
-    If you give a path, the command also reads the source files of the stack there, without importing them. It checks
-    that the native services have everything that the stack uses, including private attributes. It warns where a native
-    service behaves differently from v1.2.
+    Given a path, also analyzes the application's source files without importing them. Checks that peercore provides
+    every name that the application uses, including private attributes, and warns where its behavior differs from v1.2.
 
-    The exit code is 1 if a check fails, or if the path holds no stack.
+    Exits with 1 if a check fails or no application is found at the path.
     """
     with reported("doctor", ImportError):
         from peercore.cli import doctor as report_of
@@ -173,17 +172,17 @@ def doctor(
 
 PARTS = {
     "mesh": "Create or join a mesh, and use its members and agents.",
-    "bench": "Compare the speed of peercore with that of plain Python.",
-    "demo": "Show the services and a mesh at work.",
+    "bench": "Benchmark peercore against pure Python implementations.",
+    "demo": "Run a demo of the services and the mesh.",
     "queue": "Inspect and repair an offline queue.",
     "registry": "Show the agents in a registry.",
     "node": "Run a node or a relay, ping a node, or send a message.",
     "onion": "Run an onion relay, or send a message through onion relays.",
     "dht": "Run a DHT node, read and write values, or find nodes.",
     "topic": "Publish to a topic, or subscribe to topics.",
-    "mailbox": "Keep encrypted messages for nodes that are offline.",
+    "mailbox": "Store encrypted messages for offline nodes.",
     "status": "Show the health of a running service.",
-    "agent": "Serve and call MCP servers on plain nodes.",
+    "agent": "Serve and call MCP servers on standalone nodes.",
 }
 
 
@@ -243,7 +242,7 @@ def dashboard() -> None:
 
 @app.command("run", context_settings=_PASS_ON, add_help_option=False)
 def run_program(context: typer.Context) -> None:
-    """Run an unmodified program on the native services."""
+    """Run an unmodified Python program on peercore's services."""
     from peercore.cli import run
 
     raise typer.Exit(run.main(context.args))

@@ -37,8 +37,8 @@ def exit_codes(failure: str) -> str:
 Exit codes:
   0    Success.
   1    {failure}
-  2    Wrong usage.
-  130  Ctrl-C interrupted the command."""
+  2    Usage error.
+  130  Interrupted by Ctrl-C."""
 
 
 @contextmanager
@@ -127,5 +127,5 @@ def require_command(context: typer.Context) -> None:
 def split_file(words: list[str], what: str, default: Path) -> tuple[Path, str]:
     """Split ``[FILE] WHAT``. Raises typer.BadParameter for more words."""
     if len(words) > 2:
-        raise typer.BadParameter(f"{words[2]!r} is one word too many: [FILE] {what}")
+        raise typer.BadParameter(f"unexpected extra argument {words[2]!r}; expected [FILE] {what}")
     return path_in(words[0]) if len(words) == 2 else default, words[-1]

@@ -48,7 +48,7 @@ def _check_text(text: str) -> None:
 def _check_value(value: str) -> None:
     _check_text(value)
     if (size := len(value.encode())) > MAX_VALUE_BYTES:
-        raise ValueError(f"it has {size} bytes, over the {MAX_VALUE_BYTES} of a DHT value")
+        raise ValueError(f"the value is {size} bytes, which exceeds the DHT's limit of {MAX_VALUE_BYTES}")
 
 
 def _check_capability(name: str) -> None:
@@ -65,19 +65,19 @@ Seeds = Annotated[
     Texts,
     option(
         "ADDRESS",
-        "A DHT node through which to join, as udp://HOST:PORT. Can be repeated. Default: the nodes that the "
-        "variables PEERCORE_BOOTSTRAP_PEERS and PEERCORE_BOOTSTRAP_FILE name.",
+        "A DHT node to bootstrap from, as udp://HOST:PORT. Can be repeated. Default: the PEERCORE_BOOTSTRAP_PEERS "
+        "and PEERCORE_BOOTSTRAP_FILE environment variables.",
     ),
 ]
-Lan = Annotated[bool, typer.Option("--lan", help="Also look for DHT nodes on the local network.")]
+Lan = Annotated[bool, typer.Option("--lan", help="Also discover DHT nodes on the local network.")]
 Listen = Annotated[
     Text,
     option(
         "ADDRESS",
-        "The address of this command's own DHT node, as udp://HOST:PORT. Default: a free port on all interfaces.",
+        "The local address to listen on, as udp://HOST:PORT. Default: a free port on all interfaces.",
     ),
 ]
-Key = Annotated[str, argument("The key, which can be any text.", checked_by(_check_text))]
+Key = Annotated[str, argument("The key (any string).", checked_by(_check_text))]
 
 
 @app.command()
@@ -91,8 +91,8 @@ def serve(
 ) -> None:
     """Run a DHT node.
 
-    The node stores values, and other nodes can join through it. The command prints the node's address as JSON, and runs
-    until Ctrl-C or SIGTERM.
+    The node stores values, and other nodes can bootstrap from it. Prints its address as JSON. Runs until Ctrl-C or
+    SIGTERM.
     """
 
     async def work() -> None:
@@ -114,7 +114,7 @@ def get(
 ) -> None:
     """Print the value of a key.
 
-    A text is printed without quotes. Any other value is printed as JSON.
+    Strings are printed without quotes, and other values as JSON.
     """
 
     async def work(node: Dht) -> bool:
@@ -130,9 +130,7 @@ def get(
 @app.command("set")
 def set_value(
     key: Key,
-    value: Annotated[
-        str, argument(f"The text to store, of at most {MAX_VALUE_BYTES} bytes.", checked_by(_check_value))
-    ],
+    value: Annotated[str, argument(f"The string to store, up to {MAX_VALUE_BYTES} bytes.", checked_by(_check_value))],
     bootstrap: Seeds = None,
     lan: Lan = False,
     listen: Listen = None,
@@ -152,9 +150,9 @@ def find(
     listen: Listen = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Find the nodes that have a capability.
+    """Find nodes by capability.
 
-    The command prints the record of each such node as a line of JSON.
+    Prints each matching node's record as a line of JSON.
     """
 
     async def work(node: Dht) -> bool:
@@ -194,7 +192,9 @@ async def _joined(
     with wrong_usage():
         seeds = bootstrap or load_seeds()
     if needs_others and not seeds and not lan:
-        raise typer.BadParameter("no seed: give --bootstrap udp://host:port or --lan, or set PEERCORE_BOOTSTRAP_FILE")
+        raise typer.BadParameter(
+            "no bootstrap node: pass --bootstrap udp://host:port or --lan, or set PEERCORE_BOOTSTRAP_FILE"
+        )
     with wrong_usage():
         ipv6 = any(":" in read_address("--bootstrap", seed).host for seed in seeds)
         node = Dht(listen or ("udp://[::]:0" if ipv6 else "udp://0.0.0.0:0"), seeds, network_key=key)

@@ -33,16 +33,17 @@ from peercore.overlay import catalog
 
 _OPTIONAL = ("starlette", "fastapi", "uvicorn", "typer", "rich")
 _DENIALS = {
-    "^link to ": "there is no link to ",
+    "^link to ": "cannot connect to ",
     "^links between nodes$": "links between nodes do not work",
     "^native paths$": "some native paths are not active",
-    "^stack found$": "no stack found",
-    " (fit|import|load)s$": r" does not \1",
+    "^stack found$": "no application found",
+    " fits$": " is not compatible",
+    " (import|load)s$": r" does not \1",
 }
 """Substitutions that negate the name of a failed check. The name of every check must match one of the patterns."""
 _SUGGESTION = (
-    "v1.2's PeerService.send_message and broadcast_message fail before they send; unless you have mended them, add "
-    'peer_messaging: run --module all --module peer_messaging, or install("all", "peer_messaging")'
+    "v1.2's PeerService.send_message and broadcast_message have a bug that prevents sending. Unless you have fixed "
+    'it, enable peer_messaging: run --module all --module peer_messaging, or install("all", "peer_messaging")'
 )
 
 
@@ -73,7 +74,7 @@ def examine(
     warnings = [text for text in warnings if not text.startswith(usage.IN_TESTS)]
     if count := len(test_warnings):
         counted = "1 warning is" if count == 1 else f"{count} warnings are"
-        warnings.append(f"{counted} only about the stack's test files: see test_warnings in the output of --json")
+        warnings.append(f"{counted} only about test files: see test_warnings in the --json output")
     return {
         "peercore": build.get("version"),
         "python": {
@@ -139,18 +140,17 @@ def _verdict(path: Path | None, checks: list[dict[str, Any]], warnings: list[str
     if failed := [_finding(check) for check in checks if not check["ok"]]:
         return f"FAILED: {'; '.join(failed)}."
     if path is None:
-        return "peercore works here. No stack was checked; name its folder to check one."
+        return "the installation works. No application was checked; to check one, run `peercore doctor PATH/TO/APP`."
     if unchecked := sum(usage.NOT_READ in text or text.startswith(usage.CANNOT_TELL) for text in warnings):
-        verb = "names" if unchecked == 1 else "name"
-        return f"what could be checked fits; {unchecked} of the warnings {verb} what could not."
-    return "the stack fits" + ("; read the warnings before you switch." if warnings else ".")
+        return f"no incompatibilities found, but some code could not be checked; see {unchecked} of the warnings."
+    return "the application is compatible" + ("; review the warnings before you migrate." if warnings else ".")
 
 
 def _finding(check: dict[str, Any]) -> str:
-    """Return the name of a check, which says what should be so, or its negation if the check has failed."""
+    """Return a check's outcome for display. Its name stays unchanged in the JSON report, which programs read."""
     name: str = check["name"]
     if check["ok"]:
-        return name
+        return re.sub(" fits$", " is compatible", name)
     return next(re.sub(claim, denial, name) for claim, denial in _DENIALS.items() if re.search(claim, name))
 
 
@@ -204,17 +204,17 @@ def _fits(path: Path | None, folder: str | None) -> tuple[list[dict[str, Any]], 
     found, warnings = usage.examine(Path(os.path.abspath(path)), own)  # without .., as in `own`
     checks = []
     for name, fit in found.items():
-        detail = f"uses: {fit.places}, all there" if fit.places else "not used"
+        detail = f"uses: {fit.places}, all supported" if fit.places else "not used"
         if fit.doubtful or fit.nowhere:
-            detail = f"uses: {fit.places}, all there but what the warnings name"
+            detail = f"uses: {fit.places}, all supported except as noted in the warnings"
         if fit.private:
             detail += f"; private attributes: {', '.join(fit.private)}"
         if fit.places and (catalog.GRAFTS[name].host if name in catalog.GRAFTS else name) not in own:
-            detail += "; v1.2's own file, which says what else is private to it, is not there"
+            detail += "; the v1.2 source file is missing, so other private attributes were not checked"
         if fit.missing:
-            detail = "the native module has no " + ", ".join(map(str, fit.missing))
+            detail = "peercore's module has no " + ", ".join(map(str, fit.missing))
         if fit.missing and name in catalog.GRAFTS:
-            text = f"{name}, replaced on request only, does not fit: the native module has no "
+            text = f"the optional {name} replacement is not compatible: peercore's module has no "
             warnings += usage.warnings_at(text + "{}", [(use.file, str(use)) for use in fit.missing])
         else:
             checks.append(_check(f"{name} fits", not fit.missing, detail))
@@ -294,7 +294,7 @@ def _summary(report: dict[str, Any]) -> Iterator[str]:
     yield f"peercore {report['peercore'] or 'without its core'} on Python {report['python']['version']}."
     if replaced := [service["name"] for service in overlay["replaced"] if service["file"]]:
         yield f"In {overlay['folder']}, it replaces {', '.join(replaced)}."
-    yield f"{sum(check['ok'] for check in checks)} of {len(checks)} checks pass. --verbose prints the whole report."
+    yield f"{sum(check['ok'] for check in checks)} of {len(checks)} checks passed. Use --verbose for the full report."
 
 
 def _version_rows(report: dict[str, Any]) -> list[tuple[str, ...]]:
@@ -314,15 +314,15 @@ def _version_rows(report: dict[str, Any]) -> list[tuple[str, ...]]:
 
 
 def _overlay_rows(overlay: dict[str, Any]) -> list[tuple[str, ...]]:
-    folder = overlay["folder"] or "none found here; the names import natively after install() all the same"
-    rows: list[tuple[str, ...]] = [("services folder", folder)]
+    folder = overlay["folder"] or "none found; peercore's services can still be imported after install()"
+    rows: list[tuple[str, ...]] = [("services directory", folder)]
     for service in (*overlay["replaced"], *overlay["automatic"], *overlay["on_request"]):
         title = "replaces"
         names = " and ".join(service["spellings"])
         if "names" in service:
             names = f"{', '.join(service['names'])} in {names}"
         if service in overlay["on_request"]:
-            title = "on request"
+            title = "opt-in"
         rows.append((f"{title} {service['name']}", names, f"{service['file'] or 'no file'} -> {service['module']}"))
     rows += [(f"keeps {name}", file) for name, file in overlay["kept"].items()]
     return rows
@@ -332,7 +332,7 @@ def _link_rows(links: dict[str, float | None] | None) -> list[tuple[str, str]]:
     if links is None:
         return [("not shown", "the node shows its status only to allowed peers: pass --identity")]
     rows = [("not measured" if took is None else f"{1e3 * took:.2f} ms", to) for to, took in links.items()]
-    return rows or [("none", "except this check's own")]
+    return rows or [("none", "apart from this check's connection")]
 
 
 def _table(title: str, rows: Iterable[tuple[str, ...]]) -> Table:

@@ -29,8 +29,8 @@ from peercore.node.errors import NodeError
 from peercore.queue.offline_queue import PersistentOfflineQueue
 
 _EPILOG = f"""\
-Always give --identity. Each message is bound to the mailbox's peer id. Without --identity, that id changes at a
-restart, and the stored messages can no longer be delivered.
+Always pass --identity. Messages are bound to the mailbox's peer id. Without --identity, the id changes on restart and
+stored messages become undeliverable.
 
 {exit_codes("The mailbox could not listen or could not open its queue.")}
 
@@ -39,7 +39,7 @@ Example:
   {PROGRAM} mailbox serve mail.db --identity mailbox.pem --listen tcp://0.0.0.0:7600 --allow 5f1c… --allow 91c0…
 """
 
-app = new_app("Keep encrypted messages for nodes that are offline or cannot be dialled.", _EPILOG)
+app = new_app("Store encrypted messages for nodes that are offline or not directly reachable.", _EPILOG)
 app.callback(invoke_without_command=True)(require_command)
 
 
@@ -54,19 +54,19 @@ def serve(
         ),
     ],
     queue: Annotated[
-        str, typer.Argument(help="The file or the postgresql:// URL where the messages are stored.")
+        str, typer.Argument(help="The file or postgresql:// URL to store messages in.")
     ] = "data/mailbox.db",
     listen: Listen = None,
     identity: KeyFile = None,
     max_messages: Annotated[
-        int, typer.Option(min=1, metavar="N", help="The maximum number of messages that are kept for each recipient.")
+        int, typer.Option(min=1, metavar="N", help="The maximum number of messages stored per recipient.")
     ] = DEFAULT_MAX_MESSAGES,
     max_bytes: Annotated[
-        int, typer.Option(min=1, metavar="N", help="The maximum number of bytes that are kept for each recipient.")
+        int, typer.Option(min=1, metavar="N", help="The maximum number of bytes stored per recipient.")
     ] = DEFAULT_MAX_BYTES,
     ttl: Annotated[
         float,
-        typer.Option(min=0.001, metavar="SECONDS", help="The seconds after which an undelivered message is deleted."),
+        typer.Option(min=0.001, metavar="SECONDS", help="The time to live of an undelivered message, in seconds."),
     ] = DEFAULT_TTL_S,
     network_key: NetworkKey = None,
     relays: Relays = None,
@@ -75,8 +75,8 @@ def serve(
 ) -> None:
     """Run a mailbox.
 
-    The mailbox keeps messages until their recipients collect them, and cannot read them. The first line of the output
-    is a JSON object with the peer id and the addresses of the node. The command runs until Ctrl-C or SIGTERM.
+    The mailbox stores messages until their recipients fetch them, and cannot decrypt them. The first line of output is
+    a JSON object with the node's peer id and addresses. Runs until Ctrl-C or SIGTERM.
     """
     if not ttl < math.inf:
         raise typer.BadParameter(f"{ttl} is not a number of seconds", param_hint="--ttl")
@@ -94,7 +94,7 @@ async def _serve(node: Node, queue: PersistentOfflineQueue, is_temporary: bool, 
     end = termination(is_server=True)
     async with node, queue, Mailbox(node, queue, **options):
         if is_temporary:
-            warning = "without --identity the mailbox's id changes at each start, and waiting messages are lost"
+            warning = "without --identity the mailbox's id changes on every restart, and stored messages are lost"
             typer.echo(f"Warning: {warning}", err=True)
         print_json({"peer_id": node.peer_id, "addresses": node.addresses})
         await end.wait()

@@ -54,18 +54,17 @@ from peercore.node.nat.servers import StunServer, read_stun
 _HELP = """\
 Run a node or a relay, ping a node, send a message, or check for a NAT.
 
-Without a command, this runs a node until Ctrl-C or SIGTERM. The first line of the output is a JSON object with the peer
-id and the addresses of the node. The node prints each message that it receives as a line of JSON, and responds to a
-request with the request's own payload.
+Without a subcommand, runs a node until Ctrl-C or SIGTERM. The first line of output is a JSON object with the node's
+peer id and addresses. The node prints each incoming message as a line of JSON, and echoes the payload of each request.
 """
 _EPILOG = f"""\
 An address is tcp://HOST:PORT, tls://HOST:PORT, quic://HOST:PORT, ws://HOST:PORT, wss://HOST:PORT, unix:///PATH or
-pipe://NAMESPACE/NAME. To listen on any free port, give port 0. An address at a message broker is redis://HOST/NAME,
-nats://HOST/NAME or amqp://HOST/NAME. The address relay://HOST:PORT reaches a node through a relay, and needs --peer-id.
+pipe://NAMESPACE/NAME. Port 0 selects a free port. A message broker address is redis://HOST/NAME,
+nats://HOST/NAME or amqp://HOST/NAME. To connect through a relay, use relay://HOST:PORT with --peer-id.
 
---stun and --turn need a quic:// address in --listen.
+--stun and --turn require a quic:// address in --listen.
 
-{exit_codes("The other node could not be reached or refused the request.")}
+{exit_codes("The other node was unreachable or rejected the request.")}
 
 \b
 Examples:
@@ -101,12 +100,10 @@ def _is_stun(word: str) -> bool:
 Address = Annotated[str, argument("The address of the other node, such as tcp://127.0.0.1:7400.", ADDRESSES)]
 MessageType = Annotated[
     str,
-    argument(
-        "The type of the message, by which the receiver chooses a handler.", checked_by(_check_text), metavar="TYPE"
-    ),
+    argument("The message type, which selects the receiver's handler.", checked_by(_check_text), metavar="TYPE"),
 ]
 PeerId = Annotated[
-    Text, option("ID", "The peer id that the other node must have. Default: accept any node at the address.", PEER_IDS)
+    Text, option("ID", "The expected peer id of the remote node. Default: accept any node at the address.", PEER_IDS)
 ]
 
 
@@ -143,7 +140,7 @@ def ping(
     identity: KeyFile = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Measure how long a node takes to respond."""
+    """Measure the round-trip time to a node."""
     run_async(_ping(dialling_node(identity, network_key), address, peer_id, count))
 
 
@@ -159,7 +156,7 @@ def send(
 ) -> None:
     """Send one message to a node.
 
-    Write -- before a payload that begins with a minus sign.
+    Put -- before a payload that starts with a minus sign.
     """
     value = payload_in(payload)  # validated first, so that a usage error creates no key file
     run_async(_send(dialling_node(identity, network_key), address, peer_id, message_type, value, request))
@@ -170,7 +167,7 @@ def relay(
     peers: Annotated[
         Texts,
         argument(
-            "The nodes that the relay dials itself, each with its peer id and its address.",
+            "The peer ids and addresses of nodes that the relay connects to directly.",
             checked_by(_check_known_peer),
             metavar="[PEER_ID=ADDRESS]...",
         ),
@@ -179,8 +176,8 @@ def relay(
         Texts,
         option(
             "ADDRESS",
-            "An address to listen on, as tcp://HOST:PORT or unix:///PATH. Can be repeated. Default: a free port "
-            "on 127.0.0.1, which other machines cannot reach.",
+            "An address to listen on, as tcp://HOST:PORT or unix:///PATH. Can be repeated. Default: a free port on "
+            "127.0.0.1 (local connections only).",
             ADDRESSES,
         ),
     ] = None,
@@ -188,19 +185,19 @@ def relay(
         Texts,
         option(
             "ID",
-            "The peer id of a node that may hold a reservation. Such a node connects to the relay with --relay, "
-            "so the relay does not need to dial it. Can be repeated.",
+            "The peer id of a node that is allowed to make a reservation. That node connects to the relay with "
+            "--relay, so it needs no inbound connections. Can be repeated.",
             PEER_IDS,
         ),
     ] = None,
 ) -> None:
-    """Run a relay for nodes that others cannot reach directly.
+    """Run a relay for nodes that are not directly reachable.
 
-    The first line of the output is a JSON object with the relay's addresses. Other nodes dial these in place of a
-    node's own address. The command runs until Ctrl-C or SIGTERM.
+    The first line of output is a JSON object with the relay's addresses. Other nodes connect to these instead of the
+    target node's address. Runs until Ctrl-C or SIGTERM.
     """
     if not peers and not allow:
-        raise typer.BadParameter("name a peer, as PEER_ID=ADDRESS or with --allow PEER_ID")
+        raise typer.BadParameter("specify a peer, as PEER_ID=ADDRESS or with --allow PEER_ID")
     known: dict[str, str] = {}
     for peer_id, _, address in (each.partition("=") for each in peers or []):
         if known.setdefault(peer_id, address) != address:
@@ -213,8 +210,8 @@ def check(
     servers: Annotated[
         list[str],
         argument(
-            "The servers to ask, each as relay://HOST:PORT or stun:HOST:PORT. One relay is enough, but a second "
-            "relay makes the result more reliable. With STUN, it takes two servers to tell the kind of NAT.",
+            "The servers to query, as relay://HOST:PORT or stun:HOST:PORT. One relay is enough, but two give a more "
+            "reliable result. STUN requires two servers to detect the NAT type.",
             checked_by(lambda word: read_stun(word) if _is_stun(word) else check_address(word)),
             metavar="SERVER...",
         ),
@@ -223,20 +220,19 @@ def check(
         OptionalPath,
         option(
             "FILE",
-            "Also check that each relay grants a reservation to the private key in this file. A missing file is "
-            "created.",
+            "Also check that each relay grants a reservation to this private key. The file is created if it does not "
+            "exist.",
         ),
     ] = None,
 ) -> None:
-    """Find out whether this machine is behind a NAT.
+    """Check whether this machine is behind a NAT.
 
-    The command prints this machine's public address as relays or STUN servers see it, and whether direct links should
-    work.
+    Prints the public address seen by the relays or STUN servers, and whether direct connections are likely to work.
     """
     stun = [read_stun(each) for each in servers if _is_stun(each)]
     relays = list(filterfalse(_is_stun, servers))
     if identity is not None and not relays:
-        raise typer.BadParameter("only a relay grants reservations: name one", param_hint="--identity")
+        raise typer.BadParameter("checking a reservation requires a relay:// address", param_hint="--identity")
     if stun:
         run_async(_check_by_stun(stun))
     if relays:
@@ -246,7 +242,7 @@ def check(
 def runs_alone(context: typer.Context, *options: Any) -> bool:
     """Whether a group is called without one of its commands. Raises typer.BadParameter for options before a command."""
     if context.invoked_subcommand is not None and any(options):
-        raise typer.BadParameter(f"put the options of {context.invoked_subcommand!r} behind it")
+        raise typer.BadParameter(f"options must come after the {context.invoked_subcommand!r} subcommand")
     return context.invoked_subcommand is None
 
 
@@ -262,7 +258,9 @@ def payload_in(text: str, name: str = "PAYLOAD") -> Any:
         _check_text(text)
         return json.loads(text)
     except ValueError as error:
-        hint = """. A text needs double quotes that the shell keeps, as in '"hello"'""" if text[:1].isalpha() else ""
+        hint = (
+            ". A string needs double quotes, protected from the shell, as in '\"hello\"'" if text[:1].isalpha() else ""
+        )
         raise typer.BadParameter(f"not JSON: {error}{hint}", param_hint=name) from None
     except RecursionError:
         raise typer.BadParameter("nested too deeply", param_hint=name) from None

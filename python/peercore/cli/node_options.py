@@ -53,16 +53,16 @@ KeyFile = Annotated[
     OptionalPath,
     option(
         "FILE",
-        "The file with this node's private key, which determines its peer id. A missing file is created. "
-        "Default: a new key for each run.",
+        "The private key file, which determines this node's peer id. Created if it does not exist. Default: a new "
+        "key for each run.",
     ),
 ]
 Listen = Annotated[
     Texts,
     option(
         "ADDRESS",
-        "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: a free port on "
-        "127.0.0.1, which other machines cannot reach.",
+        "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: a free port on 127.0.0.1 "
+        "(local connections only).",
         ADDRESSES,
     ),
 ]
@@ -70,8 +70,8 @@ NetworkKey = Annotated[
     OptionalPath,
     option(
         "FILE",
-        "The file with the network key, as 64 hex digits. Only nodes that have the same key can talk to each "
-        "other. Default: no key.",
+        "A file containing the pre-shared network key, as 64 hex digits. Only nodes with the same key can connect to "
+        "each other. Default: no key.",
     ),
 ]
 Relays = Annotated[
@@ -79,8 +79,7 @@ Relays = Annotated[
     typer.Option(
         "--relay",
         metavar="ADDRESS",
-        help="A relay through which others can reach this node, as relay://HOST:PORT. Needs --identity. Can be "
-        "repeated.",
+        help="A relay to accept connections through, as relay://HOST:PORT. Requires --identity. Can be repeated.",
         show_default=False,
         callback=checked_by(check_address),
     ),
@@ -89,8 +88,7 @@ Stun = Annotated[
     Texts,
     option(
         "SERVER",
-        "A STUN server, as stun:HOST:PORT. The server tells this node its public address for QUIC links. Can "
-        "be repeated.",
+        "A STUN server for discovering this node's public QUIC address, as stun:HOST:PORT. Can be repeated.",
         checked_by(read_stun),
     ),
 ]
@@ -98,9 +96,8 @@ Turn = Annotated[
     Texts,
     option(
         "SERVER",
-        "A TURN server, as turn:USER:PASSWORD@HOST:PORT. The server forwards QUIC links that cannot be "
-        "direct. Can be repeated. Default: the variable PEERCORE_TURN, which keeps the password off the "
-        "command line.",
+        "A TURN server that relays QUIC traffic when a direct connection fails, as turn:USER:PASSWORD@HOST:PORT. Can "
+        "be repeated. Default: the PEERCORE_TURN environment variable, which keeps the password off the command line.",
         checked_by(read_turn),
     ),
 ]
@@ -116,7 +113,9 @@ def stun_and_turn(stun: list[str] | None, turn: list[str] | None, listen: list[s
     if listen is not None and not any(scheme_of(each.strip()) == "quic" for each in listen):
         if stun or turn:
             hint = "--stun" if stun else "--turn"
-            raise typer.BadParameter("it serves a QUIC listener: add --listen quic://0.0.0.0:0", param_hint=hint)
+            raise typer.BadParameter(
+                "this option requires a QUIC listener: add --listen quic://0.0.0.0:0", param_hint=hint
+            )
         return {}
     with wrong_usage("PEERCORE_TURN"):
         read_all(turn or inherited, read_turn)
@@ -126,9 +125,7 @@ def stun_and_turn(stun: list[str] | None, turn: list[str] | None, listen: list[s
 def node_arguments(identity: Path | None, network_key: Path | None, relays: list[str] | None = None) -> dict[str, Any]:
     """Return the keywords of a Node or P2PNode. Raises typer.BadParameter, and makes no key file then."""
     if relays and identity is None:
-        raise typer.BadParameter(
-            "a relay serves only the peer ids that it allows: add --identity", param_hint="--relay"
-        )
+        raise typer.BadParameter("using a relay requires a fixed peer id: add --identity", param_hint="--relay")
     return {"network_key": network_key_in(network_key), "identity": identity_in(identity), "relays": relays or None}
 
 
@@ -158,9 +155,9 @@ def network_key_in(path: Path | None) -> bytes | None:
     if path is None:
         return None
     try:
-        digits = read_text(user_path("the key's file", path), _MAX_KEY_FILE_BYTES).strip()
+        digits = read_text(user_path("the key file", path), _MAX_KEY_FILE_BYTES).strip()
         if not re.fullmatch("[0-9a-fA-F]{64}", digits):
-            raise ValueError(f"{path} holds something else")
+            raise ValueError(f"{path} is not in that format")
     except OSError as error:
         raise typer.BadParameter(str(error), param_hint="--network-key") from None
     except ValueError as error:

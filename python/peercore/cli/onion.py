@@ -37,16 +37,15 @@ Run an onion relay, or send a message through onion relays.
 Onion routing sends a message through a chain of relays. With two or more relays in the chain, no single relay learns
 both the sender and the recipient.
 
-Without a command, this runs a relay until Ctrl-C or SIGTERM. The first line of the output is a JSON object with the
-peer id and the addresses of the node. The relay forwards the packets of other nodes. It prints each message for itself
-as a line of JSON, and responds to a request with the request's own payload.
+Without a subcommand, runs a relay until Ctrl-C or SIGTERM. The first line of output is a JSON object with the node's
+peer id and addresses. The relay forwards other nodes' packets. It prints messages addressed to it as lines of JSON, and
+echoes the payload of each request.
 """
 _EPILOG = f"""\
-Relays learn of each other by gossip, so --join needs the address of only one relay. A relay announces the first address
-on which it listens, with the machine's own address in place of 0.0.0.0. The other relays must be able to dial that
-address.
+Relays discover each other by gossip, so --join needs the address of only one relay. A relay advertises its first listen
+address, replacing 0.0.0.0 with the machine's IP address. That address must be reachable from the other relays.
 
-{exit_codes("The message was not confirmed, or too few relays were found.")}
+{exit_codes("The message was not acknowledged, or too few relays were found.")}
 
 \b
 Examples:
@@ -68,7 +67,7 @@ def onion(
     join: Annotated[
         Texts,
         option(
-            "ADDRESS", "The address of another onion relay. The first relay needs none. Can be repeated.", ADDRESSES
+            "ADDRESS", "The address of another onion relay. Omit it for the first relay. Can be repeated.", ADDRESSES
         ),
     ] = None,
     identity: KeyFile = None,
@@ -87,7 +86,7 @@ def send(
         list[str],
         option(
             "ADDRESS",
-            "The address of an onion relay, from which this command learns of the others. Can be repeated.",
+            "The address of an onion relay, used to discover the others. Can be repeated.",
             ADDRESSES,
         ),
     ],
@@ -101,14 +100,14 @@ def send(
         typer.Option(
             min=0.1,
             metavar="SECONDS",
-            help="How many seconds to wait for enough relays and for the recipient's confirmation or response.",
+            help="The timeout, in seconds, for finding enough relays and receiving the acknowledgment or response.",
         ),
     ] = 30.0,
     network_key: NetworkKey = None,
 ) -> None:
     """Send one message through onion relays.
 
-    Exit code 0 means that the recipient has confirmed the message.
+    Exits with 0 once the recipient acknowledges the message.
     """
     message = peer_id, message_type, payload_in(payload)
     run_async(_send(dialling_node(None, network_key), join, message, hops, request, timeout))
@@ -161,6 +160,6 @@ async def _send(
             except (UnknownPeer, TooFewRelays) as error:  # the registry may not have heard of them yet
                 if left < 2 * _FAST_GOSSIP_S:
                     if isinstance(error, UnknownPeer):
-                        raise UnknownPeer(f"the relays know no peer {message[0]}") from None
+                        raise UnknownPeer(f"the relays could not find peer {message[0]}") from None
                     raise
                 await asyncio.sleep(_FAST_GOSSIP_S)

@@ -37,9 +37,10 @@ from peercore.cli.queue_file import (
 from peercore.queue.location import DEFAULT_PATH, URL_VARIABLE
 
 _EPILOG = f"""\
-FILE is a queue file or a postgresql:// URL. The default is the variable {URL_VARIABLE}, or else {DEFAULT_PATH}.
+FILE is a queue file or a postgresql:// URL. Default: the {URL_VARIABLE} environment variable if set, otherwise
+{DEFAULT_PATH}.
 
-{exit_codes("The command failed on this queue.")}
+{exit_codes("The queue operation failed.")}
 
 \b
 Examples:
@@ -49,19 +50,20 @@ Examples:
   {PROGRAM} queue export old.db --status pending | {PROGRAM} queue import new.db -
 """
 
-app = new_app("Inspect and repair an offline queue, even while services use it.", _EPILOG)
+app = new_app("Inspect and repair an offline queue, even while it is in use.", _EPILOG)
 
 _EXPECTED = (QueueFileError, sqlite3.Error, ModuleNotFoundError, UnicodeEncodeError)  # an argument that is not UTF-8
 
 _FILE_HELP = (
-    f"FILE is the queue's file or postgresql:// URL. Default: the variable {URL_VARIABLE}, or else {DEFAULT_PATH}."
+    f"FILE is a queue file or a postgresql:// URL. Default: the {URL_VARIABLE} environment variable if set, otherwise "
+    f"{DEFAULT_PATH}."
 )
 
 _FILE = argument(_FILE_HELP, metavar="FILE")
 File = Annotated[Text, _FILE]
-Status = Annotated[Text, option("TEXT", "Select only the messages with this status: pending, delivered or failed.")]
-Recipient = Annotated[Text, option("ID", "Select only the messages for this recipient.")]
-_AGE = option("AGE", "Select only the messages that are older than this, such as 90s, 30m, 12h, 7d or 2w.")
+Status = Annotated[Text, option("TEXT", "Filter by status: pending, delivered or failed.")]
+Recipient = Annotated[Text, option("ID", "Filter by recipient.")]
+_AGE = option("AGE", "Select only messages older than this, such as 90s, 30m, 12h, 7d or 2w.")
 OlderThan = Annotated[Text, _AGE]
 Ids = Annotated[
     Texts,
@@ -72,8 +74,8 @@ Limit = Annotated[
     typer.Option(min=0, metavar="N", help="Print at most this many messages. Default: no limit."),
 ]
 AsJson = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
-AsLines = Annotated[bool, typer.Option("--json", help="Print JSON, one line for each message.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Print what would be done, and change nothing.")]
+AsLines = Annotated[bool, typer.Option("--json", help="Print one line of JSON per message.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would happen without changing anything.")]
 
 
 class _Commands(TyperGroup):
@@ -100,10 +102,9 @@ def ls(
     limit: Limit = None,
     as_json: AsLines = False,
 ) -> None:
-    """List the messages, in the order in which they were added.
+    """List messages in insertion order.
 
-    The table has one line for each message, and shortens long values. With --json, each line has all columns as the
-    queue stores them.
+    The table truncates long values. Use --json to get every column as stored.
     """
     file = located(where)
     wanted = Filter(status, recipient, moment_before(older_than), limit)
@@ -124,14 +125,12 @@ def export(
         bool, typer.Option("--json", help="This option has no effect, because the output is always JSON.")
     ] = False,
 ) -> None:
-    """Print messages as lines of JSON, which `import` can read.
+    """Export messages as JSON Lines, for use with `import`.
 
-    Each line has all columns of one message, as the queue stores them. Messages that are added during the export may be
-    left out.
+    Each line contains every column of one message, as stored. Messages added during the export may be omitted.
 
-    A line also lists the message's failed deliveries under "attempts", if there are any. It has "recipient_offline":
-    true if the recipient is marked as offline. A damaged message gets "verbatim": true, so that `import` copies it
-    instead of refusing it.
+    Failed delivery attempts are listed under "attempts". "recipient_offline" is true if the recipient is marked
+    offline. "verbatim" is true for a corrupt message, so that `import` copies it instead of rejecting it.
     """
     file = located(where)
     wanted = Filter(status, recipient, moment_before(older_than), limit)
@@ -163,8 +162,7 @@ def inspect(
 ) -> None:
     """Show one message in full.
 
-    The output has all columns, the formatted payload, who is delivering the message, and the errors of earlier
-    attempts.
+    Includes every column, the formatted payload, the current lease holder, and errors from earlier attempts.
     """
     file, message_id = split_location(words, "ID")
     with reported("queue inspect", *_EXPECTED):
@@ -185,9 +183,9 @@ async def _message(file: Location, message_id: str) -> tuple[dict[str, Any], lis
 
 @app.command()
 def stats(where: File = None, as_json: AsJson = False) -> None:
-    """Count the messages.
+    """Show message counts.
 
-    The output has the number of messages with each status, and the number of pending messages for each recipient.
+    Counts all messages by status, and pending messages by recipient.
     """
     with reported("queue stats", *_EXPECTED):
         counts = asyncio.run(_counts(located(where)))
@@ -225,12 +223,12 @@ def replay(
     dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Make failed messages pending again.
+    """Requeue failed messages.
 
-    Select the messages with --id, --recipient or --all. A replayed message is due at once, and its retry count is
-    reset. It expires in 72 hours at the earliest.
+    Select messages with --id, --recipient or --all. They become due immediately, their retry counts are reset, and they
+    do not expire for at least 72 hours.
 
-    If an --id matches no message, the command still replays the other messages, and exits with 1.
+    If an --id matches no message, the others are still replayed and the exit code is 1.
     """
     _need_choice(everything, bool(ids) or recipient is not None, "--id, --recipient")
     file = located(where)
@@ -280,16 +278,15 @@ def purge(
         bool,
         typer.Option(
             "--compact",
-            help="Afterwards, rewrite the queue to free its unused disk space. Other writers have to wait until that "
-            "is done.",
+            help="Compact the queue afterwards to reclaim disk space. Blocks other writers while it runs.",
         ),
     ] = False,
     as_json: AsJson = False,
 ) -> None:
     """Delete messages permanently.
 
-    Select the messages with --status, --recipient and --older-than, or give --all. In a terminal, the command first
-    shows how many messages it would delete, and asks for confirmation.
+    Select messages with --status, --recipient and --older-than, or pass --all. In a terminal, shows the number of
+    matching messages and asks for confirmation first.
     """
     file = located(where)
     wanted = Filter(status, recipient, moment_before(older_than))
@@ -331,14 +328,13 @@ def import_(
     dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Add messages from the output of `export`.
+    """Import messages written by `export`.
 
-    The input can also be a JSON array of such records. A time can be Unix time or ISO 8601, where a time without an
-    offset means UTC. A missing queue file is created.
+    Also accepts a JSON array of records. Timestamps can be Unix time or ISO 8601 (UTC if there is no offset). The queue
+    file is created if it does not exist.
 
-    The command checks all records before it adds any, and keeps them in $TMPDIR meanwhile. If one record is invalid,
-    nothing is added. A message that is already in the queue stays unchanged. A record that has the id of such a message
-    but different content is invalid.
+    All records are staged in $TMPDIR and validated first. If any is invalid, nothing is imported. Messages already in
+    the queue are skipped. A record with an existing id but different content is invalid.
     """
     file, lines = split_location(words, "LINES")
     with reported("queue import", *_EXPECTED):
@@ -353,9 +349,9 @@ def import_(
 def _need_choice(everything: bool, chosen: bool, options: str) -> None:
     """Refuse to change all messages by accident; raises typer.BadParameter."""
     if everything and chosen:
-        raise typer.BadParameter(f"--all leaves nothing to choose with {options}")
+        raise typer.BadParameter(f"--all cannot be combined with {options}")
     if not everything and not chosen:
-        raise typer.BadParameter(f"say which messages with {options}, or --all")
+        raise typer.BadParameter(f"select messages with {options}, or --all")
 
 
 def _messages(count: int) -> str:

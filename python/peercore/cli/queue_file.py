@@ -69,7 +69,7 @@ def located(word: str | None) -> Location:
 def split_location(words: list[str], what: str) -> tuple[Location, str]:
     """Split ``[FILE] WHAT``. Raises typer.BadParameter for more words, or a URL in the place of WHAT."""
     if len(words) > 2:
-        raise typer.BadParameter(f"{words[2]!r} is one word too many: [FILE] {what}")
+        raise typer.BadParameter(f"unexpected extra argument {words[2]!r}; expected [FILE] {what}")
     if words[-1].lower().startswith(("postgresql://", "postgres://")):
         raise typer.BadParameter(f"{what} has to follow the URL")
     return located(words[0] if len(words) == 2 else None), words[-1]
@@ -115,7 +115,7 @@ async def opened(location: Location, *, read_only: bool = False) -> AsyncIterato
 
 def _check_file(path: Path) -> None:
     if path.is_dir():
-        raise QueueFileError(f"a folder, not a queue file: {path}")
+        raise QueueFileError(f"a directory, not a queue file: {path}")
     if not path.exists():
         raise QueueFileError(f"no such file: {path}")
     if path.is_file() and not path.stat().st_size:
@@ -129,7 +129,9 @@ async def resolved(queue: PersistentOfflineQueue, wanted: Filter) -> Filter:
     if status is None or status in STATUSES.values() or await queue.records(status=status, limit=1):
         return wanted  # other programs may have statuses of their own
     if (word := status.strip().lower()) not in STATUSES:
-        raise typer.BadParameter(f"{status!r} is no status; write pending, delivered or failed", param_hint="--status")
+        raise typer.BadParameter(
+            f"{status!r} is not a valid status; use pending, delivered or failed", param_hint="--status"
+        )
     return wanted._replace(status=STATUSES[word])
 
 
@@ -154,9 +156,14 @@ def moment_before(age: str | None) -> datetime | None:
     parts = _AGE_PART.findall(age)
     # "M" means months to some and minutes to others.
     if not parts or _AGE_PART.sub("", age) or any(unit == "M" or unit.lower() not in _UNITS for _, unit in parts):
-        raise typer.BadParameter(f"{age!r} is no age; write 90s, 30m, 12h, 7d, 2w or 1h30m", param_hint="--older-than")
+        raise typer.BadParameter(
+            f"{age!r} is not a valid age; use a duration such as 90s, 30m, 12h, 7d, 2w or 1h30m",
+            param_hint="--older-than",
+        )
     try:
         length = sum((timedelta(**{_UNITS[unit.lower()]: float(number)}) for number, unit in parts), timedelta())
         return datetime.now(timezone.utc) - length
     except OverflowError:
-        raise typer.BadParameter(f"{age!r} lies before the year 1", param_hint="--older-than") from None
+        raise typer.BadParameter(
+            f"{age!r} is too large: the cutoff would be before the year 1", param_hint="--older-than"
+        ) from None

@@ -48,7 +48,7 @@ def json_text(value: Any, indent: int | None = None) -> str:
 def _as_json(value: Any) -> dict[str, str]:
     if isinstance(value, bytes):
         return {"$hex": value.hex()}
-    raise TypeError(f"{type(value).__name__} has no JSON form")
+    raise TypeError(f"{type(value).__name__} is not JSON serializable")
 
 
 class _Console(Console):
@@ -166,7 +166,7 @@ def show_stats(stats: Mapping[str, Any], out: Console) -> None:
         _heading("\npending by recipient", out)
         out.print(pairs([(printable(name), str(count)) for name, count in waiting[:_TOP]]))
     if len(waiting) > _TOP:
-        out.print(f"and {len(waiting) - _TOP} more recipients (--json names them all)")
+        out.print(f"and {len(waiting) - _TOP} more recipients (--json lists them all)")
 
 
 def _heading(text: str, out: Console) -> None:

@@ -32,10 +32,10 @@ _EPILOG = f"""\
 FILE is a registry.json, a node's export ({{"entries": [...]}}) or a gossip_entries message. The default is
 {DEFAULT_FILE}. `ls` and `show` read stdin if FILE is -.
 
-A running registry saves heartbeats to its file about once a second. v1.2 and peercore 0.5 save heartbeats only together
-with the next other change, so their agents can look stale.
+A running registry saves heartbeats to its file about once a second. v1.2 and peercore 0.5 save heartbeats only when
+something else changes, so their agents can appear stale.
 
-{exit_codes("The file cannot be read or does not have the agent.")}
+{exit_codes("The file is unreadable, or the agent was not found.")}
 
 \b
 Examples:
@@ -44,22 +44,18 @@ Examples:
   {PROGRAM} registry watch export.json --interval 0.5
 """
 
-app = new_app("List, show and watch the agents in a registry's file or a node's export.", _EPILOG)
+app = new_app("List, show and watch the agents in a registry file or node export.", _EPILOG)
 app.callback(invoke_without_command=True)(require_command)
 
 _MAX_LISTED = 5  # invalid entries that are reported one by one
 
-File = Annotated[Path, argument(f"The registry's file or a node's export. Default: {DEFAULT_FILE}.", metavar="FILE")]
+File = Annotated[Path, argument(f"A registry file or node export. Default: {DEFAULT_FILE}.", metavar="FILE")]
 Capability = Annotated[
     Texts,
-    option(
-        "NAME", "Show only the agents that have this capability. Repeat the option to require several capabilities."
-    ),
+    option("NAME", "Filter by capability. Repeat to require several capabilities."),
 ]
-Alive = Annotated[
-    bool, typer.Option("--alive", help="Show only the agents that have had a heartbeat in the last 60 seconds.")
-]
-AsLines = Annotated[bool, typer.Option("--json", help="Print JSON, one line for each agent.")]
+Alive = Annotated[bool, typer.Option("--alive", help="Show only agents with a heartbeat in the last 60 seconds.")]
+AsLines = Annotated[bool, typer.Option("--json", help="Print one line of JSON per agent.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print the agent as JSON.")]
 
 
@@ -67,10 +63,10 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print the agent as JSON.")
 def ls(
     file: File = DEFAULT_FILE, capability: Capability = None, alive: Alive = False, as_json: AsLines = False
 ) -> None:
-    """List the agents, in the order of the file.
+    """List agents in file order.
 
-    The table has one line for each agent, and shortens long values. With --json, each line has all keys as the file
-    stores them, and the agent's state: alive, stale or deleted.
+    The table truncates long values. Use --json to get every field as stored, plus the agent's state: alive, stale or
+    deleted.
     """
     with reported("registry ls", SourceError):
         found = _read("ls", file)
@@ -92,12 +88,12 @@ def show(
         list[str],
         typer.Argument(
             metavar="[FILE] ID",
-            help=f"ID is the id of the agent. FILE is the registry's file or a node's export. Default: {DEFAULT_FILE}.",
+            help=f"ID is the agent's id. FILE is a registry file or node export. Default: {DEFAULT_FILE}.",
         ),
     ],
     as_json: AsJson = False,
 ) -> None:
-    """Show everything that the file says about one agent."""
+    """Show one agent in full."""
     file, entity_id = split_file(words, "ID", DEFAULT_FILE)
     with reported("registry show", SourceError):
         agents = [agent for agent in _read("show", file).agents if agent.entity_id == entity_id]
@@ -117,13 +113,13 @@ def watch(
     capability: Capability = None,
     alive: Alive = False,
     interval: Annotated[
-        float, typer.Option(min=0.01, max=3600, metavar="SECONDS", help="The seconds between two checks of the file.")
+        float, typer.Option(min=0.01, max=3600, metavar="SECONDS", help="The polling interval, in seconds.")
     ] = 1.0,
-    as_json: Annotated[bool, typer.Option("--json", help="Print JSON, one line for each change.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print one line of JSON per change.")] = False,
 ) -> None:
-    """List the agents again after each change, until Ctrl-C.
+    """Watch the list of agents until Ctrl-C.
 
-    The list changes when the file changes, and when an agent's heartbeat gets too old.
+    The list refreshes when the file changes or an agent's heartbeat becomes stale.
     """
     if math.isnan(interval):
         raise typer.BadParameter("nan is not a number of seconds", param_hint="--interval")
@@ -147,7 +143,5 @@ def _read(command: str, file: Path) -> Snapshot:
     for what in found.skipped[:_MAX_LISTED]:
         complain(f"registry {command}", f"{file}: {what}")
     if len(found.skipped) > _MAX_LISTED:
-        complain(
-            f"registry {command}", f"{file}: and {len(found.skipped) - _MAX_LISTED} more entries that are no agents"
-        )
+        complain(f"registry {command}", f"{file}: and {len(found.skipped) - _MAX_LISTED} more invalid entries")
     return found

@@ -97,7 +97,7 @@ def run(
     Raises SourceError or OSError only if the first read fails.
     """
     if is_stream(path):
-        raise SourceError(f"{path}: can be read only once; to watch it takes a file")
+        raise SourceError(f"{path}: can be read only once; watch requires a regular file")
     read(path)
     watch = Watch(path, wanted, as_json=as_json, width=out.width)
     last = None

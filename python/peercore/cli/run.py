@@ -26,39 +26,38 @@ from peercore.overlay import children
 HELP = """\
 Usage: peercore run [OPTIONS] (-m MODULE | -c CODE | SCRIPT) [ARGS]...
 
-Run a Python program with its v1.2 services replaced by the native ones. The
-services are also replaced in the Python processes that the program starts. The
-arguments after MODULE, CODE or SCRIPT are passed to the program unchanged.
+Run a Python program with its v1.2 services replaced by peercore's, including in
+its Python subprocesses. Arguments after MODULE, CODE or SCRIPT are passed to
+the program unchanged. To run a command such as uvicorn, use -m uvicorn.
 
 Options:
-  --module NAME   Replace only this service. Can be repeated. The name "all"
-                  means every service except message_queue and peer_messaging.
-                  These two change the stack's own peer_service, so you must
-                  name them. Default: the variable PEERCORE_MODULES, or else
-                  "all".
-  --no-bare       Replace a service only under a name such as
-                  services.rate_limiter, and not under the bare name
-                  rate_limiter.
-  --compat v1.2   Keep v1.2's defaults where the native services have different
-                  ones. Default: the variable PEERCORE_COMPAT.
+  --module NAME   Replace only this service. Can be repeated. "all" selects
+                  every service except message_queue and peer_messaging, which
+                  are opt-in because they patch the application's peer_service.
+                  Default: the PEERCORE_MODULES environment variable if set,
+                  otherwise "all".
+  --no-bare       Replace only qualified imports such as services.rate_limiter,
+                  not top-level imports such as rate_limiter.
+  --compat v1.2   Keep v1.2's defaults where peercore's differ. Default: the
+                  PEERCORE_COMPAT environment variable.
   --limiter-store URL
-                  Keep the rate limiters' buckets in shared memory (shm://NAME)
-                  or in Redis (redis://HOST). This applies to every limiter that
-                  names no store of its own. Default: the variable
-                  PEERCORE_LIMITER_STORE.
-  --queue-url URL Keep the offline queues in PostgreSQL, at a URL such as
-                  postgresql://HOST/DATABASE. This applies to every queue that
-                  has the default path. Default: the variable
-                  PEERCORE_QUEUE_URL.
+                  Store rate limiter buckets in shared memory (shm://NAME) or
+                  Redis (redis://HOST). Applies to limiters without an explicit
+                  store. Default: the PEERCORE_LIMITER_STORE environment
+                  variable.
+  --queue-url URL Store offline queues in PostgreSQL, at a URL such as
+                  postgresql://HOST/DATABASE. Applies to queues that use the
+                  default path. Default: the PEERCORE_QUEUE_URL environment
+                  variable.
   --metrics [HOST:]PORT
-                  Serve /metrics and /health at this address. The figures cover
-                  all peercore objects of the program, summed over its worker
-                  processes. The default host is 127.0.0.1.
+                  Serve /metrics and /health at this address. Metrics cover all
+                  of the program's peercore objects, aggregated across worker
+                  processes. The host defaults to 127.0.0.1.
   -m MODULE       Run a module or a package, like python -m.
   -c CODE         Run this Python code, like python -c.
   --help          Show this message and exit.
 
-The exit code is the program's own, or 2 for wrong usage.
+Returns the program's exit code, or 2 for a usage error.
 
 Examples:
   peercore run -m uvicorn services.api_server:app --workers 2
@@ -152,7 +151,7 @@ def parse(args: Sequence[str]) -> Command:
             script = user_path("SCRIPT", rest[0])
             return Command("script", script, rest[1:], tuple(modules), bare, compat, variables, metrics)
         elif word.startswith("-"):
-            hint = "" if word.startswith("--") else ": options of python itself stand before -m peercore"
+            hint = "" if word.startswith("--") else ": Python interpreter options go before -m peercore"
             raise UsageError(f"unknown option {option}{hint}")
         else:
             return Command("script", user_path("SCRIPT", word), rest, tuple(modules), bare, compat, variables, metrics)
@@ -261,17 +260,31 @@ def _prepare_script(command: Command) -> Program:
         sourceless = SourcelessFileLoader("__main__", path)
         return Program(_checked(sourceless.get_code("__main__"), path), loader=sourceless, file=path)
     # SourceFileLoader.get_code would leave a .pyc of the script behind.
-    code = compile(_read(path), path, "exec", dont_inherit=True)
+    code = compile(_read(path, script), path, "exec", dont_inherit=True)
     return Program(code, loader=SourceFileLoader("__main__", path), file=path)
 
 
-def _read(path: str) -> bytes:
+def _read(path: str, script: str) -> bytes:
     try:
         with io.open_code(path) as file:
             return file.read()
     except OSError as error:
         print(f"{sys.executable}: can't open file {path!r}: [Errno {error.errno}] {error.strerror}", file=sys.stderr)
+        if isinstance(error, FileNotFoundError):
+            _suggest_module_option(script)
         raise SystemExit(_USAGE_ERROR) from None
+
+
+def _suggest_module_option(script: str) -> None:
+    """Suggest ``-m`` if a missing script is really a module or a command, as in ``peercore run uvicorn``."""
+    import shutil  # imported here to keep it out of every program's startup
+
+    # Dotted names are skipped, because looking one up would run its parent package.
+    is_module = script.isidentifier() and script != "__main__" and importlib.util.find_spec(script) is not None
+    if is_module:
+        print(f"peercore run: to run the {script} module, use -m {script}", file=sys.stderr)
+    elif shutil.which(script):
+        print(f"peercore run: {script} is a command; pass -m MODULE or the path of a Python script", file=sys.stderr)
 
 
 def _prepare_module(command: Command) -> Program:

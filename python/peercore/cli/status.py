@@ -38,26 +38,26 @@ def status(
     peer_id: PeerId = None,
     identity: KeyFile = None,
     timeout: Annotated[
-        float, typer.Option(min=0.1, metavar="SECONDS", help="How many seconds to wait for the response.")
+        float, typer.Option(min=0.1, metavar="SECONDS", help="The response timeout, in seconds.")
     ] = 10.0,
     as_json: Annotated[bool, typer.Option("--json", help="Print the response as JSON.")] = False,
     network_key: NetworkKey = None,
 ) -> None:
     """Show the health of a running service.
 
-    The output lists the service's components with their status and their counters, and the reasons for any problem.
+    Lists each component's status and counters, and the cause of any problem.
 
-    For a URL without a path, the command requests /health. Any endpoint works that returns JSON with a `status`. An
-    endpoint of `Monitor.asgi_app` also reports the components.
+    The URL path defaults to /health. Any endpoint that returns JSON with a `status` key is supported. A
+    `Monitor.asgi_app` endpoint also reports the components.
 
-    A node responds only to the peer ids that `Monitor.answer_to` or `node --status-for` allows. Give the key of such a
-    peer with --identity.
+    A node responds only to peer ids allowed by `Monitor.answer_to` or `node --status-for`. Pass an allowed key
+    with --identity.
 
     \b
     Exit codes:
       0    The service is healthy or degraded.
       1    The service is unhealthy or does not respond.
-      2    Wrong usage.
+      2    Usage error.
 
     \b
     Examples:
@@ -96,7 +96,7 @@ def _is_url(target: str) -> bool:
             return True
     expected = "write tcp://HOST:PORT or http://HOST:PORT"
     raise typer.BadParameter(
-        f"{without_credentials(target)!r} is no address of a node and no URL: {expected}", param_hint="ADDRESS"
+        f"{without_credentials(target)!r} is not a node address or a URL: {expected}", param_hint="ADDRESS"
     )
 
 
@@ -147,7 +147,7 @@ def _checked(health: Any) -> dict[str, Any]:
         return health
     if isinstance(health, str) and state_named(health):
         return {"status": health}
-    raise ValueError("no health")
+    raise ValueError("not a health report")
 
 
 def _show(health: Mapping[str, Any]) -> None:

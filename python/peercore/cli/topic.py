@@ -34,9 +34,9 @@ from peercore.topics.names import check_filter, check_name
 from peercore.transports.addresses import RELAY_SCHEMES, public_form
 
 _EPILOG = f"""\
---join needs the address of only one node that uses topics. The first subscriber needs no --join.
+--join takes the address of any one node that uses topics. Omit it for the first subscriber.
 
-{exit_codes("No node that uses topics was reached.")}
+{exit_codes("No node that uses topics was reachable.")}
 
 \b
 Examples:
@@ -54,7 +54,7 @@ Qos = Annotated[
         min=0,
         max=1,
         metavar="0|1",
-        help="The quality of service, as MQTT calls it. Messages are delivered in the same way with both values.",
+        help="The MQTT quality of service (QoS) level. Both levels are delivered the same way.",
     ),
 ]
 
@@ -62,7 +62,7 @@ Qos = Annotated[
 def _check_joinable(address: str) -> None:
     check_node_address(address)
     if scheme_of(address.strip()) in RELAY_SCHEMES:
-        raise ValueError("a relay leads to a node only by its peer id: give an address at which the node listens")
+        raise ValueError("a relay address cannot be used without a peer id: use an address that the node listens on")
 
 
 @app.command()
@@ -75,8 +75,8 @@ def pub(
         bool,
         typer.Option(
             "--retain",
-            help="Keep the message for later subscribers, in place of the topic's last retained message. Without a "
-            "payload, delete the retained message.",
+            help="Retain the message for future subscribers, replacing the topic's previous retained message. "
+            "Without a payload, delete the retained message.",
         ),
     ] = False,
     identity: KeyFile = None,
@@ -84,7 +84,7 @@ def pub(
 ) -> None:
     """Publish one message.
 
-    Exit code 0 means that another node has confirmed the message.
+    Exits with 0 once another node acknowledges the message.
     """
     with wrong_usage("TOPIC"):
         check_name(topic)
@@ -97,8 +97,8 @@ def sub(
     filter: Annotated[
         str,
         argument(
-            "The topics to subscribe to, such as sensors/+/door or sensors/#. A + matches one level of a name, "
-            "and a final # matches any number of levels."
+            "The topics to subscribe to, such as sensors/+/door or sensors/#. The + wildcard matches one level, and "
+            "a trailing # matches any number of levels."
         ),
     ],
     join: Annotated[Texts, option("ADDRESS", _JOIN_HELP, checked_by(_check_joinable))] = None,
@@ -113,10 +113,10 @@ def sub(
     stun: Stun = None,
     turn: Turn = None,
 ) -> None:
-    """Subscribe to topics, and print their messages.
+    """Subscribe to topics and print their messages.
 
-    The first line of the output is a JSON object with the peer id and the addresses of the node. Each further line is a
-    JSON object for one message. The command runs until Ctrl-C or SIGTERM.
+    The first line of output is a JSON object with the node's peer id and addresses. Each message follows as a line of
+    JSON. Runs until Ctrl-C or SIGTERM.
     """
     with wrong_usage("FILTER"):
         check_filter(filter)

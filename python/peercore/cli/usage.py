@@ -24,8 +24,8 @@ from peercore.cli.differences import differences, has
 from peercore.cli.source_reader import NAMED_GRAFTS, Function, SourceReader, Use, importing_functions, is_private
 from peercore.overlay.catalog import PACKAGE, SERVICES, is_services_folder, modules_in
 
-NOT_READ = "was not looked at"
-CANNOT_TELL = "cannot tell"
+NOT_READ = "was not analyzed"
+CANNOT_TELL = "cannot determine"
 """`doctor` looks for these two phrases to count the warnings about code that could not be checked."""
 IN_TESTS = "in tests: "
 """Begins each warning that is only about test files."""
@@ -81,7 +81,9 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
         readers.append(reader)
         if reader.unknown:
             places = [(name, f"{name}:{line}") for line in sorted(reader.unknown)]
-            notes += warnings_at(f"{CANNOT_TELL} which module is imported, or what is used of it ({{}})", places)
+            notes += warnings_at(
+                f"{CANNOT_TELL} which module is imported, or which of its names are used ({{}})", places
+            )
         for hint, line in differences(tree, reader.uses, path):
             different.setdefault(hint, []).append((name, f"{name}:{line}"))
     fits = {name: _fit(name, module, replaced[name], readers) for name, module in SERVICES.items()}
@@ -92,10 +94,12 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
     used = {node.attr for tree in trees.values() for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
     for name, module in SERVICES.items():
         if (own := replaced[name]) and (added := ", ".join(own.added_methods(importlib.import_module(module), used))):
-            notes.append(f"{CANNOT_TELL} whether the stack calls these methods; the native {name} lacks them: {added}")
+            notes.append(
+                f"{CANNOT_TELL} whether the application calls these methods; peercore's {name} lacks them: {added}"
+            )
     for name, fit in fits.items():
-        doubtful = f"{CANNOT_TELL} whether these belong to v1.2's {name}; the native one lacks them: {{}}"
-        nowhere = f"neither the stack's own {name} nor the native one has {{}}"
+        doubtful = f"{CANNOT_TELL} whether these belong to v1.2's {name}; peercore's lacks them: {{}}"
+        nowhere = f"neither the application's own {name} nor peercore's has {{}}"
         for template, uses in ((doubtful, fit.doubtful), (nowhere, fit.nowhere)):
             notes += warnings_at(template, [(use.file, str(use)) for use in uses])
     return fits, notes + [text for hint, places in different.items() for text in warnings_at(hint + " ({})", places)]

@@ -67,7 +67,7 @@ async def test_failures_get_a_line_and_exit_code_1(start_node, tmp_path):
     cases = [
         (["connect", f"{far.node_id}:nobody", "--bootstrap", far.address], "", "nobody"),
         (["connect", f"{far.node_id}:a", "--bootstrap", f"unix://{tmp_path}/away"], "", "away"),
-        (["ls", "--bootstrap", f"unix://{tmp_path}/away"], "", "no seed responds"),
+        (["ls", "--bootstrap", f"unix://{tmp_path}/away"], "", "no bootstrap node responded"),
         (["call", f"{far.node_id}:a", "tools/call", "--bootstrap", far.address], '{"isError": true}\n', ""),
     ]
     for words, expected, text in cases:

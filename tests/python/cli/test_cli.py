@@ -124,13 +124,13 @@ def test_doctor_fails_on_a_folder_without_a_stack(capsys, tmp_path):
     assert call("doctor", str(tmp_path)) == 1
     printed = capsys.readouterr().out
     assert "no v1.2 services" in printed
-    assert printed.endswith("Verdict: FAILED: no stack found.\n")
+    assert printed.endswith("Verdict: FAILED: no application found.\n")
 
 
 def test_doctor_without_a_folder_says_that_it_checked_no_stack(capsys):
     code, report = doctor_report(capsys)
     assert code == 0
-    assert "No stack was checked" in report["verdict"]
+    assert "No application was checked" in report["verdict"]
 
 
 def test_doctor_prints_names_of_files_as_text(capsys, stack):
@@ -139,8 +139,11 @@ def test_doctor_prints_names_of_files_as_text(capsys, stack):
     assert call("doctor", str(moved)) == 0
     printed = capsys.readouterr().out
     assert "\x1b" not in printed
-    assert r"a\nVerdict: fine\x1b]0;\udc80[bold].py was not looked at" in printed
-    assert printed.splitlines()[-1] == "Verdict: what could be checked fits; 1 of the warnings names what could not."
+    assert r"a\nVerdict: fine\x1b]0;\udc80[bold].py was not analyzed" in printed
+    assert (
+        printed.splitlines()[-1]
+        == "Verdict: no incompatibilities found, but some code could not be checked; see 1 of the warnings."
+    )
 
 
 def test_doctor_leaves_a_lone_bare_module_out(capsys, tmp_path):
@@ -169,11 +172,11 @@ def test_doctor_prints_all_tables_on_request(capsys, stack):
         "native paths",
         "replaces rate_limiter",
         "replaces replay_protection",
-        "on request message_queue",
+        "opt-in message_queue",
         "keeps peer_discovery",
         "checks",
         "suggestion",
-        "Verdict: the stack fits",
+        "Verdict: the application is compatible",
     ):
         assert expected in printed
 

@@ -40,7 +40,7 @@ DEEP = "[" * 100_000
 NO_QUEUE = {
     "missing": "no such file",
     "file/below": "no such file",  # root may do anything, but not this
-    "folder": "a folder",
+    "folder": "a directory, not a queue file",
     "rubbish": "not a database",
     "empty": "an empty file",
     "cut.db": "malformed",
@@ -83,7 +83,7 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     "agent serve": [
         (["name"], 2, "COMMAND"),
         (["name", "--", "nonsense"], 2, "no such program"),
-        (["name", "--", "TZ=UTC", "date"], 2, "put `env` in front"),
+        (["name", "--", "TZ=UTC", "date"], 2, "prefix it with `env`"),
     ],
     "bench": [
         (["nonsense"], 2, "no benchmark"),
@@ -97,10 +97,10 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     "dashboard": [(["word"], 2, "word")],
     "demo": [(["--seconds", "1"], 2, "--seconds"), (["word"], 2, "word")],
     "dht": [([], 2, ""), (["nonsense"], 2, "nonsense")],
-    "dht find": [([], 2, "capability"), (["sum"], 2, "no seed")],
-    "dht get": [(["key"], 2, "no seed"), (["key", "--bootstrap", NOWHERE], 2, "udp://")],
+    "dht find": [([], 2, "capability"), (["sum"], 2, "no bootstrap node")],
+    "dht get": [(["key"], 2, "no bootstrap node"), (["key", "--bootstrap", NOWHERE], 2, "udp://")],
     "dht serve": [(["--listen", "nonsense"], 2, "nonsense")],
-    "dht set": [(["key"], 2, "value"), (["key", "value"], 2, "no seed")],
+    "dht set": [(["key"], 2, "value"), (["key", "value"], 2, "no bootstrap node")],
     "doctor": [
         (["missing"], 2, "does not exist"),
         (["file"], 2, "is a file"),
@@ -251,7 +251,7 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
         (["new.db", "queue.db"], 1, "is not valid utf-8"),
     ],
     "queue inspect": [([], 2, "ID"), *each(NO_QUEUE, "FILE", "p1"), (["queue.db", "nonsense"], 1, "no message")],
-    "queue ls": [*each(NO_QUEUE, "FILE"), (["queue.db", "--older-than", "soon"], 2, "no age")],
+    "queue ls": [*each(NO_QUEUE, "FILE"), (["queue.db", "--older-than", "soon"], 2, "not a valid age")],
     "queue purge": [*each(NO_QUEUE, "FILE", "--all", "--yes"), (["queue.db"], 2, "--all")],
     "queue replay": [*each(NO_QUEUE, "FILE", "--all"), (["queue.db"], 2, "--all")],
     "queue stats": each(NO_QUEUE, "FILE"),

@@ -49,7 +49,7 @@ async def test_the_commands_share_a_network_with_programs(tmp_path: Path) -> Non
     assert serve.returncode == 0
     file.write_text("[]")
     code, said = await run("get", "k")
-    assert (code, "no seed: give --bootstrap" in said) == (2, True)
+    assert (code, "no bootstrap node: pass --bootstrap" in said) == (2, True)
 
 
 @pytest.mark.parametrize(

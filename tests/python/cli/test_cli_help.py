@@ -36,12 +36,12 @@ def test_every_command_is_in_one_of_the_manuals_groups(help_of):
         ("advanced use", ["status", "dashboard", *BELOW_THE_MESH]),
     ]
     assert sorted(name for _, names in groups for name in names) == sorted(command_of(app).commands)
-    assert [name for name, text in entries(help_of()).items() if "below the mesh" in text] == BELOW_THE_MESH
+    assert [name for name, text in entries(help_of()).items() if "outside the mesh" in text] == BELOW_THE_MESH
 
 
 @pytest.mark.parametrize("command", BELOW_THE_MESH)
 def test_a_command_below_the_mesh_names_an_alternative_that_exists(command, help_of):
-    (advice,) = re.findall(r"This command works below the mesh\. With a mesh, use `.*", entries(help_of())[command])
+    (advice,) = re.findall(r"This command runs outside the mesh\. With a mesh, use `.*", entries(help_of())[command])
     assert advice in " ".join(help_of(command).partition("Options:")[0].split())
     for named in re.findall(r"`(.*?)`", advice):
         if named.startswith("Mesh."):

@@ -105,7 +105,7 @@ def test_what_goes_wrong_is_said_in_one_line(shown: Shown) -> None:
     assert (code, "not a node address" in error) == (2, True)
     assert run("send", shown.address, "note", "{")[0] == 2
     code, _, error = run("--identity", "node.pem", "ping", shown.address)
-    assert (code, "put the options of 'ping' behind it" in error) == (2, True)
+    assert (code, "options must come after the 'ping' subcommand" in error) == (2, True)
 
 
 @pytest.mark.slow

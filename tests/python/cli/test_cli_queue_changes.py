@@ -424,7 +424,7 @@ def test_an_import_that_is_cut_short_says_so_and_can_be_run_again(capsys, tmp_pa
 @pytest.mark.parametrize("command", ["ls", "export", "purge"])
 def test_a_status_that_does_not_exist_is_wrong_usage(capsys, file, command):
     assert call(command, file, "--status", "faild") == 2
-    assert "'faild' is no status" in capsys.readouterr().err
+    assert "'faild' is not a valid status" in capsys.readouterr().err
 
 
 def test_replay_names_the_ids_that_it_skips(capsys, file):

@@ -136,7 +136,7 @@ def test_entries_that_are_no_agents_are_said_and_left_out(capsys, tmp_path):
     assert len(said) == 6
     assert said[0].endswith("entry 1: entity_name is missing")
     assert said[1].endswith("entry 2: an object is expected, not int")
-    assert said[-1].endswith("and 5 more entries that are no agents")
+    assert said[-1].endswith("and 5 more invalid entries")
     assert "\x1b" not in printed.err
 
 

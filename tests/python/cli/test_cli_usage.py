@@ -69,7 +69,10 @@ def test_every_service_gets_a_verdict(stack: Path) -> None:
     assert "private attributes: _pools" in verdicts["connection_pool fits"]
     (stack / "services/agent.py").write_text("from message_router import MessageRouter\n")
     verdicts = {check["name"]: check["detail"] for check in doctor.examine(stack)["checks"]}
-    assert "v1.2's own file, which says what else is private to it, is not there" in verdicts["message_router fits"]
+    assert (
+        "the v1.2 source file is missing, so other private attributes were not checked"
+        in verdicts["message_router fits"]
+    )
 
 
 def test_the_chunk_manager_has_the_private_attributes_of_v1_2s(stack: Path) -> None:
@@ -92,7 +95,7 @@ def test_warnings_about_test_files_are_summed_up(stack: Path, file: str) -> None
     (stack / "tests/broken.py").write_text("def (")
     report = doctor.examine(stack)
     assert report["warnings"][:-1] == before["warnings"]
-    assert report["warnings"][-1].startswith("5 warnings are only about the stack's test files")
+    assert report["warnings"][-1].startswith("5 warnings are only about test files")
     assert [file in told for told in report["test_warnings"]] == [False, True, True, True, True]
     assert report["verdict"] == before["verdict"]
 
@@ -102,7 +105,7 @@ def test_what_the_stack_needs_may_be_missing_here(stack: Path) -> None:
     code += "sys.exit(cli.main(['doctor', '.', '--verbose']))"
     ended = subprocess.run([sys.executable, "-c", code], cwd=stack, capture_output=True, text=True, check=False)
     assert (ended.returncode, ended.stderr) == (0, "")
-    assert "rate_limiter fits" in ended.stdout
+    assert "rate_limiter is compatible" in ended.stdout
 
 
 def test_what_is_replaced_on_request_is_no_failure(stack: Path) -> None:
@@ -113,8 +116,8 @@ def test_what_is_replaced_on_request_is_no_failure(stack: Path) -> None:
     (stack / "more.py").write_text(text.replace("(PeerService)", "(MessageQueue)"))
     report = doctor.examine(stack)
     assert report["ok"]
-    (warning,) = [text for text in report["warnings"] if text.startswith("message_queue")]
-    assert warning.endswith("does not fit: the native module has no _retry_loop (more.py:4)")
+    (warning,) = [text for text in report["warnings"] if text.startswith("the optional message_queue replacement")]
+    assert warning.endswith("is not compatible: peercore's module has no _retry_loop (more.py:4)")
 
 
 @pytest.mark.parametrize(
@@ -140,22 +143,25 @@ def test_what_is_missing_is_named_with_its_place(stack: Path, text: str, missing
     assert list(map(str, fits(stack)["rate_limiter"].missing)) == [missing]
     report = doctor.examine(stack)
     assert not report["ok"]
-    assert [check["detail"] for check in report["checks"] if not check["ok"]] == [f"the native module has no {missing}"]
-    assert report["verdict"] == "FAILED: rate_limiter does not fit."
+    assert [check["detail"] for check in report["checks"] if not check["ok"]] == [f"peercore's module has no {missing}"]
+    assert report["verdict"] == "FAILED: rate_limiter is not compatible."
 
 
 def test_a_name_that_the_stacks_own_module_lacks_too_is_a_warning(stack: Path) -> None:
     (stack / "services/chunked_transfer.py").write_text("class ChunkManager:\n  def f(self):\n    ChunkStore = 1\n")
     (stack / "more.py").write_text("from services.chunked_transfer import ChunkManager, ChunkStore\n")
     report = doctor.examine(stack)
-    assert report["verdict"] == "the stack fits; read the warnings before you switch."
+    assert report["verdict"] == "the application is compatible; review the warnings before you migrate."
     assert (
-        "neither the stack's own chunked_transfer nor the native one has ChunkStore (more.py:1)" in report["warnings"]
+        "neither the application's own chunked_transfer nor peercore's has ChunkStore (more.py:1)" in report["warnings"]
     )
     (stack / "services/chunked_transfer.py").write_text("from elsewhere import *\n")
-    assert doctor.examine(stack)["verdict"] == "what could be checked fits; 1 of the warnings names what could not."
+    assert (
+        doctor.examine(stack)["verdict"]
+        == "no incompatibilities found, but some code could not be checked; see 1 of the warnings."
+    )
     (stack / "services/chunked_transfer.py").unlink()
-    assert doctor.examine(stack)["verdict"] == "FAILED: chunked_transfer does not fit."
+    assert doctor.examine(stack)["verdict"] == "FAILED: chunked_transfer is not compatible."
 
 
 @pytest.mark.parametrize(("owner", "name"), [("WebSocketClient", "state"), ("WSMessage", "payload")])
@@ -172,8 +178,8 @@ def test_a_failed_check_is_shown_as_what_is_so(stack: Path, capsys: pytest.Captu
     (stack / "more.py").write_text("from rate_limiter import Gone\n")
     doctor.show(doctor.examine(stack, ["tcp://127.0.0.1:1"]))
     shown = capsys.readouterr().out
-    assert "rate_limiter fits" not in shown
-    assert shown.endswith("Verdict: FAILED: there is no link to tcp://127.0.0.1:1; rate_limiter does not fit.\n")
+    assert "rate_limiter is compatible" not in shown
+    assert shown.endswith("Verdict: FAILED: cannot connect to tcp://127.0.0.1:1; rate_limiter is not compatible.\n")
 
 
 LOADER = """import importlib
@@ -221,15 +227,15 @@ def test_dynamic_imports_are_followed(stack: Path, text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "warning"),
     [
-        ("import sys; __import__(sys.argv[1])", "cannot tell which module"),
-        ("def load(name): return __import__('services.' + name)", "cannot tell which module"),
-        ("from loader import load; load(input())", "cannot tell which module"),
-        ("name = 'os'\nif input(): name = 'registry'\n__import__(name)", "cannot tell which module"),
-        ("import rate_limiter; getattr(rate_limiter, input())", "cannot tell which module"),
-        ("import runpy; runpy.run_path('services/registry.py')", "imports v1.2's service by a name"),
-        ("import rate_limiter\nclass A:\n def _kept(self): ...\ndef f(x): x._kept", "cannot tell whether"),
-        ("import rate_limiter, asyncio\nasyncio.Lock()._kept", "cannot tell whether"),
-        ("from rate_limiter import *", "cannot tell which module"),
+        ("import sys; __import__(sys.argv[1])", "cannot determine which module"),
+        ("def load(name): return __import__('services.' + name)", "cannot determine which module"),
+        ("from loader import load; load(input())", "cannot determine which module"),
+        ("name = 'os'\nif input(): name = 'registry'\n__import__(name)", "cannot determine which module"),
+        ("import rate_limiter; getattr(rate_limiter, input())", "cannot determine which module"),
+        ("import runpy; runpy.run_path('services/registry.py')", "this import bypasses peercore"),
+        ("import rate_limiter\nclass A:\n def _kept(self): ...\ndef f(x): x._kept", "cannot determine whether"),
+        ("import rate_limiter, asyncio\nasyncio.Lock()._kept", "cannot determine whether"),
+        ("from rate_limiter import *", "cannot determine which module"),
     ],
 )
 def test_what_cannot_be_resolved_is_a_warning_with_its_place(stack: Path, text: str, warning: str) -> None:
@@ -312,7 +318,7 @@ def test_environments_and_broken_files(stack: Path) -> None:
     (stack / "broken.py").write_text("def (\n")
     report = doctor.examine(stack)
     assert report["ok"]
-    assert [text for text in report["warnings"] if text.startswith("broken.py was not looked at")]
+    assert [text for text in report["warnings"] if text.startswith("broken.py was not analyzed")]
 
 
 def test_what_works_in_another_way_is_a_hint(stack: Path) -> None:
@@ -332,9 +338,9 @@ def test_what_works_in_another_way_is_a_hint(stack: Path) -> None:
     assert report["ok"]
     hints = {text.partition(":")[0]: text.rpartition(" (")[2] for text in report["warnings"] if "migration.md" in text}
     assert hints == {
-        "retry_after is a float, in v1.2 whole seconds": "more.py:4, services/api_server.py:50)",
-        "patches something that the native services do not use": "more.py:5, more.py:6, tool.py:2)",
-        "created_at and expires_at are datetimes, in v1.2 text": "times.py:2)",
+        "retry_after is a float (an int in v1.2)": "more.py:4, services/api_server.py:50)",
+        "this patch has no effect on peercore's services": "more.py:5, more.py:6, tool.py:2)",
+        "created_at and expires_at are datetimes (strings in v1.2)": "times.py:2)",
     }
 
 
@@ -362,11 +368,11 @@ def test_services_in_a_package_of_another_name_are_told_of(stack: Path, file: st
     (stack / file).write_text(text)
     report = doctor.examine(stack)
     assert report["ok"]
-    told = [warning for warning in report["warnings"] if "a name that is not replaced" in warning]
+    told = [warning for warning in report["warnings"] if "this import bypasses peercore" in warning]
     assert [warning.endswith(f"#other-names ({file}:1)") for warning in told] == [True] * is_told
     for name in catalog.SERVICES:
         (stack / f"agents/services/{name}.py").write_text(f"from peercore.services import {name}")
-    assert not any("a name that is not replaced" in warning for warning in doctor.examine(stack)["warnings"])
+    assert not any("this import bypasses peercore" in warning for warning in doctor.examine(stack)["warnings"])
 
 
 def test_relative_imports_among_the_services_need_no_warning(stack: Path) -> None:
@@ -397,4 +403,4 @@ def test_a_method_that_the_stack_has_added_to_a_service_and_calls_is_named(stack
     (stack / "user.py").write_text("def use(limiter):\n    limiter.extra()\n")
     report = doctor.examine(stack)
     assert any(told.endswith("lacks them: TokenBucketRateLimiter.extra") for told in report["warnings"])
-    assert "the stack fits" not in report["verdict"]
+    assert "the application is compatible" not in report["verdict"]

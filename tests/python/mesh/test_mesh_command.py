@@ -209,7 +209,7 @@ async def test_a_served_command_does_not_inherit_the_ticket(meshes, monkeypatch,
 @pytest.mark.parametrize("line", ["{}", "join {}", "ls {}", "ls --home={}", "remove {}", "revoke x --home {}"])
 async def test_a_misplaced_ticket_is_not_quoted(meshes, capsys, line):
     code, errors = refusal_of(line.format(await (await meshes.found()).invite()), capsys)
-    assert (code, "after --join" in errors, "peercore1_" in errors) == (2, True, False)
+    assert (code, "ticket with --join" in errors, "peercore1_" in errors) == (2, True, False)
 
 
 def test_the_folder_is_the_option_or_the_variable_or_in_the_state_folder(tmp_path, monkeypatch, capsys):
@@ -240,7 +240,7 @@ async def test_an_ephemeral_member_joins_with_a_pasted_ticket_and_writes_nothing
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("up --ephemeral --create --home here", "leave out --home"),
+        ("up --ephemeral --create --home here", "omit --home"),
         ("up --ephemeral", "either --create or a ticket"),
         ("up --create --grace -1", "0 seconds or more"),
     ],

@@ -91,9 +91,9 @@ def test_doctor_looks_into_submodules(stack):
     user = stack / "user.py"
     user.write_text("from services.dht.node import NodeID\nfrom dht import router, KademliaDHT\nrouter.DHTValue\n")
     verdicts = {check["name"]: check["detail"] for check in doctor.examine(stack)["checks"]}
-    assert verdicts["dht fits"] == "uses: 3, all there"
+    assert verdicts["dht fits"] == "uses: 3, all supported"
     user.write_text("from services.dht.node import Gone\nimport dht.crypto\n")
     (stack / "services/dht/node.py").write_text("THEIRS = Gone = True\n")
     write(stack / "services", "dht/crypto.py")
     verdicts = {check["name"]: check["detail"] for check in doctor.examine(stack)["checks"]}
-    assert verdicts["dht fits"] == "the native module has no node.Gone (user.py:1), crypto (user.py:2)"
+    assert verdicts["dht fits"] == "peercore's module has no node.Gone (user.py:1), crypto (user.py:2)"

@@ -74,6 +74,13 @@ def test_same_as_python_itself(form, programs):
         assert "missing" in found.stderr
 
 
+@pytest.mark.parametrize(("name", "hint"), [("pytest", "use -m pytest"), ("sh", "sh is a command; pass -m MODULE")])
+def test_a_command_name_in_place_of_a_script_suggests_the_module_option(name, hint, tmp_path):
+    done = python("-m", "peercore", "run", name, "--version", cwd=tmp_path)
+    assert (done.returncode, done.stdout) == (2, "")
+    assert hint in done.stderr
+
+
 def test_uncaught_exception_gives_traceback_and_exit_code_1(programs):
     (programs / "broken.py").write_text("def fail():\n    raise LookupError('on purpose')\n\n\nfail()\n")
     done = python("-m", "peercore", "run", "broken.py", cwd=programs)
@@ -147,7 +154,7 @@ def test_modules_can_be_chosen_by_option_and_by_variable(tmp_path):
         ([], "no program given"),
         (["--no-bare"], "no program given"),
         (["--modul", "rate_limiter", "probe.py"], "unknown option --modul"),
-        (["-u", "probe.py"], "unknown option -u: options of python itself stand before -m peercore"),
+        (["-u", "probe.py"], "unknown option -u: Python interpreter options go before -m peercore"),
         (["-m"], "option -m needs a value"),
         (["-c"], "option -c needs a value"),
         (["--module"], "option --module needs a value"),

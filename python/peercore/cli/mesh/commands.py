@@ -53,12 +53,11 @@ _MCP_METHOD = re.compile(
     r"initialize|ping|(tools|prompts|resources|completion|logging|notifications|server|subscriptions|tasks)/.*"
 )
 _EPILOG = f"""\
-Each command acts for one member, whose key and state are in the folder that --home names. Only one `up` or `worker` can
-run on a folder at a time. Any number of the other commands can use the folder at once, whether or not the member is
-running.
+Each command acts as the member whose state directory is set by --home. Only one `up` or `worker` process can use a
+state directory at a time. All other commands can run concurrently, whether or not the member is running.
 
-{exit_codes("The action was refused or failed, or a join reached no member.")}
-  143  SIGTERM interrupted a short command, such as `call`.
+{exit_codes("The action failed or was rejected, or no member was reachable to join.")}
+  143  SIGTERM interrupted a one-off command, such as `call`.
 
 \b
 Examples:
@@ -76,7 +75,7 @@ class _Commands(TyperGroup):
             flag, _, value = word.partition("=") if word.startswith("--") else (before, "", word)
             is_argument = not re.fullmatch(r"--[\w-]+", flag)
             if _TICKET.match(value) and flag != "--join" and not (is_argument and args[0] == "revoke"):
-                ctx.fail("a ticket belongs after --join, as in `mesh up --join TICKET`")
+                ctx.fail("pass the ticket with --join, as in `mesh up --join TICKET`")
         return super().parse_args(ctx, args)
 
 
@@ -91,7 +90,7 @@ def _log_to_stderr(context: typer.Context) -> None:
 
 def _check_uses(text: str) -> None:
     if text != "unlimited" and not (text.isdecimal() and int(text) > 0):
-        raise ValueError(f'expected a number from 1, or "unlimited", not {text!r}')
+        raise ValueError(f'expected a positive integer or "unlimited", not {text!r}')
 
 
 def _check_push_origin(text: str) -> None:
@@ -103,8 +102,8 @@ def _check_push_origin(text: str) -> None:
 Target = Annotated[
     str,
     argument(
-        "The agent to call, as MEMBER:AGENT from the output of `ls`. If you give only an agent's name or a "
-        "capability, the mesh chooses a member that offers it.",
+        "The agent to call, as MEMBER:AGENT (see `ls`). Given only an agent name or a capability, the mesh selects a "
+        "member that provides it.",
         metavar="TARGET",
     ),
 ]
@@ -112,23 +111,23 @@ Target = Annotated[
 
 @app.command()
 def up(
-    create: Annotated[bool, typer.Option("--create", help="Create a mesh, if the member's folder is new.")] = False,
+    create: Annotated[bool, typer.Option("--create", help="Create a mesh if the state directory is new.")] = False,
     join: Join = None,
     name: Name = None,
     serve: Annotated[
         Texts,
         option(
             "NAME=COMMAND",
-            "Offer the stdio MCP server that COMMAND starts to all members, as the agent NAME. No shell runs the "
-            "command. Can be repeated.",
+            "Run COMMAND as a stdio MCP server, and serve it to all members as agent NAME. The command does not run "
+            "in a shell. Can be repeated.",
         ),
     ] = None,
     config: Annotated[
         Texts,
         option(
             "FILE",
-            "Offer the servers that an MCP client's configuration file lists. --roots and --no-roots do not apply "
-            "to these servers. Can be repeated.",
+            "Serve the MCP servers listed in an MCP client configuration file. --roots and --no-roots do not apply "
+            "to them. Can be repeated.",
         ),
     ] = None,
     listen: Listen = None,
@@ -139,22 +138,20 @@ def up(
         bool,
         typer.Option(
             "--hub",
-            help="Make this member a hub. A hub relays links to members that cannot be dialled, keeps messages for "
-            "absent members, and admits joiners whose ticket has unlimited uses.",
+            help="Make this member a hub. A hub relays traffic to members that are not directly reachable, stores "
+            "messages for offline members, and accepts joins with reusable tickets that have unlimited uses.",
         ),
     ] = False,
     push_origin: Annotated[
         Texts,
         option(
             "ORIGIN",
-            "A Web Push service through which this hub may wake sleeping members, such as https://ntfy.example. "
-            "Can be repeated.",
+            "A Web Push service that this hub may use to wake sleeping members, such as https://ntfy.example. Can be "
+            "repeated.",
             checked_by(_check_push_origin),
         ),
     ] = None,
-    region: Annotated[
-        Text, option("TEXT", "The name of this member's region. A caller prefers the agents in its own region.")
-    ] = None,
+    region: Annotated[Text, option("TEXT", "This member's region. Callers prefer agents in their own region.")] = None,
     roots: agent.PassRoots = None,
     http: Http = None,
     origin: Origins = None,
@@ -162,8 +159,8 @@ def up(
         Seconds,
         option(
             "SECONDS",
-            "How many seconds running calls get to finish after Ctrl-C or SIGTERM. Meanwhile the member takes no new "
-            "calls. Default: 2.",
+            "The graceful shutdown timeout, in seconds. After Ctrl-C or SIGTERM, the member rejects new calls and "
+            "waits this long for running ones. Default: 2.",
             not_negative,
         ),
     ] = None,
@@ -173,8 +170,8 @@ def up(
 ) -> None:
     """Run this member until Ctrl-C or SIGTERM.
 
-    When the member is ready, the command prints a line of JSON with the member's name and addresses. If this run has
-    created the mesh, the line also has a ticket with which one more member can join.
+    Once ready, prints a line of JSON with the member's name and addresses. If the mesh was just created, the line also
+    includes a single-use ticket.
     """
     from peercore.mesh.mesh import Mesh
 
@@ -202,8 +199,8 @@ def invite(
     name: Annotated[
         Text,
         argument(
-            "The name of the new member. A removed member's name hands that member's rights on. Default: the new "
-            "member chooses its name.",
+            "The new member's name. If you reuse a removed member's name, the new member inherits its permissions. "
+            "Default: chosen by the new member.",
             checked_by(check_name),
             metavar="[NAME]",
         ),
@@ -212,18 +209,24 @@ def invite(
         bool,
         typer.Option(
             "--admin",
-            help="Make the new member an admin, who may invite and remove members. Only the member that created the "
-            "mesh may use this option.",
+            help="Make the new member an admin, allowed to invite and remove members. Only the mesh's creator can "
+            "use this option.",
         ),
     ] = False,
     uses: Annotated[
-        str, option("N|unlimited", "How many members may join with the ticket. Default: 1.", checked_by(_check_uses))
+        str,
+        option(
+            "N|unlimited",
+            'How many members can join with the ticket. Use "unlimited" for a reusable ticket that hubs also accept. '
+            "Default: 1.",
+            checked_by(_check_uses),
+        ),
     ] = "1",
     ttl: Annotated[
         float,
         option(
             "SECONDS",
-            "The seconds until the ticket expires, or inf for never. Default: 86400, which is one day.",
+            "The ticket's lifetime in seconds, or inf for no expiry. Default: 86400 (one day).",
             positive,
         ),
     ] = 86400,
@@ -233,18 +236,18 @@ def invite(
             min=0,
             max=32,
             metavar="BITS",
-            help="The bits of proof of work that each joiner must compute. 20 bits take about a million hashes, and "
-            "each further bit doubles the work.",
+            help="The proof-of-work difficulty for joining, in bits. 20 bits take about a million hashes, and each "
+            "extra bit doubles the work.",
         ),
     ] = 0,
     join: Join = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Print a ticket with which a new member can join.
+    """Create a ticket for joining the mesh.
 
-    Keep the ticket secret, like a password. Only an admin may invite. The ticket works only while this member is
-    running, except that a hub can also accept a ticket with unlimited uses.
+    Keep the ticket secret, like a password. Only admins can invite. This member must be running when the ticket is
+    used, unless the ticket has unlimited uses and a hub accepts it.
     """
     count = None if uses == "unlimited" else int(uses)
 
@@ -259,16 +262,16 @@ def invite(
 @app.command()
 def revoke(
     tickets: Annotated[
-        list[str], argument("The tickets to revoke. Give - to read one ticket from stdin.", metavar="TICKET...")
+        list[str], argument("The tickets to revoke. Use - to read one from stdin.", metavar="TICKET...")
     ],
     force: Force = False,
     join: Join = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Make tickets invalid.
+    """Revoke tickets.
 
-    Members that have already joined with these tickets stay in the mesh.
+    Members that already joined with them remain in the mesh.
     """
     with reported("", ValueError):
         texts = [Ticket.read(_read_stdin() if each == "-" else each).text() for each in tickets]
@@ -282,13 +285,13 @@ def revoke(
 
 @app.command()
 def members(
-    as_json: Annotated[bool, typer.Option("--json", help="Print the members as a JSON list of objects.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the members as a JSON array.")] = False,
     join: Join = None,
     name: Name = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """List the members, with their status and release."""
+    """List members with their status and version."""
 
     async def act(mesh: DelegatedMesh) -> None:
         _warn_if_alone(mesh)
@@ -307,7 +310,7 @@ def remove(
     keep_ticket: Annotated[
         bool,
         typer.Option(
-            "--keep-ticket", help="Leave the ticket with which the member joined valid, such as that of a fleet."
+            "--keep-ticket", help="Do not revoke the ticket that the member joined with. Useful for reusable tickets."
         ),
     ] = False,
     force: Force = False,
@@ -317,8 +320,7 @@ def remove(
 ) -> None:
     """Remove a member permanently.
 
-    Without --keep-ticket, the command also revokes the ticket with which that member joined. Only an admin may remove
-    members.
+    Also revokes the ticket that it joined with, unless you pass --keep-ticket. Only admins can remove members.
     """
     delegate = open_mesh(DelegatedMesh, home, join, network_key)
     run_delegate(delegate, lambda mesh: mesh.remove(name, revoke=not keep_ticket, force=force))
@@ -326,15 +328,15 @@ def remove(
 
 @app.command()
 def ls(
-    as_json: Annotated[bool, typer.Option("--json", help="Print the agents as a JSON list of objects.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the agents as a JSON array.")] = False,
     join: Join = None,
     name: Name = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """List the agents of the running members.
+    """List the agents of online members.
 
-    Each line has MEMBER:AGENT and the agent's capabilities. If an agent cannot start, its line gives the reason.
+    Each line shows MEMBER:AGENT and the agent's capabilities, or the reason why it failed to start.
     """
 
     async def act(mesh: DelegatedMesh) -> None:
@@ -355,14 +357,14 @@ def call(
     method: Annotated[
         str,
         argument(
-            "The JSON-RPC method to call, such as tools/list. At an MCP server it may also be the name of a tool, and "
-            "JSON then holds the tool's arguments.",
+            "The JSON-RPC method to call, such as tools/list. For an MCP server, you can also pass a tool name, with "
+            "the tool's arguments in JSON.",
             metavar="METHOD",
         ),
     ],
     params: agent.Params = "{}",
     timeout: Annotated[
-        Seconds, option("SECONDS", "How many seconds to wait for the result. Default: no limit.", positive)
+        Seconds, option("SECONDS", "The call timeout, in seconds. Default: no timeout.", positive)
     ] = None,
     join: Join = None,
     name: Name = None,
@@ -371,8 +373,8 @@ def call(
 ) -> None:
     """Call an agent and print the result as JSON.
 
-    If the call fails, the command prints the JSON-RPC error on stderr and exits with 1. The exit code is also 1 if an
-    MCP tool reports a failure in its result.
+    If the call fails, prints the JSON-RPC error to stderr and exits with 1. Also exits with 1 if an MCP tool returns an
+    error result.
     """
     value = agent.params_in(method, params)
 
@@ -392,20 +394,20 @@ def call(
 @app.command()
 def stream(
     target: Target,
-    method: Annotated[str, argument("The method that the agent gets.", metavar="METHOD")],
+    method: Annotated[str, argument("The method to call.", metavar="METHOD")],
     params: agent.Params = "{}",
     timeout: Annotated[
-        Seconds, option("SECONDS", "How many seconds to wait for each item. Default: no limit.", positive)
+        Seconds, option("SECONDS", "The timeout for each item, in seconds. Default: no timeout.", positive)
     ] = None,
     join: Join = None,
     name: Name = None,
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Call an agent that yields, and write its items as they come.
+    """Call a streaming agent and print items as they arrive.
 
-    Text and bytes are written as they are, and any other item as a line of JSON. If the stream fails, the command
-    prints the JSON-RPC error on stderr and exits with 1.
+    Strings and bytes are written unchanged, and other items as lines of JSON. If the stream fails, prints the JSON-RPC
+    error to stderr and exits with 1.
     """
     value = agent.params_in(method, params)
 
@@ -426,8 +428,8 @@ def connect(
     target: Annotated[
         Text,
         argument(
-            "The agent to connect to, written as for `call`. Default: all MCP servers of the mesh, combined into "
-            "one server.",
+            "The agent to connect to, in the same format as for `call`. Default: all MCP servers in the mesh, "
+            "combined into one.",
             metavar="[TARGET]",
         ),
     ] = None,
@@ -436,10 +438,10 @@ def connect(
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Act as a stdio MCP server for the mesh or for one agent.
+    """Run a stdio MCP proxy for the mesh or one agent.
 
-    Put this command into an MCP client's configuration file, such as an editor's. The command reconnects whenever it
-    loses an agent. It exits when its input has ended and every request has a response.
+    Add this command to the configuration of an MCP client, such as an editor. It reconnects automatically, and exits
+    once stdin is closed and all requests have completed.
     """
     from peercore.agents.bridge import Bridge
     from peercore.mesh.gateway.catalog import Catalog
@@ -507,7 +509,7 @@ def _read_stdin() -> str:
 
 def _warn_if_alone(mesh: DelegatedMesh) -> None:
     if not any(member.is_living for member in mesh.members.values()):
-        logger.warning("No running member was reached, so this is only what the folder knows.")
+        logger.warning("No running member is reachable. Showing local state, which may be out of date.")
 
 
 def _print_table(listed: list[Member]) -> None:

@@ -24,15 +24,13 @@ def dead_letters(
     action: Annotated[
         str,
         argument(
-            "What to do. `replay` passes messages to their handlers again, and `discard` deletes them. Default: list.",
+            "The action. `replay` redelivers messages to their handlers, and `discard` deletes them. Default: list.",
             metavar="[list|replay|discard]",
         ),
     ] = "list",
-    ids: Annotated[
-        Texts, argument("The ids of the messages. Without an id, `replay` takes all of them.", metavar="[ID]...")
-    ] = None,
+    ids: Annotated[Texts, argument("The message ids. `replay` defaults to all messages.", metavar="[ID]...")] = None,
     everything: Annotated[bool, typer.Option("--all", help="Replay or discard all dead letters.")] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="Print the list as JSON, with the payloads.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the list as JSON, including payloads.")] = False,
     home: Home = None,
 ) -> None:
     """List, replay or discard the messages whose handlers failed.

@@ -21,18 +21,17 @@ Http = Annotated[
     Text,
     option(
         "HOST:PORT",
-        "Open the HTTP gateway at this address. The gateway serves MCP, A2A, topics, metrics and a web page "
-        "about the mesh. A client that has the gateway's token acts with this member's rights. A port alone "
-        "means 127.0.0.1.",
+        "Serve the HTTP gateway (MCP, A2A, topics, metrics and the dashboard) at this address. Any client with the "
+        "gateway token has this member's permissions. The host defaults to 127.0.0.1.",
     ),
 ]
 Origins = Annotated[
     Texts,
     option(
         "URL",
-        "The origin of a web application that may call the gateway, such as https://app.example. Also give "
-        "the gateway's own URL if clients reach it under another host name, as behind a proxy. Needs --http. "
-        "Can be repeated.",
+        "A web origin that is allowed to call the gateway (CORS), such as https://app.example. Include the gateway's "
+        "own URL if clients use a different host name, for example behind a reverse proxy. Requires --http. Can be "
+        "repeated.",
     ),
 ]
 
@@ -45,7 +44,7 @@ async def serving_http(mesh: Mesh, address: str | None, origins: list[str] | Non
     """
     if address is None:
         if origins:
-            raise typer.BadParameter("it needs --http", param_hint="--origin")
+            raise typer.BadParameter("this option requires --http", param_hint="--origin")
         yield {}
         return
     with reported("", ModuleNotFoundError), needs_extra("gateway", "--http"):

@@ -38,8 +38,8 @@ TasksUrl = Annotated[
     Text,
     option(
         "URL",
-        "The PostgreSQL database that holds the jobs, if the member runs with tasks_url=. Default: the "
-        "variable PEERCORE_TASKS_URL, or else the jobs in the member's folder.",
+        "The PostgreSQL URL of the job store, if the member uses tasks_url=. Default: the PEERCORE_TASKS_URL "
+        "environment variable if set, otherwise the store in the state directory.",
     ),
 ]
 
@@ -48,8 +48,8 @@ def jobs(
     action: Annotated[
         str,
         argument(
-            "What to do. `show` prints each job as JSON, with its result or error. `cancel` cancels waiting or "
-            "running jobs, or withdraws a stored `repeat`. `repeat` runs finished jobs again. Default: list.",
+            "The action. `show` prints each job as JSON, with its result or error. `cancel` cancels waiting or "
+            "running jobs, or a pending `repeat` request. `repeat` reruns finished jobs. Default: list.",
             metavar="[list|show|cancel|repeat]",
         ),
     ] = "list",
@@ -58,17 +58,15 @@ def jobs(
         Texts, option("STATUS", f"List only jobs with this status: {', '.join(_STATUSES)}. Can be repeated.")
     ] = None,
     limit: Annotated[int, typer.Option(min=1, max=10**9, metavar="N", help="List at most this many jobs.")] = 100,
-    watch: Annotated[
-        bool, typer.Option("--watch", help="List the jobs again after each change, until Ctrl-C.")
-    ] = False,
+    watch: Annotated[bool, typer.Option("--watch", help="Refresh the list on every change, until Ctrl-C.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print the list of jobs as JSON.")] = False,
     tasks_url: TasksUrl = None,
     home: Home = None,
 ) -> None:
     """List, show, cancel or repeat this member's jobs.
 
-    The command works on the stored jobs that this member has submitted, whether or not the member is running. A request
-    to cancel or repeat a job takes effect only when the member runs.
+    Operates on the jobs that this member submitted, even while it is stopped. Cancel and repeat requests take effect
+    once the member is running.
     """
     from peercore.mesh.tasks.job_state import describe
     from peercore.mesh.tasks.store.table import SUMMARY
@@ -114,7 +112,7 @@ async def open_jobs(home: Path | None, url: str | None) -> AsyncIterator[JobTabl
     peer_id = folder.identity.peer_id
     backend = backend_for(folder.path, url or unquoted(os.environ.get("PEERCORE_TASKS_URL", "")) or None)
     if not backend.exists:
-        logger.warning("This folder has no jobs. Give the folder of their submitter, or its --tasks-url.")
+        logger.warning("This state directory has no jobs. Pass the submitting member's --home or --tasks-url.")
     try:
         yield JobTable(backend, Roster().read_proof(peer_id, settings["proof"])[0].id, peer_id)
     finally:

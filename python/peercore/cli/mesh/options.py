@@ -45,22 +45,24 @@ Home = Annotated[
     OptionalPath,
     option(
         "FOLDER",
-        "The folder with this member's key and state. Default: the variable PEERCORE_HOME, or else "
-        "peercore/mesh in $XDG_STATE_HOME or ~/.local/state.",
+        "The state directory, which holds this member's key and data. Default: the PEERCORE_HOME environment "
+        "variable if set, otherwise peercore/mesh in $XDG_STATE_HOME or ~/.local/state.",
     ),
 ]
 Join = Annotated[
     Text,
     option(
         "TICKET",
-        "Join a mesh with this ticket first, if the member's folder is new. Default: the variable PEERCORE_TICKET.",
+        "Join a mesh with this ticket if the state directory is new. Default: the PEERCORE_TICKET environment "
+        "variable.",
     ),
 ]
 Name = Annotated[
     Text,
     option(
         "TEXT",
-        "The name of this member, if its folder is new and the ticket sets no name. Default: the machine's name.",
+        "This member's name. Applies only if the state directory is new and the ticket does not set a name. Default: "
+        "the host name.",
         checked_by(check_name),
     ),
 ]
@@ -68,8 +70,8 @@ Listen = Annotated[
     Texts,
     option(
         "ADDRESS",
-        "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: all interfaces, with "
-        "IPv4 and IPv6, at a port that the member's folder remembers.",
+        "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: all IPv4 and IPv6 "
+        "interfaces, on a port that is saved in the state directory.",
         ADDRESSES,
     ),
 ]
@@ -77,8 +79,7 @@ Advertise = Annotated[
     Texts,
     option(
         "ADDRESS",
-        "An address at which others reach this member from outside, such as a port that Docker publishes. Can "
-        "be repeated.",
+        "An external address to advertise to other members, such as a port published by Docker. Can be repeated.",
         ADDRESSES,
     ),
 ]
@@ -86,16 +87,15 @@ Ephemeral = Annotated[
     bool,
     typer.Option(
         "--ephemeral",
-        help="Run without a folder. The member keeps nothing, and needs a ticket at every start. The other members "
-        "forget it soon after it has gone.",
+        help="Run as an ephemeral member, without a state directory. Requires a ticket on every start. Other members "
+        "drop it from their lists soon after it exits.",
     ),
 ]
 Force = Annotated[
     bool,
     typer.Option(
         "--force",
-        help="Go on even if no other member can be reached. Members that this one has not heard of may then have to "
-        "join again.",
+        help="Continue even if no other member is reachable. Members unknown to this one may have to rejoin.",
     ),
 ]
 
@@ -114,10 +114,12 @@ def open_mesh(
     ticket = unquoted(os.environ.pop("PEERCORE_TICKET", "")) or None
     ticket = ticket if join is None else join
     if ephemeral and home is not None:
-        raise typer.BadParameter("it runs without a folder, so leave out --home", param_hint="--ephemeral")
+        raise typer.BadParameter("an ephemeral member has no state directory, so omit --home", param_hint="--ephemeral")
     if ephemeral and (ticket is not None) == bool(options.get("create")):
         either = "either --create or " if "create" in options else ""
-        raise typer.BadParameter(f"it needs {either}a ticket in --join or PEERCORE_TICKET", param_hint="--ephemeral")
+        raise typer.BadParameter(
+            f"an ephemeral member requires {either}a ticket in --join or PEERCORE_TICKET", param_hint="--ephemeral"
+        )
     with reported("", ValueError):
         key = network_key_in(network_key)
         folder: Any = None if ephemeral else home or default_home()

@@ -41,19 +41,19 @@ Examples:
   {PROGRAM} mesh space plan log --follow
 """
 
-app = new_app("Read and write the shared maps and the event log of a space.", _EPILOG)
+app = new_app("Read and write a space's shared maps and event log.", _EPILOG)
 
 Map = Annotated[str, argument("The name of a map.", metavar="MAP")]
 Value = Annotated[
     str,
-    argument("The value as JSON, so a text needs double quotes. Give - to read the JSON from stdin.", metavar="JSON"),
+    argument("The value as JSON (strings need double quotes). Use - to read from stdin.", metavar="JSON"),
 ]
 Members = Annotated[
     Text,
     option(
         "NAME,...",
-        "Use the private space that has these members, separated by commas. Default: the space that is open "
-        "to all members.",
+        "Use the private space shared by these members (comma-separated). Default: the space that is open to all "
+        "members.",
     ),
 ]
 
@@ -95,7 +95,7 @@ def get(
 def set_(
     context: typer.Context,
     map_name: Map,
-    key: Annotated[str, argument("The key to set, which can be any text.", metavar="KEY")],
+    key: Annotated[str, argument("The key to set (any string).", metavar="KEY")],
     value: Value,
     members: Members = None,
     join: Join = None,
@@ -105,7 +105,7 @@ def set_(
 ) -> None:
     """Store a value in a map.
 
-    The command sends the change to the reachable members that have a copy of the space.
+    The change is sent to all reachable replicas of the space.
     """
     given = _json_in(value)
 
@@ -128,9 +128,9 @@ def watch(
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Print the current values, and then each change.
+    """Print the current values, then watch for changes.
 
-    Each line is a JSON object for one key. The command runs until Ctrl-C.
+    Prints one line of JSON per key. Runs until Ctrl-C.
     """
 
     async def act(ask: _Ask) -> None:
@@ -144,18 +144,15 @@ def watch(
 @app.command()
 def append(
     context: typer.Context,
-    kind: Annotated[
-        str, argument("The kind of the event, which is a word of your choice, such as decision.", metavar="KIND")
-    ],
+    kind: Annotated[str, argument("An event kind of your choice, such as decision.", metavar="KIND")],
     payload: Annotated[
-        str, argument("The event's payload as JSON. Give - to read it from stdin. Default: null.", metavar="JSON")
+        str, argument("The event's payload as JSON. Use - to read from stdin. Default: null.", metavar="JSON")
     ] = "null",
     to: Annotated[
         Texts,
         option(
             "NAME",
-            "A member to which the event is addressed. The other members of the space can still read the event. "
-            "Can be repeated.",
+            "A recipient of the event. Other members of the space can still read it. Can be repeated.",
         ),
     ] = None,
     members: Members = None,
@@ -166,7 +163,7 @@ def append(
 ) -> None:
     """Append an event to the log.
 
-    The command sends the event to the reachable members that have a copy of the space, and prints it as JSON.
+    The event is sent to all reachable replicas of the space, and printed as JSON.
     """
     given = _json_in(payload)
 
@@ -182,7 +179,7 @@ def append(
 def log(
     context: typer.Context,
     kind: Annotated[Text, option("TEXT", "Print only the events of this kind.")] = None,
-    author: Annotated[Text, option("NAME", "Print only the events that this member has appended.")] = None,
+    author: Annotated[Text, option("NAME", "Print only events written by this member.")] = None,
     follow: Annotated[
         bool, typer.Option("--follow", help="Keep running, and print new events as they arrive.")
     ] = False,
@@ -192,9 +189,9 @@ def log(
     home: Home = None,
     network_key: NetworkKey = None,
 ) -> None:
-    """Print the events of the log.
+    """Print the event log.
 
-    Each line is a JSON object for one event. An event comes after the events that its author had seen when writing it.
+    Prints one line of JSON per event, in causal order: each event follows those that its author had already seen.
     """
 
     async def act(ask: _Ask) -> None:

@@ -29,33 +29,37 @@ def worker(
         ),
     ],
     concurrency: Annotated[
-        int, typer.Option(min=1, metavar="N", help="How many tasks of each class may run at the same time.")
+        int, typer.Option(min=1, metavar="N", help="The maximum number of concurrent tasks per class.")
     ] = 1,
     grace: Annotated[
         float,
         typer.Option(
             min=0,
             metavar="SECONDS",
-            help="How many seconds running tasks, calls and handlers get to finish after Ctrl-C or SIGTERM.",
+            help="The graceful shutdown timeout: how many seconds to wait for running tasks, calls and handlers "
+            "after Ctrl-C or SIGTERM.",
         ),
     ] = 30,
     label: Annotated[
         Texts,
         option(
             "KEY=VALUE",
-            "A label of this worker, such as gpu=2. A job chooses workers by their labels with needs= or where=. "
-            "The value is read as JSON if possible, and otherwise as text. Can be repeated.",
+            "A worker label, such as gpu=2. Jobs select workers by label with needs= or where=. The value is parsed "
+            "as JSON, falling back to a string. Can be repeated.",
         ),
     ] = None,
     allow: Annotated[
-        Texts, option("NAME", "A member whose tasks this worker accepts. Can be repeated. Default: all members.")
+        Texts,
+        option(
+            "NAME", "A member that is allowed to submit tasks to this worker. Can be repeated. Default: all members."
+        ),
     ] = None,
     listen: Listen = None,
     advertise: Advertise = None,
     stun: Stun = None,
     turn: Turn = None,
     region: Annotated[
-        Text, option("TEXT", "The name of this member's region. A job can choose workers by their region with where=.")
+        Text, option("TEXT", "This member's region. Jobs can select workers by region with where=.")
     ] = None,
     join: Join = None,
     name: Name = None,
@@ -66,8 +70,8 @@ def worker(
         bool,
         typer.Option(
             "--processes",
-            help="Run the tasks of each class in a pool of child processes. They then use several cores, a timeout "
-            "or a cancellation kills them, and a crash fails only its own attempt.",
+            help="Run each task class in a process pool. Tasks can then use multiple cores and are killed on timeout "
+            "or cancellation. A crash fails only the affected attempt.",
         ),
     ] = False,
     max_tasks_per_child: Annotated[
@@ -75,20 +79,19 @@ def worker(
         typer.Option(
             min=1,
             metavar="N",
-            help="Replace a child process after this many tasks, which frees any memory that they have leaked. "
-            "Requires --processes. Default: no limit.",
+            help="Restart a child process after this many tasks, to release leaked memory. Requires --processes. "
+            "Default: no limit.",
         ),
     ] = None,
 ) -> None:
     """Run this member as a worker for the tasks of a module.
 
-    When the worker is ready, the command prints a line of JSON with the worker's name, addresses and task classes. The
-    command runs until Ctrl-C or SIGTERM.
+    Once ready, prints a line of JSON with the worker's name, addresses and task classes. Runs until Ctrl-C or SIGTERM.
     """
     from peercore.mesh.mesh import Mesh
 
     if max_tasks_per_child is not None and not processes:
-        raise typer.BadParameter("it requires --processes", param_hint="--max-tasks-per-child")
+        raise typer.BadParameter("this option requires --processes", param_hint="--max-tasks-per-child")
     labels = dict(map(_label_in, label or []))
     kinds = _task_classes(module)
     options: dict[str, Any] = {"name": name, "labels": labels, "advertise": advertise or None, "region": region}
