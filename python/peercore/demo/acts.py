@@ -78,12 +78,12 @@ class Act(NamedTuple):
 def program(seconds: float) -> tuple[Act, ...]:
     """Return all acts; the clients of `abuse` run for `seconds`."""
     return (
-        Act("switch", "switch", "a stack runs unchanged", switch.play),
-        Act("team", "team", "a mesh outlives a kill -9", team.play),
+        Act("switch", "switch", "a v1.2 app runs unchanged", switch.play),
+        Act("team", "team", "a mesh survives kill -9", team.play),
         Act(
             "abuse",
             "",
-            "only abuse is refused",
+            "only abusers are throttled",
             partial(traffic.play, seconds=seconds),
             view.clients,
             Comparison(versus.measure, view.side_by_side),
@@ -91,16 +91,16 @@ def program(seconds: float) -> tuple[Act, ...]:
         Act(
             "sleep",
             "offline",
-            "all that is stored arrives",
+            "queued messages are delivered",
             night.play,
             view.morning,
             Comparison(_queues, view.queues_side_by_side),
             _folder_on_disk,
         ),
-        Act("gossip", "cluster", "a killed node is noticed", cluster.play, view.capabilities),
-        Act("calls", "calls", "only calls to a killed agent fail", calls.play, view.calls),
-        Act("relays", "relay", "no message is lost", relay.play),
-        Act("links", "network", "all work is filed, once", network.play),
+        Act("gossip", "cluster", "a node failure is detected", cluster.play, view.capabilities),
+        Act("calls", "calls", "a failed peer is isolated", calls.play, view.calls),
+        Act("relays", "relay", "a relay crash loses nothing", relay.play),
+        Act("links", "network", "nodes interoperate with v1.2", network.play),
         Act("privacy", "privacy", "the sender stays anonymous", privacy.play),
     )
 
@@ -136,7 +136,7 @@ def play(acts: tuple[Act, ...], console: Console, compare: bool) -> dict[str, An
         entry = {"ok": not problems, **result.as_dict()}
         summary[act.name] = {"ok": not problems, "promised": act.promise, "seen": dict(result.figures())}
         if act.comparison is not None:
-            title = f"Act {number} of {len(acts)}, {act.name}: beside plain Python"
+            title = f"Act {number} of {len(acts)}, {act.name}: compared with pure Python"
             measured = _play_live(*act.comparison, title, console, compare) if side_by_side else None
             entry["side_by_side"] = measured.as_dict() if measured else None
             summary[act.name]["against_plain_python"] = measured.ratios() if measured else None
@@ -144,8 +144,8 @@ def play(acts: tuple[Act, ...], console: Console, compare: bool) -> dict[str, An
         console.print()
     console.print(view.summary(summary))
     failed = [name for name, act in summary.items() if not act["ok"]]
-    verdict = f"[red]FAILED[/] {', '.join(failed)}" if failed else "[green]OK[/] every promise was kept"
-    console.print(f"{verdict}, in {time.monotonic() - began:.0f} s.")
+    verdict = f"[red]FAILED[/] {', '.join(failed)}" if failed else "[green]OK[/] all checks passed"
+    console.print(f"{verdict} ({time.monotonic() - began:.0f} s)")
     return {**outcome, "ok": not failed, "summary": summary}
 
 
@@ -159,7 +159,7 @@ def _has_baseline(say: Callable[[str], object]) -> bool:
     try:
         find()
     except NoBaseline as error:
-        say(f"No side-by-side tables: {error}")
+        say(f"Skipping the comparison with pure Python: {error}")
         return False
     return True
 

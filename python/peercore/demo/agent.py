@@ -14,7 +14,7 @@ from typing import Any
 from peercore.demo.sender import RECIPIENT
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
-ASLEEP = "asleep"
+ASLEEP = "offline"
 _PAGE = 100
 
 

@@ -42,13 +42,13 @@ class Calls:
                 if called == KILLED and "open" not in tally.states:
                     found.append(f"{who}: the circuit breaker never opened")
                 elif called == KILLED and tally.refused <= tally.failed:
-                    found.append(f"{who}: the circuit breaker refused too few calls")
+                    found.append(f"{who}: the circuit breaker rejected too few calls")
                 if not tally.since or tally.states[-1] != "closed":
                     found.append(f"{who}: no responses at the end")
         return found
 
     def success(self) -> str:
-        return "every call to a running agent succeeded; the restarted one is called again."
+        return "all calls to live agents succeeded, and the breakers closed on recovery."
 
     def figures(self) -> Mapping[str, float]:
         of_killed = [others[KILLED] for others in self.tallies.values()]
@@ -80,14 +80,14 @@ def play(stage: Stage) -> Calls:
         agents = {name: start(name, listener) for name, listener in listeners.items()}
         for name, agent in agents.items():
             _wait_for_responses(name, agent)
-        stage.say("Three agents, each a process of its own, call each other's HTTP endpoints through connection pools.")
+        stage.say("Three agent processes call each other over HTTP, using connection pools.")
         time.sleep(_PHASE_S)
         agents.pop(KILLED).kill()
-        stage.say(f"kill -9 {KILLED}. The others' circuit breakers open and refuse calls to it.")
+        stage.say(f"kill -9 {KILLED}. The callers' circuit breakers open, so calls to it fail fast.")
         time.sleep(_DOWNTIME_S)
         back = start(KILLED, socket.create_server(("127.0.0.1", ports[KILLED])))
         _wait_for_responses(KILLED, back)
-        stage.say(f"{KILLED} is back.")
+        stage.say(f"{KILLED} has restarted.")
         time.sleep(_PHASE_S + RECOVERY_S)
         for agent in (*agents.values(), back):
             agent.write_line("enough")

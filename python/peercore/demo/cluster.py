@@ -62,8 +62,8 @@ class Cluster:
     def success(self) -> str:
         noticed = max(self.noticed_s.values())
         return (
-            f"the others noticed within {noticed:.1f} s ({noticed * SPEED:.0f} s of their clocks) and list only the "
-            "surviving agents."
+            f"the failure was detected within {noticed:.1f} s ({noticed * SPEED:.0f} s of simulated time). "
+            "Only the surviving agents are listed."
         )
 
     def figures(self) -> Mapping[str, float]:
@@ -109,14 +109,14 @@ def play(stage: Stage) -> Cluster:
             node.wait_for(READY)
             listeners[name].close()  # or this process would keep the port of a dead one open
         stage.say(
-            f"Three nodes, each a process of its own with two agents, gossip over HTTP. Their clocks run {SPEED:g} "
-            f"times as fast as real ones, so that {EXPIRE_S:g} s without a heartbeat are {EXPIRE_S / SPEED:g} s here."
+            f"Three node processes with two agents each gossip over HTTP. Their clocks run {SPEED:g} "
+            f"times as fast as real time, so the {EXPIRE_S:g} s heartbeat timeout takes {EXPIRE_S / SPEED:g} s."
         )
         met_s = _wait_for_listings(nodes, ports, dict.fromkeys(AGENTS, expected()))
         before = {name: fetch_listing(port) for name, port in ports.items()}
         slowest = max(met_s.values())
         stage.say(
-            f"After {slowest:.1f} s each node knows of all {sum(map(len, AGENTS.values()))} agents. kill -9 {KILLED}."
+            f"After {slowest:.1f} s, every node lists all {sum(map(len, AGENTS.values()))} agents. kill -9 {KILLED}."
         )
         nodes.pop(KILLED).kill()
         noticed_s = _wait_for_listings(nodes, ports, dict.fromkeys(survivors(), expected(without=KILLED)))

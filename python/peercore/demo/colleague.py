@@ -98,10 +98,10 @@ def _figures(tallies: dict[str, Tally]) -> Figures:
     """Return the totals so far."""
     away = [name for name, tally in tallies.items() if tally.states[-1:] == [CircuitState.OPEN.value]]
     return {
-        "answered": sum(tally.answered for tally in tallies.values()),
+        "succeeded": sum(tally.answered for tally in tallies.values()),
         "failed": sum(tally.failed for tally in tallies.values()),
-        "spared": sum(tally.refused for tally in tallies.values()),
-        "waits for": ", ".join(away),
+        "rejected": sum(tally.refused for tally in tallies.values()),
+        "waiting for": ", ".join(away),
     }
 
 

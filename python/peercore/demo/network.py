@@ -42,23 +42,23 @@ class Network:
     def problems(self) -> list[str]:
         found = []
         if self.work.ways != _WAYS:
-            found.append(f"the planner reached the others by {self.work.ways}")
+            found.append(f"the planner used the transports {self.work.ways}, expected {_WAYS}")
         if self.work.filed != PIECES:
-            found.append(f"{PIECES - self.work.filed} pieces of work were refused by {OLD}")
+            found.append(f"{PIECES - self.work.filed} work items were rejected by {OLD}")
         filed = delivery(range(PIECES), self.reports)
         if lost := filed["lost"]:
-            found.append(f"{OLD} lacks {lost} pieces of work")
+            found.append(f"{OLD} is missing {lost} work items")
         if twice := filed["doubled"]:
-            found.append(f"{OLD} has {twice} pieces of work twice")
+            found.append(f"{OLD} received {twice} duplicate work items")
         if self.answers != REQUESTS:
-            found.append(f"{REQUESTS - self.answers} requests of {OLD} got no correct response")
+            found.append(f"{REQUESTS - self.answers} requests from {OLD} got no correct response")
         return found
 
     def success(self) -> str:
-        ways = ", ".join(f"{name} by {way}" for name, way in self.work.ways.items())
+        ways = ", ".join(f"{name} via {way}" for name, way in self.work.ways.items())
         return (
-            f"they had found each other after {self.work.met_s:.1f} s and were done {self.work.seconds:.1f} s later: "
-            f"{ways}. The v1.2 service got all {self.answers} responses."
+            f"discovery took {self.work.met_s:.1f} s, and the work took {self.work.seconds:.1f} s "
+            f"({ways}). The v1.2 service received all {self.answers} responses."
         )
 
     def figures(self) -> Mapping[str, float]:
@@ -98,8 +98,8 @@ def play(stage: Stage) -> Network:
             spawned(stage, OLD, "old_agent", str(fd), urls["checker"], str(REQUESTS), pass_fds=[fd])
         )
         stage.say(
-            f"Three agents with encrypted links between them, over which their registries gossip, and a v1.2 service, "
-            f"{OLD}, that speaks HTTP only. The planner has {PIECES} pieces of work done and filed."
+            f"Three agents discover each other by gossip over encrypted links. A v1.2 service, {OLD}, only supports "
+            f"HTTP. The planner sends {PIECES} work items to the writer, the checker and then the {OLD}."
         )
         agents["planner"].wait_for("\n")
         old.wait_for("\n")

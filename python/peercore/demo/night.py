@@ -65,7 +65,7 @@ class Night:
             if extra > (CALLERS if sender.killed_after_s else 0):
                 found.append(f"{sender.name}: {extra} messages arrived that were never sent")
             if not sender.acknowledged:
-                found.append(f"{sender.name}: not one message was acknowledged")
+                found.append(f"{sender.name}: no messages were acknowledged")
         return found + self._order_problems()
 
     def _order_problems(self) -> list[str]:
@@ -74,13 +74,13 @@ class Night:
         for sender in self.senders:
             numbers = [one["number"] for one in self.received if one["from"] == sender.name]
             if numbers != sorted(numbers):
-                found.append(f"{sender.name}: its messages were not received in the order they were sent in")
+                found.append(f"{sender.name}: its messages arrived out of order")
         return found
 
     def success(self) -> str:
         return (
-            f"{len(self.received):,} messages in {self.wake_s:.1f} s, by priority and time; nothing acknowledged was "
-            "lost, nothing came twice."
+            f"{len(self.received):,} messages were delivered in {self.wake_s:.1f} s, ordered by priority and time. "
+            "No acknowledged message was lost or duplicated."
         )
 
     def figures(self) -> Mapping[str, float]:
@@ -118,15 +118,15 @@ def play(stage: Stage) -> Night:
         agent.wait_for(ASLEEP)
         agent.state = ASLEEP
         stage.cast[RECIPIENT] = partial(_figures_of_agent, agent)
-        stage.say("The agent is asleep. Three senders, each a process of its own, write to it.")
+        stage.say("The agent is offline. Three sender processes enqueue messages for it.")
         processes = []
         for one in senders:
             processes.append(stack.enter_context(spawned(stage, one.name, "sender", path, one.name, str(one.priority))))
             stage.cast[one.name] = partial(_figures_of_sender, processes[-1])
         _run_senders(senders, processes, stage.say)
         stored = sum(len(sender.acknowledged) for sender in senders)
-        stage.say(f"{stored:,} messages are acknowledged. The agent wakes.")
-        agent.state = "awake"
+        stage.say(f"The queue has acknowledged {stored:,} messages. The agent comes online.")
+        agent.state = "online"
         start = time.perf_counter()
         lines = agent.finish("wake up\n")
         wake_s = time.perf_counter() - start
@@ -138,8 +138,8 @@ def play(stage: Stage) -> Night:
 
 def _figures_of_agent(agent: Process) -> Figures:
     received = agent.output().count("\n") - 1  # a line each, after the one that it is asleep
-    waits_for = "wake-up" if agent.state == ASLEEP else ""
-    return {**agent.figures(), "sent": "", "received": received, "waits for": waits_for}
+    waits_for = "reconnect" if agent.state == ASLEEP else ""
+    return {**agent.figures(), "sent": "", "received": received, "waiting for": waits_for}
 
 
 def _figures_of_sender(sender: Process) -> Figures:
@@ -154,7 +154,7 @@ def _run_senders(senders: list[Sender], processes: list[Process], say: Callable[
         if sender.killed_after_s is not None:
             time.sleep(max(0.0, start + sender.killed_after_s - time.monotonic()))
             process.kill()
-            say(f"kill -9 {sender.name}, in the middle of its work.")
+            say(f"The {sender.name!r} sender is killed with kill -9 while it is sending.")
     time.sleep(max(0.0, start + NIGHT_S - time.monotonic()))
     for sender, process in zip(senders, processes, strict=True):
         for line in process.finish():

@@ -87,7 +87,7 @@ class Node:
     def _figures(self) -> Figures:
         """Return the gossip message counts and the known agents."""
         known = sorted(entry.entity_id for entry in self._registry.get_all_entries())
-        return {"sent": self._sent, "received": self._received, "knows": ", ".join(known)}
+        return {"sent": self._sent, "received": self._received, "known agents": ", ".join(known)}
 
     async def _send(self, to: str, message: dict[str, Any]) -> None:
         """Send a gossip message; failures are ignored, because the node may have been killed."""

@@ -38,17 +38,17 @@ class Privacy:
         if self.answered != REQUESTS:
             found.append(f"{REQUESTS - self.answered} requests got no correct response")
         if twice := sum(count > 1 for count in self.heard.values()):
-            found.append(f"{twice} requests came twice")
+            found.append(f"{twice} requests were duplicated")
         if self.senders != [""]:
             found.append(f"{SERVER} knows the sender: {self.senders}")
         if self.met:
-            found.append(f"{CLIENT} and {SERVER} had a link between them")
+            found.append(f"{CLIENT} and {SERVER} had a direct link")
         return found
 
     def success(self) -> str:
         return (
-            f"every request got one response, within {self.seconds:.1f} s; no message named its sender, and "
-            "the two never had a link between them."
+            f"every request got one response within {self.seconds:.1f} s. No message revealed its sender, and "
+            "the two never had a direct link."
         )
 
     def figures(self) -> Mapping[str, float]:
@@ -76,8 +76,8 @@ def play(stage: Stage) -> Privacy:
             who[name] = json.loads(agent.output())
         target = who[SERVER]["peer_id"]
         stage.say(
-            f"{CLIENT.title()} sends {SERVER.title()} {REQUESTS} requests, each over three of {len(RELAYS)} relays "
-            "that know only their neighbours. kill -9 relay-1, meanwhile."
+            f"{CLIENT.title()} sends {SERVER.title()} {REQUESTS} requests, each through 3 of {len(RELAYS)} onion "
+            "relays. A relay only knows the previous and next hop. One is killed mid-transfer."
         )
         began = time.monotonic()
         cards = [each["card"] for each in who.values()]

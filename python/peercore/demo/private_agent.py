@@ -57,7 +57,7 @@ async def run() -> None:
 
         def figures() -> Figures:
             missing = task["requests"] - len(correct)
-            return {**traffic_of(node), "waits for": f"{missing} responses" if missing else ""}
+            return {**traffic_of(node), "waiting for": f"{missing} responses" if missing else ""}
 
         async with reporting(figures):
             await send_requests(node, task["target"], task["requests"], correct)

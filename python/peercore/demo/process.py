@@ -54,9 +54,9 @@ class Process:
         """Return the process's state, and the figures that it printed last."""
         status = _STATUS.findall(self._output.read_text(encoding="utf-8"))
         if self._process.poll() is not None:
-            state = "killed" if self._expected else "ended"
+            state = "killed" if self._expected else "exited"
         else:
-            state = self.state if status or self.output() else "starts"
+            state = self.state if status or self.output() else "starting"
         return {"state": state, **(json.loads(status[-1]) if status else {})}
 
     def wait_for(self, text: str, timeout: float = math.inf) -> None:
@@ -89,7 +89,7 @@ class Process:
         try:
             self._process.communicate(last_input.encode(), _STOP_S)
         except subprocess.TimeoutExpired:
-            raise ProcessFailed(f"{self._output.stem} did not end within {_STOP_S:g} s") from None
+            raise ProcessFailed(f"{self._output.stem} did not exit within {_STOP_S:g} s") from None
         if self._process.returncode != self._expected:
             raise self._failed()
         return self.output().splitlines()
@@ -109,12 +109,12 @@ def spawned(
 ) -> Iterator[Process]:
     """Run ``peercore.demo.<module>`` for the duration of the context.
 
-    The live view lists it under `name`. If that name was used before, its state is shown as "back".
+    The live view lists it under `name`. If that name was used before, its state is shown as "restarted".
     """
     command = [sys.executable, "-m", f"peercore.demo.{module}", *map(str, arguments)]
     with started(stage.folder / f"{name}.out", command, pass_fds=pass_fds) as process:
         if name in stage.cast:
-            process.state = "back"
+            process.state = "restarted"
         stage.cast[name] = process.figures
         yield process
 

@@ -42,18 +42,18 @@ class Relay:
     def problems(self) -> list[str]:
         found = []
         if self.confirmed != MESSAGES:
-            found.append(f"{MESSAGES - self.confirmed} messages were not confirmed")
+            found.append(f"{MESSAGES - self.confirmed} messages were not acknowledged")
         arrived = self.figures()
         if lost := arrived["lost"]:
             found.append(f"{lost} messages never arrived")
         if twice := arrived["doubled"]:
-            found.append(f"{twice} messages came twice")
+            found.append(f"{twice} messages were duplicated")
         return found
 
     def success(self) -> str:
         return (
-            f"all {self.confirmed:,} messages were confirmed within {self.seconds:.1f} s; nothing was lost, nothing "
-            "came twice."
+            f"all {self.confirmed:,} messages were acknowledged within {self.seconds:.1f} s, with no losses "
+            "or duplicates."
         )
 
     def figures(self) -> Mapping[str, float]:
@@ -73,7 +73,7 @@ def play(stage: Stage) -> Relay:
 
 
 def _play(stage: Stage) -> Relay:
-    figures: dict[str, Figures] = {name: {"state": "starts"} for name in NODES}
+    figures: dict[str, Figures] = {name: {"state": "starting"} for name in NODES}
     stage.cast.update({name: partial(figures.__getitem__, name) for name in NODES})
     with running(dict.fromkeys(NODES, ""), stage.folder) as nodes, ThreadPoolExecutor(1) as pool, ExitStack() as stack:
         for node in nodes.values():
@@ -82,7 +82,7 @@ def _play(stage: Stage) -> Relay:
         alice, relay, carol = (nodes[name] for name in NODES)
         connect(nodes, pairwise(NODES))
         figures |= _figures(nodes)
-        stage.say(f"Alice reaches Carol only over a relay, and sends {MESSAGES:,} messages. kill -9 relay, meanwhile.")
+        stage.say(f"Alice sends Carol {MESSAGES:,} messages through a relay, which is killed mid-transfer.")
         began = time.monotonic()
         sending = pool.submit(alice.ask, send=list(range(MESSAGES)), to=NODES[-1], confirm=True)
         while not carol.ask()["received"]:
@@ -94,9 +94,9 @@ def _play(stage: Stage) -> Relay:
         relay.start()
         introduce(nodes)
         connect(nodes, pairwise(NODES))
-        stage.say(f"Carol had {early:,} of them. The relay is back after {_DOWN_S:g} s.")
+        stage.say(f"Carol received {early:,} before the crash. The relay restarts after {_DOWN_S:g} s.")
         while not wait([sending], _POLL_S).done:
-            figures |= _figures(nodes, "back")
+            figures |= _figures(nodes, "restarted")
         confirmed = sending.result()
         return Relay(len(confirmed), carol.ask()["received"], early, time.monotonic() - began)
 
@@ -111,11 +111,11 @@ def _figures(nodes: Mapping[str, HopNode], relay: str = "running") -> dict[str, 
         "alice": {
             "state": "running",
             "sent": sender["messages_forwarded"],
-            "waits for": f"{unconfirmed:,} confirmations",
+            "waiting for": f"{unconfirmed:,} acknowledgements",
         },
         "relay": {
             "state": relay,
-            "passed on": relay_stats["messages_forwarded"] + relay_stats["messages_delivered"] if relay_stats else "",
+            "forwarded": relay_stats["messages_forwarded"] + relay_stats["messages_delivered"] if relay_stats else "",
         },
         "carol": {"state": "running", "received": len(receiver["received"])},
     }

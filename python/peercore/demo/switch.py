@@ -31,9 +31,11 @@ from peercore.demo.stage import Stage
 
 PLAIN = "plain Python"
 NATIVE = "peercore"
+_LABELS = {PLAIN: "pure Python", NATIVE: "peercore"}
+"""Display names. `PLAIN` and `NATIVE` are keys in the JSON output."""
 WORKERS = 3
 LIMIT = 10
-"""Logins that the stack admits at once."""
+"""The burst size of the application's login limit."""
 _LOGINS = 2 * LIMIT  # at each worker
 _NOTE = ("/send/translate", "/wake/agent-2")
 _PATHS = (*(f"/agents/agent-{number}" for number in range(27)), "/agents/nobody", *_NOTE, *["/login"] * _LOGINS)
@@ -41,17 +43,17 @@ _AGENTS = ["agent-0", "agent-1", "agent-2"]
 WORK = {"registry": _AGENTS, "router": _AGENTS, "pool": _AGENTS[:2], "queue": _AGENTS[2:], "limiter": LIMIT}
 """The expected result for each service: the agents that it finds or reaches, or the number of allowed logins."""
 _NARRATION = {
-    "registry": "finds who can translate: {}",
-    "router": "sends a note to {}",
-    "pool": "posts it to those that are online: {}",
-    "queue": "keeps it on disk until {} wakes",
-    "limiter": f"admits {{}} of {_LOGINS} logins",
+    "registry": "finds the agents that can translate: {}",
+    "router": "sends a message to {}",
+    "pool": "posts it to the online agents: {}",
+    "queue": "stores it on disk until {} comes online",
+    "limiter": f"allows {{}} of {_LOGINS} logins",
 }
 _STATUSES = [200, 404, 429]
 _ROUNDS = 10
 _REQUESTS = 100
 _TIMEOUT_S = 60.0
-_RUN = "-m peercore run"
+_RUN = "-m peercore run --compat v1.2"
 _SERVE = "-m uvicorn server:app"
 # The shell kills its own process group when the server or standard input ends, so no worker outlives the demonstration.
 _TIED_TO_STDIN = ("sh", "-c", '("$@"; kill -9 0) & read line; kill -9 0', "sh")
@@ -79,22 +81,22 @@ class Switch:
     def problems(self) -> list[str]:
         found = [f"the responses to {path} differ" for path in self.different or ()]
         if self.statuses != _STATUSES:
-            found.append(f"the responses have the statuses {self.statuses}, not {_STATUSES}")
+            found.append(f"got status codes {self.statuses}, expected {_STATUSES}")
         for service, expected in WORK.items():
             if self.work.get(service) != expected:
-                found.append(f"the {service} served {self.work.get(service)}, not {expected}")
+                found.append(f"the {service} returned {self.work.get(service)}, expected {expected}")
             for side, modules in self.modules.items():
                 if modules[service].startswith("peercore.") != (side == NATIVE):
-                    found.append(f"on {side} the {service} came from {modules[service]}")
+                    found.append(f"on {_LABELS[side]}, the {service} was imported from {modules[service]}")
         if self.admitted_apart != WORKERS * LIMIT:
-            found.append(f"without a store {self.admitted_apart} logins were admitted, not {WORKERS * LIMIT}")
+            found.append(f"per-worker limits allowed {self.admitted_apart} logins, expected {WORKERS * LIMIT}")
         if self.admitted_shared != LIMIT:
-            found.append(f"with a store {self.admitted_shared} logins were admitted, not {LIMIT}")
+            found.append(f"the shared limit allowed {self.admitted_shared} logins, expected {LIMIT}")
         return found
 
     def success(self) -> str:
-        same = "the stack runs on peercore" if self.different is None else "the same responses"
-        return f"{same} with no line changed, and one limit for all workers."
+        same = "the app runs" if self.different is None else "identical responses"
+        return f"{same} with no code changes, and all workers share one limit."
 
     def figures(self) -> Mapping[str, float]:
         figures: dict[str, float] = {"logins_over_the_limit": self.admitted_shared - LIMIT}
@@ -111,17 +113,17 @@ class Switch:
 def play(stage: Stage) -> Switch:
     """Play the act. Raises ProcessFailed, OSError, EOFError."""
     shutil.copy(Path(__file__).with_name("stack.py"), stage.folder / "server.py")
-    stage.say("server.py is a FastAPI app on the five services of v1.2.")
+    stage.say("server.py is a FastAPI app that uses the five v1.2 services.")
     sides = {NATIVE: f"{_RUN} {_SERVE}"}
     if not stage.compare:
-        stage.say("It runs on peercore only, because of --no-compare:")
+        stage.say("Running it on peercore only (--no-compare):")
     elif baseline.checkout() is None:
-        stage.say("It runs on peercore only, because the plain-Python services come with a checkout:")
+        stage.say("Running it on peercore only (the comparison requires a source checkout):")
     elif find_spec("aiohttp") is None:
-        stage.say("It runs on peercore only, because the plain-Python pool needs aiohttp, from peercore\\[demo]:")
+        stage.say("Running it on peercore only (the comparison requires aiohttp, from peercore\\[demo]):")
     else:
         shutil.copytree(baseline.find().folder, stage.folder / "services")
-        stage.say("It runs on plain Python, and then unchanged on peercore:")
+        stage.say("Running it on the pure-Python services, then unchanged on peercore:")
         sides = {PLAIN: _SERVE, **sides}
     with ExitStack() as stack:
         ports = {side: stack.enter_context(_serving(stage, arguments)) for side, arguments in sides.items()}
@@ -131,12 +133,13 @@ def play(stage: Stage) -> Switch:
         stage.say(f"  [cyan]{service:9}[/]{_NARRATION[service].format(whom)}")
     if result.different is not None:
         same = len(_PATHS) - len(result.different)
-        stage.say(f"{same} of {len(_PATHS)} responses are the same (statuses {', '.join(map(str, result.statuses))}).")
-    stage.say(f"A lookup takes {', '.join(f'{us:,.0f} µs on {side}' for side, us in result.request_us.items())}.")
+        stage.say(f"{same} of {len(_PATHS)} responses are identical (HTTP {', '.join(map(str, result.statuses))}).")
+    latencies = ", ".join(f"{us:,.0f} µs on {_LABELS[side]}" for side, us in result.request_us.items())
+    stage.say(f"Median request latency: {latencies}.")
 
-    stage.say(f"\nIt allows {LIMIT} logins. But each of {WORKERS} workers counts for itself:")
+    stage.say(f"\nThe rate limit is {LIMIT} logins, but each of {WORKERS} workers enforces it separately:")
     apart = _admitted(stage, _RUN)
-    stage.say("One option gives them one count, in shared memory:")
+    stage.say("With --limiter-store, the workers share one limit through shared memory:")
     store = f"demo-{os.urandom(3).hex()}"
     try:
         shared = _admitted(stage, f"{_RUN} --limiter-store shm://{store}")
@@ -216,7 +219,7 @@ def _admitted(stage: Stage, run: str) -> int:
     with _serving(stage, f"{run} {_SERVE} --workers {WORKERS}") as port:
         admitted = asyncio.run(_log_in(port))
     color = "green" if admitted == LIMIT else "yellow"
-    stage.say(f"  [{color}]{admitted}[/] of {WORKERS * _LOGINS} logins are admitted.")
+    stage.say(f"  [{color}]{admitted}[/] of {WORKERS * _LOGINS} logins are allowed.")
     return admitted
 
 

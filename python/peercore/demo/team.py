@@ -59,28 +59,28 @@ class Team:
     def problems(self) -> list[str]:
         found = []
         if self.before.keys() != {KILLED, SURVIVOR}:
-            found.append(f"the providers did not share the calls: {_listed(self.before)}")
+            found.append(f"the calls were not load-balanced: {_listed(self.before)}")
         if self.by_sdk not in (None, SURVIVOR):
             found.append(f"mcp.Client called {SURVIVOR}, and got {self.by_sdk}")
         if self.after != {SURVIVOR: CALLS}:
-            found.append(f"{SURVIVOR} did not take all calls after the kill: {_listed(self.after)}")
+            found.append(f"{SURVIVOR} did not serve all calls after the kill: {_listed(self.after)}")
         missed = [f"{CALLER}: {text}" for text in MISSED]
         for name, heard in self.heard.items():
             greetings = [f"{other}: {text}" for other, text in GREETINGS.items() if other != name]
             if heard != greetings + (missed if name == SURVIVOR else []):
-                found.append(f"{name} heard {heard}")
+                found.append(f"{name} received the wrong group messages: {heard}")
         # A killed member may get each sender's last message again.
         if [text for text in self.caught_up if text not in self.heard[KILLED]] != missed:
-            found.append(f"after its restart {KILLED} heard {self.caught_up}, not {missed}")
+            found.append(f"after its restart {KILLED} received {self.caught_up}, expected {missed}")
         if self.task != TASK_RESULT:
-            found.append(f"the task returned {self.task}, not {TASK_RESULT}")
+            found.append(f"the task returned {self.task}, expected {TASK_RESULT}")
         for name, copy in self.space.items():
             if copy != COUNTED_BY:
-                found.append(f"{name}'s copy of the space has {copy}, not {COUNTED_BY}")
+                found.append(f"{name}'s replica of the space has {copy}, expected {COUNTED_BY}")
         return found
 
     def success(self) -> str:
-        return f"no call failed, the task finished, and {KILLED} got all that it had missed."
+        return f"no call failed, the task finished, and {KILLED} received every missed message."
 
     def figures(self) -> Mapping[str, float]:
         succeeded = sum(calls.get(name, 0) for calls in (self.before, self.after) for name in (KILLED, SURVIVOR))
@@ -112,21 +112,21 @@ def play(stage: Stage) -> Team:
         _greet(stage, members)
         _begin_task(stage, members)
 
-        stage.say(f"\n[red]kill -9[/] {KILLED} and the {FOUNDER}. The others go on:")
+        stage.say(f"\n[red]kill -9[/] {KILLED} and the {FOUNDER}. The remaining members take over:")
         for process in (members[KILLED], founder):
             process.kill()
             process.finish()
         task = _ask(caller, "result")
-        stage.say(f"  [cyan]task[/]   {task['by']} finishes it in attempt {task['attempt']}: {task['words']} words")
+        stage.say(f"  [cyan]task[/]   {task['by']} finishes it on attempt {task['attempt']}: {task['words']} words")
         _read_space(stage, caller)
         after = _call(stage, caller)
         for text in MISSED:
             _ask(caller, "say", text, False)
-        stage.say(f"  [cyan]group[/]  {CALLER} sends {len(MISSED)} messages, which {KILLED} misses")
+        stage.say(f"  [cyan]group[/]  {CALLER} sends {len(MISSED)} messages while {KILLED} is offline")
         members[SURVIVOR].wait_for(MISSED[-1], _TIMEOUT_S)
         heard = {name: _heard(member) for name, member in members.items()}
 
-        stage.say(f"\n{KILLED} starts again from its folder, without the {FOUNDER}, and catches up:")
+        stage.say(f"\n{KILLED} restarts from its state directory and catches up, without the {FOUNDER}:")
         back = spawn(KILLED)
         _ask(back, "start", {})
         _ask(back, "open_space")
@@ -143,7 +143,7 @@ def _form_mesh(stage: Stage, founder: Process, members: dict[str, Process]) -> N
     for name, member in members.items():
         _ask(member, "start", {"join": _ask(founder, "invite", name)})
         _ask(member, "open_space")
-    stage.say(f"A {FOUNDER} creates a mesh. {CALLER}, {KILLED} and {SURVIVOR} join it with a ticket each.")
+    stage.say(f"A {FOUNDER} creates a mesh. {CALLER}, {KILLED} and {SURVIVOR} each join with a ticket.")
     stage.say("Each member is a process. There is no broker and no database server.")
 
 
@@ -152,10 +152,10 @@ def _use_tool(stage: Stage, members: dict[str, Process]) -> tuple[dict[str, int]
     for name in (KILLED, SURVIVOR):
         _ask(members[name], "offer_tool")
     targets = {target.partition(":")[0]: target for target in _ask(members[CALLER], "find", 2)}
-    stage.say(f"\n{' and '.join(targets)} offer the tool {TOOL}. {CALLER} calls it by that name alone:")
+    stage.say(f"\n{' and '.join(targets)} provide the {TOOL} tool. {CALLER}'s calls are load-balanced:")
     calls = _call(stage, members[CALLER])
     if not HAS_MCP:
-        stage.say("  The tool is a plain function here. MCP needs Python 3.11 and peercore\\[mcp].")
+        stage.say("  Running the tool without MCP, which requires Python 3.11+ and peercore\\[mcp].")
         return calls, None
     result = _ask(members[CALLER], "call_with_sdk", targets[SURVIVOR], _TEXT)
     stage.say(f"  [cyan]tool[/]   the official MCP client gets {escape(json.dumps(result))}")
@@ -163,7 +163,7 @@ def _use_tool(stage: Stage, members: dict[str, Process]) -> tuple[dict[str, int]
 
 
 def _greet(stage: Stage, members: dict[str, Process]) -> None:
-    stage.say("\nThey talk in a group, which is encrypted end to end:")
+    stage.say("\nThe members exchange messages in an end-to-end encrypted group:")
     _ask(members[CALLER], "create_group", [KILLED, SURVIVOR])
     for name, text in GREETINGS.items():
         _ask(members[name], "say", text, True)
@@ -171,20 +171,20 @@ def _greet(stage: Stage, members: dict[str, Process]) -> None:
 
 
 def _begin_task(stage: Stage, members: dict[str, Process]) -> None:
-    stage.say(f"\n{CALLER} submits a task: count the words on {len(BOOK)} pages. The worker notes each page")
-    stage.say("in a space, which is a shared memory with a copy on every member:")
+    stage.say(f"\n{CALLER} submits a task to count the words on {len(BOOK)} pages. The worker saves its progress")
+    stage.say("in a space, a data store that is replicated between members:")
     _ask(members[KILLED], "serve")
     _ask(members[CALLER], "submit", BOOK)
     members[KILLED].wait_for(HALFWAY, _TIMEOUT_S)
     _ask(members[SURVIVOR], "serve")  # only now, or it might have taken the first attempt
-    stage.say(f"  [cyan]task[/]   {KILLED} takes it, and gets halfway")
+    stage.say(f"  [cyan]task[/]   {KILLED} starts the task and completes half of it")
     _read_space(stage, members[CALLER])
 
 
 def _read_space(stage: Stage, member: Process) -> dict[str, str]:
-    """Return who has counted each page, as a member's copy of the space has it."""
+    """Return who has counted each page, as a member's replica of the space has it."""
     copy: dict[str, str] = _ask(member, "read_space")
-    stage.say(f"  [cyan]space[/]  {len(copy)} pages are counted: {_listed(Counter(copy.values()))}")
+    stage.say(f"  [cyan]space[/]  {len(copy)} pages counted: {_listed(Counter(copy.values()))}")
     return copy
 
 
@@ -199,7 +199,7 @@ def _ask(process: Process, method: str, *arguments: object) -> Any:
 def _call(stage: Stage, caller: Process) -> dict[str, int]:
     """Call the tool by its capability; return who responded how often."""
     calls = dict(Counter(_responder(_ask(caller, "call", _TEXT)) for _ in range(CALLS)))
-    stage.say(f"  [cyan]tool[/]   {CALLS} calls are served: {escape(_listed(calls))}")
+    stage.say(f"  [cyan]tool[/]   {CALLS} calls served: {escape(_listed(calls))}")
     return calls
 
 

@@ -61,7 +61,7 @@ class Teammate:
         self._name = name
         self._folder = folder / name
         self._running = AsyncExitStack()
-        self._figures = {"calls served": 0, "messages heard": 0, "pages in its copy": 0}
+        self._figures = {"calls served": 0, "messages received": 0, "pages in replica": 0}
 
     async def run(self) -> None:
         """Carry out commands until standard input ends."""
@@ -135,7 +135,7 @@ class Teammate:
             await receipt.wait()
 
     def _on_message(self, message: GroupMessage) -> None:
-        self._figures["messages heard"] += 1
+        self._figures["messages received"] += 1
         print(f"heard {message.payload}", flush=True)
 
     # -- the space and the task
@@ -144,7 +144,7 @@ class Teammate:
         """Keep a copy of the space."""
 
         def count_pages(change: object = None) -> None:
-            self._figures["pages in its copy"] = len(self._space.map(_MAP))
+            self._figures["pages in replica"] = len(self._space.map(_MAP))
 
         self._space = await self._mesh.space(_SPACE)
         self._space.on_change(count_pages)

@@ -85,7 +85,7 @@ class Client:
             self.refused += 1
             later = response.headers.get("retry-after", "")
             if not (later.isdigit() and int(later) >= 1):
-                self.errors.append(f"request {number}: refused without a valid Retry-After")
+                self.errors.append(f"request {number}: rejected without a valid Retry-After")
         elif response.status == (404 if self.template == UNMATCHED else 200):
             self.admitted += 1
         else:
@@ -104,23 +104,23 @@ class Client:
         found = [f"{self.name}: {error}" for error in self.errors[:3]]
         low, high = self.allowance
         if self.well_behaved and self.refused:
-            found.append(f"{self.name}: well-behaved, but refused {self.refused} times")
+            found.append(f"{self.name}: well-behaved, but rejected {self.refused} times")
         if not self.well_behaved and not self.refused:
-            found.append(f"{self.name}: abusive, but never refused")
+            found.append(f"{self.name}: abusive, but never rejected")
         if not low - _SLACK <= self.admitted <= high + _SLACK:
-            found.append(f"{self.name}: admitted {self.admitted}, the bucket allows {low} to {high}")
+            found.append(f"{self.name}: {self.admitted} requests allowed, expected {low} to {high}")
         return found
 
     def figures(self) -> Figures:
         """Return the current tally, for the live view; the limit is requests per minute and burst."""
         per_minute, burst = limit_of(self.template)
         return {
-            "does": f"[{'green' if self.well_behaved else 'red'}]{self.habit}[/]",
+            "traffic": f"[{'green' if self.well_behaved else 'red'}]{self.habit}[/]",
             "limit": f"{per_minute}/m, {burst}",
             "sent": self.sent,
-            "admitted": self.admitted,
-            "refused": self.refused,
-            "allowed": self.allowance[1] if self.sent else 0,
+            "allowed": self.admitted,
+            "rejected": self.refused,
+            "quota": self.allowance[1] if self.sent else 0,
         }
 
     def as_dict(self) -> dict[str, Any]:
@@ -147,7 +147,7 @@ class Traffic:
         return [problem for client in self.clients for problem in client.problems()]
 
     def success(self) -> str:
-        return "no well-behaved client was refused; abusive ones got what their bucket allows."
+        return "no well-behaved client was rejected, and abusers were held to their limits."
 
     def figures(self) -> Mapping[str, float]:
         return {
@@ -180,13 +180,13 @@ def play(stage: Stage, seconds: float) -> Traffic:
     """Run the clients against the application. Raises ProcessFailed."""
     clients = cast()
     stage.cast.update({client.name: client.figures for client in clients})
-    stage.say(f"Six clients, {seconds:g} s: three behave, three do not.")
+    stage.say(f"Three well-behaved and three abusive clients send requests for {seconds:g} s.")
     with running(stage) as (server, port):
         asyncio.run(_run_clients(clients, server, port, seconds, stage))
         server.check()
         result = Traffic(clients, seconds, len(server.log().splitlines()))
     refused = sum(client.refused for client in clients)
-    stage.say(f"The server logged {result.log_lines} lines about {refused} refusals: its log is limited, too.")
+    stage.say(f"Logging is also rate-limited: {result.log_lines} lines for {refused} rejected requests.")
     return result
 
 
@@ -213,4 +213,4 @@ async def _print_progress(clients: list[Client], stage: Stage) -> None:
     while not stage.watched:
         await asyncio.sleep(_LINE_S)
         now = ", ".join(f"{client.name} {client.admitted}+{client.refused}" for client in clients)
-        stage.say(f"  admitted+refused: {now}")
+        stage.say(f"  allowed+rejected: {now}")

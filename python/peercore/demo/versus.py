@@ -10,7 +10,7 @@ import contextlib
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from statistics import median
+from statistics import median, median_low
 from typing import Any, NamedTuple
 
 from peercore.bench.rate_limiter import Message, discard, scope_of
@@ -21,7 +21,7 @@ from peercore.demo.process import Process
 from peercore.demo.stage import Figures, Stage
 
 PATH = "/message"
-SIDES = {BARE: "no limits", NATIVE: "native", BASELINE: "plain Python"}
+SIDES = {BARE: "no limiter", NATIVE: "peercore", BASELINE: "pure Python"}
 """Display names."""
 _CONNECTIONS = 8
 _ROUNDS = 5
@@ -57,18 +57,20 @@ class Versus(NamedTuple):
 
 def measure(stage: Stage) -> Versus:
     """Measure all sides, interleaved. Raises what the servers raise."""
-    stage.say("Measuring the response to a client over its limit ...")
+    stage.say("Checking the response to a client that exceeds its limit ...")
     refusals = {side: asyncio.run(_refusal(stage, side)) for side in (NATIVE, BASELINE)}
-    stage.say("Measuring processor time per request, in process ...")
+    stage.say("Measuring CPU time per request, in-process ...")
     samples = _cpu_time()
-    cpu_us = {side: median(values) / 1000.0 for side, values in samples.items()}
     # Per round, so that a disturbed moment disturbs one ratio and not the figure quoted.
     ratios = [
         (theirs - bare) / max(ours - bare, 1.0)
         for bare, ours, theirs in zip(*(samples[side] for side in SIDES), strict=True)
     ]
-    stage.say("Measuring requests per second, over HTTP ...")
-    return Versus(cpu_us, asyncio.run(_throughput(stage)), median(ratios), refusals)
+    # Take the times from the same round as the speedup, so that the table adds up.
+    median_round = ratios.index(median_low(ratios))
+    cpu_us = {side: values[median_round] / 1000.0 for side, values in samples.items()}
+    stage.say("Measuring requests per second over HTTP ...")
+    return Versus(cpu_us, asyncio.run(_throughput(stage)), ratios[median_round], refusals)
 
 
 def so_far(rates: Sequence[float], rounds: int) -> Figures:

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from statistics import median
+from statistics import median_low
 from typing import Any, NamedTuple
 
 from peercore.bench.baseline import Opponent, find
@@ -23,7 +23,7 @@ _QUICK = 2_000  # messages per sample for peercore, with concurrent callers
 _SLOW = 100  # the same for plain Python
 _ALONE = 50  # messages per sample for both, with one caller
 _OURS = "peercore"
-_THEIRS = "plain Python"
+_THEIRS = "pure Python"
 _SIDES = {NATIVE: _OURS, BASELINE: _THEIRS}
 
 
@@ -68,11 +68,14 @@ def measure(disk: Disk, stage: Stage) -> QueueVersus:
     with closing(asyncio.new_event_loop()) as loop:
         bench = QueueBench(Opponent(find().folder, _THEIRS), FULL, loop, disk)
         for waiting, amounts in {WAITING: (_QUICK, _SLOW), 1: (_ALONE, _ALONE)}.items():
-            stage.say(f"Measuring messages per second, each on disk, {waiting} waiting ...")
+            stage.say(f"Measuring durable enqueues per second at concurrency {waiting} ...")
             pairs = zip((bench.native, bench.opponent), amounts, strict=True)
             sides = [bench.side(bench.service(module, DELETE, amount, waiting)) for module, amount in pairs]
             taken = interleave([_with_live_view(side, stage) for side in sides], _ROUNDS)
-            per_second[waiting] = {side: 1e9 / median(taken[name]) for side, name in _SIDES.items()}
-            ratio[waiting] = median(ratios(taken[_THEIRS], taken[_OURS]))
+            speedups = ratios(taken[_THEIRS], taken[_OURS])
+            ratio[waiting] = median_low(speedups)
+            # Take the rates from the same round as the speedup, so that the table adds up.
+            median_round = speedups.index(ratio[waiting])
+            per_second[waiting] = {side: 1e9 / taken[name][median_round] for side, name in _SIDES.items()}
         loop.run_until_complete(loop.shutdown_default_executor())
     return QueueVersus(per_second, ratio, disk.file_system)

@@ -10,6 +10,7 @@ from rich.console import Console
 from rich.live import Live
 from rich.table import Table
 
+from peercore.bench.queue_sides import WAITING
 from peercore.demo.app import BARE, BASELINE, NATIVE
 from peercore.demo.calls import Calls
 from peercore.demo.cluster import CAPABILITIES, KILLED, Cluster, survivors
@@ -20,15 +21,31 @@ from peercore.demo.versus import SIDES, Versus
 from peercore.demo.versus_queue import QueueVersus
 
 _PER_SECOND = 4
-_STYLES = {"killed": "red", "asleep": "blue", "starts": "dim", "ended": "dim"}
+_STYLES = {"killed": "red", "offline": "blue", "starting": "dim", "exited": "dim"}
 """State -> text style."""
+_LABELS = {
+    "answered": "succeeded",
+    "doubled": "duplicates",
+    "equal_copies_of_the_space": "replicas in sync",
+    "equal_responses": "identical responses",
+    "failed_though_there": "failed calls to live peers",
+    "one_after_the_other": "with 1 caller",
+    "refused": "rejected",
+    "refused_though_well_behaved": "wrongly rejected",
+    "seconds_to_meet": "s for discovery",
+    "seconds_to_notice_the_kill": "s to detect the failure",
+    "senders_known": "senders revealed",
+    "spared": "rejected by breakers",
+    f"with_{WAITING}_waiting": f"with {WAITING} callers",
+}
+"""Summary labels for the JSON keys that are unclear on their own. Programs read the keys, so those cannot change."""
 
 
 def people(cast: dict[str, Callable[[], Figures]], title: str = "") -> Table:
     """Return the table of participants, with a column for each figure that any of them has."""
     current = {name: figures() for name, figures in cast.copy().items()}
     table = Table(title=title, title_justify="left")
-    table.add_column("who", no_wrap=True)
+    table.add_column("name", no_wrap=True)
     columns = dict.fromkeys(column for figures in current.values() for column in figures)
     for column in columns:
         is_number = any(isinstance(figures.get(column), int) for figures in current.values())
@@ -55,7 +72,7 @@ def live(stage: Stage, console: Console) -> AbstractContextManager[object]:
 def clients(traffic: Traffic) -> Table:
     """Return the table of the act `abuse`: what each client sent, got, and what its bucket allows."""
     cast = {client.name: client.figures for client in traffic.clients}
-    return people(cast, "What the native rate limiter admitted and refused")
+    return people(cast, "Requests per client (limit: requests per minute, burst size)")
 
 
 def _table(title: str, headings: Sequence[str], rows: Iterable[Sequence[str]], text_columns: int = 1) -> Table:
@@ -76,16 +93,16 @@ def side_by_side(versus: Versus) -> Table:
     rows = [
         ("CPU per request", *(f"{cpu[side]:.1f} µs" for side in SIDES), f"{cpu[BASELINE] / cpu[NATIVE]:.1f}x"),
         (
-            "  of it the limiter",
+            "  limiter overhead",
             "",
             *(f"{max(cpu[side] - cpu[BARE], 0):.1f} µs" for side in limited),
             f"{versus.ratio:.1f}x",
         ),
         ("requests/s over HTTP", *(f"{rate[side]:,.0f}" for side in SIDES), f"{rate[NATIVE] / rate[BASELINE]:.1f}x"),
-        ("over the limit: status", "", *(str(versus.refusals[side].status) for side in limited)),
+        ("status when throttled", "", *(str(versus.refusals[side].status) for side in limited)),
         ("  Retry-After", "", *(versus.refusals[side].headers.get("retry-after", "none") for side in limited)),
     ]
-    return _table("The same application, side by side", ("", *SIDES.values(), "native is"), rows)
+    return _table("The same application with each rate limiter", ("", *SIDES.values(), "speedup"), rows)
 
 
 def morning(night: Night) -> Table:
@@ -103,18 +120,18 @@ def morning(night: Night) -> Table:
         rows.append(
             (f"[{colour}]{sender.name}[/]", end, *counts, f"{places[0]:,} to {places[-1]:,}" if places else "none")
         )
-    headings = ("sender", "end", "priority", "acknowledged", "received", "place in the order")
-    return _table("What the agent received when it woke", headings, rows, text_columns=2)
+    headings = ("sender", "exit", "priority", "acknowledged", "received", "delivery order")
+    return _table("Messages delivered when the agent came online", headings, rows, text_columns=2)
 
 
 def queues_side_by_side(versus: QueueVersus) -> Table:
     """Return the comparison of the queues as a table."""
     rows = []
     for waiting, rates in versus.per_second.items():
-        name = f"{waiting} callers waiting" if waiting > 1 else "one after the other"
+        name = f"{waiting} concurrent callers" if waiting > 1 else "1 caller"
         rows.append((name, f"{rates[NATIVE]:,.0f}", f"{rates[BASELINE]:,.0f}", f"{versus.ratio[waiting]:.1f}x"))
-    title = f"Messages per second, each on disk before it is acknowledged ({versus.file_system})"
-    return _table(title, ("", "native", "plain Python", "native is"), rows)
+    title = f"Durable enqueues per second ({versus.file_system})"
+    return _table(title, ("", "peercore", "pure Python", "speedup"), rows)
 
 
 def capabilities(cluster: Cluster) -> Table:
@@ -122,9 +139,9 @@ def capabilities(cluster: Cluster) -> Table:
     listings = (cluster.before[survivors()[0]], *(cluster.after[node] for node in survivors()))
     rows = [(capability, *(", ".join(each[capability]) for each in listings)) for capability in CAPABILITIES]
     seconds = (f"{cluster.noticed_s[node]:.1f} s" for node in survivors())
-    rows.append(("[dim]noticed after kill -9[/]", f"[dim]{KILLED}[/]", *seconds))
+    rows.append(("[dim]time to detect failure[/]", f"[dim]{KILLED}[/]", *seconds))
     headings = ("capability", "before", *(f"{node}, after" for node in survivors()))
-    return _table("Agents by capability, as the surviving nodes list them", headings, rows, len(headings))
+    return _table("Agents by capability, before and after the node failure", headings, rows, len(headings))
 
 
 def calls(result: Calls) -> Table:
@@ -134,22 +151,24 @@ def calls(result: Calls) -> Table:
         for caller, others in result.tallies.items()
         for called, tally in others.items()
     ]
-    headings = ("caller, called", "succeeded", "failed", "refused by the breaker", "since it was open")
-    return _table("Results of the calls", headings, rows)
+    headings = ("caller, target", "succeeded", "failed", "rejected by breaker", "since recovery")
+    return _table("Call results", headings, rows)
 
 
 def summary(acts: Mapping[str, Mapping[str, Any]]) -> Table:
     """Return the table at the end, from the summary in the outcome: what each act promised, and what was seen."""
-    table = Table(title="What was promised, and what was seen", title_justify="left")
-    for column in ("act", "promised", "seen", ""):
-        table.add_column(column, no_wrap=column != "seen")
+    table = Table(title="Summary", title_justify="left")
+    for column in ("act", "check", "results", ""):
+        table.add_column(column, no_wrap=column != "results")
     for name, act in acts.items():
-        seen = ", ".join(f"{number:,} {_words(figure)}" for figure, number in act["seen"].items())
+        seen = ", ".join(f"{number:,} {_label(figure)}" for figure, number in act["seen"].items())
         if ratios := act.get("against_plain_python"):
-            seen += "\nagainst plain Python: " + ", ".join(f"{ratio}x {_words(what)}" for what, ratio in ratios.items())
+            seen += "\nspeedup over pure Python: " + ", ".join(
+                f"{ratio}x {_label(what)}" for what, ratio in ratios.items()
+            )
         table.add_row(name, act["promised"], seen, "[green]OK[/]" if act["ok"] else "[red]FAILED[/]")
     return table
 
 
-def _words(name: str) -> str:
-    return name.replace("_", " ")
+def _label(name: str) -> str:
+    return _LABELS.get(name, name.replace("_", " "))

@@ -45,12 +45,12 @@ def test_demo_leaves_no_process_behind(how):
     with subprocess.Popen(
         [*COMMAND, "abuse", "--seconds", "60"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:
-        until(lambda: "admitted+refused" in process.stdout.readline(), "traffic")
+        until(lambda: "allowed+rejected" in process.stdout.readline(), "traffic")
         (server,) = children(process.pid)
         process.send_signal(how)
         _, errors = process.communicate(timeout=WAIT_S)
     if how is signal.SIGINT:
-        assert (process.returncode, errors) == (130, "Interrupted; every process is stopped.\n")
+        assert (process.returncode, errors) == (130, "Interrupted. All demo processes were stopped.\n")
     until(lambda: not alive(server), "the end of the server")
 
 
@@ -86,10 +86,10 @@ def client(**tally) -> traffic.Client:
     [
         ({"good": True, "sent": 30, "admitted": 30}, None),
         ({"good": False, "sent": 500, "admitted": 50, "refused": 450}, None),
-        ({"good": True, "sent": 30, "admitted": 29, "refused": 1}, "well-behaved, but refused"),
-        ({"good": False, "sent": 50, "admitted": 50}, "never refused"),
-        ({"good": False, "sent": 500, "admitted": 60, "refused": 440}, "admitted 60"),
-        ({"good": False, "sent": 500, "admitted": 40, "refused": 460}, "admitted 40"),
+        ({"good": True, "sent": 30, "admitted": 29, "refused": 1}, "well-behaved, but rejected"),
+        ({"good": False, "sent": 50, "admitted": 50}, "never rejected"),
+        ({"good": False, "sent": 500, "admitted": 60, "refused": 440}, "60 requests allowed"),
+        ({"good": False, "sent": 500, "admitted": 40, "refused": 460}, "40 requests allowed"),
         ({"good": True, "sent": 1, "admitted": 1, "errors": ["request 0: status 500"]}, "status 500"),
     ],
 )
@@ -199,7 +199,7 @@ def swap(received, a, b):
         ({"alter": lambda senders, received: senders[0].acknowledged.pop("news-0")}, "news: 1 messages arrived that"),
         ({"alter": lambda senders, received: swap(received, 0, 6)}, "after"),
         ({"alter": lambda senders, received: swap(received, 2, 3)}, "after (5, '12:00:01')"),
-        ({"alter": lambda senders, received: received[1].update(number=-1)}, "alarm: its messages were not received"),
+        ({"alter": lambda senders, received: received[1].update(number=-1)}, "alarm: its messages arrived out of"),
     ],
 )
 def test_the_sleep_act_checks_itself(changes, says):
@@ -223,7 +223,7 @@ def test_a_process_that_fails_is_noticed(tmp_path):
 @pytest.mark.slow
 def test_no_process_of_the_sleep_act_outlives_the_demonstration(tmp_path):
     with playing("night", tmp_path) as process:
-        until(lambda: "asleep" in process.stdout.readline(), "the agent's sleep")
+        until(lambda: "offline" in process.stdout.readline(), "the agent's sleep")
         started = until(lambda: found if len(found := children(process.pid)) == 4 else None, "all four")
         process.kill()
     for child in started:
@@ -243,8 +243,18 @@ def test_queues_side_by_side(monkeypatch, tmp_path):
     json.dumps(result.as_dict())
     screen = Console(file=io.StringIO(), width=80)
     screen.print(view.queues_side_by_side(result))
-    assert "one after the other" in screen.file.getvalue()
+    assert "1 caller" in screen.file.getvalue()
     assert "…" not in screen.file.getvalue()
+
+
+@pytest.mark.integration
+def test_rates_and_speedup_come_from_the_same_round(monkeypatch, tmp_path):
+    nanoseconds = {"peercore": [1e6, 2e6, 4e6], "pure Python": [5e6, 20e6, 8e6]}
+    monkeypatch.setattr(versus_queue, "interleave", lambda sides, rounds: nanoseconds)
+    with on_disk(tmp_path, memory_allowed=True) as disk:
+        result = versus_queue.measure(disk, Stage(tmp_path, print))
+    assert result.per_second[1] == {NATIVE: 1000, BASELINE: 200}
+    assert result.ratio[1] == 5
 
 
 # -- the act `gossip`
@@ -284,7 +294,7 @@ def test_the_gossip_act_checks_itself(changes, says):
     problems = a_cluster(**changes).problems()
     assert problems == [] if says is None else says in " ".join(problems)
     json.dumps(a_cluster(**changes).as_dict())
-    assert "noticed within 2.9 s (116 s of their clocks)" in a_cluster().success()
+    assert "detected within 2.9 s (116 s of simulated time)" in a_cluster().success()
 
 
 def test_the_gossip_act_s_table_fits():
@@ -335,7 +345,7 @@ def the_calls(called: str = "clara", **changes) -> calls.Calls:
         ({"wrong": 1}, "anna calling clara: 1 responses came from the wrong agent"),
         ({"called": "boris", "failed": 2}, "anna calling boris: 2 calls failed although both were running"),
         ({"states": ["closed"]}, "never opened"),
-        ({"refused": 3}, "refused too few calls"),
+        ({"refused": 3}, "rejected too few calls"),
         ({"since": 0}, "no responses at the end"),
         ({"states": ["closed", "open"]}, "no responses at the end"),
     ],

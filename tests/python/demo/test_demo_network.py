@@ -24,10 +24,10 @@ def an_act(ways: dict[str, str] = WAYS, filed: int = network.PIECES, **changes: 
     [
         ({}, None),
         ({"ways": {**WAYS, "writer": "HTTP"}}, "'writer': 'HTTP'"),
-        ({"filed": network.PIECES - 1}, "1 pieces of work were refused by archive"),
-        ({"reports": list(range(1, network.PIECES))}, "archive lacks 1 pieces of work"),
-        ({"reports": [0, *range(network.PIECES)]}, "archive has 1 pieces of work twice"),
-        ({"answers": 97}, "3 requests of archive got no correct response"),
+        ({"filed": network.PIECES - 1}, "1 work items were rejected by archive"),
+        ({"reports": list(range(1, network.PIECES))}, "archive is missing 1 work items"),
+        ({"reports": [0, *range(network.PIECES)]}, "archive received 1 duplicate work items"),
+        ({"answers": 97}, "3 requests from archive got no correct response"),
     ],
     ids=["fine", "way", "refused", "lost", "twice", "unanswered"],
 )

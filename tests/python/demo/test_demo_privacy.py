@@ -17,9 +17,9 @@ HEARD = {str(number): 1 for number in range(1, privacy.REQUESTS + 1)}
     [
         ({}, None),
         ({"answered": 390}, "10 requests got no correct response"),
-        ({"heard": {**HEARD, "7": 2}}, "1 requests came twice"),
+        ({"heard": {**HEARD, "7": 2}}, "1 requests were duplicated"),
         ({"senders": ["", "alice"]}, "bob knows the sender"),
-        ({"met": True}, "had a link between them"),
+        ({"met": True}, "had a direct link"),
     ],
     ids=["fine", "unanswered", "twice", "known", "met"],
 )

@@ -21,9 +21,9 @@ def an_act(**changes: Any) -> relay.Relay:
     ("changes", "says"),
     [
         ({}, None),
-        ({"confirmed": relay.MESSAGES - 2}, "2 messages were not confirmed"),
+        ({"confirmed": relay.MESSAGES - 2}, "2 messages were not acknowledged"),
         ({"received": ALL[1:]}, "1 messages never arrived"),
-        ({"received": [*ALL, 5]}, "1 messages came twice"),
+        ({"received": [*ALL, 5]}, "1 messages were duplicated"),
     ],
 )
 def test_the_relays_act_checks_itself(changes: dict[str, Any], says: str | None) -> None:

@@ -43,7 +43,8 @@ def test_the_stack_is_switched_whatever_the_user_has_set(tmp_path: Path, monkeyp
     assert re.findall(r"\[cyan](\w+)", "".join(said)) == ["registry", "router", "pool", "queue", "limiter"]
     assert result.as_dict()["limiter"] == {PLAIN: "services.rate_limiter", NATIVE: "peercore.services.rate_limiter"}
     assert "$ python -m uvicorn server:app" in "".join(said)
-    assert "$ python -m peercore run -m uvicorn server:app" in "".join(said)
+    assert "$ python -m peercore run --compat v1.2 -m uvicorn server:app" in "".join(said)
+    assert re.findall(r"peercore run (\S+ \S+)", "".join(said)) == ["--compat v1.2"] * 3
     assert files_of_the_store("".join(said)) == []
 
 
@@ -53,7 +54,7 @@ def test_without_a_checkout_the_second_half_plays(tmp_path: Path, monkeypatch: p
     said: list[str] = []
     result = switch.play(Stage(tmp_path, said.append))
     assert (result.problems(), result.different, list(result.request_us)) == ([], None, [NATIVE])
-    assert "come with a checkout" in said[1]
+    assert "requires a source checkout" in said[1]
 
 
 @pytest.mark.slow
@@ -75,12 +76,18 @@ def test_no_worker_outlives_the_demonstration(how: signal.Signals, sight: str) -
     ("changes", "says"),
     [
         ({"different": ["/login"]}, "the responses to /login differ"),
-        ({"modules": {NATIVE: MODULES[NATIVE] | {"pool": "services.x"}}}, "on peercore the pool came from services."),
-        ({"modules": {PLAIN: MODULES[PLAIN] | {"limiter": "peercore.x"}}}, "on plain Python the limiter came from"),
-        ({"work": WORK | {"queue": []}}, "the queue served [], not"),
-        ({"statuses": [500]}, "the statuses [500]"),
-        ({"admitted_apart": 10}, "without a store 10 logins"),
-        ({"admitted_shared": 11}, "with a store 11 logins"),
+        (
+            {"modules": {NATIVE: MODULES[NATIVE] | {"pool": "services.x"}}},
+            "peercore, the pool was imported from services.",
+        ),
+        (
+            {"modules": {PLAIN: MODULES[PLAIN] | {"limiter": "peercore.x"}}},
+            "pure Python, the limiter was imported from",
+        ),
+        ({"work": WORK | {"queue": []}}, "the queue returned [], expected"),
+        ({"statuses": [500]}, "got status codes [500]"),
+        ({"admitted_apart": 10}, "per-worker limits allowed 10 logins"),
+        ({"admitted_shared": 11}, "the shared limit allowed 11 logins"),
     ],
 )
 def test_the_act_checks_itself(changes: dict[str, Any], says: str) -> None:

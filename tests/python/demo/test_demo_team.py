@@ -51,7 +51,7 @@ def test_without_mcp_the_tool_is_a_function(tmp_path: Path) -> None:
     path = os.pathsep.join(filter(None, [str(tmp_path), os.environ.get("PYTHONPATH")]))
     command = [sys.executable, "-m", "peercore", "demo", "team"]
     said = subprocess.check_output(command, env={**os.environ, "PYTHONPATH": path}, text=True)
-    assert "plain function" in said
+    assert "Running the tool without MCP" in said
     assert "peercore[mcp]" in said
 
 
@@ -62,17 +62,17 @@ def test_a_last_message_may_come_again() -> None:
 @pytest.mark.parametrize(
     ("changes", "says"),
     [
-        ({"before": {"ben": 10}}, "did not share the calls: 10 by ben"),
+        ({"before": {"ben": 10}}, "were not load-balanced: 10 by ben"),
         ({"by_sdk": "ben"}, "mcp.Client called cleo, and got ben"),
         ({"after": {"cleo": 9, "an error": 1}}, "1 by an error"),
-        ({"heard": {**HEARD, "ann": ["ben: ready"]}}, "ann heard"),
+        ({"heard": {**HEARD, "ann": ["ben: ready"]}}, "ann received the wrong group messages"),
         ({"caught_up": MISSED[1:]}, "after its restart"),
         ({"caught_up": MISSED[::-1]}, "after its restart"),
         ({"caught_up": [MISSED[0], *MISSED]}, "after its restart"),
         ({"task": {**TASK, "words": 300}}, "the task returned"),
         ({"task": {**TASK, "attempt": 3}}, "the task returned"),
-        ({"space": {**SPACE, "ben": {"page 1": "ben"}}}, "ben's copy of the space"),
-        ({"space": {**SPACE, "ann": dict.fromkeys(PAGES, "cleo")}}, "ann's copy of the space"),
+        ({"space": {**SPACE, "ben": {"page 1": "ben"}}}, "ben's replica of the space"),
+        ({"space": {**SPACE, "ann": dict.fromkeys(PAGES, "cleo")}}, "ann's replica of the space"),
     ],
 )
 def test_the_act_checks_itself(changes: dict[str, Any], says: str) -> None:

@@ -6,6 +6,7 @@ import io
 import json
 import os
 import pty
+import re
 import signal
 import subprocess
 import sys
@@ -17,7 +18,7 @@ from demo_processes import alive, children, until
 from rich.console import Console
 
 from peercore.cli import main
-from peercore.demo import acts, traffic, view
+from peercore.demo import acts, switch, traffic, view
 from peercore.demo.process import deferred_interrupt
 from peercore.demo.stage import Stage
 
@@ -74,11 +75,11 @@ class Played(NamedTuple):
         return {"problems": self.wrong}
 
 
-@pytest.mark.parametrize(("wrong", "verdict"), [([], "OK every promise was kept"), (["1 is lost"], "FAILED sleep")])
+@pytest.mark.parametrize(("wrong", "verdict"), [([], "OK all checks passed"), (["1 is lost"], "FAILED sleep")])
 def test_the_summary_tells_what_was_seen(wrong: list[str], verdict: str) -> None:
     program = (
-        acts.Act("abuse", "", "only abuse is refused", lambda stage: Played([])),
-        acts.Act("sleep", "offline", "all that is stored arrives", lambda stage: Played(wrong)),
+        acts.Act("abuse", "", "only abusers are throttled", lambda stage: Played([])),
+        acts.Act("sleep", "offline", "queued messages are delivered", lambda stage: Played(wrong)),
     )
     console, shown = screen()
     outcome = acts.play(program, console, compare=False)
@@ -86,7 +87,7 @@ def test_the_summary_tells_what_was_seen(wrong: list[str], verdict: str) -> None
     assert outcome["summary"]["abuse"]["ok"] is True
     assert outcome["summary"]["sleep"] == {
         "ok": not wrong,
-        "promised": "all that is stored arrives",
+        "promised": "queued messages are delivered",
         "seen": Played(wrong).figures(),
     }
     assert f"2,000 sent, {len(wrong)} lost" in shown.getvalue()
@@ -96,7 +97,7 @@ def test_the_summary_tells_what_was_seen(wrong: list[str], verdict: str) -> None
 def test_json_takes_the_place_of_what_is_shown(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    act = acts.Act("sleep", "offline", "all that is stored arrives", lambda stage: Played([]))
+    act = acts.Act("sleep", "offline", "queued messages are delivered", lambda stage: Played([]))
     monkeypatch.setattr(acts, "program", lambda seconds: (act,))
     with pytest.raises(SystemExit) as ended:
         main(["demo", "--json"])
@@ -128,6 +129,27 @@ def test_only_a_success_ends_with_what_to_do_next(
     assert ("peercore bench --short" in capsys.readouterr().out) == (not wrong)
 
 
+@pytest.mark.parametrize("page", ["README.md", "docs/services/switch_a_stack.md"])
+def test_the_run_command_agrees_with_the_manual(
+    page: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(acts, "program", lambda seconds: (acts.Act("one", "one", "", lambda stage: Played([])),))
+    with pytest.raises(SystemExit):
+        main(["demo"])
+    recommended = capsys.readouterr().out
+    documented = (Path(__file__).parents[3] / page).read_text(encoding="utf-8")
+    for text in (documented, recommended, switch._RUN):
+        first_command = re.findall(r"peercore run\b.*", text)[0]
+        assert first_command.startswith("peercore run --compat v1.2")
+    assert "peercore doctor PATH/TO/APP" in recommended
+
+
+def test_the_summary_shows_labels_instead_of_json_keys() -> None:
+    console, shown = screen()
+    console.print(view.summary({"sleep": {"ok": True, "promised": "", "seen": {"sent": 5, "doubled": 0}}}))
+    assert "5 sent, 0 duplicates" in shown.getvalue()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("act", "sight"), [("abuse", "flood"), ("relays", "killed")])
 def test_ctrl_c_leaves_the_terminal_as_it_was(act: str, sight: str) -> None:
@@ -147,7 +169,7 @@ def test_ctrl_c_leaves_the_terminal_as_it_was(act: str, sight: str) -> None:
         except OSError:  # how a terminal tells that its other end is closed
             os.close(terminal)
     assert process.returncode == 130
-    assert shown.endswith(b"Interrupted; every process is stopped.\r\n")
+    assert shown.endswith(b"Interrupted. All demo processes were stopped.\r\n")
     assert b"Traceback" not in shown
     assert shown.rindex(b"\x1b[?25h") > shown.rindex(b"\x1b[?25l"), "the cursor is there again"
     assert started
