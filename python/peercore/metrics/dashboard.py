@@ -133,7 +133,7 @@ def _panel(metric: Metric, name: str, labels: tuple[str, ...]) -> dict[str, Any]
     title = metric.text.rstrip(".")
     return {
         "type": "timeseries",
-        "title": f"{title} ({_QUANTILE:.0%} took no longer)" if metric.kind == "histogram" else title,
+        "title": f"{title} (p{100 * _QUANTILE:.0f})" if metric.kind == "histogram" else title,
         "datasource": _SOURCE,
         "fieldConfig": {"defaults": {"unit": _unit(name), "min": 0}, "overrides": []},
         "targets": [

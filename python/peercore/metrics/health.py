@@ -95,7 +95,7 @@ def _nearly_full(what: str, count: int, limit: int | None) -> Iterator[str]:
 
 @_rule(DEGRADED, "rate_limiter")
 def _many_callers(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """callers in `acquire()` reach 80 % of `max_waiters`"""
+    """callers waiting in `acquire()` reach 80 % of `max_waiters`"""
     yield from _nearly_full("callers are waiting", figures["waiting"], figures["max_waiters"])
 
 
@@ -108,9 +108,9 @@ def _store_away(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(UNHEALTHY, "queue")
 def _not_written(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """the queue's file or server accepts no transaction within half a second"""
+    """the queue's database does not accept a transaction within 0.5 s"""
     if figures.get("write_error"):
-        yield f"nothing can be stored: {figures['write_error']}"
+        yield f"the database is not writable: {figures['write_error']}"
 
 
 @_rule(DEGRADED, "queue")
@@ -121,10 +121,10 @@ def _long_backlog(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "queue")
 def _rejected_when_full(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages were recently refused or dropped because the queue was full"""
+    """messages were recently rejected or dropped because the queue was full"""
     lost = growth.of("refused_full", figures) + growth.of("dropped_oldest", figures)
     if lost:
-        yield f"{lost} messages were refused or dropped {growth.span}"
+        yield f"{lost} messages were rejected or dropped {growth.span}"
 
 
 @_rule(DEGRADED, "queue")
@@ -138,14 +138,14 @@ def _given_up(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 def _not_delivering(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """the delivery worker is not running"""
     if not figures["running"]:
-        yield "it is not running: nothing is delivered"
+        yield "the worker is not running"
 
 
 @_rule(DEGRADED, "delivery")
 def _failing_file(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """operations on the queue's file recently failed"""
+    """queue database operations recently failed"""
     if errors := growth.of("queue_errors", figures):
-        yield f"{errors} operations on the queue's file failed {growth.span}"
+        yield f"{errors} queue database operations failed {growth.span}"
 
 
 @_rule(DEGRADED, "message_queue")
@@ -156,10 +156,10 @@ def _long_queue(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "message_queue", "multi_hop")
 def _not_started(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages are queued and sending was not started"""
+    """messages are queued, but the send loop is not running"""
     waiting = figures["waiting"] if "waiting" in figures else figures["queue_size"]
     if waiting and not figures["running"]:
-        yield f"{waiting} messages are queued and sending was not started"
+        yield f"{waiting} messages are queued, but the send loop is not running"
 
 
 @_rule(DEGRADED, "message_queue")
@@ -171,15 +171,15 @@ def _discarded(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "registry")
 def _refuses(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """entries from other nodes were recently refused"""
+    """entries from other nodes were recently rejected"""
     if refused := growth.of("rejected", figures):
         kinds = ", ".join(f"{reason} {count}" for reason, count in sorted(figures["rejected"].items()) if count)
-        yield f"{refused} entries were refused {growth.span} (since its start: {kinds})"
+        yield f"{refused} entries were rejected {growth.span} (since startup: {kinds})"
 
 
 @_rule(DEGRADED, "registry")
 def _silent(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """other nodes are known, and gossip was not started"""
+    """other nodes are known, but gossip is not running"""
     if figures["known_nodes"] and not figures["running"]:
         yield f"gossip is not running, but {figures['known_nodes']} nodes are known"
 
@@ -195,7 +195,7 @@ def _gossip_dropped(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]
 def _not_saved(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """the last save failed"""
     if figures["save_error"]:
-        yield f"its changes are in memory only: {figures['save_error']}"
+        yield f"changes could not be saved: {figures['save_error']}"
 
 
 @_rule(DEGRADED, "pool", "websocket")
@@ -218,7 +218,7 @@ def _disconnected(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 def _no_service(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """the router has no peer service"""
     if not figures["has_peer_service"]:
-        yield "it has no peer service to send with"
+        yield "no peer service is configured"
 
 
 @_rule(DEGRADED, "multi_hop")
@@ -264,11 +264,11 @@ def _unreachable(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "groups")
 def _group_messages_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """a message recently could not be delivered to a member, or the handler raised"""
+    """a message recently could not be delivered to a member, or the handler raised an exception"""
     if failed := growth.of("failed", figures):
         yield f"{failed} deliveries to members failed {growth.span}"
     if raised := growth.of("handlers_failed", figures):
-        yield f"the handler raised {raised} times {growth.span}"
+        yield f"the handler raised {raised} exceptions {growth.span}"
 
 
 @_rule(DEGRADED, "topics")
@@ -289,7 +289,7 @@ def _mail_undelivered(figures: Mapping[str, Any], growth: Growth) -> Iterator[st
 def _mail_unhandled(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """a handler recently failed or was missing"""
     if unhandled := growth.of("unhandled", figures):
-        yield f"{unhandled} deliveries found no working handler {growth.span}"
+        yield f"{unhandled} deliveries had a missing or failing handler {growth.span}"
 
 
 @_rule(DEGRADED, "agents")
@@ -308,25 +308,25 @@ def _removed(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "mesh")
 def _cut_off(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """this member reaches no other member, and at least one is dead"""
+    """no other member is reachable, and at least one is marked dead"""
     if figures["members_dead"] and figures["members_alive"] + figures["members_suspect"] <= 1:
-        yield f"it reaches no other member, and {figures['members_dead']} are dead"
+        yield f"no other member is reachable ({figures['members_dead']} marked dead)"
 
 
 @_rule(DEGRADED, "mesh")
 def _no_hub(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """every hub among the other members is away"""
+    """all remote hubs are offline"""
     if figures["hubs_known"] and not figures["hubs_living"]:
-        yield f"all {figures['hubs_known']} hubs among the other members are away"
+        yield f"all {figures['hubs_known']} remote hubs are offline"
 
 
 @_rule(DEGRADED, "mesh")
 def _spaces_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """this member's spaces use over 90 % of their quota, or recently could not be saved"""
     if figures["spaces_bytes"] > 0.9 * figures["spaces_quota"]:
-        yield f"its spaces hold {figures['spaces_bytes']} bytes, and the quota is {figures['spaces_quota']}"
+        yield f"spaces use {figures['spaces_bytes']} bytes (quota {figures['spaces_quota']})"
     if failed := growth.of("spaces_saves_failed", figures):
-        yield f"its spaces could not be saved {failed} times {growth.span}"
+        yield f"{failed} attempts to save spaces failed {growth.span}"
 
 
 @_rule(DEGRADED, "mesh")
@@ -338,11 +338,11 @@ def _invalid_data(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "mesh")
 def _member_messages_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages were recently given up, or their handler failed or was missing"""
+    """messages were recently dropped, expired, dead-lettered or purged, or their handler failed or was missing"""
     if lost := sum(growth.of(f"mail_{end}", figures) for end in ("dropped", "expired", "dead", "purged")):
-        yield f"{lost} messages were given up {growth.span}"
+        yield f"{lost} messages were dropped, expired, dead-lettered or purged {growth.span}"
     if unhandled := growth.of("mail_unhandled", figures) + growth.of("mail_handlers_failed", figures):
-        yield f"{unhandled} deliveries found no working handler {growth.span}"
+        yield f"{unhandled} deliveries had a missing or failing handler {growth.span}"
 
 
 def worst(states: Iterable[str]) -> str:

@@ -50,7 +50,7 @@ async def test_a_locked_file_stores_nothing(tmp_path: Path) -> None:
         other.execute("ROLLBACK")
         other.close()
         assert health["status"] == "unhealthy"
-        assert health["reasons"] == ["orders: nothing can be stored: no response within 0.5 s"]
+        assert health["reasons"] == ["orders: the database is not writable: no response within 0.5 s"]
         assert monitor.health()["status"] == "healthy"
         path.rename(tmp_path / "elsewhere")
         assert monitor.health()["reasons"] == [f"orders: the file is gone: {path}"]
@@ -76,14 +76,14 @@ async def test_an_open_breaker_a_stopped_worker_and_refused_entries(tmp_path: Pa
     worker = DeliveryWorker(queue, lambda _: True)
     pool.register_peer("shop", "http://127.0.0.1:1", failure_threshold=1, max_retries=1)
     monitor = metrics.Monitor(http=pool, worker=worker, cluster=cluster)
-    assert monitor.health()["reasons"] == ["worker: it is not running: nothing is delivered"]
+    assert monitor.health()["reasons"] == ["worker: the worker is not running"]
     with pytest.raises(OSError, match="refused"):
         await pool.get("shop", "/")
     cluster.on_gossip("there", {"type": "gossip_entries", "entries": [{}, {}]})
     health = monitor.health()
     breaker, _, refused, silent = health["reasons"]
     assert breaker == "http: the circuit breaker of peer 'shop' is open; it has opened 1 times"
-    assert refused.startswith("cluster: 2 entries were refused in the last 0 s (since its start: ")
+    assert refused.startswith("cluster: 2 entries were rejected in the last 0 s (since startup: ")
     assert silent == "cluster: gossip is not running, but 1 nodes are known"
     states = {name: each["status"] for name, each in health["components"].items()}
     assert states == {"http": "degraded", "worker": "unhealthy", "cluster": "degraded"}
@@ -122,7 +122,7 @@ def test_agents_that_cannot_be_saved(tmp_path: Path) -> None:
     agents.data_dir.rmdir()
     agents.register("a", "A", "http://a", [])
     (reason,) = metrics.Monitor(agents=agents).health()["reasons"]
-    assert reason.startswith("agents: its changes are in memory only: ")
+    assert reason.startswith("agents: changes could not be saved: ")
     agents.data_dir.mkdir()
     assert agents.force_save_sync()
 
@@ -134,7 +134,7 @@ FULL = {
         "9 messages are waiting (limit 10)",
     ),
     "multi_hop": ({"queue_size": 10, "max_queue_size": 10, "running": True}, "10 messages are queued (limit 10)"),
-    "router": ({"has_peer_service": False}, "it has no peer service to send with"),
+    "router": ({"has_peer_service": False}, "no peer service is configured"),
     "websocket": (
         {"b": {"circuit_state": "closed", "queued": 3, "connected": False, "state": "failed"}},
         "3 messages are queued for peer 'b', which is failed",
@@ -149,8 +149,8 @@ def test_what_is_nearly_full_or_stands_still(kind: str) -> None:
 
 
 GROWING = {
-    "queue": ("refused_full", "3 messages were refused or dropped", {"messages": {}, "max_messages": None}),
-    "delivery": ("queue_errors", "3 operations on the queue's file failed", {"running": True}),
+    "queue": ("refused_full", "3 messages were rejected or dropped", {"messages": {}, "max_messages": None}),
+    "delivery": ("queue_errors", "3 queue database operations failed", {"running": True}),
     "registry": (
         "dropped_messages",
         "3 messages to other nodes were dropped",
@@ -199,7 +199,7 @@ async def test_over_http(tmp_path: Path) -> None:
     worker = DeliveryWorker(PersistentOfflineQueue(str(tmp_path / "queue.db")), lambda _: True)
     monitor.add(worker=worker)
     response = await ask(monitor.asgi_app(), "/health")
-    assert (response.status, response.json()["reasons"]) == (503, ["worker: it is not running: nothing is delivered"])
+    assert (response.status, response.json()["reasons"]) == (503, ["worker: the worker is not running"])
     assert (await ask(monitor.asgi_app(), "/other")).status == 404
     text = await ask(monitor.asgi_app(), "/metrics")
     assert (text.status, text.headers["content-type"].split(";")[0]) == (200, "text/plain")

@@ -122,7 +122,7 @@ def test_a_service_is_scraped_asked_and_drained(service: Service, tmp_path: Path
         other.execute("ROLLBACK")
     other.close()
     assert code == 1
-    assert "orders: nothing can be stored: no response within 0.5 s" in output
+    assert "orders: the database is not writable: no response within 0.5 s" in output
 
     service.ask("/orders", "last")
     service.process.send_signal(signal.SIGTERM)
