@@ -154,7 +154,7 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             await tab.shows("#spaces", MARKUP)
             for member in (server, laptop):
                 member.tasks.schedule(Shown(), id=MARKUP, cron="0 7 29 2 *")
-            await tab.shows("#schedules", f"{MARKUP}Shown0 7 29 2 * (UTC)laptop, serverno run yetnext run")
+            await tab.shows("#schedules", f"{MARKUP}Shown0 7 29 2 * (UTC)laptop, serverno runs yetnext run")
             await tab.shows(".chip", "echo")
             await tab.run("$('.chip').click()")
             await tab.shows("#description", MARKUP)

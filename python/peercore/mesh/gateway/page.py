@@ -56,7 +56,7 @@ class Page:
     async def _file(self, request: Request) -> Response:
         name = request.path_params.get("name", "index.html")
         if name not in self._files:
-            raise HTTPException(404, f"the page has no file {name!r:.100}")
+            raise HTTPException(404, f"the dashboard has no file {name!r:.100}")
         return Response(self._files[name], headers=_FILE_HEADERS, media_type=_MEDIA_TYPES.get(name.rpartition(".")[2]))
 
     async def _state(self, request: Request) -> Response:
@@ -117,7 +117,7 @@ class Page:
                 except RpcError as error:
                     return _json(error_json(0, error))
                 except ValueError as error:
-                    raise HTTPException(502, f"the result cannot be passed on: {error}") from None
+                    raise HTTPException(502, f"the result cannot be serialized as JSON: {error}") from None
         raise HTTPException(400, 'expected a JSON object with "target", "method" and "params"')
 
 

@@ -30,7 +30,7 @@ async function choose({ target, kind }, toolName) {
   chosen.requests.abort();
   const choice = (chosen = { target, tools: [], requests: new AbortController() });
   byId("target").textContent = target;
-  byId("description").textContent = "Reading its tools…";
+  byId("description").textContent = "Loading tools…";
   byId("call").hidden = true;
   showResult("");
   try {
@@ -86,7 +86,7 @@ function textOf(result) {
 }
 
 function showResult(text, hasFailed = false, took = "") {
-  byId("result").textContent = text.length > MAX_RESULT_CHARS ? `${text.slice(0, MAX_RESULT_CHARS)}… (cut)` : text;
+  byId("result").textContent = text.length > MAX_RESULT_CHARS ? `${text.slice(0, MAX_RESULT_CHARS)}… (truncated)` : text;
   byId("result").classList.toggle("failed", hasFailed);
   byId("took").textContent = took;
   byId("send").disabled = false;

@@ -19,5 +19,5 @@ byId("entry").addEventListener("copy", (event) => {
 // Unlike `navigator.clipboard`, this also works over plain HTTP from another machine.
 byId("copy").addEventListener("click", () => {
   getSelection().selectAllChildren(byId("entry"));
-  byId("copied").textContent = document.execCommand("copy") ? "Copied, with the token" : "Copy the selected text";
+  byId("copied").textContent = document.execCommand("copy") ? "Copied, including the token" : "Copy the selected text";
 });

@@ -11,7 +11,7 @@ export function showMembers({ name, members }, names) {
   const counts = STATUSES.map((status) => [status, members.filter((each) => each.status === status).length]);
   show(byId("statuses"), counts.filter(([, n]) => n).map(([status, n]) => statusOf(status, `${n} ${status}`)));
   show(byId("members"), members.filter((each) => names.has(each.name)).map((each) => row(each, name)));
-  byId("link-count").textContent = `${name} is linked to ${members.filter((each) => each.transport).length}`;
+  byId("link-count").textContent = `Connected peers: ${members.filter((each) => each.transport).length}`;
   show(byId("picture"), picture(members, name, names));
 }
 
@@ -22,14 +22,14 @@ const inward = (x, text) => -Math.sign(x) * Math.max(0, Math.abs(x) + shorten(te
 const linkText = (member) => `${member.transport} · ${duration(member.rtt)}`;
 
 function row(member, ownName) {
-  const roles = [member.name === ownName && "here", member.is_admin && "admin", member.is_hub && "hub"];
+  const roles = [member.name === ownName && "local", member.is_admin && "admin", member.is_hub && "hub"];
   const tags = roles.filter(Boolean).map((role) => html("span", { class: "tag" }, role));
   const seen = member.last_seen ? `last seen ${moment(member.last_seen)}` : "not seen since this member started";
   const facts = [
     member.region,
     member.transport && linkText(member),
-    (member.version || member.addresses.length || member.last_seen) && `release ${member.version ?? "0.7.0"}`,
-    member.status === "alive" ? "seen now" : seen,
+    (member.version || member.addresses.length || member.last_seen) && `version ${member.version ?? "0.7.0"}`,
+    member.status === "alive" ? "seen just now" : seen,
     member.dead_letters > 0 && statusOf("failed", `dead letters: ${member.dead_letters}`),
   ];
   const name = html("span", { title: member.peer_id }, html("b", {}, member.name), ...tags);

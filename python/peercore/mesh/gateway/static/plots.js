@@ -4,8 +4,8 @@ import { byId, html, show, svg } from "./dom.js";
 
 const MIN_SPAN_S = 20, MAX_SPAN_S = 300;
 const PLOTS = {
-  Calls: { made: "made", served: "served" },
-  Errors: { made: "made_failed", served: "served_failed" },
+  Calls: { outgoing: "made", incoming: "served" },
+  Errors: { outgoing: "made_failed", incoming: "served_failed" },
   Bytes: { sent: "sent", received: "received" },
 };
 const number = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 }).format;

@@ -14,7 +14,7 @@ export function showJobs(jobs) {
     ],
     [html("code", {}, job.id), job.worker ? `${job.member} → ${job.worker}` : job.member],
     ["submitted", "started", "ended"].map((step) => job[`${step}_at`] && `${step} ${moment(job[`${step}_at`])}`),
-    [job.cause && html("span", { class: job.status }, job.status === "waiting" ? `Waits, as ${job.cause}` : job.cause)],
+    [job.cause && html("span", { class: job.status }, job.status === "waiting" ? `Waiting: ${job.cause}` : job.cause)],
   )));
 }
 
@@ -37,7 +37,7 @@ function scheduleItem(reports) {
     [html("b", {}, id)],
     [task, html("code", {}, timing), [...members].sort().join(", ")],
     [
-      lastRun ? `last run ${moment(lastRun)}` : "no run yet",
+      lastRun ? `last run ${moment(lastRun)}` : "no runs yet",
       nextRun ? `next run ${moment(nextRun)}` : "waiting for the job store",
     ],
   );
