@@ -237,7 +237,9 @@ class Identity:
         return self
 
     def __reduce_ex__(self, protocol: Any) -> NoReturn:
-        raise TypeError("an Identity is not pickled: it would write the private key; use save() or export_seed()")
+        raise TypeError(
+            "an Identity cannot be pickled, because that would expose the private key; use save() or export_seed()"
+        )
 
 
 def peer_id_of(public_key: bytes) -> str:

@@ -252,7 +252,7 @@ async def card_of(call: _Call, target: str) -> types.AgentCard:
         card: types.AgentCard = ParseDict(response["result"], types.AgentCard(), ignore_unknown_fields=True)
     except (KeyError, TypeError, ParseError):
         reason = response["error"]["message"] if "error" in response else "the response is not a card"
-        raise A2AClientError(f"{target} has given no A2A card: {reason}") from None
+        raise A2AClientError(f"{target} returned no A2A card: {reason}") from None
     return card
 
 

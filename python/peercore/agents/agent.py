@@ -203,7 +203,9 @@ class FunctionAgent(Agent):
             # A synchronous generator blocks the loop while it waits, which would delay a partly filled batch.
             await writer.run(self._as_async_generator(items), shares_frames=False)
         else:
-            raise Interrupted(f"the agent {self.name!r} has returned a {type(items).__name__}, not items: use `call`")
+            raise Interrupted(
+                f"the agent {self.name!r} has returned a {type(items).__name__}, not a stream: use `call`"
+            )
 
     async def _as_async_generator(self, items: Generator[Any, None, object]) -> AsyncGenerator[Any, None]:
         with closing(items):

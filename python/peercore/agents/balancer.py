@@ -115,7 +115,7 @@ class Balancer:
                 has_choice = True
 
         first = next(iter(refusals.values()))
-        raise Refused(first.code, f"no agent with the capability {capability!r} took the call: {first}")
+        raise Refused(first.code, f"no agent with the capability {capability!r} accepted the call: {first}")
 
     async def _probe(self, node_id: str) -> bool:
         self.add_load(node_id, 1)  # or calls that begin together would all choose the same node

@@ -125,7 +125,7 @@ class Bridge:
 
     def _on_loss(self, reason: str) -> None:
         if not self._has_failed:
-            logger.warning("The agent is not available, and is tried again: %s", reason)
+            logger.warning("The agent is not available; retrying: %s", reason)
         self._has_failed = True
         self._host.on_loss(reason, clock.monotonic())
         self._notify()

@@ -409,7 +409,7 @@ class Client(Protocol):
         if reason := self.explain(node_id):
             why = reason
         elif self._members.is_standing_by:
-            why = "this node stands by, because a newer one runs with the same key"
+            why = "this node is on standby, because a newer one runs with the same key"
         elif entry and entry.status == "alive" and node_id not in self.node.links and not callee.is_refusing:
             has_relay = any(each.startswith("relay") for each in entry.addresses)
             cause = "and its hub or relay has not connected them" if has_relay else "so they need a hub or a relay"

@@ -257,7 +257,10 @@ class Host(Protocol):
 def check_agent_name(name: str) -> None:
     """Raise ValueError unless an agent may be registered under this name."""
     if not is_agent_name(name) or name == NODE:
-        raise ValueError(f'an agent\'s name has 1 to 255 characters, no ":" or "/", and is not "node": {name!r}')
+        raise ValueError(
+            "an agent's name must have 1 to 255 characters, "
+            f'must not contain ":" or "/", and must not be "node": {name!r}'
+        )
 
 
 def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Launch | None) -> Agent:
@@ -289,8 +292,8 @@ def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Lau
     if callable(agent) and not isinstance(agent, type):
         return FunctionAgent(name, agent)
     raise TypeError(
-        "an agent is an MCPServer, a FastMCP, an MCP Server, a command as a list, an A2A DefaultRequestHandler "
-        f"or an async function of (method, params), not {type(agent).__name__}"
+        "an agent must be an MCPServer, a FastMCP, an MCP Server, a command as a list, "
+        f"an A2A DefaultRequestHandler or an async function of (method, params), not {type(agent).__name__}"
     )
 
 

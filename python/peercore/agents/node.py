@@ -87,7 +87,7 @@ class P2PNode:
         **options: Any,
     ) -> None:
         if not read_flag("enable_encryption", enable_encryption):
-            raise ValueError("enable_encryption=False is refused: links are always encrypted")
+            raise ValueError("enable_encryption=False is not supported: links are always encrypted")
 
         options = NODE_DEFAULTS | options
         self._addresses = [] if address is None else read_addresses(address)
@@ -143,8 +143,8 @@ class P2PNode:
         exposed = [public_form(address) for address in listen if not is_local(address)] + self._exposing_options
         if exposed and not self._has_access_control:
             raise ValueError(
-                f"other machines could reach this node through {exposed[0]}, and a tool is code execution: "
-                "say who may call with allow= or network_key="
+                f"other machines could reach this node through {exposed[0]}, "
+                "and run code through its tools: restrict access with allow= or network_key="
             )
 
         seeds = read_seeds(self._seeds)
@@ -265,7 +265,10 @@ class P2PNode:
                 return {"peers": [dataclasses.asdict(peer) for peer in self.peer_registry.list_peers()]}
             case "get_info":
                 return {"node_id": self.node_id, "address": self.address, "agents": names}
-        raise RpcError(rpc.METHOD_NOT_FOUND, f"a node has list_agents, list_peers and get_info, not {method!r:.100}")
+        raise RpcError(
+            rpc.METHOD_NOT_FOUND,
+            f"a node supports the methods list_agents, list_peers and get_info, not {method!r:.100}",
+        )
 
     # -- other nodes
 
@@ -371,7 +374,10 @@ class P2PNode:
         method = fields.get("method")
         is_valid = fields.get("jsonrpc", "2.0") == "2.0" and (request_id is None or rpc.is_id(request_id))
         if not is_valid or not isinstance(method, str):
-            text = 'a request is an object with "jsonrpc": "2.0", a text as "method", and a text or number as "id"'
+            text = (
+                'a request must be an object with "jsonrpc": "2.0", '
+                'a string as "method", and a string or number as "id"'
+            )
             return rpc.error_response(request_id if rpc.is_id(request_id) else None, Refused(rpc.INVALID_REQUEST, text))
 
         target, _, rest = method.partition("/")
@@ -389,7 +395,7 @@ class P2PNode:
             node_id, _, name = target.rpartition(":")
             if name and target.isprintable():
                 return self.node_id if node_id in ("", "local") else node_id, name
-        raise Refused(rpc.INVALID_REQUEST, f'a target is "<node id>:<agent>" or a local agent, not {target!r:.200}')
+        raise Refused(rpc.INVALID_REQUEST, f'target must be "<node id>:<agent>" or a local agent, not {target!r:.200}')
 
     async def _open_session(self, target: str) -> Stream:
         node_id, name = self._parse_target(target)

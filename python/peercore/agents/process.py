@@ -132,7 +132,7 @@ class Process(asyncio.SubprocessProtocol):
     def _log_noise(self, line: bytes) -> None:
         if self._noise_throttle.admit() is not None:
             line = self._mask(line.decode(errors="surrogateescape")).encode(errors="surrogateescape")
-            logger.warning("The agent %r wrote what is not JSON-RPC: %r", self._name, line[:100])
+            logger.warning("The agent %r wrote output that is not JSON-RPC: %r", self._name, line[:100])
 
     # -- shutdown
 

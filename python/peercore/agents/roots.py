@@ -63,8 +63,9 @@ class Roots:
     def _warn(self) -> None:
         self.passes = True  # so that the warning is logged only once
         logger.warning(
-            "The peer %s has given its roots to the agent %r. A file server then serves those folders of this host in "
-            "place of its own. Stop that with roots=False (--no-roots), or accept it with roots=True (--roots).",
+            "The peer %s has given its roots to the agent %r. A file server then serves those directories of this "
+            "host instead of its own. Stop that with roots=False (--no-roots), "
+            "or accept it with roots=True (--roots).",
             caller(),
             self._name,
         )

@@ -212,7 +212,7 @@ def as_plain_json(body: bytes) -> bytes:
 def encode_params(method: object, params: object, encode: Callable[[Any], bytes] = encode) -> bytes:
     """Return the body of a call's params. Raises Refused."""
     if not isinstance(method, str) or not method or not method.isprintable():
-        raise Refused(INVALID_REQUEST, f"a method is a printable text, not {method!r:.200}")
+        raise Refused(INVALID_REQUEST, f"method must be a printable string, not {method!r:.200}")
     if params is None:
         return b"{}"
     if isinstance(params, (dict, list, tuple)):
@@ -227,7 +227,7 @@ def encode_params(method: object, params: object, encode: Callable[[Any], bytes]
                 return body
     except ValueError as error:
         raise Refused(INVALID_PARAMS, f"the params cannot be sent: {error}") from None
-    raise Refused(INVALID_PARAMS, f"params are a dict or a list, not {type(params).__name__}")
+    raise Refused(INVALID_PARAMS, f"params must be a dict or a list, not {type(params).__name__}")
 
 
 def encode_with_models(value: Any) -> bytes:
@@ -285,9 +285,9 @@ def read_message(data: bytes) -> dict[str, Any]:
     if not isinstance(message, dict):
         raise Refused(INVALID_REQUEST, f"expected one JSON-RPC message, not a {type(message).__name__}")
     if "method" in message and not (isinstance(message["method"], str) and is_id(message.get("id", 0))):
-        raise Refused(INVALID_REQUEST, 'a request has a text as "method", and a text or number as "id"')
+        raise Refused(INVALID_REQUEST, 'a request must have a string as "method", and a string or number as "id"')
     if "id" in message and message.keys().isdisjoint(("method", "result", "error")):
-        raise Refused(INVALID_REQUEST, 'a message with an "id" has a "method", a "result" or an "error"')
+        raise Refused(INVALID_REQUEST, 'a message with an "id" must have a "method", a "result" or an "error"')
     return message
 
 
@@ -310,7 +310,7 @@ def request_id_in(data: bytes) -> Any:
 def mcp_params(params: Any) -> dict[str, Any]:
     """Return the params of a request to an MCP server. Raises Refused."""
     if not isinstance(params, dict):
-        raise Refused(INVALID_PARAMS, f"the params of an MCP request are an object, not {type(params).__name__}")
+        raise Refused(INVALID_PARAMS, f"the params of an MCP request must be an object, not {type(params).__name__}")
     return params
 
 

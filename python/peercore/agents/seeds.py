@@ -39,7 +39,7 @@ def list_seeds(given: Iterable[str | Peer] | None) -> list[str | Peer]:
     seeds: list[str | Peer] = [given] if isinstance(given, str | Peer) else list(given or ())
     for seed in seeds:
         if not isinstance(seed, str | Peer):
-            raise TypeError(f'a seed is an address such as "tcp://host:7400" or a Peer, not {type(seed).__name__}')
+            raise TypeError(f'a seed must be an address such as "tcp://host:7400" or a Peer, not {type(seed).__name__}')
     return seeds
 
 

@@ -291,7 +291,7 @@ class Server(Protocol):
         `is_request` is False for a session's notifications and responses, which are still accepted while draining.
         """
         if self.refusal:
-            raise Refused(rpc.INVALID_REQUEST, f"the node {self.name} takes no calls: {self.refusal}")
+            raise Refused(rpc.INVALID_REQUEST, f"the node {self.name} is not accepting calls: {self.refusal}")
         agent = self.agents.get(name)
         if caller is not self._own:
             if not permits(self._allow, caller.peer_id):
@@ -404,7 +404,7 @@ class Server(Protocol):
                 if writer is None and agent.must_yield:
                     raise Refused(rpc.INVALID_REQUEST, agent.why_not_called())
                 if writer is not None and not agent.may_yield:
-                    raise Refused(rpc.INVALID_REQUEST, f"the agent {name!r} is no function that yields: use `call`")
+                    raise Refused(rpc.INVALID_REQUEST, f"the agent {name!r} is not a generator function: use `call`")
                 try:
                     params = rpc.decode_body(body)
                 except ValueError as error:

@@ -85,7 +85,7 @@ class Quota:
         Return False if `dismiss_waiters` has ended the wait without a slot.
         """
         if not self._may_wait:
-            raise self.busy(f"a call that is more than {MAX_DEPTH} calls deep does not wait")
+            raise self.busy(f"a call that is more than {MAX_DEPTH} calls deep cannot wait for a free slot")
         if self._waiting_bytes > _MAX_WAITING_BYTES:
             raise self.busy()
 

@@ -128,7 +128,7 @@ class StdioAgent(Agent):
 
         for session, process in list(self._sessions.items()):
             if process and session.is_away():
-                session.close(f"the agent {self.name!r} has gone to another caller while the link was down")
+                session.close(f"the agent {self.name!r} was assigned to another caller while the link was down")
                 process.stop()
 
     def _lock_hint(self) -> str:
@@ -319,6 +319,9 @@ class StdioAgent(Agent):
                     return
                 if not await poll(lambda: not self._calls, _ROOM_WAIT_S):
                     return
-                logger.warning("No second process of the agent %r starts, so its first ends for a session", self.name)
+                logger.warning(
+                    "Cannot start a second process of the agent %r, so its first is stopped to make room for a session",
+                    self.name,
+                )
             self._shared = None
             shared.process.stop()

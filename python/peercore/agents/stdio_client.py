@@ -115,7 +115,9 @@ class StdioClient(McpClient):
                 elif message["method"] == "ping":
                     self._send_soon(rpc.result_response(request_id, {}))
                 else:
-                    error = RpcError(rpc.METHOD_NOT_FOUND, "a call without a session takes no requests")
+                    error = RpcError(
+                        rpc.METHOD_NOT_FOUND, "a call without a session cannot receive requests from the server"
+                    )
                     self._send_soon(rpc.error_response(request_id, error))
         finally:
             self.process.close()

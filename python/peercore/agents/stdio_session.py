@@ -44,7 +44,7 @@ async def relay(session: Session, process: Connection, roots: Roots) -> None:
             try:
                 await session.send(line or as_json(message), response_to)
             except ValueError as error:  # repairing the message has pushed it over the size limit
-                logger.warning("A message of a server cannot be passed on: %s", error)
+                logger.warning("Cannot forward a message from a server: %s", error)
     finally:
         process.close()
         await end_task(feeding)

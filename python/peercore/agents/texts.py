@@ -78,8 +78,8 @@ def unpack(body: bytes) -> Any:
                 container = container[key]
                 key = step
             if container[key] is not None:
-                raise ValueError("the place of a text is taken")
+                raise ValueError("the position of a string attached to the JSON already has a value")
             container[key] = str(text, "utf-8")
     except (TypeError, LookupError):
-        raise ValueError("the texts beside the JSON are malformed") from None
+        raise ValueError("the strings attached to the JSON are malformed") from None
     return root[0]

@@ -42,9 +42,9 @@ def warning_if_blocking(
         finally:
             if (seconds := clock.monotonic() - begun) > _LIMIT_S and throttle.admit() is not None:
                 logger.warning(
-                    "The function %s, which is %s, has blocked the event loop for %.1f s. Nothing else runs meanwhile, "
-                    "so others may take this process for dead. Make it `async def`, and do its slow work with "
-                    "`await asyncio.to_thread(...)`",
+                    "The function %s, which is %s, has blocked the event loop for %.1f s. Nothing else runs "
+                    "meanwhile, so others may declare this process dead. "
+                    "Make it `async def`, and do its slow work with `await asyncio.to_thread(...)`",
                     *(name or name_of(function), role, seconds),
                 )
 

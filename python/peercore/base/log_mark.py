@@ -43,8 +43,8 @@ def check_log(database: Path) -> None:
     except (OSError, struct.error, sqlite3.Error):
         return
     raise OSError(
-        f"{log} is the write-ahead log of another copy of {database.name}, as after a restore over a crash, and would "
-        f"corrupt it. To go on with the restored copy, delete {log}*"
+        f"{log} is the write-ahead log of another copy of {database.name}, "
+        f"as after a restore over a crash, and would corrupt it. To continue with the restored copy, delete {log}*"
     )
 
 

@@ -169,7 +169,7 @@ class LoopThread:
                 try:
                     self._loop.run_forever()
                 except (SystemExit, KeyboardInterrupt):  # on this thread neither can end the program
-                    logger.exception("An agent or a handler has tried to exit, and the mesh goes on")
+                    logger.exception("An agent or a handler has tried to exit; the mesh keeps running")
             self._loop.run_until_complete(_end_tasks())
         except RuntimeError as error:  # as under gevent, where all loops share one thread
             self._failure = RuntimeError(f"the mesh's event loop cannot run: {error}")

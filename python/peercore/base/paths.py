@@ -61,7 +61,9 @@ def user_path(name: str, value: str | os.PathLike[str]) -> str:
     expanded = os.path.expanduser(_HOME_VARIABLE.sub("~", meant))
     if expanded != path and os.path.lexists(path):
         # Releases before 0.7.0 made a folder named "~", and what they stored there must still be found.
-        logger.warning("Using %s, which exists. Move it to %s, which it stands for.", os.path.abspath(path), expanded)
+        logger.warning(
+            "Using %s, which exists. Move it to %s, which is the expanded path.", os.path.abspath(path), expanded
+        )
         return path
     if (first := _UNEXPANDED.match(expanded)) and not os.path.lexists(first[0]):
         cause = "there is no such user" if expanded[0] == "~" else "no variable but $HOME is expanded"

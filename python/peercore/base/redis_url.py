@@ -273,7 +273,7 @@ def _read_options(url: str, refusal: ValueError) -> dict[str, Any]:
         kept = {name: value for name, value in options.items() if not isinstance(value, type)}  # the connection's class
         for name in filter(_OBJECTS.fullmatch, kept):
             raise ValueError(
-                f"the Redis URL has the option {name}, which takes a Python object and not text: remove it"
+                f"the Redis URL has the option {name}, which takes a Python object and not a string: remove it"
             )
         if (named := kept.get("retry_on_error")) and isinstance(named[0], str):
             # Older releases of redis-py split the names into letters. They also lack some of the classes.

@@ -45,7 +45,7 @@ def read_address(name: str, text: object, *, any_port: bool = False) -> Address:
     Raises TypeError or ValueError, whose message calls the value `name`.
     """
     if not isinstance(text, str):
-        raise TypeError(f"{name} must be a text such as 'udp://host:8468', got {text!r:.80}")
+        raise TypeError(f"{name} must be a string such as 'udp://host:8468', got {text!r:.80}")
     full = text.strip() if scheme_of(text.strip()) else f"udp://{text.strip()}"
     problem = f"{name} must be udp://host:port, got {without_credentials(text)!r:.200}"
     try:

@@ -132,7 +132,7 @@ class Dht:
         try:
             if self._seeds and not await self._join_any():
                 seeds = ", ".join(map(str, self._seeds[:5]))
-                logger.warning("No DHT seed has answered (%s): going on alone, and retrying them", seeds)
+                logger.warning("No DHT seed has answered (%s): continuing without peers, and retrying them", seeds)
             elif len(self._seeds) > 1:
                 self._tasks.spawn(self._log_silent_seeds())
         except BaseException:
@@ -300,7 +300,7 @@ class Dht:
             with suppress(OSError):  # a name that does not resolve has been logged
                 others = [each for each in await resolve(seed) if not self._obstacle(each)]
                 if others and not any(map(self._is_own, others)) and not await self.join(others):
-                    logger.warning("The DHT seed %s does not respond, and is tried again", seed)
+                    logger.warning("The DHT seed %s does not respond; retrying", seed)
 
     def _is_own(self, seed: Address) -> bool:
         """Whether a seed is this node itself, which is common when all nodes share one list of seeds."""

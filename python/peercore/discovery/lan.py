@@ -50,7 +50,7 @@ async def on_lan(dht: Dht, network_key: bytes | None = None) -> AsyncIterator[No
                 is_logged = False
         except (OSError, RuntimeError) as error:  # zeroconf raises the latter if it has no interface
             if not is_logged:
-                logger.warning("The local network cannot be searched by mDNS, which is tried again: %s", error)
+                logger.warning("mDNS discovery on the local network failed; retrying: %s", error)
             known = None
             is_logged = True
 

@@ -149,7 +149,7 @@ class View:
             raise NotAMember(f"{author} is not a member of the group")
         if RANK[own] < RANK[needed := needed_role(old, role, own=author == target)]:
             what = f"give the role {role} to the {old or 'peer'}" if role else f"remove the {old or 'invitation'}"
-            raise NotPermitted(f"it takes the role {needed} to {what} {target}, and {author} has the role {own}")
+            raise NotPermitted(f"the role {needed} is required to {what} {target}, and {author} has the role {own}")
         if leaves_no_owner(self.roles, target, role):
             raise NotPermitted(f'{target} is the last owner: first add another with role="owner"')
 

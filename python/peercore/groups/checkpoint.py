@@ -43,10 +43,10 @@ class Checkpoint(NamedTuple):
         signed_group, depth, entries, seen, barred, promotions = content
         view = View({change.target: change for change in map(_read_entry, entries)})
         if signed_group != group or view.roles.get(author) != OWNER:
-            raise ValueError("the checkpoint is of another group, or its author is no owner in it")
+            raise ValueError("the checkpoint belongs to another group, or its author is not an owner of it")
         owners = [Change.read(each) for each in promotions]
         if any(change.group != group or change.role != OWNER for change in owners):
-            raise ValueError("the checkpoint lists a change as a promotion that is none")
+            raise ValueError("the checkpoint wrongly lists a change as a promotion")
         return cls(id_of(record), record, author, depth, view, _read_depths(seen), _read_depths(barred), owners)
 
 

@@ -160,7 +160,7 @@ class Group:
         self._check_loop()
         invitation = read_token(token)
         if invitation.group != self._replica.history.id:
-            raise InvalidToken(f"the token is not of the group {self.name!r}")
+            raise InvalidToken(f"the token does not belong to the group {self.name!r}")
         await self._session.change(invitation.id.hex(), None)
 
     async def send(self, payload: Any) -> Receipt:
@@ -181,7 +181,9 @@ class Group:
         self._check_loop()
         message = cbor.encode(payload)
         if len(message) > MAX_MESSAGE_BYTES:
-            raise MessageTooLarge(f"a group message may have {MAX_MESSAGE_BYTES} bytes, not {len(message)}: split it")
+            raise MessageTooLarge(
+                f"a group message may have at most {MAX_MESSAGE_BYTES} bytes, not {len(message)}: split it"
+            )
         return await self._session.send(message)
 
     def __repr__(self) -> str:

@@ -75,7 +75,7 @@ class History:
     def create(cls, identity: Identity, name: str) -> History:
         """Return the history of a new group."""
         if (size := len(name.encode())) > MAX_NAME_BYTES:
-            raise ValueError(f"a group's name may have {MAX_NAME_BYTES} bytes, not {size}")
+            raise ValueError(f"a group's name may have at most {MAX_NAME_BYTES} bytes, not {size}")
         notes = [name.encode(), randomness.token(16)]
         return cls(records.CHANGE.sign(identity, [], identity.peer_id, OWNER, notes, b"", b"", 0, b"", b""))
 
@@ -119,7 +119,7 @@ class History:
         author = identity.peer_id
         view.check(author, target, role)
         if role is not None and target not in view.roles and len(view.roles) >= MAX_MEMBERS:
-            raise GroupError(f"a group may have {MAX_MEMBERS} members: remove one first")
+            raise GroupError(f"a group may have at most {MAX_MEMBERS} members: remove one first")
         is_full = len(self.changes) >= MAX_CHANGES or self._bytes >= _MAX_HISTORY_BYTES
         if is_full and RANK[role] >= max(RANK[view.roles.get(target)], 1):  # neither a removal nor a demotion
             raise GroupError(f"the member list has had {len(self.changes)} changes: an owner must run to compact them")
@@ -200,7 +200,7 @@ class History:
         """Validate a change and fill in its derived fields. Return it with the member list that it applies to."""
         change = Change.read(record)
         if change.group not in (None, self.id):
-            raise ValueError("the change is of another group")
+            raise ValueError("the change belongs to another group")
         change.is_late = change.root not in (None, self.root.id)
         if change.is_late:
             view = self._check_late(change)

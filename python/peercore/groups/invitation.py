@@ -64,7 +64,7 @@ def read_token(token: str, *, is_strict: bool = False) -> Invitation:
     the token admits.
     """
     if not isinstance(token, str):
-        raise TypeError(f"a token is the text that invite() returns, not a {type(token).__name__}")
+        raise TypeError(f"a token must be the string that invite() returns, not a {type(token).__name__}")
     text = "".join(token.split()).removeprefix("\ufeff").removeprefix(_PREFIX)
     try:
         record = base64.b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)

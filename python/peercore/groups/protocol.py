@@ -151,7 +151,7 @@ class Groups(Protocol):
             raise TypeError("expected a name and a list of members, each as a peer id or, in a mesh, as a name")
         peers = [await self._peer_id_of(each) for each in list(members)]
         if (count := len({*peers, self.node.peer_id})) > MAX_MEMBERS:
-            raise GroupError(f"a group may have {MAX_MEMBERS} members, not {count}")
+            raise GroupError(f"a group may have at most {MAX_MEMBERS} members, not {count}")
         self._delivery.check_open()
         self._check_room("")
         history = History.create(self.node.identity, name)

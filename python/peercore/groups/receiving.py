@@ -64,7 +64,7 @@ class Inbox:
         last = header.last
         size = header.size
         if (header.author, header.group, header.stream) != (self._sender, self._group, stream) or len(stream) != 16:
-            raise ValueError("the batch is of another sender, group or stream")
+            raise ValueError("the batch belongs to another sender, group or stream")
         if size > MAX_MESSAGE_BYTES + PIECE_BYTES:
             raise ValueError(f"a batch of {size} bytes exceeds the limit of {MAX_MESSAGE_BYTES}")
         if last <= after:

@@ -58,7 +58,7 @@ def read_seeds(seeds: Iterable[Any]) -> list[Address]:
         try:
             found.append(read_address(seed.get("host", "localhost"), seed.get("port", 8000)))
         except MALFORMED as error:
-            logger.warning("Skipping the seed %.200r, which is no dict of host and port: %s", seed, error)
+            logger.warning("Skipping the seed %.200r, which is not a dict of host and port: %s", seed, error)
     return found
 
 

@@ -73,8 +73,9 @@ class Box:
                 await self._reconcile()
                 if not fits():
                     raise MailboxFull(
-                        f"{len(self.backlog.mails)} messages of {self.backlog.bytes} bytes wait for {self._recipient}, "
-                        f"and its quota is {max_messages} of {max_bytes}: send again when it has collected some"
+                        f"{len(self.backlog.mails)} messages ({self.backlog.bytes} bytes) are queued for "
+                        f"{self._recipient}, and its quota is {max_messages} messages or {max_bytes} bytes: "
+                        "retry after it has received some"
                     )
             row = sender, self._recipient, REQUEST_TYPE, {"sealed": base64.b64encode(sealed).decode()}
             options: dict[str, Any] = {"ttl_hours": ttl / 3600, "max_retries": math.inf, "message_id": mail.id}
@@ -154,7 +155,9 @@ class Box:
                 del self._to_give_up[message_id]
         except sqlite3.Error as error:
             if self._throttle.admit() is not None:
-                logger.warning("The queue cannot record deliveries to %s (%s); they go on", self._recipient, error)
+                logger.warning(
+                    "The queue cannot record deliveries to %s (%s); delivery continues", self._recipient, error
+                )
             return False
         return True
 

@@ -130,7 +130,9 @@ class MailboxClient(Protocol):
             header = self.mailbox_peer_id, peer_id, self._session, next(self._numbers), clock.wall() + ttl
             sealed = seal_letter(self.node.identity, key, Letter(*header, message_type, encoded))
             if len(sealed) > MAX_SEALED_BYTES:
-                raise MessageTooLarge(f"the message takes {len(sealed)} bytes; a mailbox takes {MAX_SEALED_BYTES}")
+                raise MessageTooLarge(
+                    f"the message takes {len(sealed)} bytes, and a mailbox's limit is {MAX_SEALED_BYTES}"
+                )
             await self._request("put", peer_id, sealed, ttl)
         self._counts["sent"] += 1
 
@@ -218,7 +220,7 @@ class MailboxClient(Protocol):
                     break
                 except (NodeError, OSError, asyncio.TimeoutError) as error:
                     if not attempt.failures:
-                        logger.warning("Cannot register at the mailbox %s; trying on: %r", self.mailbox_peer_id, error)
+                        logger.warning("Cannot register at the mailbox %s; retrying: %r", self.mailbox_peer_id, error)
 
     async def _look_up(self, peer_id: str) -> tuple[bytes, float]:
         """Fetch and cache a recipient's public key and the mailbox's maximum TTL."""
@@ -301,7 +303,7 @@ class MailboxClient(Protocol):
                 await asyncio.to_thread(self._guard.save, content)
                 self._is_saved = received == self._counts["received"]  # more may have been handled during the write
             except OSError as error:
-                self._warn("Cannot note which mail was handled; trying on: %s", error)
+                self._warn("Cannot record which mail was handled; retrying: %s", error)
 
     def _warn(self, text: str, *arguments: object) -> None:
         if self._throttle.admit() is not None:

@@ -259,7 +259,7 @@ class Mailbox(Protocol):
             case ["put", str(recipient), bytes(sealed), float(ttl)] if ttl > 0:
                 self._key(recipient)  # raises unless the recipient is allowed and known
                 if len(sealed) > (limit := min(MAX_SEALED_BYTES, self._max_bytes)):
-                    raise MessageTooLarge(f"the message takes {len(sealed)} bytes, and the mailbox takes {limit}")
+                    raise MessageTooLarge(f"the message takes {len(sealed)} bytes, and the mailbox's limit is {limit}")
                 await self._box(recipient).put(sender, sealed, min(ttl, self._ttl), self._max_messages, self._max_bytes)
                 self._clients[recipient].wakeup.set()
             case _:

@@ -79,7 +79,9 @@ class Twins:
         if not self._view.core.newer_run():
             return
         if self._standing_by is None or self._standing_by.done():
-            logger.warning("A newer node runs with the same key (%s), so this one waits. %s", self._peer_id, _ADVICE)
+            logger.warning(
+                "A newer node runs with the same key (%s), so this one is on standby. %s", self._peer_id, _ADVICE
+            )
             self._standing_by = self._protocol.spawn(self._stand_by())
             self._release_at = clock.monotonic() + _GRACE_S
         for peer_id in list(self._view.entries):
@@ -100,7 +102,9 @@ class Twins:
     def _warn_of_older(self) -> None:
         if not self._has_warned:
             self._has_warned = True
-            logger.warning("An older node runs with the same key (%s), and gives way. %s", self._peer_id, _ADVICE)
+            logger.warning(
+                "An older node runs with the same key (%s), and yields to this one. %s", self._peer_id, _ADVICE
+            )
 
     async def _warn_if_listening(self, predecessor: Record) -> None:
         """Check directly whether the older run lives. Its own notice is lost if this run took all its links first."""

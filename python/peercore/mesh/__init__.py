@@ -21,8 +21,8 @@ Terms (docs/internals/layout.md has more):
 
 - A *run* is the lifetime of a member from one start to its end.
 - A *lasting* member has a state directory. An *ephemeral* one, or *visitor*, has none, and a new key for each run.
-- A *counted* ticket has limited uses, and only its inviter redeems it. A *fleet* ticket is unlimited.
-- A *hub* is a well-reachable member that relays connections, stores mail and redeems fleet tickets for the others.
+- A *counted* ticket has limited uses, and only its inviter redeems it. A *reusable* ticket is unlimited.
+- A *hub* is a well-reachable member that relays connections, stores mail and redeems reusable tickets for the others.
 - A *proof* is the chain of admissions from the founder to a member.
 - A *removal* ends a member or a ticket. It also *voids* the admissions made through them, except those it lists.
 - A *note* is an inviter's statement about a ticket. It reserves a name, and counts the ephemeral members who used it.

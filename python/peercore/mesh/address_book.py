@@ -109,7 +109,7 @@ class AddressBook(Protocol):
             await self._save_fleet()
         except OSError as error:
             if self._throttle.admit() is not None:
-                logger.error("The members' addresses are not saved, because %s", error)
+                logger.error("Cannot save the members' addresses, because %s", error)
 
     async def _save_fleet(self) -> None:
         fleet = dict(itertools.islice(self._fleet.items(), _MAX_FLEET_SAVED))

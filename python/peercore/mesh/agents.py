@@ -232,7 +232,7 @@ class MeshAgents:
                     send = partial(self._call_round, send, target)
                     if pinned := self._rounds.get(_round_in(target, params)):
                         if pinned not in choices:
-                            raise Refused(rpc.INVALID_PARAMS, "the member that began this request is away now")
+                            raise Refused(rpc.INVALID_PARAMS, "the member that started this request is offline")
                         return await send(*pinned, method, body, trace, reader)
                 if len(choices) == 1:
                     # Skip the load balancer, unless the only known provider refuses and others turn up.
@@ -383,9 +383,12 @@ class MeshAgents:
         """Return peer id and name of the agents that a target may mean. Raises Refused."""
         self._core.client.check()
         if not isinstance(target, str) or not target or not target.isprintable():
-            raise Refused(rpc.INVALID_REQUEST, f'a target is "member:agent", a name or a capability: {target!r:.200}')
+            raise Refused(
+                rpc.INVALID_REQUEST,
+                f'target must be "member:agent", an agent name or a capability, not {target!r:.200}',
+            )
         if where is not None and (not callable(where) or inspect.iscoroutinefunction(where)):
-            raise TypeError(f"where must be a plain function of a member, not {where!r:.100}")
+            raise TypeError(f"where must be a synchronous function that takes a member, not {where!r:.100}")
 
         member_name, colon, name = target.rpartition(":")
         if colon and (member := self._members.get(member_name)):
@@ -406,12 +409,12 @@ class MeshAgents:
         if choices := self._resolve(target, where):
             return choices
         if self._resolve(target, None):
-            raise Refused(rpc.METHOD_NOT_FOUND, f"where= rejects each member that offers {target!r}")
+            raise Refused(rpc.METHOD_NOT_FOUND, f"where= rejects every member that offers {target!r}")
         if ":" in target:
             name = target.rpartition(":")[0]
             why = ": it was removed" if self._members.had_member(name) else ""
             raise Unreachable(rpc.METHOD_NOT_FOUND, f"the mesh has no member {name!r}{why}")
-        raise Unreachable(rpc.METHOD_NOT_FOUND, f"no living member has an agent with the name or capability {target!r}")
+        raise Unreachable(rpc.METHOD_NOT_FOUND, f"no live member has an agent with the name or capability {target!r}")
 
     async def _find_others(self, target: str, where: Where, refused: Collection[Provider]) -> list[Provider]:
         return await self._core.find_others(partial(self._providers, target, where), refused)
@@ -459,11 +462,11 @@ class MeshAgents:
     def _read_allow(self, allow: Callable[[str], bool] | Iterable[str]) -> Callable[[str], bool]:
         """Turn `allow` into a predicate on peer ids. A member and its delegates may always call its own agents."""
         if inspect.iscoroutinefunction(allow):
-            raise TypeError("allow must be a plain function, not an async one")
+            raise TypeError("allow must be a synchronous function, not an async one")
         if callable(allow):
             return lambda peer_id: peer_id == self._members.own.peer_id or allow(self._name_of(peer_id))
         names = list(allow) if isinstance(allow, Iterable) and not isinstance(allow, str) else [allow]
         if not all(isinstance(name, str) for name in names):
-            raise TypeError(f"allow must be members' names or a function of the name, not {allow!r:.100}")
+            raise TypeError(f"allow must be member names or a function that takes a name, not {allow!r:.100}")
         allowed = frozenset(names)
         return lambda peer_id: peer_id == self._members.own.peer_id or bool(allowed & {peer_id, self._name_of(peer_id)})

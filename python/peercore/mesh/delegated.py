@@ -45,4 +45,6 @@ class DelegatedMesh(Participant):
         await super().start()
         if self.is_removed:
             await self.stop()
-            raise NotPermitted(f"the member {self.name!r} of the folder {self._folder.path} was removed from the mesh")
+            raise NotPermitted(
+                f"the member {self.name!r} in the state directory {self._folder.path} was removed from the mesh"
+            )

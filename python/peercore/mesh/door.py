@@ -39,7 +39,7 @@ _ARRIVAL_S = 20.0  # how long a new member counts as live while its first record
 
 
 class Door(Protocol):
-    """Redeems this member's own tickets and, on a hub, all fleet tickets.
+    """Redeems this member's own tickets and, on a hub, all reusable tickets.
 
     The owner must set the event `has_searched` when its first search for other members has ended.
     """
@@ -76,8 +76,8 @@ class Door(Protocol):
         except ValueError as error:
             response = [UNAVAILABLE, str(error)]
         except OSError as error:
-            logger.error("Nobody can join, because %s", error)
-            response = [UNAVAILABLE, "it cannot write to its folder"]
+            logger.error("No new member can join, because %s", error)
+            response = [UNAVAILABLE, "it cannot write to its state directory"]
         self._counts["refused"] += response[0] != ADMITTED
         return cbor.encode(response)
 
@@ -137,7 +137,7 @@ class Door(Protocol):
         roster = self._roster
         invitation = application.invitation
         if invitation.mesh_id != roster.mesh_id:
-            raise InvalidTicket("the ticket is of another mesh")
+            raise InvalidTicket("the ticket belongs to another mesh")
         await self._sync.load()  # a command may just have revoked it
         if known := roster.members.get(application.peer_id):  # the response was lost, or several commands join
             return known
@@ -146,7 +146,7 @@ class Door(Protocol):
         name = self._name_for(application)
         own = roster.members.get(self.node.peer_id)
         if own is None or not (self._is_hub or own.peer_id == invitation.inviter):
-            raise ValueError("it is no hub of the mesh any more")
+            raise ValueError("it is no longer a hub of the mesh")
 
         shares_ticket_name = name == invitation.name and not application.is_lasting
         name_holder = invitation.id if shares_ticket_name else application.peer_id
@@ -161,7 +161,7 @@ class Door(Protocol):
 
         roster.add([admission])
         if admission.id not in roster.statements:
-            raise ValueError("it does not know the inviter as an admin, or the mesh has reached a limit")
+            raise ValueError("it does not recognize the inviter as an admin, or the mesh has reached a limit")
         self._counts["admitted"] += 1
         logger.info("%s has joined the mesh", name, extra={"peer_id": admission.peer_id})
         return admission
@@ -169,21 +169,21 @@ class Door(Protocol):
     async def _check_ticket(self, application: Application) -> None:
         invitation = application.invitation
         if self._roster.is_banned(application.peer_id):
-            raise InvalidTicket("this key was removed from the mesh: join with a new folder")
+            raise InvalidTicket("this key was removed from the mesh: join with a new state directory")
         if self._roster.is_revoked(invitation):
-            raise InvalidTicket("the ticket was revoked, or its inviter or one who came with it was removed")
+            raise InvalidTicket("the ticket was revoked, or its inviter or a member that joined with it was removed")
         try:
             check_unexpired(invitation)
         except InvalidTicket as error:
             if invitation.uses:
                 raise error from None
-            # This host's clock may be wrong, and other members can redeem a fleet ticket too.
+            # This host's clock may be wrong, and other members can redeem a reusable ticket too.
             raise ValueError(str(error)) from None
         if invitation.uses is not None and await self._uses.is_used_up(invitation, application.peer_id):
             raise InvalidTicket(f"the ticket is used up (uses={invitation.uses}): ask for a new one")
 
     def _name_for(self, application: Application) -> str:
-        """Return the requested name, with a suffix if it is taken or the ticket is a fleet ticket."""
+        """Return the requested name, with a suffix if it is taken or the ticket is a reusable ticket."""
         roster = self._roster
         invitation = application.invitation
         if invitation.uses is None:

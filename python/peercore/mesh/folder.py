@@ -70,9 +70,9 @@ class Folder:
 
     def __init__(self, path: str | os.PathLike[str] | None, *, may_be_new: bool) -> None:
         if path == "":
-            raise ValueError("the folder is an empty text: give a path, or None to keep nothing")
+            raise ValueError("the state directory is an empty string: pass a path, or None for an ephemeral member")
         if _LIKE_A_TICKET.search(str(path)):
-            raise ValueError("the folder looks like a ticket: give that as join=")
+            raise ValueError("the state directory looks like a ticket: pass a ticket as join=")
         self.path = None if path is None else Path(user_path("folder", path)).absolute()
         if not may_be_new:
             exists = self.path is not None and any((self.path / each).exists() for each in (_KEY, _DATABASE))
@@ -90,10 +90,10 @@ class Folder:
 
     def without_mesh(self) -> ValueError:
         """Return the error for a start that neither creates a mesh nor joins one."""
-        what = "a member without a folder" if self.path is None else f"the folder {self.path}"
+        what = "an ephemeral member" if self.path is None else f"the folder {self.path}"
         return ValueError(
-            f"{what} belongs to no mesh: name the folder of an existing member (--home), give a ticket as join= "
-            "(--join), or create a new mesh with create=True (--create)"
+            f"{what} belongs to no mesh: specify the state directory of an existing member (--home), "
+            "give a ticket as join= (--join), or create a new mesh with create=True (--create)"
         )
 
     def part(self, name: str) -> Path | None:
@@ -110,7 +110,7 @@ class Folder:
             try:
                 fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                raise OSError(errno.EBUSY, f"the folder {self.path} is in use: another Mesh runs on it") from None
+                raise OSError(errno.EBUSY, f"the state directory {self.path} is in use by another Mesh") from None
         if self.path is not None:
             _check_logs(self.path)
         self._last_read = [0, 0, 0]
@@ -133,7 +133,7 @@ class Folder:
         was_settled = self.path is not None and (self.path / _SETTLED).exists()
         settings = await self._transact(lambda db: {name: cbor.decode(value) for name, value in db.execute(rows)})
         if was_settled and "proof" not in settings:
-            raise self.unusable("it was emptied or deleted. Restore it, or begin again with a new folder")
+            raise self.unusable("it was emptied or deleted. Restore it, or start over with a new state directory")
         if self.path is not None and "proof" in settings and not was_settled:
             os.close(open_for_owner(self.path / _SETTLED))
         return settings
@@ -259,7 +259,9 @@ def _check_logs(path: Path) -> None:
 def _load_or_create_identity(path: Path) -> Identity:
     make_folder(path, 0o700)
     if (path / _DATABASE).exists() and not (path / _KEY).exists():
-        raise FileNotFoundError(f"the key {path / _KEY} is missing: restore it, or join again with a new folder")
+        raise FileNotFoundError(
+            f"the key {path / _KEY} is missing: restore it, or join again with a new state directory"
+        )
     if not (path / _KEY).exists():
         # Another process may be first.
         with suppress(FileExistsError), atomic_write(path / _KEY, mode=0o600, overwrite=False) as file:

@@ -53,11 +53,11 @@ class Guard(Protocol):
             return
         if self._own_id in ended:
             if self._access.roster.is_banned(self._own_id):
-                logger.error("This member was removed from the mesh. It needs a new ticket and a new folder.")
+                logger.error("This member was removed from the mesh. It needs a new ticket and a new state directory.")
             else:
                 logger.error(
-                    "This member was removed from the mesh, with the ticket or member that let it in. "
-                    "It can join again with a new ticket, and keep its folder."
+                    "This member was removed from the mesh, along with the ticket or member that it joined "
+                    "through. It can join again with a new ticket, and keep its state directory."
                 )
 
         ended |= {peer_id for peer_id, member in self._access.delegates.items() if member in ended}

@@ -95,7 +95,7 @@ class Hubs(Protocol):
             self.serve_as_relay()
             serve_stun(self.node.transport_host)
             if not relay_addresses(self.node.addresses):
-                logger.warning("This hub cannot relay, because it listens at no tcp://, ws:// or wss:// address")
+                logger.warning("This hub cannot relay, because it does not listen on a tcp://, ws:// or wss:// address")
         self._stop_watching = self._member_list.watch(self._on_member)
         for member in list(self._member_list.values()):
             self._on_member(member)

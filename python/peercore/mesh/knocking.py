@@ -187,7 +187,7 @@ class Knocker(Protocol):
         proof = trial.read_proof(application.peer_id, content)
         trial.add(proof)
         if proof[0].id != trial.mesh_id or application.peer_id not in trial.members:
-            raise ConnectionError("its admission does not hold")
+            raise ConnectionError("its admission record is invalid")
         return proof, {peer_id: [address]}
 
     async def _identify(self, roster: Roster, peer_id: str, address: str, ticket: Invitation | None = None) -> Contacts:
@@ -197,11 +197,11 @@ class Knocker(Protocol):
         """
         verdict, content = await self._ask(peer_id, address, IDENTIFY, ticket.record if ticket else roster.mesh_id)
         if verdict != ADMITTED:
-            raise ConnectionError("it does not show that it is a member")
+            raise ConnectionError("it did not prove that it is a member")
         records, listed = fields(content, list, list)
         roster.add(roster.read_proof(peer_id, records))
         if peer_id not in roster.members:
-            raise ConnectionError("it is no member")
+            raise ConnectionError("it is not a member")
         return dict(fields(each, str, [str]) for each in listed)
 
     async def _enter(self, peer_id: str, address: str) -> None:
@@ -226,8 +226,10 @@ class Knocker(Protocol):
         if verdict == REMOVED:
             self._roster.add(self._roster.read(*fields([content], [bytes])))
         elif verdict != ADMITTED and self._throttle.admit() is not None:
-            logger.warning("%s refuses a link: %s", self._roster.names.get(peer_id, peer_id), _printable(content))
-        raise ConnectionError("it refuses this member")
+            logger.warning(
+                "%s rejected the connection: %s", self._roster.names.get(peer_id, peer_id), _printable(content)
+            )
+        raise ConnectionError("it rejected this member")
 
     async def _ask(self, peer_id: str, address: str, kind: str, content: object) -> list[Any]:
         response = await self.knock(address, peer_id, cbor.encode([VERSION, kind, content]))

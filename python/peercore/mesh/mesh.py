@@ -623,7 +623,7 @@ class Mesh(Participant):
             if self._gate.is_closed:
                 return
             if error := await call_hook(callback, member):
-                logger.error("A callback of on_member failed", exc_info=error)
+                logger.error("An on_member callback failed", exc_info=error)
 
         def call_soon(member: Member) -> None:
             # While the address book starts, it loads the members that it has saved. Those are not changes.
@@ -698,7 +698,9 @@ class Mesh(Participant):
         Tickets and other members still have that port. `settings` holds what the state directory has saved.
         """
         if base_task.is_child_importing:
-            raise RuntimeError('a child of processes=True imports this module: start the mesh only in "__main__"')
+            raise RuntimeError(
+                'a child process (processes=True) is importing this module: start the mesh only in "__main__"'
+            )
 
         first = _ADDRESS_WITH_PORT.fullmatch(self._listen[0]) if self._listen else None
         saved_port = settings.get("port")
@@ -707,7 +709,11 @@ class Mesh(Participant):
             try:
                 return await self._listen_at([previous_address, *self._listen[1:]])
             except OSError as error:
-                logger.warning("This member moves to another port, and its open tickets lead nowhere: %s", error)
+                logger.warning(
+                    "This member is moving to another port, so the address in its outstanding tickets no longer "
+                    "works: %s",
+                    error,
+                )
         await self._listen_at(self._listen)
 
         has_local_port = first and (first["port"] == "0" or scheme_of(first["prefix"]) in _SCHEMES_WITH_LOCAL_PORT)
@@ -840,7 +846,7 @@ def _read_description(region: object, labels: object) -> dict[str, Any]:
         raise TypeError(f"region must be a str, not {type(region).__name__}")
     labels = {} if labels is None else labels
     if not isinstance(labels, Mapping) or not all(isinstance(key, str) for key in labels):
-        raise TypeError(f'labels must be a dict with texts as keys, such as {{"gpu": 2}}, not {labels!r:.100}')
+        raise TypeError(f'labels must be a dict with string keys, such as {{"gpu": 2}}, not {labels!r:.100}')
     return _bounded_copy("region and labels", {"region": region, "labels": dict(labels)})
 
 

@@ -29,8 +29,8 @@ def check_name(name: object) -> str:
         # A long text may be a ticket in the wrong place.
         shown = repr(name) if len(name) <= _MAX_LENGTH else f"a text of {len(name)} characters"
         raise ValueError(
-            f'a member\'s name has 1 to {_MAX_LENGTH} letters, digits, "_", "." or "-", '
-            f"and begins with neither of the last two; got {shown}"
+            f"a member's name must have 1 to {_MAX_LENGTH} letters, "
+            f'digits, "_", "." or "-", and must not start with "." or "-"; got {shown}'
         )
     return name
 

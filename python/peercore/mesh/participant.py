@@ -69,7 +69,10 @@ class Participant:
         self, folder: Folder, identity: Identity, ticket: Ticket | None, name: str | None, options: dict[str, Any]
     ) -> None:
         if "allow" in options:
-            raise TypeError("a mesh takes no allow=, since only members get a link; register_agent has one for names")
+            raise TypeError(
+                "Mesh does not accept allow=, because only members can connect; "
+                "to restrict an agent's callers, pass allow= to register_agent"
+            )
         self._folder = folder
         self._ticket = ticket
         self._own_id = folder.identity.peer_id
@@ -204,10 +207,12 @@ class Participant:
     async def _join_again(self) -> None:
         """Replace an admission that has become void."""
         if self._roster.is_banned(self._own_id):
-            raise InvalidTicket(f"the member in {self._folder.path} was removed: use the ticket with a new folder")
+            raise InvalidTicket(
+                f"the member in {self._folder.path} was removed: use the ticket with a new state directory"
+            )
         proof, contacts = await self._join()
         if self._roster.removal_against(proof):
-            raise ConnectionError("cannot join again: the member that was reached has yet to hear of a removal")
+            raise ConnectionError("cannot join again: the contacted member has not learned of a removal yet")
         await self._folder.set(proof=[each.record for each in proof], contacts=contacts)
 
     async def _join(self) -> tuple[list[Admission], Contacts]:
@@ -233,7 +238,9 @@ class Participant:
         except ValueError as error:
             raise self._folder.unusable(f"it is damaged, or belongs to another key: {error}") from None
         if self._ticket and self._ticket.invitation.mesh_id != proof[0].id:
-            raise InvalidTicket(f"the ticket is of another mesh than the folder {self._folder.path}: use a new folder")
+            raise InvalidTicket(
+                f"the ticket belongs to another mesh than the state directory {self._folder.path}: use a new directory"
+            )
 
         self._roster.mesh_id = proof[0].id
         await self._sync.load(proof)
@@ -417,9 +424,13 @@ class Participant:
         if invitation.uses is None:
             return
         if name in self.members and self.members[name].is_lasting:
-            logger.warning("The name %s is taken. Unless that member is removed, the joiner gets a suffix.", name)
+            logger.warning(
+                "The name %s is taken. Unless that member is removed, the new member's name gets a suffix.", name
+            )
         elif self.members.had_member(name):
-            logger.warning("The name %s was a removed member's. The joiner gets all rights that it had.", name)
+            logger.warning(
+                "The name %s belonged to a removed member. The new member inherits all its permissions.", name
+            )
 
     async def revoke(self, ticket: str, *, force: bool = False) -> None:
         """Make a ticket invalid. Members that have joined with it stay, provided that this member knows of them.
@@ -446,7 +457,7 @@ class Participant:
         invitation = Ticket.read(ticket).invitation
         force = read_flag("force", force)
         if invitation.mesh_id != self._roster.mesh_id:
-            raise InvalidTicket("the ticket is of another mesh")
+            raise InvalidTicket("the ticket belongs to another mesh")
         self._roster.check_revocation(self._own_id, invitation)
         await self._catch_up()
         known = await self._collect_admissions(None, [invitation], force)
@@ -464,7 +475,7 @@ class Participant:
             The member's name or peer id. A name that ephemeral members get from a ticket can also be removed while
             none of them is running, provided that `revoke` is true.
         revoke
-            Also revoke the ticket with which the member joined. With False, a fleet's ticket stays valid.
+            Also revoke the ticket with which the member joined. With False, a reusable ticket stays valid.
         force
             Go on even if no other member has been reached since the start.
 
@@ -558,8 +569,8 @@ class Participant:
         finally:
             if not await self._sync.spread(_SPREAD_S) and len(self.members) > 1:
                 logger.warning(
-                    "No other member was reached. They learn of the change when they next meet this one. "
-                    "Whoever has joined meanwhile through that ticket or member will have to join again."
+                    "No other member was reached. The others learn of the change when they next connect to this "
+                    "one. Members that join through that ticket or member in the meantime will have to join again."
                 )
 
     def _contacts_for_ticket(self, is_for_fleet: bool) -> Contacts:

@@ -182,7 +182,9 @@ class Roster:
         (listed,) = fields([records], [bytes])
         proof = [each for each in self.read(listed[:MAX_PROOF_LENGTH]) if isinstance(each, Admission)]
         if not proof or len(proof) != len(listed) or proof[-1].peer_id != peer_id:
-            raise ValueError(f"a proof is 1 to {MAX_PROOF_LENGTH} admissions, of which the last is the peer's own")
+            raise ValueError(
+                f"a membership proof must have 1 to {MAX_PROOF_LENGTH} admissions, ending with the peer's own"
+            )
         return proof
 
     def holds(self, statement: Statement | TicketNote) -> bool:

@@ -65,7 +65,7 @@ class Invitation(NamedTuple):
         return cls.read(_INVITATION.sign(identity, *terms))
 
     @classmethod
-    @lru_cache(16)  # all admissions of a fleet have the same one
+    @lru_cache(16)  # all admissions with one reusable ticket have the same one
     def read(cls, record: bytes, was_checked: bool = False) -> Invitation:
         """Return the invitation in a record."""
         inviter, _, terms = _INVITATION.open(record, was_checked)
@@ -77,7 +77,9 @@ class Invitation(NamedTuple):
         if invitation.work > MAX_WORK:
             raise ValueError(f"work must be at most {MAX_WORK} bits, got {invitation.work}")
         if invitation.is_admin and invitation.uses is None:
-            raise ValueError("an admin's ticket needs a number of uses, because only the founder may admit an admin")
+            raise ValueError(
+                "an admin ticket must have a limited number of uses, because only the founder may add an admin"
+            )
         return invitation
 
     def find_work(self, public_key: bytes, nonces: Iterable[int]) -> int | None:
@@ -116,9 +118,9 @@ class Application(NamedTuple):
         peer_id, public_key, (terms, claim, name, is_lasting, nonce) = _APPLICATION.open(record, was_checked)
         invitation = Invitation.read(terms, was_checked)
         if not (was_checked or Identity.verify(invitation.ticket_key, invitation.claim_for(public_key), claim)):
-            raise ValueError("the joiner does not have the ticket's secret")
+            raise ValueError("the new member does not have the ticket's secret")
         if not was_checked and invitation.find_work(public_key, [nonce]) is None:
-            raise ValueError(f"the joiner has not shown {invitation.work} bits of work")
+            raise ValueError(f"the new member's proof of work has fewer than {invitation.work} bits")
         return cls(record, peer_id, public_key, invitation, invitation.name or check_name(name), is_lasting)
 
 
@@ -184,9 +186,11 @@ class Admission(NamedTuple):
         joiner = Application.read(applied, was_checked)
         invitation = joiner.invitation
         if invitation.uses is not None and author != invitation.inviter:
-            raise ValueError("a counted ticket is redeemed only at its inviter")
+            raise ValueError("a ticket with limited uses can be redeemed only at its inviter")
         if invitation.uses is None and name != with_peer_id(joiner.name, joiner.peer_id):
-            raise ValueError("the name of a fleet's member must end in the start of its peer id")
+            raise ValueError(
+                "the name of a member that joins with a reusable ticket must end in a prefix of its peer id"
+            )
         if not was_checked:
             check_name(name)
         about = joiner.peer_id, joiner.public_key, name, invitation, joiner.is_lasting, serial, generation

@@ -64,7 +64,7 @@ class Survey(Protocol):
         if invitation.uses is None:
             if invitation.inviter != own_id:
                 return True
-            # Any hub redeems a fleet ticket, and a member whose record is unknown may be a hub.
+            # Any hub redeems a reusable ticket, and a member whose record is unknown may be a hub.
             others = (each for each in self._members.values() if each.peer_id != own_id)
             may_admit = (each.is_hub or not self._membership.get(each.peer_id) for each in others)
             return any(may_admit) or any(is_hub for _, is_hub in await self._stored_visitors())
@@ -133,9 +133,9 @@ class Survey(Protocol):
 
         if not (is_reached or force or self._sync.has_been_in_step):
             raise ConnectionError(
-                "this member has reached no other since its start, so its list may be out of date, and whoever has "
-                "joined meanwhile through that member or ticket would be thrown out. Try again when another member "
-                "can be reached, or go on regardless with force=True (--force)"
+                "this member has reached no other member since it started, so its member list may be out of date. "
+                "Members that have joined through that member or ticket in the meantime would be removed too. "
+                "Try again when another member is reachable, or override this check with force=True (--force)"
             )
 
         # Warn of unreached members that may have admitted somebody, since those that responded may be outdated too.
@@ -144,7 +144,11 @@ class Survey(Protocol):
         missed = [each.name for each in others if (each.is_hub or each.peer_id == target) and each.status != "left"]
         if missed or not is_reached:
             who = f"Not reached: {', '.join(missed)}" if is_reached else "No other member was reached"
-            logger.warning("%s. Whoever has joined unseen through that member or ticket is out.", who)
+            logger.warning(
+                "%s. Any members that joined through that member or ticket without this member's knowledge are "
+                "removed too.",
+                who,
+            )
         return [each for found in reached.values() for each in found]
 
     def _worth_asking(self) -> set[str]:

@@ -112,7 +112,7 @@ async def _handle_message(pool: ReusedThreads, handler: Handler, message: object
             return await _call_on_thread(pool, handler, message)
         except NoThread as error:
             if not attempt.failures:
-                logger.warning("A message waits, because its handler gets no thread: %s", error)
+                logger.warning("A message is delayed, because no thread is available for its handler: %s", error)
 
 
 async def _call_on_thread(pool: ReusedThreads, function: Callable[..., Any], *arguments: Any) -> Any:

@@ -191,7 +191,7 @@ class SyncMesh:
         The function may be async or synchronous. Use it for the features of `Mesh` that have no method here.
         """
         if not callable(function):
-            raise TypeError(f"run takes a function of the Mesh, not {function!r:.100}")
+            raise TypeError(f"run expects a function that takes the Mesh, not {function!r:.100}")
         return self._run(function, self._mesh)
 
     @property

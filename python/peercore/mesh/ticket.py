@@ -61,25 +61,25 @@ class Ticket:
     def read(cls, text: object) -> Ticket:
         """Find the ticket in a string. Raises TypeError or InvalidTicket, whose messages never quote the secret."""
         if not isinstance(text, str):
-            raise TypeError(f"a ticket is the str that `await mesh.invite()` returns, not {type(text).__name__}")
+            raise TypeError(f"a ticket must be the str that `await mesh.invite()` returns, not {type(text).__name__}")
 
         # Undo what mail, chats and editors insert into a long word. The category "Cf" has the invisible characters.
         cleaned = html.unescape(text[:_MAX_PASTED]).lower()
         cleaned = "".join(each for each in cleaned if not (each.isspace() or each == "\\" or category(each) == "Cf"))
         if not (starts := list(_START.finditer(cleaned))[:_MAX_STARTS]):
-            raise InvalidTicket(f'this is no ticket: one begins with "peercore{_VERSION}_"')
+            raise InvalidTicket(f'this is not a ticket: a ticket starts with "peercore{_VERSION}_"')
         if all(each[1] != _VERSION for each in starts):
             raise InvalidTicket(f"the ticket has version {starts[0][1]}, and this release reads version {_VERSION}")
 
         found = {_decode(cleaned[each.end() :]) for each in starts if each[1] == _VERSION} - {b""}
         if len(found) > 1:
-            raise InvalidTicket(f"the text has {len(found)} different tickets: give only one")
+            raise InvalidTicket(f"the string contains {len(found)} different tickets: give only one")
         try:
             record, seed, listed = fields(cbor.decode(found.pop() if found else b""), bytes, bytes, list)
             contacts = {key.hex(): addresses for key, addresses in (fields(each, bytes, [str]) for each in listed)}
             return cls(Invitation.read(record), Identity.from_seed(seed), contacts)
         except ValueError:
-            raise InvalidTicket("the ticket is damaged or incomplete: copy the whole of it again") from None
+            raise InvalidTicket("the ticket is damaged or incomplete: copy the whole ticket again") from None
 
     async def apply(self, identity: Identity, name: str, is_lasting: bool) -> Application:
         """Compute the ticket's proof of work without blocking the event loop, and return the request to join."""

@@ -98,8 +98,8 @@ class Uses:
             if note:
                 names += [user.partition(" ")[0] for user in note.users]
             logger.warning(
-                "A ticket with uses=%d has admitted %d members, because this folder was restored from a backup: %s. "
-                "Remove those that should not be members.",
+                "A ticket with uses=%d has admitted %d members, because this state directory was restored from a "
+                "backup: %s. Remove those that should not be members.",
                 limit,
                 count,
                 ", ".join(sorted(names)),

@@ -71,7 +71,7 @@ class Watched:
         except Exception as error:
             if not self._failed:
                 logger.warning(
-                    "%s %r gives no figures: %s",
+                    "%s %r reports no metrics: %s",
                     self.component.title,
                     self.name,
                     _text(error),

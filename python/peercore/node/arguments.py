@@ -39,7 +39,7 @@ def check_options(identity: object, queue_policy: str, queue: Any) -> None:
         raise TypeError(f"identity must be a peercore.Identity, not {type(identity).__name__}")
     check_choice("queue_policy", queue_policy, (BLOCK, ERROR, SPILL))
     if (queue is not None) != (queue_policy == SPILL):
-        raise ValueError(f'queue_policy="{SPILL}" and queue go together')
+        raise ValueError(f'queue_policy="{SPILL}" and queue must be used together')
 
 
 def as_list(given: Any) -> list[Any]:

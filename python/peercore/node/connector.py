@@ -52,7 +52,7 @@ def read_network_key(key: object) -> bytes | None:
 def read_allow(allow: Allow) -> Callable[[str], bool] | None:
     """Return `allow` as a function of the peer id, or None. Raises TypeError or ValueError."""
     if inspect.iscoroutinefunction(allow):
-        raise TypeError("allow must be a plain function, not an async one: the handshake waits for it")
+        raise TypeError("allow must be a synchronous function, not an async one: the handshake waits for it")
     if allow is None or callable(allow):
         return allow
     if not isinstance(allow, Iterable):

@@ -164,7 +164,9 @@ class Gate:
             if begun >= log_at:
                 log_at = math.inf
                 names = " and ".join(kinds[index].name for index in busy)
-                logger.warning("This member's stop has waited for %g s, and %s are still running", _LONG_WAIT_S, names)
+                logger.warning(
+                    "This member's shutdown has waited for %g s, and %s are still running", _LONG_WAIT_S, names
+                )
             await asyncio.sleep(_POLL_S)
             if with_budget:
                 # Earlier work uses up its periods first, so that a call which is accepted meanwhile keeps its time.

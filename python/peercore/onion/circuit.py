@@ -194,7 +194,9 @@ class Circuit:
         try:
             await wait_for(wait(waiter), timeout)
         except asyncio.TimeoutError:
-            raise Unconfirmed(f"no room on the circuit within {timeout} seconds: too many responses are due") from None
+            raise Unconfirmed(
+                f"no room on the circuit within {timeout} seconds: too many responses are outstanding"
+            ) from None
         finally:
             if not self._loop.is_closed():
                 self._waiters.remove(waiter)

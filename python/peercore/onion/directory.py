@@ -71,7 +71,7 @@ class Directory:
         if (ahead := card.expires - CARD_LIFETIME_S - self._clock()) > 0:
             check_clock_offset(f"the peer {card.peer_id}", ahead)
         if ahead > _MAX_DRIFT_S:
-            raise ValueError(f"the onion card of the peer {card.peer_id} claims to be good for more than two hours")
+            raise ValueError(f"the onion card of the peer {card.peer_id} claims to be valid for more than two hours")
         if scheme_of(card.address) not in schemes or not _core.Node.is_address(card.address):
             card = replace(card, address="")
         known = self._cards.get(card.peer_id)
@@ -145,11 +145,11 @@ class Directory:
         if not 1 <= len(path) <= MAX_RELAYS:
             raise ValueError(f"a path has 1 to {MAX_RELAYS} relays, not {len(path)}")
         if len(set(path)) < len(path) or without in path or self._own_id in path:
-            raise ValueError("a path comes to every relay once, and neither to its destination nor to this node")
+            raise ValueError("a path must not repeat a relay, or include its destination or this node")
         cards = [self.find(peer_id) for peer_id in path]
         for card in cards:
             if not card.is_relay:
-                raise ValueError(f"the peer {card.peer_id} does not pass on the onion packets of others")
+                raise ValueError(f"the peer {card.peer_id} does not forward the onion packets of others")
         return cards
 
     def _relays(self, without: Collection[str]) -> list[Card]:

@@ -221,7 +221,7 @@ class _FilePieces:
 async def _each(pieces: Iterable[Any]) -> AsyncIterator[bytes]:
     for piece in pieces:
         if not isinstance(piece, (bytes, bytearray, memoryview)):
-            raise TypeError(f"a body is made of bytes, not {type(piece).__name__}")
+            raise TypeError(f"a body must consist of bytes, not {type(piece).__name__}")
         yield bytes(piece)
 
 

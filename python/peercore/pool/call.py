@@ -190,7 +190,7 @@ def _authorization(auth: Any, headers: Mapping[str, str]) -> str:
     if not hasattr(auth, "login"):
         raise TypeError(f"auth must be an aiohttp.BasicAuth, not {type(auth).__name__}")
     if "authorization" in headers:
-        raise ValueError("auth= and an Authorization header exclude each other: give one of them")
+        raise ValueError("auth= and an Authorization header are mutually exclusive: pass only one of them")
     return str(auth.encode())
 
 
@@ -201,7 +201,7 @@ def _ssl(options: dict[str, Any]) -> Any:
     if options.get("verify_ssl") is False:
         given.append(False)
     if len(given) > 1:
-        raise ValueError("ssl, verify_ssl, ssl_context and fingerprint exclude each other")
+        raise ValueError("ssl, verify_ssl, ssl_context and fingerprint are mutually exclusive")
     return given[0] if given else True
 
 

@@ -59,7 +59,7 @@ class PeerConnection:
             raise RuntimeError("this connection belongs to another event loop, the one on which it was acquired")
         async with self._busy:
             if self._ended:
-                raise RuntimeError("this connection was given back to its pool")
+                raise RuntimeError("this connection was returned to its pool")
             before = self._open() if self._open is not None else None
             if before is not None and not before.closed:
                 raise RuntimeError("the last response on this connection was neither read to its end nor released")

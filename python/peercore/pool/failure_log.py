@@ -43,4 +43,4 @@ def _admit(throttle: LogThrottle, level: int) -> str | None:
     """Return None to suppress a line. Otherwise return its suffix, which counts the lines suppressed before it."""
     if not logger.isEnabledFor(level) or (suppressed := throttle.admit()) is None:
         return None
-    return f" ({suppressed} similar lines were left out)" if suppressed else ""
+    return f" ({suppressed} similar lines were suppressed)" if suppressed else ""

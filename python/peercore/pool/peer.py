@@ -87,7 +87,7 @@ class Peer:
         options = self.options
         try:
             if scheme_of(url) == "https" and not hasattr(verify := tls.get("verify", True), "__bool__"):
-                raise TypeError(f"verify must be True or False, got {verify!r}; give authorities as ca_file=")
+                raise TypeError(f"verify must be True or False, got {verify!r}; pass CA certificates as ca_file=")
             for name in ("max_connections", "max_keepalive", "keepalive_timeout"):
                 if isinstance(value := getattr(config, name), str):
                     raise TypeError(f"{name} must be a number, not {value!r}")

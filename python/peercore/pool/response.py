@@ -434,7 +434,7 @@ class _Source:
                     self._uploading.result()
                 return b""
             await exchange.progress()
-        raise (await import_errors()).ClientConnectionError("the response was released before its end")
+        raise (await import_errors()).ClientConnectionError("the response was released before it was fully read")
 
     async def _failure(self) -> Exception:
         error: Exception = (await import_errors()).failure_of(self._exchange)

@@ -131,8 +131,8 @@ class Session:
         """Raise Unavailable if logical replication fills the table. A conflicting row would stop the subscription."""
         if subscription := await self.connection.fetchval(_SUBSCRIPTION.format(table)):
             raise Unavailable(
-                f"{self.url} is a copy that logical replication fills. {advice}; "
-                f"to take over here, first run: ALTER SUBSCRIPTION {subscription} DISABLE"
+                f"{self.url} is a logical replication subscriber. "
+                f"{advice}; to take over here, first run: ALTER SUBSCRIPTION {subscription} DISABLE"
             )
 
     async def _advance_sequences(self, column: str, *tables: str) -> None:

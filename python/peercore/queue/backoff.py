@@ -114,5 +114,5 @@ def _either(name: str, value: float, default: float, alternate_name: str, altern
     if alternate is None:
         return value
     if value is not default:
-        raise TypeError(f"{name} and {alternate_name} are two names of one number: give one of them")
+        raise TypeError(f"{name} and {alternate_name} are aliases: pass only one of them")
     return float(alternate)

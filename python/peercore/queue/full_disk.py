@@ -152,7 +152,9 @@ class FullDiskStore:
         self._counters["queue_errors"] += 1
         if not self.is_failing:
             self.is_failing = True
-            self._warn(f"the queue cannot be written ({error}); delivery goes on, and is recorded when there is room")
+            self._warn(
+                f"the queue cannot be written ({error}); delivery continues, and is recorded once there is free space"
+            )
 
     def _defer_release(self, owner: str, message: Message) -> None:
         if message.message_id not in self._unleased:

@@ -296,7 +296,7 @@ class QueueHandle:
         engine = self._engine
         for message_id in engine.take_unreadable() if engine is not None else ():
             logger.warning(
-                "%s: message %r cannot be read and is left out",
+                "%s: message %r cannot be read and is skipped",
                 self._name,
                 message_id,
                 extra={"message_id": message_id},

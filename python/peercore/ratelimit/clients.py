@@ -144,10 +144,10 @@ def _texts(proxies: Any) -> list[str]:
     try:
         texts: list[Any] = [proxies] if isinstance(proxies, (str, bytes)) else list(proxies)
     except TypeError:
-        raise TypeError(f"trusted_proxies must be text or an iterable of text, got {proxies!r}") from None
+        raise TypeError(f"trusted_proxies must be a string or an iterable of strings, got {proxies!r}") from None
     for text in texts:
         if not isinstance(text, str):
-            raise TypeError(f"trusted_proxies must hold addresses and networks as text, got {text!r}")
+            raise TypeError(f"trusted_proxies must hold addresses and networks as strings, got {text!r}")
     return texts
 
 

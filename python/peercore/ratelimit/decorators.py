@@ -107,7 +107,9 @@ def rate_limit(
         burst_size = default_burst(requests_per_minute)
     config = RateLimitConfig(requests_per_minute, burst_size, validate=not v1_2)
     if limiter is not None and (store, name, on_store_error, store_timeout) != _NO_STORE_OPTIONS:
-        raise ValueError("store, name, on_store_error and store_timeout do not apply beside limiter=: pass them to it")
+        raise ValueError(
+            "store, name, on_store_error and store_timeout cannot be combined with limiter=: pass them to the limiter"
+        )
 
     def client_of(connection: Any) -> Any:
         if connection is None:
@@ -116,7 +118,7 @@ def rate_limit(
 
     def decorator(func: Callable[..., Any]) -> Callable[..., Any]:
         if not callable(func):
-            raise TypeError(f"rate_limit decorates functions, got {func!r}")
+            raise TypeError(f"rate_limit can only decorate functions, got {func!r}")
         function_name = getattr(func, "__name__", type(func).__name__)
         own = limiter
         if own is None:

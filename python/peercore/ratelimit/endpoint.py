@@ -114,7 +114,7 @@ class EndpointRateLimiter:
             raise TypeError(f"path must be a str, got {path!r}: call set_limit once for each path")
         is_plain = _SPECIAL.isdisjoint(path)
         if not is_plain and _FOREIGN_SYNTAX.search(path):
-            logger.warning('The limit on %r matches only that very path; write "/users/{id}" or "/files/*"', path)
+            logger.warning('The limit on %r matches only that exact path; write "/users/{id}" or "/files/*"', path)
         burst_size = default_burst(requests_per_minute) if burst_size is None else burst_size
         self._endpoint_configs[path] = new_config(requests_per_minute, burst_size, f"rl:{path}", self._validate)
         if not is_plain and self._validate and is_template(path):

@@ -31,7 +31,7 @@ def describe(key: Any) -> str:
     text = repr(key)
     if " at 0x" in text and not isinstance(key, bytes):
         raise TypeError(
-            f"a key of type {type(key).__name__} means nothing to other processes: use text, a number or a tuple"
+            f"a key of type {type(key).__name__} cannot be shared between processes: use a string, a number or a tuple"
         )
     return text
 

@@ -304,11 +304,11 @@ def _excluded(paths: Any, v1_2: bool) -> set[str]:
     excluded = set(paths)
     for path in excluded:
         if not isinstance(path, str):
-            raise TypeError(f"exclude_paths must hold text, got {path!r}")
+            raise TypeError(f"exclude_paths must contain strings, got {path!r}")
     return excluded
 
 
 def _one_of(field: str, value: Any, choices: tuple[str, ...]) -> str:
     if not isinstance(value, str):
-        raise TypeError(f"{field} must be text, got {value!r}")
+        raise TypeError(f"{field} must be a string, got {value!r}")
     return check_choice(field, value, choices)

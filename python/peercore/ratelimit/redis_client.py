@@ -302,7 +302,11 @@ class _Sender:
                 if again := [item for item in items if item[1][0] != GIVE_BACK]:
                     self.send(prefix, again, address, redirects, asking=asking, load=load, retried=True)
             else:
-                error = response if isinstance(response, Exception) else ValueError("the response is not the script's")
+                error = (
+                    response
+                    if isinstance(response, Exception)
+                    else ValueError("unexpected response to the rate limit script")
+                )
                 self._client.connections.retire(address)
                 self._client.report(prefix, error)
                 for _, _, future in items:

@@ -58,7 +58,7 @@ def parse(data: bytes, start: int, depth: int = 0) -> tuple[Any, int]:
     if kind == b"-":
         return ErrorResponse(line.decode(errors="replace")), end
     if kind not in b"$:*" or depth > 2:
-        raise ValueError("the response is not Redis's")
+        raise ValueError("the response does not follow the Redis protocol")
     number = int(line)
     if kind == b":" or number < 0:
         return number if kind == b":" else None, end

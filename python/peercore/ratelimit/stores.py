@@ -40,7 +40,7 @@ def store_url(store: str | None) -> str | None:
         source = "store"
         url = store
     if not isinstance(url, str):
-        raise TypeError(f"store must be a URL as text, not {type(url).__name__}")
+        raise TypeError(f"store must be a URL string, not {type(url).__name__}")
     url = url.strip()  # such as the line end of a file of secrets
     scheme = scheme_of(url)
     if scheme not in ("shm", "unix", *REDIS_SCHEMES) and url != "memory://":
@@ -53,7 +53,7 @@ def store_url(store: str | None) -> str | None:
 def check_name(name: str | None) -> None:
     """Raise TypeError or ValueError unless `name` is None or a text that is not empty."""
     if name is not None and not isinstance(name, str):
-        raise TypeError(f"name must be text, got {name!r}")
+        raise TypeError(f"name must be a string, got {name!r}")
     if name == "":
         raise ValueError("name must not be empty; None gives the default name")
 

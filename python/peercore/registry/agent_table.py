@@ -212,7 +212,7 @@ class AgentTable(SharedAgents):
             self._append(Kind.SAVE, "", position, json.dumps(versions).encode(), Guard.NONE)
         journal.discard()
         if content.refused:
-            raise ValueError(f"all changes were saved but those of {'; '.join(content.refused)}")
+            raise ValueError(f"all changes were saved except those of {'; '.join(content.refused)}")
 
     def _is_covered_by_log(
         self, logged: Mapping[str, Record | None], content: FileContent, agents: Mapping[str, ServiceInfo]

@@ -186,7 +186,7 @@ def _endpoint(value: Any) -> str:
     try:
         host = scheme_of(endpoint) and parse_url(endpoint).host
     except ValueError as error:
-        raise ValueError(f"endpoint: {endpoint!r} is no URL: {error}") from None
+        raise ValueError(f"endpoint: {endpoint!r} is not a URL: {error}") from None
     if not host:
         raise ValueError(f"endpoint must be a URL such as http://host:8000, got {endpoint!r}")
     return endpoint
@@ -196,9 +196,9 @@ def _text(value: Any, name: str, max_chars: int) -> str:
     if value is None:
         raise ValueError(f"{name} is missing")
     if not isinstance(value, str):
-        raise ValueError(f"{name} must be a text, not {type(value).__name__}: {value!r:.80}")
+        raise ValueError(f"{name} must be a string, not {type(value).__name__}: {value!r:.80}")
     if not value or not value.isprintable() or any(map(str.isspace, value)):
-        raise ValueError(f"{name} must be printable and without blanks, got {value[:max_chars]!r}")
+        raise ValueError(f"{name} must be printable and without whitespace, got {value[:max_chars]!r}")
     if len(value) > max_chars:
         raise ValueError(f"{name} is longer than {max_chars} characters")
     return value

@@ -39,7 +39,7 @@ def as_time(value: str | datetime) -> datetime:
             value = value[:-1] + "+00:00"
         value = datetime.fromisoformat(value)
     if not isinstance(value, datetime):
-        raise TypeError(f"a time must be text or a datetime, not {type(value).__name__}")
+        raise TypeError(f"a timestamp must be a string or a datetime, not {type(value).__name__}")
     return value if value.tzinfo is not None else value.replace(tzinfo=timezone.utc)
 
 

@@ -76,7 +76,7 @@ def signing_identity(private_key: Any) -> Identity:
         try:
             return Identity.from_seed(base64.b64decode(private_key, validate=True))
         except binascii.Error:
-            raise ValueError("the private key is no base64 text") from None
+            raise ValueError("the private key is not valid base64") from None
     if isinstance(private_key, (bytes, bytearray, memoryview)):
         return Identity.from_seed(private_key)
     for method in ("private_bytes_raw", "to_seed", "to_bytes", "__bytes__"):

@@ -51,5 +51,7 @@ def check_bootstrap(bootstrap: Iterable[Any]) -> tuple[Any, ...]:
     peers = tuple(bootstrap)
     for peer in peers:
         if isinstance(peer, str) and re.search(r"@[\w+]+://", peer):  # it would be taken for a node id
-            raise ValueError(f"bootstrap: {peer!r} is no node id; use peercore.registry.bootstrap.parse_peers for it")
+            raise ValueError(
+                f"bootstrap: {peer!r} is not a node id; use peercore.registry.bootstrap.parse_peers for it"
+            )
     return peers

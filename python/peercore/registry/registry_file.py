@@ -199,7 +199,7 @@ class RegistryFile:
             try:
                 info = self._agent(entry)
             except (KeyError, TypeError, ValueError) as error:
-                problems[place] = f"is no agent and is left out: {entry_problem(error)}"
+                problems[place] = f"is not a valid agent and is skipped: {entry_problem(error)}"
                 json.dumps(entry, indent=2)  # raises RecursionError if it is too deep to be written again
                 found.unreadable.append(entry)
                 continue
@@ -230,7 +230,9 @@ class RegistryFile:
             try:
                 info = agent_of(entry := entry_of_listing(listing_id, listing, now))
             except TypeError as error:
-                logger.error("%s: the listing %.80r is no agent and is left out: %s", self.path, listing_id, error)
+                logger.error(
+                    "%s: the listing %.80r is not a valid agent and is skipped: %s", self.path, listing_id, error
+                )
                 continue
             replaced = found.entries.get(listing_id, entry)
             if any(replaced.get(key) != entry[key] for key in _ENTRY_KEYS - {"registered_at", "last_heartbeat"}):
@@ -385,7 +387,7 @@ class RegistryFile:
                 os.rename(self.path, aside)
             logger.warning("%s could not be read (%s); it is kept as %s", self.path, damage, aside)
             return
-        raise FileExistsError(f"{self.path}.corrupt-{when} and a thousand more are there already")
+        raise FileExistsError(f"{self.path}.corrupt-{when} and a thousand similar backups already exist")
 
     def _keep_left_out(self, parts: Sequence[Any]) -> None:
         """Add new parts to the ``.left-out`` file. Full copies would fill the disk if another program writes often."""
@@ -398,7 +400,7 @@ class RegistryFile:
             with atomic_write(path, mode=stat.S_IMODE(self.path.stat().st_mode)) as file:
                 hand_over(file.fileno(), self._folder)
                 file.write(b"\n".join([*kept.splitlines(), *new, b""]))
-            logger.warning("%s has %d parts that a save does not write; they are kept in %s", self.path, len(new), path)
+            logger.warning("%s has %d parts that saving would drop; they are kept in %s", self.path, len(new), path)
 
     def _sweep(self) -> None:
         """Remove the temporary files of killed processes, at the first save."""
@@ -491,7 +493,9 @@ def _wait_for_lock(fd: int, path: Path) -> bool:
         except OSError as error:
             if error.errno not in _LOCKS_UNSUPPORTED:
                 raise
-            logger.warning("%s: this file system has no locks; other processes are noticed, not kept out", path)
+            logger.warning(
+                "%s: this file system does not support locks; concurrent writes are detected, but not prevented", path
+            )
             return False
         else:
             return waited

@@ -161,7 +161,7 @@ def entry_of(info: ServiceInfo) -> Record:
             try:
                 json.dumps(value)
             except (TypeError, ValueError, RecursionError):
-                raise TypeError(f"{name} must be a value that JSON has, not {_shown(value)}") from None
+                raise TypeError(f"{name} must be JSON-serializable, not {_shown(value)}") from None
     return record
 
 

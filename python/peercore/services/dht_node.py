@@ -209,7 +209,10 @@ class DHTNode:
         if key and value and len(key) + len(value) <= wire.MAX_STORE_BYTES:
             return await self._values.publish(entry)
         sizes = len(key), len(value), wire.MAX_STORE_BYTES
-        logger.warning("Cannot send a key of %d and a value of %d bytes: each needs 1, and both may have %d", *sizes)
+        logger.warning(
+            "Cannot send a key of %d and a value of %d bytes: neither may be empty, and their combined limit is %d",
+            *sizes,
+        )
         self._store.put(entry, OWN)
         return False
 
@@ -396,7 +399,7 @@ def _listed(nodes: list[NodeInfo]) -> dict[str, Any]:
 
 def _checked(name: str, data: object) -> bytes:
     if not isinstance(data, (bytes, bytearray, memoryview)):
-        raise TypeError(f"{name} must be bytes, got {type(data).__name__}; encode a text first")
+        raise TypeError(f"{name} must be bytes, got {type(data).__name__}; encode a string first")
     return bytes(data)
 
 

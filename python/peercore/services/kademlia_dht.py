@@ -217,7 +217,7 @@ class DHTRegistry:
         if is_own:
             self._own[peer_id] = replace(peer)
         if not await node.store(key, value, node.node_id):
-            logger.warning("The record of %.200r has too few copies, or belongs to another key", peer_id)
+            logger.warning("The record of %.200r has too few replicas, or belongs to another key", peer_id)
             return False
         self._cache(peer, value)
         self._registrations_sent += 1

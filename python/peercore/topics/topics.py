@@ -382,7 +382,10 @@ class Topics(Protocol):
         if not is_confirmed:
             self._counts["unconfirmed"] += 1
             if self._counts["unconfirmed"] == 1 and self.node.peers:
-                logger.warning("No peer with topics has confirmed a message; more are only counted, as unconfirmed")
+                logger.warning(
+                    "No peer with topics has confirmed a message; "
+                    "further cases are not logged, only counted as unconfirmed"
+                )
 
     def _fail_waits(self, error: Callable[[], NodeError]) -> None:
         """End all calls that wait. The messages that wait for room are not published."""

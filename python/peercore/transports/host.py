@@ -52,7 +52,7 @@ class Transport:
         The transport passes each incoming stream to `Host.accept` of ``self.host``. An exception makes `Node.start`
         fail. The default implementation raises ValueError, which suits a scheme that only dials.
         """
-        raise ValueError(f"cannot listen on {address}: this scheme only dials")
+        raise ValueError(f"cannot listen on {address}: this scheme supports only outgoing connections")
 
     async def dial(self, address: str, peer_id: str) -> Stream | socket.socket:
         """Connect to an address, and return a new `Stream` or a connected socket.

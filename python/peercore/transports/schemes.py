@@ -139,7 +139,7 @@ class Transports:
             except ModuleNotFoundError:
                 break  # the `quic` extra is not installed, which deserves no warning
             except OSError as error:
-                logger.warning("This node goes on without QUIC there: %s", error.strerror)
+                logger.warning("This node continues without QUIC there: %s", error.strerror)
         return added
 
     async def dial(self, public: str, peer_id: str) -> Stream | socket.socket:

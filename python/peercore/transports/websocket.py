@@ -196,7 +196,9 @@ async def open_websocket(make: Callable[[], _WebSocket], address: str, timeout: 
             connection, url, headers=headers, subprotocols=[SUBPROTOCOL], ssl=_client_tls(), open_socket=open_socket
         )
         if connection.subprotocol != SUBPROTOCOL:
-            raise HandshakeError(f"the WebSocket there is no node's: it did not choose the subprotocol {SUBPROTOCOL}")
+            raise HandshakeError(
+                f"the WebSocket there is not a peercore node: it did not choose the subprotocol {SUBPROTOCOL}"
+            )
         return connection
 
     try:
@@ -234,7 +236,7 @@ def _server_tls(certificate: str) -> ssl.SSLContext:
         try:
             context.load_cert_chain(certificate, password="")  # without a password, OpenSSL would prompt for one
         except OSError as error:
-            raise ValueError(f"tls_certificate {certificate!r} is no PEM file with chain and key: {error}") from None
+            raise ValueError(f"tls_certificate {certificate!r} is not a PEM file with chain and key: {error}") from None
         return context
     pem = _core.ephemeral_certificate()
     with _in_pipe(pem) as chain, _in_pipe(pem) as key:

@@ -87,7 +87,7 @@ async def test_short_calls_run_once_across_a_takeover_and_a_rollback(start_node)
     await until(lambda: old.calls)
     second = await start_node(seed, identity=key, agents={"a": new})
     await until(lambda: len(new.calls) > 20 and not first.node.links)
-    assert "stands by" in (await first.call_agent(f"{near.node_id}:a", "m"))["error"]["message"]
+    assert "is on standby" in (await first.call_agent(f"{near.node_id}:a", "m"))["error"]["message"]
     before = len(old.calls)
     await second.stop()
     await until(lambda: len(old.calls) > before)

@@ -44,7 +44,7 @@ async def test_a_bad_seed_beside_a_good_one_fails_the_start(start_node, seed, ca
 
 
 def test_a_seed_of_another_type_is_refused():
-    with pytest.raises(TypeError, match="a seed is an address"):
+    with pytest.raises(TypeError, match="a seed must be an address"):
         P2PNode(Identity.create(), bootstrap_nodes=[("127.0.0.1", 7400)])
 
 

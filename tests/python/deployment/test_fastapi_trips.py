@@ -96,7 +96,7 @@ def check_failures(trips, web, planner):
     with trips.during_a_long_stream():
         trips.stop(planner)
     assert trips.status_of(0, "Porto", 1) == 503
-    assert "Cannot plan a trip to 'Porto': no living member" in web.log
+    assert "Cannot plan a trip to 'Porto': no live member" in web.log
 
     trips.until(lambda: trips.status_of(0, "Porto", 0) == 429)
     assert "Rate limit exceeded for 127.1.0.0" in web.log

@@ -102,4 +102,4 @@ def test_a_search_that_cannot_start_is_logged_and_tried_again(namespaces: None, 
     with hosts(1) as (host,):
         command = host.command(sys.executable, "-c", ALONE, obstacle)
         done = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    assert (done.returncode, done.stderr.count("The local network cannot be searched")) == (0, 2), done.stderr
+    assert (done.returncode, done.stderr.count("mDNS discovery on the local network failed")) == (0, 2), done.stderr

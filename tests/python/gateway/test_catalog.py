@@ -313,7 +313,7 @@ async def test_further_rounds_go_to_the_member_that_began_the_request(meshes):
         [state] = [each.request_state for each in begun if each.request_state.startswith("peercore/b/")]
         members["b"].unregister_agent("x")
         await until(lambda: len(a.agents.offers()) == 1)
-        with pytest.raises(mcp.MCPError, match="'b' began this request"):
+        with pytest.raises(mcp.MCPError, match="'b' that started this request"):
             await host.session.call_tool("x_welcome", request_state=state, allow_input_required=True)
 
 

@@ -51,7 +51,7 @@ def test_each_resource_and_filled_template_leads_back_to_its_agent(agents):
 def test_the_name_of_an_absent_agent_goes_to_no_other():
     listings = with_tools("a", "disk", "read", is_present=False), with_tools("b", "disk", "read")
     assert names_in(*listings) == ["b_disk_read"]
-    with pytest.raises(Refused, match="a:disk is away"):
+    with pytest.raises(Refused, match="a:disk is offline"):
         Index(listings).route("tools/call", {"name": "a_disk_read"})
 
 

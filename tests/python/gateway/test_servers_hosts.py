@@ -161,7 +161,7 @@ def test_a_switch_that_cannot_be_read_refuses_the_file(put, settings):
 def test_the_workspace_is_never_the_home_folder(put, tmp_path, place):
     (tmp_path / "home").symlink_to(tmp_path)
     entries, left_out = read_config(put(place, "cursor"))
-    assert (list(entries), "home folder" in left_out["files"]) == (["wiki", "shell"], True)
+    assert (list(entries), "home directory" in left_out["files"]) == (["wiki", "shell"], True)
 
 
 @pytest.mark.parametrize(
@@ -187,7 +187,7 @@ def test_the_home_of_the_files_owner_counts(put, tmp_path, monkeypatch, project)
     monkeypatch.setattr("pwd.getpwuid", lambda _: SimpleNamespace(pw_dir=tmp_path / "ann"))
     put("ann/.claude/settings.json", {"disabledMcpjsonServers": ["files"]})
     assert list(offered(put(f"{project}/.mcp.json", {"mcpServers": SERVERS}))) == ["wiki"]
-    assert "home folder" in read_config(put("ann/.cursor/mcp.json", "cursor"))[1]["files"]
+    assert "home directory" in read_config(put("ann/.cursor/mcp.json", "cursor"))[1]["files"]
 
 
 @pytest.mark.parametrize("word", [".", "./", "..", "${UNSET:-.}", "--root=.", ".:/data"])

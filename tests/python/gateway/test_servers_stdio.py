@@ -91,7 +91,7 @@ async def test_a_timeout_restarts_only_a_silent_server(mesh, write, monkeypatch,
     assert str(before["seen"]).count("cancelled") == 2
     with pytest.raises(RpcError, match="timed out"):
         await tool(mesh, "a", "freeze")
-    await until(lambda: "responded to nothing" in caplog.text)
+    await until(lambda: "is unresponsive" in caplog.text)
     assert (await tool(mesh, "a"))["pid"] != before["pid"]
 
 

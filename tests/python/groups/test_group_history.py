@@ -40,16 +40,16 @@ def team() -> History:
 @pytest.mark.parametrize(
     ("author", "target", "role", "reason"),
     [
-        (CAT, DAN, "member", "takes the role admin"),
-        (CAT, ANN, None, "takes the role admin"),
-        (CAT, CAT, "admin", "takes the role admin"),
-        (ANN, DAN, "owner", "takes the role owner"),
-        (ANN, OWNER, "member", "takes the role owner"),
-        (ANN, OWNER, None, "takes the role owner"),
+        (CAT, DAN, "member", "the role admin is required"),
+        (CAT, ANN, None, "the role admin is required"),
+        (CAT, CAT, "admin", "the role admin is required"),
+        (ANN, DAN, "owner", "the role owner is required"),
+        (ANN, OWNER, "member", "the role owner is required"),
+        (ANN, OWNER, None, "the role owner is required"),
         (OWNER, OWNER, None, "last owner"),
         (OWNER, OWNER, "admin", "last owner"),
         (DAN, DAN, "member", "not a member"),
-        (CAT, DAN, None, "takes the role admin to remove the invitation"),
+        (CAT, DAN, None, "the role admin is required to remove the invitation"),
     ],
 )
 def test_a_change_against_the_rules_is_neither_made_nor_accepted(team, author, target, role, reason):

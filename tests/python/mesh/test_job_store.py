@@ -257,7 +257,7 @@ async def test_a_failing_disk_refuses_new_jobs_and_delays_changes(local, caplog)
     with pytest.raises(OSError, match="full"):
         await opened.add(job("y", state=bytes(100_000)))
     saved = opened.save(job("x", outcome=bytes(100_000)))
-    await until(lambda: "is tried again" in caplog.text)
+    await until(lambda: "failed; retrying" in caplog.text)
     await opened._backend.run(("PRAGMA max_page_count = 1000", ()))
     assert await saved
 

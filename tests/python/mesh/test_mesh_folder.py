@@ -61,7 +61,7 @@ async def test_what_a_command_does_without_a_running_member_holds(meshes):
         await command.remove("laptop")
     await meshes.start("server")
     assert list((await meshes.start("new", join=ticket)).members) == ["new", "server"]
-    with pytest.raises(InvalidTicket, match="new folder"):
+    with pytest.raises(InvalidTicket, match="new state directory"):
         await meshes.start("laptop", join=ticket)
     assert (await meshes.start("laptop")).is_removed
 

@@ -107,7 +107,7 @@ def test_an_admission_needs_the_secret_the_work_the_inviter_and_a_fleets_name():
     hub, fleet = founder.admit("hub"), founder.invite(uses=None)
     with pytest.raises(ValueError, match="secret"):
         Application.sign(key, fleet.invitation, key, "x", True, 0)
-    with pytest.raises(ValueError, match="32 bits of work"):
+    with pytest.raises(ValueError, match="proof of work has fewer than 32 bits"):
         founder.admit("x", work=32)
     with pytest.raises(ValueError, match="only at its inviter"):
         hub.admit("x", founder.invite())

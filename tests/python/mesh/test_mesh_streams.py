@@ -230,7 +230,7 @@ async def test_other_agents_are_refused_before_they_run_and_are_still_called(pai
     with pytest.raises(RpcError, match=r"functools\.wraps"):
         await reader.call("hidden", "m")
     assert await reader.call("listed", "m") == [1, 2]
-    assert "not items" in (await read(reader.stream("listed", "m")))[1].message
+    assert "not a stream" in (await read(reader.stream("listed", "m")))[1].message
 
 
 async def test_a_provider_is_chosen_as_for_a_call(meshes):

@@ -158,7 +158,7 @@ async def test_failures_are_tried_again_no_redirect_is_followed_and_no_secret_is
     team.service.is_responding.clear()
     await team.ann.send("phone", "note")
     await until(lambda: "no response within" in caplog.text)
-    assert f"A push for phone at {team.service.origin} has failed, and waits 0 s: status 307" in caplog.text
+    assert f"A push for phone at {team.service.origin} failed; retrying in 0 s: status 307" in caplog.text
     shown = caplog.text + repr(team.hub._waker._subscribers)
     for secret in (team.subscription["endpoint"].split("/")[-1][:20], *team.subscription["keys"].values()):
         assert secret not in shown
@@ -236,7 +236,7 @@ async def test_a_hub_that_comes_later_gets_the_subscription_unless_it_cannot_use
     phone = await team.wake()
     later = await team.meshes.join(team.hub, "later", hub=True, push_origins=[team.service.origin])
     other = await team.meshes.join(team.hub, "other", hub=True, push_origins=["https://push.invalid"])
-    await until(lambda: count(later, "subscriptions") and "push_origins of other do not have" in caplog.text)
+    await until(lambda: count(later, "subscriptions") and "push_origins of other do not include" in caplog.text)
     await phone.catch_up()
     assert (count(other, "subscriptions"), count(other, "refused")) == (0, 0)
 
@@ -246,7 +246,7 @@ async def test_an_endpoint_outside_the_origins_is_refused_by_member_and_hub(team
         await team.ann.send("phone", "note", 1)
         outside = Browser(f"{elsewhere.origin}/push").subscription
         phone = await team.wake(wake=outside)
-        with pytest.raises(NotAllowed, match=f"the push_origins of hub do not have {elsewhere.origin}$"):
+        with pytest.raises(NotAllowed, match=f"the push_origins of hub do not include {elsewhere.origin}$"):
             await phone.catch_up()
         assert team.got == [1]
 
@@ -271,7 +271,7 @@ async def test_a_disk_that_fails_refuses_new_subscriptions_and_stops_no_push(tea
 async def test_a_handler_cannot_wait_for_itself(team, caplog):
     team.ann.on("note", lambda _: team.ann.catch_up())
     await team.hub.send("ann", "note")
-    await until(lambda: "catch_up waits for the handlers" in caplog.text)
+    await until(lambda: "catch_up cannot be called from a mail handler" in caplog.text)
 
 
 async def test_a_removal_ends_a_catch_up_that_waits_for_the_spaces(team):

@@ -89,17 +89,17 @@ def test_other_parsers_find_the_same_host_in_whatever_is_taken():
 @pytest.mark.parametrize(
     ("options", "error", "words"),
     [
-        ({"wake": "s3cret"}, TypeError, "as a browser makes it"),
-        ({"wake": {"endpoint": GOOD["endpoint"]}}, ValueError, "as a browser makes it"),
+        ({"wake": "s3cret"}, TypeError, "Web Push subscription dict"),
+        ({"wake": {"endpoint": GOOD["endpoint"]}}, ValueError, "Web Push subscription dict"),
         ({"wake": GOOD | {"keys": GOOD["keys"] | {"auth": "s3cret!"}}}, ValueError, "auth must be in base64url"),
         ({"wake": GOOD | {"keys": GOOD["keys"] | {"auth": "s3cret"}}}, ValueError, "auth must have 16 bytes, not 4"),
         ({"wake": GOOD | {"keys": GOOD["keys"] | {"p256dh": "B" * 87}}}, ValueError, "point of the curve"),
-        ({"wake": GOOD, "folder": None}, ValueError, "needs a folder"),
-        ({"push_origins": ["https://push.invalid"]}, ValueError, "for a hub with a folder"),
-        ({"push_origins": ["https://push.invalid"], "hub": True, "folder": None}, ValueError, "with a folder"),
+        ({"wake": GOOD, "folder": None}, ValueError, "needs a state directory"),
+        ({"push_origins": ["https://push.invalid"]}, ValueError, "requires a hub with a state directory"),
+        ({"push_origins": ["https://push.invalid"], "hub": True, "folder": None}, ValueError, "with a state directory"),
         ({"push_origins": [GOOD["endpoint"]], "hub": True}, ValueError, "not 'https://push.invalid/…'"),
         ({"push_origins": "https://*.invalid", "hub": True}, ValueError, "expected an origin"),
-        ({"push_origins": True, "hub": True}, TypeError, "list of texts"),
+        ({"push_origins": True, "hub": True}, TypeError, "list of strings"),
         ({"push_origins": [f"https://h{n}.invalid" for n in range(33)], "hub": True}, ValueError, "limit is 32"),
     ],
 )
@@ -112,7 +112,7 @@ def test_bad_arguments_are_named_without_a_secret(options, error, words):
 def test_the_command_passes_its_origins_on():
     result = CliRunner().invoke(app, ["up", "--create", "--push-origin", "https://push.invalid"])
     assert result.exit_code
-    assert "for a hub with a folder" in result.output
+    assert "requires a hub with a state directory" in result.output
 
 
 async def test_a_file_of_a_later_version_is_refused():

@@ -132,7 +132,7 @@ async def test_a_burst_of_callers_from_one_address_is_only_slowed(meshes):
 
 
 async def test_the_address_of_a_relay_only_dials_and_needs_a_peer_id():
-    with pytest.raises(ValueError, match="only dials"):
+    with pytest.raises(ValueError, match="only outgoing connections"):
         await Node(Identity.create(), "relay+ws://127.0.0.1:1").start()
     async with Node(Identity.create(), None) as node:
         with pytest.raises(ValueError, match="peer_id is missing"):

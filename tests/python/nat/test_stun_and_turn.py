@@ -87,7 +87,7 @@ def test_any_text_is_a_server_or_a_value_error(start: str, rest: str) -> None:
 
 
 async def test_the_servers_need_a_quic_listener(caplog: pytest.LogCaptureFixture) -> None:
-    with pytest.raises(ValueError, match="serve a QUIC listener"):
+    with pytest.raises(ValueError, match="require a QUIC listener"):
         Node(identity(1), stun="stun:127.0.0.1")
     with pytest.raises(TypeError, match="must be a str, not bytes"):
         Node(identity(1), QUIC, turn=b"turn:u:p@127.0.0.1")
@@ -107,7 +107,7 @@ async def test_a_stun_server_that_is_away_is_named_and_asked_again(
             await until(lambda: node.addresses == both)
             server.kill()
             await until(lambda: node.addresses == [own])
-            assert f"No address from stun:localhost:{server.port}, which is tried again: it does not" in caplog.text
+            assert f"No address from stun:localhost:{server.port}; retrying: it does not" in caplog.text
             server.start()
             await until(lambda: node.addresses == both)
 
@@ -141,7 +141,7 @@ async def test_an_allocation_is_unpublished_renewed_and_replaced_when_forgotten(
             server.start()
             await until(lambda: client.allocation not in (None, first))
             assert PASSWORD not in repr(node) + repr(node.get_stats())
-    assert f"No address from turn:127.0.0.1:{server.port}{option}, which is tried again" in caplog.text
+    assert f"No address from turn:127.0.0.1:{server.port}{option}; retrying" in caplog.text
     assert PASSWORD not in caplog.text
 
 
@@ -265,7 +265,7 @@ async def test_a_silent_server_is_warned_of(
             silent.listen()
         where = f"127.0.0.1:{silent.getsockname()[1]}{option}"
         async with Node(identity(1), QUIC, turn=f"turn:u:p@{where}"):
-            await until(lambda: f"turn:{where}, which is tried again: it does not respond" in caplog.text)
+            await until(lambda: f"turn:{where}; retrying: it does not respond" in caplog.text)
 
 
 @pytest.mark.parametrize("option", ["", "?transport=tcp"])

@@ -181,7 +181,7 @@ def test_a_host_that_moves_turns_to_its_relay_and_servers_at_once(
     alice.add_peer(BOB.peer_id, relay.addresses)
     stack.enter_context(left.running(alice))
     assert left.run(_echoed(alice, 7)) == 7
-    assert "tried again" not in caplog.text
+    assert "retrying" not in caplog.text
 
 
 def test_without_stun_the_local_port_is_tried_at_the_outside_address(net: Internet, stack: ExitStack) -> None:

@@ -217,9 +217,9 @@ async def test_stopping_takes_no_longer_than_allowed(tmp_path):
 
 
 async def test_policy_and_queue_go_together(tmp_path):
-    with pytest.raises(ValueError, match="go together"):
+    with pytest.raises(ValueError, match="must be used together"):
         Node(identity(1), queue_policy="spill")
-    with pytest.raises(ValueError, match="go together"):
+    with pytest.raises(ValueError, match="must be used together"):
         Node(identity(1), queue=PersistentOfflineQueue(str(tmp_path / "queue.db")))
 
 

@@ -184,10 +184,10 @@ def test_operators_differ_where_they_can() -> None:
     [
         ([], "1 to 5 relays, not 0"),
         ([str(number) for number in range(6)], "1 to 5 relays, not 6"),
-        ([identity(1).peer_id] * 2, "every relay once"),
-        ([identity(1).peer_id, TARGET], "neither to its destination"),
-        ([OWN], "nor to this node"),
-        ([identity(3).peer_id], "does not pass on"),
+        ([identity(1).peer_id] * 2, "must not repeat a relay"),
+        ([identity(1).peer_id, TARGET], "or include its destination"),
+        ([OWN], "or this node"),
+        ([identity(3).peer_id], "does not forward"),
         ([identity(4).peer_id], "no onion key"),
     ],
 )
@@ -272,7 +272,7 @@ def test_a_card_is_good_for_two_hours_at_most(
 ) -> None:
     forget_clock_warnings(monkeypatch)
     known = filled(0)
-    with pytest.raises(ValueError, match="claims to be good for more than two hours"):
+    with pytest.raises(ValueError, match="claims to be valid for more than two hours"):
         known.learn(Card.read(card_text(1, expires=int(NOW) + 86_400)))
     known.learn(Card.read(card_text(1, expires=int(NOW) + 7_300)))  # its clock is ahead
     assert caplog.text.count("is about 79200 s ahead") == len(caplog.records) == 1

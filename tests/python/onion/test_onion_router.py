@@ -182,7 +182,7 @@ async def test_a_packet_that_comes_again_is_dropped() -> None:
 async def test_only_relays_pass_on() -> None:
     async with network(2) as nodes, Node(identity(9)) as other:
         introduce([*nodes, other])
-        with pytest.raises(ValueError, match="does not pass on"):
+        with pytest.raises(ValueError, match="does not forward"):
             await nodes[0].onion.send(nodes[1].peer_id, "note", path=[other.peer_id])
         claimed = write_card(identity(9), other.addresses[0], other.onion._codec.key, True, int(time.time()) + 8000)
         nodes[0].onion.learn(claimed)
@@ -200,7 +200,7 @@ async def test_bad_input_is_named_before_anything_is_sent() -> None:
             await onion.send("0" * 64, "note")
         with pytest.raises(ValueError, match="hops must be from 1 to 5, not 6"):
             await onion.send(target, "note", hops=6)
-        with pytest.raises(ValueError, match="every relay once"):
+        with pytest.raises(ValueError, match="must not repeat a relay"):
             await onion.send(target, "note", path=[nodes[1].peer_id] * 2)
         with pytest.raises(ValueError, match="max_answer must be from 1 to"):
             await onion.request(target, "note", max_answer=0)

@@ -89,7 +89,7 @@ async def test_a_connection_that_was_given_back_or_is_anothers_takes_nothing() -
                 elsewhere = asyncio.to_thread(asyncio.run, connection.get("/"))
                 with pytest.raises(RuntimeError, match="another event loop"):
                     await elsewhere
-            with pytest.raises(RuntimeError, match="given back"):
+            with pytest.raises(RuntimeError, match="returned to its pool"):
                 await connection.get("/")
             assert "given back" in repr(connection)
 

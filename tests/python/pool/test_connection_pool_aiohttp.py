@@ -116,7 +116,7 @@ async def test_older_names_of_ssl_need_no_aiohttp(
         ]
         for way in ways:
             assert await pool.get(PEER, "/", **way) == OK
-        with pytest.raises(ValueError, match="exclude each other"):
+        with pytest.raises(ValueError, match="mutually exclusive"):
             await pool.get(PEER, "/", ssl=context, verify_ssl=False)
         assert pool.snapshot()[PEER]["connections"]["through_aiohttp"] == 0
 

@@ -42,7 +42,7 @@ async def test_retries_are_logged_throttled_and_without_secrets(
                 now[0] += 60
     first = "Attempt 1 of a GET request to peer peer failed (ServerError, status 503): retrying in 1.0 s"
     opened = "Circuit breaker is now OPEN for peer peer"
-    assert caplog.messages[::3] == [first, f"{first} (2 similar lines were left out)", opened]
+    assert caplog.messages[::3] == [first, f"{first} (2 similar lines were suppressed)", opened]
     assert "hunter2" not in repr([vars(record) for record in caplog.records])
 
 

@@ -313,7 +313,7 @@ async def test_endpoint_limiters_and_decorated_functions_share_by_name(store):
 @shared
 async def test_a_key_that_other_processes_cannot_spell_is_refused(store):
     limiter = limiter_on(store, 1)
-    with pytest.raises(TypeError, match="type object means nothing to other processes"):
+    with pytest.raises(TypeError, match="type object cannot be shared between processes"):
         await limiter.allow(("a", object()))
     assert await limiter.check_many([uuid.UUID(int=1), uuid.UUID(int=1)]) == [True, False]
 
@@ -424,7 +424,7 @@ def test_four_workers_of_an_unchanged_stack_admit_exactly_the_limit(store, progr
         ({"store": "redis://:s3cret@localhost/one"}, ValueError, "[/DB]"),
         ({"store": "redis://:s3cret@localhost?colour=red"}, ValueError, "colour"),
         ({"name": ""}, ValueError, "name must not be empty"),
-        ({"name": 1}, TypeError, "name must be text"),
+        ({"name": 1}, TypeError, "name must be a string"),
         ({"on_store_error": "open"}, ValueError, "'local', 'allow', 'deny'"),
         ({"store_timeout": 0}, ValueError, "store_timeout must be more than 0"),
     ],
@@ -455,5 +455,5 @@ def test_a_line_end_after_a_url_is_ignored():
 
 
 def test_the_decorator_refuses_store_options_beside_a_limiter():
-    with pytest.raises(ValueError, match="beside limiter="):
+    with pytest.raises(ValueError, match="combined with limiter="):
         rate_limit(limiter=TokenBucketRateLimiter(), store="shm://a")

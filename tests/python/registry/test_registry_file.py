@@ -95,7 +95,7 @@ def test_a_typo_in_one_agent_costs_no_other(tmp_path, caplog, typed, said):
 def test_a_bad_entry_is_named_once_with_line_value_and_cause(tmp_path, caplog):
     write(tmp_path, record("a"), record("b", registered_at="sum, chat"), record("a"))
     registry = made(tmp_path)
-    assert "line 12: services[1] is no agent and is left out: registered_at must be a time" in caplog.text
+    assert "line 12: services[1] is not a valid agent and is skipped: registered_at must be a time" in caplog.text
     assert "'sum, chat'" in caplog.text
     assert "line 21: services[2] replaces an earlier entry" in caplog.text
     other = made(tmp_path, "c")
@@ -264,7 +264,7 @@ def test_locks_that_the_file_system_lacks_are_done_without(tmp_path, monkeypatch
     monkeypatch.setattr(registry_file.fcntl, "flock", lacking)
     registry = made(tmp_path, "a")
     assert registry.get_stats()["save_error"] is None
-    assert "no locks" in caplog.text
+    assert "does not support locks" in caplog.text
 
 
 SAVING = """

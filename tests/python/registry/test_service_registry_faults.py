@@ -116,7 +116,7 @@ def test_entries_that_are_none_are_kept(tmp_path, caplog):
     write(tmp_path, strange[0], record("b"), *strange[1:])
     registry = made(tmp_path)
     assert ids(registry.list_all()) == ["b"]
-    assert caplog.text.count("is no agent and is left out") == len(strange)
+    assert caplog.text.count("is not a valid agent and is skipped") == len(strange)
     add(registry, "c")
     document = stored(tmp_path)
     assert document["services"][2:] == strange
@@ -309,7 +309,7 @@ def test_refusing_them_passes_over_what_is_no_time(tmp_path, caplog):
     strange = [record("a", last_heartbeat=None), record("b", registered_at=5)]
     write(tmp_path, *strange, record("c"))
     assert ids(made(tmp_path, reject_naive=True).list_all()) == ["c"]
-    assert caplog.text.count("is no agent and is left out") == len(strange)
+    assert caplog.text.count("is not a valid agent and is skipped") == len(strange)
 
 
 def test_both_names_are_one_module():

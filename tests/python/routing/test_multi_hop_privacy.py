@@ -74,7 +74,7 @@ async def test_a_router_that_is_not_private_takes_nothing_that_it_would_answer_o
     [
         ({"privacy": "tor"}, "privacy must be"),
         ({"privacy": "onion"}, "needs a peercore.Node"),
-        ({"privacy": "onion", "learn_routes": 1.0, "transport": Node(identity(1))}, "exclude each other"),
+        ({"privacy": "onion", "learn_routes": 1.0, "transport": Node(identity(1))}, "mutually exclusive"),
     ],
 )
 def test_what_cannot_be_private_is_refused(options, reason):

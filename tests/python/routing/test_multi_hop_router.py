@@ -94,7 +94,7 @@ def test_the_log_of_refusals_is_throttled(caplog: pytest.LogCaptureFixture, monk
 
     in_virtual_time(scenario)
     line = "Message to b not taken: queue_full"
-    assert caplog.messages == [line] * 10 + [f"{line} (90 similar lines were left out)"]
+    assert caplog.messages == [line] * 10 + [f"{line} (90 similar lines were suppressed)"]
 
 
 def test_messages_wait_for_a_hop_that_is_away_and_arrive_in_order() -> None:

@@ -87,7 +87,7 @@ async def test_a_class_may_move(team, caplog):
     define("new")
     await cancel_after_a_restart(team, job)
     await until(lambda: team.hooks == ["new"])
-    assert "takes new.Delete for the class of the jobs of old.Delete" in caplog.text
+    assert "uses new.Delete as the class for the jobs of old.Delete" in caplog.text
 
 
 async def test_a_hook_stays_due_among_namesakes_until_its_module_is_imported(team, caplog):

@@ -101,9 +101,11 @@ def _read_call(data: bytes, request: Request) -> dict[str, Any]:
     """Parse a request, and copy its ``A2A-*`` headers into the params, but never the token. Raises RpcError."""
     call = rpc.read_message(data)
     if call.get("jsonrpc") != "2.0" or not call.get("method") or "id" not in call:
-        raise RpcError(rpc.INVALID_REQUEST, 'a request has "jsonrpc": "2.0", a "method" and an "id"')
+        raise RpcError(rpc.INVALID_REQUEST, 'a request must have "jsonrpc": "2.0", a "method" and an "id"')
     if not isinstance(params := call.get("params") or {}, dict):
-        raise RpcError(rpc.INVALID_PARAMS, f"the params of an A2A request are an object, not {type(params).__name__}")
+        raise RpcError(
+            rpc.INVALID_PARAMS, f"the params of an A2A request must be an object, not {type(params).__name__}"
+        )
 
     headers = {name: ",".join(request.headers.getlist(name)) for name in request.headers if name.startswith("a2a-")}
     if (version := headers.get("a2a-version", "1.0")).partition(".")[0] != "1":

@@ -146,7 +146,9 @@ class Gateway:
         # A member sends this header when it offers a URL as an agent without "allow" (see mesh/servers/servers.py).
         mark = Headers(scope=scope).get(MARK_HEADER)
         if mark and mark == mark_of(self._backend.agents.mesh_id, mark.partition(".")[0]):
-            raise HTTPException(403, 'it is a gateway of this mesh, which would lend its rights to all; add "allow"')
+            raise HTTPException(
+                403, 'it is a gateway of this mesh, so every caller would get its permissions; add "allow"'
+            )
 
         if self._requests >= _MAX_REQUESTS:
             raise HTTPException(503, f"the gateway has {_MAX_REQUESTS} requests running: wait for one to end")

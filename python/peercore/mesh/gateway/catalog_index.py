@@ -88,7 +88,9 @@ class Index:
                     raise Refused(rpc.INVALID_PARAMS, f"the mesh has no {kind[:-1]} {name!r:.200}: see {kind}/list")
                 source, name = self._names[kind, name]
                 if not source.first.is_present:
-                    raise Refused(rpc.INVALID_PARAMS, f"the agent {source.first.member}:{source.first.agent} is away")
+                    raise Refused(
+                        rpc.INVALID_PARAMS, f"the agent {source.first.member}:{source.first.agent} is offline"
+                    )
                 return source, params | {"name": name}
             case "resources/read", {"uri": str(uri)}:
                 if (alias := _ALIAS.match(uri)) and alias[1] in self._aliases:

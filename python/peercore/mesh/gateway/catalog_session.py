@@ -175,7 +175,7 @@ class CatalogSession:
     async def _list(self, kind: str, cursor: object) -> Json:
         """Return one page of a list. The cursor is the offset of its first item."""
         if not (isinstance(cursor, str) and cursor.isdecimal() and len(cursor) < 10):
-            raise Refused(rpc.INVALID_PARAMS, f"the cursor {cursor!r:.100} is not one of this server's")
+            raise Refused(rpc.INVALID_PARAMS, f"the cursor {cursor!r:.100} was not issued by this server")
         await self._catalog.settle(kind, _LIST_WAIT_S if kind in self._listed else _FIRST_LIST_WAIT_S)
         self._listed.add(kind)
 
@@ -217,7 +217,7 @@ class CatalogSession:
         members = [each.member for each in source.listings]
         if isinstance(state := params.get("requestState"), str) and (begun := _REQUEST_STATE.fullmatch(state)):
             if (member := unquote(begun[1])) not in members:
-                raise Refused(rpc.INVALID_PARAMS, f"the member {member!r:.100} began this request, and is away now")
+                raise Refused(rpc.INVALID_PARAMS, f"the member {member!r:.100} that started this request is offline")
             members = [member]
             params = params | {"requestState": begun[2]}
             if begun[2] is None:

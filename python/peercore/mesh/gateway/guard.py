@@ -63,7 +63,9 @@ def _validate_token(name: str, token: object) -> str:
 def read_origin(text: str) -> str:
     """Return an origin as browsers write it. Raises ValueError."""
     if not isinstance(text, str) or not (found := _ORIGIN.fullmatch(text.lower())):
-        raise ValueError(f"an origin is like https://app.example:8443, without a path or wildcard, not {text!r:.100}")
+        raise ValueError(
+            f"an origin must look like https://app.example:8443, without a path or wildcard, not {text!r:.100}"
+        )
     port = "" if found["port"] in (None, _DEFAULT_PORTS.get(found["scheme"])) else f":{found['port']}"
     return f"{found['scheme']}://{found['host']}{port}"
 
@@ -86,11 +88,15 @@ class Guard:
             _is_loopback(host) or host in self.hosts or host == local_address.removeprefix("::ffff:")
         )
         if not is_allowed_host:
-            raise HTTPException(421, f"the host {authority!r:.100} is not this gateway's: admit it with --origin")
+            raise HTTPException(
+                421, f"the host {authority!r:.100} is not allowed by this gateway: allow it with --origin"
+            )
 
         for origin in headers.getlist("origin"):
             if origin not in self.origins and origin != f"{scope.get('scheme', 'http')}://{authority}":
-                raise HTTPException(403, f"the origin {origin!r:.100} is foreign: admit it with --origin")
+                raise HTTPException(
+                    403, f"the origin {origin!r:.100} is not allowed by this gateway: allow it with --origin"
+                )
 
     def has_token(self, scope: Scope) -> bool:
         """Return whether a request has the token."""

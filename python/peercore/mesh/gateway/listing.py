@@ -81,7 +81,7 @@ async def read_list(
                 if item := _sanitize_item(kind, each, warn):
                     items[item[_ID_FIELDS[kind]]] = item
     except ValueError as error:
-        raise RpcError(rpc.INTERNAL_ERROR, f"its list cannot be passed on: {error}") from None
+        raise RpcError(rpc.INTERNAL_ERROR, f"its list cannot be forwarded: {error}") from None
     except RpcError as error:
         # A `Refused` with this code means that the agent is missing, and not the method.
         if error.code != rpc.METHOD_NOT_FOUND or isinstance(error, rpc.Refused):

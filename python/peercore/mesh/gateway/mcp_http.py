@@ -101,7 +101,9 @@ class McpEndpoint:
         try:
             message = rpc.read_message(data)
             if message.get("jsonrpc") != "2.0" or not isinstance(message.get("params"), dict | None):
-                raise RpcError(rpc.INVALID_REQUEST, 'a message has "jsonrpc": "2.0", and its params are an object')
+                raise RpcError(
+                    rpc.INVALID_REQUEST, 'a message must have "jsonrpc": "2.0", and its params must be an object'
+                )
             if "method" in message and "id" in message and (context := tracing.of_headers(request.headers)):
                 message, data = self._with_trace_context(target, message, data, context)
             if request.headers.get(_VERSION_HEADER) in (None, *HANDSHAKE_VERSIONS):
@@ -151,7 +153,7 @@ class McpEndpoint:
 
     def _post_stateless(self, request: Request, target: Target, message: Json) -> Response:
         if "method" not in message:
-            raise RpcError(rpc.INVALID_REQUEST, "a client sends no responses in this protocol version")
+            raise RpcError(rpc.INVALID_REQUEST, "a client must not send responses in this protocol version")
         # Notifications are dropped: this version defines none, and a cancellation could hit another client's call.
         if "id" not in message:
             return Response(status_code=202)

@@ -111,7 +111,7 @@ class SharedChannel(Channel):
         params = object_at(message, "params")
         meta = object_at(message, "params", "_meta")
         if "id" in message:
-            refusal = RpcError(rpc.METHOD_NOT_FOUND, "a server sends no requests in this protocol version")
+            refusal = RpcError(rpc.METHOD_NOT_FOUND, "a server must not send requests in this protocol version")
             await self.send(error_json(message["id"], refusal))
         elif call := self._find(meta.get(SUBSCRIPTION_ID)):
             meta[SUBSCRIPTION_ID] = call.id

@@ -72,7 +72,7 @@ class TopicsEndpoint:
         try:
             return json.dumps(event | {"payload": as_json(message.payload, allow_nan=False)}).encode()
         except (TypeError, ValueError, RecursionError) as error:
-            return json.dumps(event | {"error": f"the payload has no JSON form: {error}"}).encode()
+            return json.dumps(event | {"error": f"the payload is not JSON-serializable: {error}"}).encode()
 
 
 def _last_event(reason: str) -> bytes:
@@ -84,7 +84,7 @@ def _filter_of(request: Request) -> str:
     """Return the request's validated topic filter, which is "#" by default. Raises HTTPException."""
     given, *others = request.query_params.getlist("filter") or ["#"]
     if others:
-        raise HTTPException(400, "a stream has one filter")
+        raise HTTPException(400, "a stream must have exactly one filter")
     wanted = "/".join("+" if level == " " else level for level in given.split("/"))  # a query's + reads as a space
     try:
         check_filter(wanted)

@@ -189,7 +189,7 @@ class Upstream(McpClient):
                 await self._to_host(message | {"id": host_id})
             case {"method": _, "id": agent_id}:
                 await self._try_send(
-                    rpc.error_response(agent_id, RpcError(rpc.METHOD_NOT_FOUND, "the host takes no requests"))
+                    rpc.error_response(agent_id, RpcError(rpc.METHOD_NOT_FOUND, "the host does not accept requests"))
                 )
             case {"method": "notifications/cancelled", "params": {"requestId": given}}:
                 await self._cancel_at_host(

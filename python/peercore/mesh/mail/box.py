@@ -170,7 +170,7 @@ class Box:
             new[letter_id] = Held(letter_id, sender, len(sealed), clock.uptime() + ttl)
         if not new:
             raise MailboxFull(
-                f"{len(mails)} messages of {self.backlog.bytes} bytes wait for {self._receiver}, "
-                f"and its quota is {max_count} of {max_bytes}: send again when it has collected some"
+                f"{len(mails)} messages ({self.backlog.bytes} bytes) are queued for {self._receiver}, "
+                f"and its quota is {max_count} messages or {max_bytes} bytes: retry after it has received some"
             )
         return list(new.values())

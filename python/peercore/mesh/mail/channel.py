@@ -182,7 +182,7 @@ def error_from(response: Any) -> NodeError:
     match response:
         case [str(reason), str(text), *_] if reason in REFUSALS:
             return REFUSALS[reason](text[:1000])
-    return MailboxError("the member's response is not one of the mail protocol")
+    return MailboxError("the member's response does not follow the mail protocol")
 
 
 def _is_verdict(verdict: Any) -> bool:

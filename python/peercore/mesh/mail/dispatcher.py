@@ -311,7 +311,7 @@ class Dispatcher:
                 if (result := delivery.registration.handler(message)) is not None and inspect.isawaitable(result):
                     await self._with_warning(result, message)
             except asyncio.CancelledError:
-                self._warn("The handler of %.300r was cancelled, so the message will come again", message)
+                self._warn("The handler of %.300r was cancelled, so the message will be redelivered", message)
                 raise
             except user_errors() as error:
                 return await self._after_exception(delivery, error)
@@ -385,7 +385,7 @@ class Dispatcher:
             # Retries restart with the member, so a handler that always stops it would never use them up.
             is_retried_after_restart = delay is not None and self._gate.is_closed
             if is_retried_after_restart or await self._gate.postpones():
-                self._warn("This member was stopping when its handler failed, so %.300r will come again", message)
+                self._warn("This member was stopping when its handler failed, so %.300r will be redelivered", message)
                 self._crashes.after_failure_at_stop(message.id)
                 return Unfinished.INTERRUPTED
         self._crashes.take_back({message.id})

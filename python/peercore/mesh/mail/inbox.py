@@ -232,5 +232,5 @@ class Inbox:
         """Count and log an invalid letter, and return the verdict that makes its holder drop it."""
         self._counts["invalid"] += 1
         if self._throttle.admit() is not None:
-            logger.warning("A message that %s has delivered is refused: %s", holder, error)
+            logger.warning("Rejected a message delivered by %s: %s", holder, error)
         return ["refused", str(error)]

@@ -59,7 +59,9 @@ _Handler = TypeVar("_Handler", bound="Handler")
 _NEWS_TIMEOUT_S = 2.0  # how long `send` waits for gossip about a name that is not listed yet
 _STOP_TIMEOUT_S = 5.0  # the default grace period for running handlers
 _MAINTAIN_S = 5.0  # the interval of expiry, flushing, and polling for replays
-_BETWEEN_RUNS = "{} has left and has no folder, so its next run could not read the message: send again when it runs"
+_BETWEEN_RUNS = (
+    "{} is ephemeral and has left, so it could not read the message after a restart: send again when it is running"
+)
 _NOT_RUNNING = "the mesh is not running: use `async with Mesh(…)`"
 _COUNTERS = "sent received repeats unhandled handlers_failed invalid stored found delivered dropped expired dead purged"
 
@@ -235,7 +237,7 @@ class Mail(Protocol):
         try:
             entries = await self._store.open()
         except OSError as error:
-            raise MailboxError(f"{error}. If a file is damaged, replace or delete the whole folder mail/") from error
+            raise MailboxError(f"{error}. If a file is damaged, replace or delete the whole mail/ directory") from error
         for entry in entries:
             self._route(entry.receiver).adopt(entry)
         for route in self._routes.values():
@@ -469,7 +471,7 @@ class Mail(Protocol):
         for _, sealed in letters:
             check_size(sealed)
         if not (self._is_hub and self.has_disk):
-            return [["not_allowed", f"{self.members.own.name} is no hub with a folder"]]
+            return [["not_allowed", f"{self.members.own.name} is not a hub with a state directory"]]
         if (member := self.members.get(receiver)) is None or member.peer_id != receiver:
             return [["unknown_recipient", "the hub does not list the receiver"]]
         if handled := list(takewhile(lambda each: self._store.is_handled(sender, each[0]), letters)):
@@ -484,7 +486,9 @@ class Mail(Protocol):
                 await self._visitors.keep([sender])
         except OSError as error:  # its text names the file, which is for the operator only
             logger.warning("Mail of %s cannot be stored: %s", sender, error)
-            raise (MailboxFull if is_full(error) else MailboxError)("the hub cannot write to its folder") from error
+            raise (MailboxFull if is_full(error) else MailboxError)(
+                "the hub cannot write to its state directory"
+            ) from error
         return await self._route(receiver).store(sender, letters)
 
 
@@ -493,4 +497,4 @@ def _reject_unknown(request: Any, *kinds: str) -> list[str]:
     match request:
         case [str(kind), *_] if kind not in kinds:
             return ["invalid", "the member does not know this request"]
-    raise ValueError("the request is not one of the mail protocol")
+    raise ValueError("the request does not follow the mail protocol")

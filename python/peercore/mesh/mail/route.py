@@ -172,7 +172,9 @@ class Route:
             held = await self.box.put(sender, [(each.message_id(sender), data) for each, data in letters], ttl, quota)
         except OSError as error:  # its text names the file, which is for the operator only
             self._warn("cannot be stored", error)
-            raise MailboxError(f"{self._members.own.name} cannot store the message, and its log says why") from error
+            raise MailboxError(
+                f"{self._members.own.name} cannot store the message: see its log for the cause"
+            ) from error
         self._update_tasks()
         self._holder.on_stored(self._receiver)
         return held
@@ -212,7 +214,7 @@ class Route:
         name_owner = self._members.get(self.box.name)
         if name_owner is not None and name_owner is not receiver and (receiver is None or receiver.status != "alive"):
             self._has_warned_of_reuse = True
-            text = "Mail for %s is probably lost, because a run with another key has that name now. Messages: %d"
+            text = "Mail for %s is probably lost, because a process with another key has that name now. Messages: %d"
             logger.warning(text, self.box.name, len(self.box.backlog.mails))
 
     def _removal_error(self, sender: str) -> Exception | None:
@@ -426,8 +428,8 @@ class Route:
                 if isinstance(refusal, MailboxFull):
                     raise MailboxFull(str(refusal))
             raise ConnectionError(
-                f"neither {self.box.name} nor a hub has taken the message, and a Mesh without a folder cannot keep it"
-                + ("; if two handlers wait for each other, send from a task of its own" if is_in_handler() else "")
+                f"neither {self.box.name} nor a hub has accepted the message, and an ephemeral member cannot store it"
+                + ("; if two handlers wait for each other, send from a separate task" if is_in_handler() else "")
             )
 
     # -- to the receiver
@@ -573,7 +575,7 @@ class Route:
             except FAILURES as error:
                 is_rejecting = isinstance(error, MailboxFull) or attempt.failures >= _QUIET_FAILURES
                 if is_rejecting and hub not in self._hub_errors:
-                    self._warn(f"is not taken by the hub {hub}", error)
+                    self._warn(f"was not accepted by the hub {hub}", error)
                     self._hub_errors[hub] = error
                     self._notify()
 

@@ -196,7 +196,7 @@ class Store:
                         self._open_journal()
                     self._journalled -= journalled
             except OSError as error:
-                self._warn("Cannot note which mail was handled; trying on: %s", error)
+                self._warn("Cannot record which mail was handled; retrying: %s", error)
             finally:
                 if not self._is_open:  # a handler that stops the mesh returns, and is noted, after `close`
                     self._disconnect()
@@ -343,7 +343,9 @@ class Store:
         path = folder / _FILE
         size = path.stat().st_size if path.exists() else 0
         if size == 0 and self._has_barrier:
-            logger.warning("%s is missing or empty. If mail was waiting here, restore its folder from a backup.", path)
+            logger.warning(
+                "%s is missing or empty. If mail was waiting here, restore its directory from a backup.", path
+            )
         try:
             if size:
                 await self._connect()
@@ -367,7 +369,7 @@ class Store:
             try:
                 await self._migrate()
             except OSError as error:
-                self._warn("No new mail is stored until the folder can be written; trying on: %s", error)
+                self._warn("No new mail is stored until the state directory is writable; retrying: %s", error)
 
     async def _migrate(self) -> None:
         """Make the database ready for new letters: create it, write the barrier, and copy any old letters."""

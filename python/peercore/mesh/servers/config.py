@@ -252,7 +252,10 @@ class _EntryReader:
             if meant := misspelt(key, (*RESTRICTING, "sandboxEnabled"), _KNOWN_KEYS, 0.75):
                 raise ValueError(f'its key {key!r:.100} looks like a misspelling of "{meant}"')
             if seems_to_restrict(key):
-                raise ValueError(f"its key {key!r:.100} seems to restrict, but only these do: {', '.join(RESTRICTING)}")
+                raise ValueError(
+                    f"its key {key!r:.100} looks like an access restriction, "
+                    f"but only these are supported: {', '.join(RESTRICTING)}"
+                )
             self._entry.warnings.append(f"its key {key!r:.100} is unknown, and is ignored")
 
     def _read_tools(self) -> None:
@@ -296,7 +299,9 @@ class _EntryReader:
             if self._dialect.is_global and self._dialect.workspace.resolve().is_relative_to(
                 Path(entry.cwd, dots).resolve()
             ):
-                raise ValueError(f"{dots!r:.40} would be the home folder or the host's own, and not a project")
+                raise ValueError(
+                    f"{dots!r:.40} would resolve to the home directory or the MCP host's own directory, not a project"
+                )
 
         entry.program = "" if "$" in given["command"] else entry.command[0]
         entry.secrets.update(secrets_in_command(entry.command))
@@ -306,7 +311,9 @@ class _EntryReader:
         variables, skipped = read_variables(text)
         if skipped:
             lines = ", ".join(f"line {each}" for each in skipped[:10])
-            self._entry.warnings.append(f"its envFile {shown} has what is not NAME=VALUE, and is skipped: {lines}")
+            self._entry.warnings.append(
+                f"its envFile {shown} has content that is not NAME=VALUE, and is skipped: {lines}"
+            )
         return variables
 
     def _read_file(self, what: str, given: str) -> tuple[str, str]:
@@ -351,14 +358,16 @@ class _EntryReader:
             )
 
         if re.search(r"[\0\ud800-\udfff]", text) or "\0" in (text := _VARIABLE.sub(replace, text)):
-            raise ValueError("a value has a null character or half a surrogate pair")
+            raise ValueError("a value has a null character or a lone surrogate")
         return text
 
     def _resolve_variable(self, expression: str, own: dict[str, str]) -> str:
         """Return the value of ``${expression}``: a built-in, ``file:PATH``, or ``[env:]NAME[:-default]``."""
         name, has_default, default = expression.removeprefix("env:").partition(":-")
         if expression == "workspaceFolder" and self._dialect.is_global:
-            raise ValueError("${workspaceFolder} would be the home folder or the host's own, and not a project")
+            raise ValueError(
+                "${workspaceFolder} would resolve to the home directory or the MCP host's own directory, not a project"
+            )
         if expression in self._built_in:
             return self._built_in[expression]
         if expression.startswith("file:") and self._dialect.has_file_variables:
@@ -366,13 +375,13 @@ class _EntryReader:
             self._note_secrets("key", value)
             return value
         if ":" in name:
-            raise ValueError(f"it needs ${{{name}}}, which only its host can give; use ${{env:NAME}}")
+            raise ValueError(f"it needs ${{{name}}}, which only its host can provide; use ${{env:NAME}}")
 
         variables = own if name in own and not expression.startswith("env:") else os.environ
         if has_default and not variables.get(name):
             return self._expand(default, own)
         if name not in variables:
-            raise ValueError(f"it needs the variable {name}, which is not set")
+            raise ValueError(f"it needs the environment variable {name}, which is not set")
         self._note_secrets(name, variables[name])
         return variables[name]
 

@@ -90,7 +90,7 @@ class Guarded:
     async def cause(self) -> str:
         """Return why it has ended."""
         if self._is_hung:
-            return f"the server of the agent {self._name!r} has responded to nothing after a timeout"
+            return f"the server of the agent {self._name!r} is unresponsive after a timeout"
         return await self._inner.cause()
 
     def stop(self) -> asyncio.Task[None]:

@@ -217,7 +217,7 @@ async def _resubscribe(client: Any, task_id: str, context: ClientCallContext) ->
         task = await client.get_task(GetTaskRequest(id=task_id), context=context)
         yield StreamResponse(task=task)
         if task.status.state in _RUNNING:
-            raise Interrupted("the stream was cut, and the server cannot go on with it") from None
+            raise Interrupted("the stream was interrupted, and the server cannot resume it") from None
 
 
 def _is_transient(error: Exception) -> bool:

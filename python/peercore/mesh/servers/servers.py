@@ -107,7 +107,7 @@ class Servers:
                 problem = ""
             except (OSError, ValueError) as error:
                 if problem != str(error):
-                    logger.error("The configuration is refused, and the servers go on as before: %s", error)
+                    logger.error("The new configuration was rejected, so the servers keep the previous one: %s", error)
                 problem = str(error)
                 with suppress(OSError, ValueError):
                     await self._apply_readable_restrictions(file)
@@ -141,7 +141,7 @@ class Servers:
                 left_out[name] = str(cause)
 
         for name, reason in sorted(left_out.items() - file.left_out.items()):
-            logger.warning("The entry %r of %s is left out: %s", name, file.path, printable(reason))
+            logger.warning("The entry %r of %s is skipped: %s", name, file.path, printable(reason))
         warnings = {(name, each) for name, entry in entries.items() for each in entry.warnings}
         for name, warning in sorted(warnings - file.warnings):
             logger.warning("In the entry %r of %s, %s", name, file.path, printable(warning))

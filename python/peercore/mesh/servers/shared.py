@@ -143,7 +143,7 @@ class SharedAgent(StdioAgent):
     async def _subscribe(self, uris: list[str], uri: str) -> Json:
         """Subscribe to a resource on the server, and add it to a client's `uris`."""
         if len(uris) >= _MAX_SUBSCRIPTIONS:
-            raise Refused(rpc.INVALID_REQUEST, f"a session may subscribe to {_MAX_SUBSCRIPTIONS} resources")
+            raise Refused(rpc.INVALID_REQUEST, f"a session may subscribe to at most {_MAX_SUBSCRIPTIONS} resources")
         await self.call("resources/subscribe", {"uri": uri})
         if uri not in uris:
             uris.append(uri)

@@ -115,7 +115,10 @@ class Switches:
 
         for key in top["mcp"] if "mcp" in groups else ():
             if f"mcp.{key}" not in _SETTINGS and seems_to_restrict(key):
-                return f"the key 'mcp.{key}' in {self._path} seems to restrict; only mcp.allowed and mcp.excluded do"
+                return (
+                    f"the key 'mcp.{key}' in {self._path} looks like an access restriction; "
+                    "only mcp.allowed and mcp.excluded are supported"
+                )
 
         known = [*_SETTINGS, *_HARMLESS, *groups]
         if self._path.name in ("settings.json", ".claude.json"):
@@ -123,7 +126,7 @@ class Switches:
         for key, value in top.items() if is_served else ():
             is_unknown = key not in known and "." not in key and value not in (None, _NO_OP_VALUES.get(key))
             if is_unknown and (seems_to_restrict(key) or misspelt(key, RESTRICTING, _HARMLESS, 0.8)):
-                return f"the file's key {key!r} seems to restrict, but does so only within an entry"
+                return f"the file's key {key!r} looks like an access restriction, but applies only within an entry"
         return None
 
     def check(self, title: str, command: list[str], url: str) -> None:
@@ -141,7 +144,7 @@ class Switches:
         # A rule that denies all of a server's tools disables the server.
         causes += [".".join(keys) for keys, rule in self._tool_rules if "*" in _tool_patterns(keys, rule, title)]
         if causes:
-            raise ValueError(f"it is switched off by {causes[0]} in {self._path}")
+            raise ValueError(f"it is disabled by {causes[0]} in {self._path}")
 
     def denied_tools(self, title: str) -> set[str]:
         """Return the patterns of those tools of a server that are switched off."""

@@ -104,7 +104,7 @@ class Authors:
         admission = admissions[-1]
         without_removals.add(admissions)
         if admission.id not in without_removals.statements:
-            raise ValueError(f"the proof of the author {admission.name!r} does not hold")
+            raise ValueError(f"the membership proof of the author {admission.name!r} is invalid")
         self._add(
             admission,
             self._roster.names.get(admission.peer_id) or self._name_of_former(admissions),
@@ -119,7 +119,9 @@ class Authors:
             checked = records[:MAX_PROOF_LENGTH]
             has_unknown_records = len(self._roster.read(checked)) < len(checked)
             if has_unknown_records:
-                raise FromLaterRelease("the proof of an author is of a later release: upgrade peercore") from None
+                raise FromLaterRelease(
+                    "an author's membership proof is from a later release: upgrade peercore"
+                ) from None
             raise
 
     def _name_of_former(self, admissions: list[Admission]) -> str:

@@ -97,7 +97,7 @@ class Channel:
         if the request does not begin with that tag.
         """
         if self.is_suspended:
-            raise Gone("this member asks nobody while it is removed")
+            raise Gone("this member cannot send requests, because it was removed")
         requests = self._peers[peer_id].requests
         number = next(self._numbers)
         response = requests[number] = asyncio.get_running_loop().create_future()
@@ -115,7 +115,7 @@ class Channel:
                 return result
             case ["failure", str(cause), *_]:
                 raise ConnectionError(printable(cause[:500]))
-        raise Gone(f"the peer {peer_id} has gone")
+        raise Gone(f"the peer {peer_id} has disconnected")
 
     async def when_ready(self, peer_id: str, respond: Callable[[], Awaitable[Any]]) -> Any:
         """Call `respond` once the stream to the peer has drained, so that large responses do not pile up in memory."""

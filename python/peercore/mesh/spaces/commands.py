@@ -171,7 +171,9 @@ class CommandClient(Protocol):
                     if operation == "watch":
                         arguments["again"] = True  # `request` has the same dict
                     await asyncio.sleep(_POLL_S)
-        raise ConnectionError(f"another process keeps the spaces in {self._spaces.lock.folder}, and cannot be reached")
+        raise ConnectionError(
+            f"another process has locked the spaces in {self._spaces.lock.folder}, and cannot be reached"
+        )
 
     async def _ask_member(self, request: tuple[Any, ...]) -> Any:
         """Return the running member's response, or the outcome "lost" if the request should be retried."""

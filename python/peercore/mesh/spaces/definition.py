@@ -30,14 +30,16 @@ class Definition(NamedTuple):
         """Validate untrusted arguments, and add `also` to a private space's members. Raises TypeError or ValueError."""
         check_text(name=name)
         if not 0 < len(name) <= _MAX_NAME_LENGTH or not name.isprintable():
-            raise ValueError(f"a space's name has 1 to {_MAX_NAME_LENGTH} printable characters, not {name!r:.100}")
+            raise ValueError(
+                f"a space's name must have 1 to {_MAX_NAME_LENGTH} printable characters, not {name!r:.100}"
+            )
         if members is None:
             return cls(name, None)
         if isinstance(members, str) or not isinstance(members, Iterable):
             raise TypeError(f"members must be a list of names, not a {type(members).__name__}")
         names = {*map(check_name, members), *also}
         if len(names) > _MAX_MEMBERS:
-            raise ValueError(f"a private space has at most {_MAX_MEMBERS} members, not {len(names)}")
+            raise ValueError(f"a private space can have at most {_MAX_MEMBERS} members, not {len(names)}")
         return cls(name, tuple(sorted(names)))
 
     def id_in(self, mesh_id: bytes) -> bytes:

@@ -207,7 +207,9 @@ class EventReader:
         query = f"UPDATE event_consumers SET missed = ifnull(nullif(missed, ?3), x''), gap = max(gap, ?4) {_CONSUMER}"
         noted = self._log.query(lambda store: store.run(query, self._consumer, missed, gap))
         noted.add_done_callback(lambda _: noted.cancelled() or noted.exception())  # or asyncio would log the failure
-        return EventsPruned(f"the consumer {self._consumer!r} has missed pruned events: read on to get what is left")
+        return EventsPruned(
+            f"the consumer {self._consumer!r} has missed pruned events: keep reading to get the remaining ones"
+        )
 
     async def _ack(self, place: bytes) -> None:
         self._log.frame.check_loop()

@@ -214,12 +214,12 @@ class _Frame:
         self.check_open()
         shared = self._shared
         if shared.is_stopping:
-            raise NodeClosed("this space takes no more changes, because its mesh is stopping")
+            raise NodeClosed("this space no longer accepts changes, because its mesh is stopping")
         if self._replica.read_only_reason:
             raise NotPermitted(self._replica.read_only_reason)
         if growth > 0 and shared.size + growth > shared.quota:
             raise ValueError(
-                f"this member's spaces hold {shared.size} bytes, and {growth} more would pass its space_quota of "
+                f"this member's spaces hold {shared.size} bytes, and {growth} more would exceed its space_quota of "
                 f"{shared.quota}: delete keys, prune events with keep=, or raise the quota"
             )
 

@@ -89,7 +89,7 @@ class Replicas(Protocol):
         try:
             await self._load_existing()
         except OSError as error:
-            logger.error("This member's spaces are not available, and are tried again: %s", error)
+            logger.error("This member's spaces are not available; retrying: %s", error)
             self.spawn(self._retry_loading())
         except BaseException:
             await self.stop()
@@ -117,7 +117,7 @@ class Replicas(Protocol):
                 failure = await self._flush_all()  # other members' changes have kept arriving
             self._log_lost([each.replica.definition for each in handovers if each.may_lose_writes])
             if failure:
-                logger.error("The last changes to this member's spaces are not on its disk: %s", failure)
+                logger.error("The last changes to this member's spaces were not saved to disk: %s", failure)
         await self.partners.stop()
         await super().stop()
 
@@ -327,7 +327,7 @@ class Replicas(Protocol):
             try:
                 replica = await self.hold(definition)
             except (OSError, ValueError) as error:
-                self._warn("This hub cannot keep a copy of a new space: %s", error)
+                self._warn("This hub cannot store a replica of a new space: %s", error)
         if replica is None or replica.read_only_reason:
             raise Gone
         self.partners.add_holder(peer_id, replica)
@@ -363,5 +363,8 @@ def _warn_of_delayed(handovers: list[Handover]) -> None:
 
 def _warn_of_unhandled(replica: Replica) -> None:
     if count := replica.state.count_unhandled():
-        text = "This member stops, and on_change has not handled %d changes of the space %r. They will not come again."
+        text = (
+            "This member is shutting down, and on_change has not handled %d changes of the space %r. "
+            "They will not be redelivered."
+        )
         logger.warning(text, count, replica.definition.name)

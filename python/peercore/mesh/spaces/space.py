@@ -244,7 +244,7 @@ class Spaces:
             await run.set_keep(replica, None if keep == math.inf else keep)
         if definition not in opened:
             if unknown := [each for each in definition.members or () if each not in self._members]:
-                logger.warning("The space %r lists unknown names, which a joiner could take: %s", name, unknown)
+                logger.warning("The space %r lists unknown names, which a new member could claim: %s", name, unknown)
             await run.partners.introduce(replica)
         replica.check_open()
         return opened.setdefault(definition, Space(replica, self))

@@ -233,8 +233,8 @@ class _NoMesh:
 
     def __get__(self, task: object, cls: type) -> NoReturn:
         raise RuntimeError(
-            f"{cls.__name__} has no self.mesh, because processes=True runs it in a child process and the mesh runs in "
-            "the worker: return what the mesh is to get, or serve the class without processes"
+            f"{cls.__name__} has no self.mesh, because processes=True runs it in a child process and the mesh runs "
+            "in the worker: return the data as the job's result, or serve the class without processes"
         )
 
 

@@ -59,12 +59,15 @@ def find(kind: str, origin: str | None) -> type[BaseTask] | None:
         return namesakes.get(origin or "")
     *others, latest = namesakes
     if others and origin:
-        text = f"The jobs of {origin}.{kind} keep their hooks due, because each of {', '.join(namesakes)} has a {kind}"
+        text = (
+            f"The hooks of {origin}.{kind} jobs remain pending, "
+            f"because the class is ambiguous: each of {', '.join(namesakes)} has a {kind}"
+        )
         _log_once(logging.ERROR, f"{text}: import {origin}, or rename the other classes")
         return None
     if others or origin:
         jobs = f"{origin}.{kind}" if origin else f"a {kind} from an unknown module"
-        _log_once(logging.WARNING, f"This member takes {latest}.{kind} for the class of the jobs of {jobs}")
+        _log_once(logging.WARNING, f"This member uses {latest}.{kind} as the class for the jobs of {jobs}")
     return namesakes[latest]
 
 

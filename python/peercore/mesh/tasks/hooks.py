@@ -165,7 +165,9 @@ class Hooks:
                 incompatible_class = cls
                 job.cls = None
                 if self._log_throttle.admit() is not None:
-                    logger.error("The hook of the %s job %r cannot begin, and stays due: %r", job.kind, job.id, error)
+                    logger.error(
+                        "The hook of the %s job %r cannot begin, and remains pending: %r", job.kind, job.id, error
+                    )
             else:
                 return task
 
@@ -178,7 +180,7 @@ class Hooks:
     async def _call_within_limit(self, job: JobState, task: BaseTask, may_have_begun: bool) -> bool:
         """Call the hook, subject to the restart limit. Return False if it is still due. Raises its `RetryLater`."""
         if job.hook_restarts >= MAX_RESTARTS:
-            text = "The hook of the %s job %r is given up, because the process has ended during it %d times"
+            text = "The hook of the %s job %r is given up, because the process died while running it %d times"
             logger.error(text, job.kind, job.id, job.hook_restarts)
             return True
         if not job.hook_restarts:

@@ -99,7 +99,11 @@ class OrphanedJobs:
             for kind, lane in lanes.items():
                 if self._log_throttle.admit() is not None:
                     cause = self._dispatcher.why_no_worker(lane)
-                    logger.warning("Jobs of the task %s are left to any member that can place them: %s", kind, cause)
+                    logger.warning(
+                        "Jobs of the task %s are released to any member that can find a worker for them: %s",
+                        kind,
+                        cause,
+                    )
 
     async def _refresh_unowned(self, now: float) -> None:
         """Update the cache of unowned jobs whose classes this process defines."""

@@ -80,7 +80,7 @@ def read_needs(needs: object) -> tuple[tuple[str, float], ...]:
         raise TypeError(f'needs must be a dict such as {{"gpu": 1}}, not {type(needs).__name__}')
     if len(amounts_in(needs)) != len(needs) or len("".join(needs)) > _MAX_LABEL_CHARACTERS:
         raise ValueError(
-            f"needs must map labels, {_MAX_LABEL_CHARACTERS} characters in all, to amounts of 0 or more, "
+            f"needs must map labels (at most {_MAX_LABEL_CHARACTERS} characters in total) to amounts of 0 or more, "
             f"not {needs!r:.100}"
         )
     return tuple(sorted(needs.items()))
@@ -94,5 +94,5 @@ def read_names(option: str, given: Any) -> frozenset[str]:
     is_collection = isinstance(given, Iterable) and not isinstance(given, str | Mapping)
     names = list(given) if is_collection else [given]
     if not all(isinstance(name, str) for name in names):
-        raise TypeError(f"{option} must be members' names or a plain function, not {given!r:.100}")
+        raise TypeError(f"{option} must be member names or a synchronous function, not {given!r:.100}")
     return frozenset(names)

@@ -121,7 +121,7 @@ class Submitter:
         dropped = [f"{count} {noun}{'s' if count > 1 else ''}" for noun, count in counts.items() if count]
         if dropped:
             remedy = "To keep its jobs across a shutdown, give it a state directory or a tasks_url"
-            logger.warning("This ephemeral member stops, and drops %s. %s", " and ".join(dropped), remedy)
+            logger.warning("This ephemeral member is shutting down, and drops %s. %s", " and ".join(dropped), remedy)
 
     def _on_member(self, member: Member) -> None:
         """Wake all waiters when this member is removed from the mesh or readmitted. The jobs stay in the store."""
@@ -396,7 +396,7 @@ class Submitter:
         """Log a lost attempt. Workers log the attempts that fail, but cannot log their own death."""
         if (skipped := self._loss_log_throttle.admit()) is not None:
             cause = f"the worker {job.worker} has stopped, died or been cut off"
-            more = f" ({skipped} such lines were left out)" if skipped else ""
+            more = f" ({skipped} similar lines were suppressed)" if skipped else ""
             logger.warning("The job %r of the task %s has lost an attempt: %s%s", job.id, job.kind, cause, more)
 
     def _on_verdict(self, job: JobState) -> None:

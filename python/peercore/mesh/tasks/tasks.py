@@ -550,7 +550,7 @@ class Tasks:
         """
         check_int("window", window)
         if "id" in options:
-            raise TypeError("map takes no id=, since each task is a job of its own")
+            raise TypeError("map does not accept id=, because each task becomes a separate job")
         source = iter(tasks)
         # An iterator, as for `after` or `where`, would be exhausted by the first job.
         options = {name: list(each) if isinstance(each, Iterator) else each for name, each in options.items()}
@@ -653,7 +653,7 @@ class Tasks:
         if (record := (await self._store.get([job_id])).get(job_id)) is None:
             raise KeyError(f"there is no job {job_id!r}")
         if record.status not in FINAL or job_id in self._repeating:
-            raise ValueError(f"the job {job_id!r} cannot be repeated, because it has not ended")
+            raise ValueError(f"the job {job_id!r} cannot be retried, because it has not ended")
         self._repeating.add(job_id)
         try:
             await self._request_repetition(record)

@@ -104,7 +104,7 @@ def to_plain(cls: type, name: str, value: Any) -> Converted:
             return Converted(plain)
         rebuilt = _rebuild(adapter, plain)
     except Exception as error:  # also those of the user's validators
-        raise TypeError(f"{what} cannot be rebuilt by its annotation: {_reason(error)}") from error
+        raise TypeError(f"{what} cannot be deserialized from its type annotation: {_reason(error)}") from error
     if found := _first_difference(value, rebuilt, what):
         raise TypeError(f"{found}. Give it an annotation that states its exact type")
     return Converted(plain, _unset_in(value))
@@ -125,10 +125,10 @@ def from_plain(cls: type, name: str, converted: Converted) -> Any:
     except Exception as error:
         if adapter is not None and not isinstance(error, ValueError):
             raise
-        raise Misfit(f"{what} cannot be rebuilt by its annotation: {_reason(error)}") from error
+        raise Misfit(f"{what} cannot be deserialized from its type annotation: {_reason(error)}") from error
     # pydantic drops unknown keys. A task would then run without something that a newer release has asked for.
     if name != RESULT and (lost := _first_unknown(plain, _plain(rebuilt, what), what)):
-        raise Misfit(f"{lost} is unknown to its annotation")
+        raise Misfit(f"{lost} is unknown to its type annotation")
     _restore_unset(rebuilt, converted.unset)
     return rebuilt
 
@@ -227,7 +227,7 @@ def _plain(value: Any, where: str, is_in_class: bool = False) -> Any:
     if isinstance(value, dict):
         plain = {_plain_key(key, where): _plain(each, where, is_in_class) for key, each in value.items()}
         if len(plain) < len(value):
-            raise TypeError(f"{where} has two keys that would arrive as one")
+            raise TypeError(f"{where} has two keys that would be equal after serialization")
         return plain
     if _is_model(value):  # its serializers are the counterpart of its validators
         return _plain(value.model_dump(by_alias=False, round_trip=True, warnings=False), where, True)
@@ -274,7 +274,7 @@ def _first_difference(sent: Any, rebuilt: Any, where: str) -> str | None:
         return f"{where} is of type {type(sent).__name__}, and would arrive as {type(rebuilt).__name__}"
     if sent_parts is None or rebuilt_parts is None or sent_parts.keys() != rebuilt_parts.keys():
         is_same = sent == rebuilt or (sent != sent and rebuilt != rebuilt)
-        return None if is_same else f"{where} would not arrive equal"
+        return None if is_same else f"{where} would be changed by serialization"
     differences = (
         _first_difference(each, rebuilt_parts[key], f"{where}[{key!r:.40}]") for key, each in sent_parts.items()
     )

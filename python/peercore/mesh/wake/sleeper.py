@@ -58,7 +58,9 @@ class Sleeper(Protocol):
         self._registrations: dict[str, asyncio.Task[None]] = {}
         if wake is not None:
             if not mail.has_disk:
-                raise ValueError("wake= needs a folder: a member without one is another after each start")
+                raise ValueError(
+                    "wake= needs a state directory, because an ephemeral member gets a new identity at each start"
+                )
             from peercore.mesh.wake import push
 
             self._subscription = push.checked(Subscription.from_browser(wake, node.identity))
@@ -91,7 +93,7 @@ class Sleeper(Protocol):
     async def catch_up(self, timeout: float, sync_spaces: Callable[[], Awaitable[None]]) -> None:
         """As `Mesh.catch_up`."""
         if is_in_handler():
-            raise RuntimeError("catch_up waits for the handlers of mail, so none of them can call it")
+            raise RuntimeError("catch_up cannot be called from a mail handler, because it waits for those handlers")
         if self._members.own.is_removed:
             raise NotAllowed(REMOVED)
 
@@ -116,9 +118,11 @@ class Sleeper(Protocol):
         try:
             await wait_for(sync_spaces(), max(end - clock.monotonic(), 0.01))
         except asyncio.TimeoutError:
-            raise TimeoutError(f"the mail is handled, but the spaces are not in step after {timeout:g} s") from None
+            raise TimeoutError(
+                f"the mail is handled, but the spaces are not synchronized after {timeout:g} s"
+            ) from None
         if all(refusals):
-            raise NotAllowed(f"no hub has taken the subscription: {'; '.join(map(str, refusals))}")
+            raise NotAllowed(f"no hub has accepted the subscription: {'; '.join(map(str, refusals))}")
 
     # -- the subscription
 
@@ -161,7 +165,7 @@ class Sleeper(Protocol):
         if own is None:
             return None
         if fields is None:
-            return f"the push_origins of {name} do not have {own.origin}"
+            return f"the push_origins of {name} do not include {own.origin}"
         match response:
             case ["stored", *_]:
                 return None

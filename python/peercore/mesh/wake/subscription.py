@@ -52,7 +52,7 @@ class Subscription:
     @classmethod
     def from_browser(cls, given: object, identity: Identity) -> Subscription:
         """Read what `PushSubscription.toJSON()` makes. Raises TypeError and ValueError, which quote none of it."""
-        expected = 'wake must be a dict as a browser makes it: {"endpoint": URL, "keys": {"p256dh": …, "auth": …}}'
+        expected = 'wake must be a Web Push subscription dict: {"endpoint": URL, "keys": {"p256dh": …, "auth": …}}'
         match given:
             case {"endpoint": str(endpoint), "keys": {"p256dh": str(p256dh), "auth": str(auth)}}:
                 return cls.read([endpoint, _decode("p256dh", p256dh), _decode("auth", auth), signing_key_of(identity)])
@@ -92,7 +92,7 @@ def signing_key_of(identity: Identity) -> bytes:
 def read_origins(given: str | Iterable[str] | None) -> list[str]:
     """Return the normal forms of `push_origins`. Raises TypeError and ValueError."""
     if given is not None and not isinstance(given, Iterable):
-        raise TypeError(f"push_origins must be a list of texts, not {type(given).__name__}")
+        raise TypeError(f"push_origins must be a list of strings, not {type(given).__name__}")
     if isinstance(given, str):
         given = [given]
     origins = list(dict.fromkeys(map(read_origin, given or ())))

@@ -57,7 +57,9 @@ class Waker(Protocol):
         super().__init__(node)
         if origins:
             if not is_hub or path is None:
-                raise ValueError("push_origins= (--push-origin) is for a hub with a folder: set hub=True (--hub)")
+                raise ValueError(
+                    "push_origins= (--push-origin) requires a hub with a state directory: set hub=True (--hub)"
+                )
             from peercore.mesh.wake import push
 
             self._push = push
@@ -117,25 +119,25 @@ class Waker(Protocol):
                     return ["due", self._mail.last_due(request.sender, epoch, through)]
                 case [str(kind), *_] if kind not in ("subscribe", "due"):  # a later release may add kinds
                     return ["refused", "its release does not know the request"]
-            raise ValueError("the request is not one of the wake protocol")
+            raise ValueError("the request does not follow the wake protocol")
         except ValueError as error:
             self._counts["refused"] += 1
             return ["refused", str(error)]
         except OSError:  # its text names the file, which is for the operator only
-            return ["refused", "it cannot store the subscription, and its log says why"]
+            return ["refused", "it cannot store the subscription: see its log for the cause"]
 
     # -- subscriptions
 
     async def _subscribe(self, peer_id: str, subscription: Subscription | None) -> list[Any]:
         """Save a member's subscription, or delete it with None. Raises ValueError or OSError."""
         if (member := self._members.get(peer_id)) is None or not member.is_lasting:
-            raise ValueError("only a member with a folder can be woken")
+            raise ValueError("only a member with a state directory can be woken")
         known = self._subscribers.get(peer_id)
         if subscription is None:
             if known is not None:
                 await self._set(peer_id, None)
         elif subscription.origin not in self._origins:
-            raise ValueError(f"its push_origins do not have {subscription.origin}")
+            raise ValueError(f"its push_origins do not include {subscription.origin}")
         elif known is not None and known.subscription == subscription:
             await self._save(peer_id)  # the first attempt may have failed
         else:
@@ -167,7 +169,7 @@ class Waker(Protocol):
 
         def report(written: asyncio.Future[None]) -> None:
             if not written.cancelled() and (error := written.exception()):
-                self._warn("A change of this hub's subscriptions is not on its disk, because %s", error)
+                self._warn("Cannot save a change to this hub's subscriptions, because %s", error)
 
         written = self._database.transact(write)
         written.add_done_callback(report)
@@ -239,7 +241,7 @@ class Waker(Protocol):
                 self._counts["failed"] += 1
                 pause = pace.pause_after_failure(failures, retry_after, clock.wall())
                 failures += 1
-                self._warn("A push for %s at %s has failed, and waits %.0f s: %s", member.name, origin, pause, failure)
+                self._warn("A push for %s at %s failed; retrying in %.0f s: %s", member.name, origin, pause, failure)
             subscriber.not_before = clock.monotonic() + pause
             self._save(peer_id)
 

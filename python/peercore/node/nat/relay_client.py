@@ -186,7 +186,7 @@ class RelayClient:
         if line == "refused":
             raise Refused(f"it grants no reservation to {identity.peer_id}: add that peer id to the relay's `allow`")
         if line != "granted":
-            raise ConnectionError("the response is not a relay's")
+            raise ConnectionError("the response does not follow the relay protocol")
 
     @contextmanager
     def ended_by_a_move(self) -> Iterator[None]:
@@ -226,7 +226,7 @@ class RelayClient:
         """Return the relay's next line. May be cancelled and called again."""
         while b"\n" not in self._input:
             if len(self._input) > _MAX_LINE:
-                raise ConnectionError("the response is not a relay's")
+                raise ConnectionError("the response does not follow the relay protocol")
             await asyncio.sleep(0)  # a relay that sends without pause must not starve the event loop
             if not (data := await self._receive()):
                 raise ConnectionError("the connection was closed: the relay has stopped, or is too old for this")

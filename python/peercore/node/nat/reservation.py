@@ -89,7 +89,7 @@ class Reservation(AddressHolder):
         (self._host.add_address if held else self._host.remove_address)(self._address)
 
     def _log_failure(self, reason: str) -> None:
-        logger.warning("No reservation at %s, which is tried again: %s", self._address, reason)
+        logger.warning("No reservation at %s; retrying: %s", self._address, reason)
 
     async def _serve(self, relay: RelayClient) -> None:
         """Fetch each caller that the relay announces. Raises OSError or TimeoutError when the reservation is lost."""

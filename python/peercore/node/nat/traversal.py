@@ -48,7 +48,7 @@ class Traversal:
         """Raise ValueError if there are STUN or TURN servers, and none of these addresses is QUIC's."""
         has_servers = any(isinstance(each, StunAddress | TurnAddress) for each in self._holders)
         if has_servers and "quic" not in map(scheme_of, listen):
-            raise ValueError('stun= and turn= serve a QUIC listener: add one to listen, such as "quic://0.0.0.0:0"')
+            raise ValueError('stun= and turn= require a QUIC listener: add one to listen, such as "quic://0.0.0.0:0"')
 
     async def first_attempts(self) -> None:
         """Wait briefly, so that `Node.addresses` is complete after the start if the servers and the router respond."""

@@ -78,7 +78,7 @@ class _ServerClient(AddressHolder):
                 reason = "connection refused" if isinstance(error, ConnectionRefusedError) else str(error)
                 reason = reason or "it does not respond"
                 if reason != logged or clock.monotonic() - begun > _MAX_RETRY_S:  # it had worked in between
-                    logger.warning("No address from %s, which is tried again: %s", self._name, reason)
+                    logger.warning("No address from %s; retrying: %s", self._name, reason)
                 logged = reason
             self.tried.set()
 

@@ -135,7 +135,7 @@ class PortMapping(AddressHolder):
                         min_port = _FIRST_UNPRIVILEGED_PORT  # routers usually forbid privileged internal ports too
                         continue
                     if not attempts.failures:
-                        logger.warning("No port mapping by UPnP, which is tried again: %s", error)
+                        logger.warning("No port mapping by UPnP; retrying: %s", error)
                 self._set_address("")
                 await asyncio.sleep(attempts.next_delay())
         except asyncio.CancelledError:

@@ -43,7 +43,7 @@ class WebRelayClient(RelayClient):
         begun = clock.monotonic()
         await self._send(request_for("where", NO_ARGUMENT))
         if not (await self.read_line()).startswith("from "):
-            raise ConnectionError("the response is not a relay's")
+            raise ConnectionError("the response does not follow the relay protocol")
         return clock.monotonic() - begun
 
     async def fetch(self, token: str, transports: Transports) -> Stream:

@@ -367,7 +367,9 @@ class WebSocketConnectionPool:
         if breaker is not None and not await breaker.can_execute():
             if metrics is not None:
                 metrics.record_connection(False)
-            logger.warning("Circuit breaker refuses the WebSocket of %s", peer_id, extra={"peer_id": peer_id})
+            logger.warning(
+                "Circuit breaker rejected the WebSocket connection to %s", peer_id, extra={"peer_id": peer_id}
+            )
             return False
         try:
             await websocket.accept()

@@ -114,10 +114,13 @@ async def open_tables(db: Session, was_open: bool) -> tuple[int, str]:
                 await connection.execute(_TABLES)
                 queue = _choose(db, await connection.fetch(_FIND))
                 if was_open:
-                    logger.error("The tables that %s had are not there any more. Made a new, empty queue.", name)
+                    logger.error("The tables of %s no longer exist. Created a new, empty queue.", name)
                 own = ", ".join(other["schema"] for other in others if other["is_own"])
                 if own and "search_path" not in db.url.parameters.settings:
-                    text = "Made a new queue in the schema %s of %s. ?search_path= leads to this user's others: %.200s"
+                    text = (
+                        "Created a new queue in the schema %s of %s. "
+                        "Use ?search_path= to select one of this user's other queues: %.200s"
+                    )
                     logger.warning(text, queue["schema"], name, own)
     versions = {row.get("version") for row in await connection.fetch("SELECT * FROM peercore_queue")}
     if not versions:

@@ -153,7 +153,7 @@ class Backlog:
                         del self._finished[message_id]
         except sqlite3.Error as error:
             if not self._failing:
-                logger.warning("The queue cannot record which messages have gone on (%s); trying again", error)
+                logger.warning("The queue cannot record which messages were forwarded (%s); trying again", error)
             self._failing = True
             return False
         self._failing = False

@@ -94,8 +94,8 @@ class HopFile:
             unreadable += not restore(self._forwarding, stored, max_retries)
             yield
         if unreadable:
-            self._damage = self._damage or f"{unreadable} entries are no messages"
-            logger.error("%s: %d entries are no messages and are left out", path, unreadable)
+            self._damage = self._damage or f"{unreadable} entries are not valid messages"
+            logger.error("%s: %d entries are not valid messages and are skipped", path, unreadable)
 
     # -- writing
 

@@ -122,9 +122,9 @@ class HopOptions:
         if self.privacy is not None and not hasattr(self.transport, "onion"):
             raise ValueError("privacy='onion' needs a peercore.Node as the transport")
         if self.privacy is not None and self.learn_routes is not None:
-            raise ValueError("privacy and learn_routes exclude each other: neighbours would learn the destinations")
+            raise ValueError("privacy and learn_routes are mutually exclusive: neighbours would learn the destinations")
         if self.resolver is not None and self.endpoint is not None:
-            raise ValueError("resolver and endpoint exclude each other")
+            raise ValueError("resolver and endpoint are mutually exclusive")
         for name in ("confirm_timeout", "route_max_age", "save_delay", "max_payload_bytes"):
             if not getattr(self, name) > 0:
                 raise ValueError(f"{name} must be positive, got {getattr(self, name)!r}")

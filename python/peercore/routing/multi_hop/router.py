@@ -553,7 +553,7 @@ class MultiHopRouter(_core.HopRouter):
     def _warn_refused(self, destination: str, reason: str) -> None:
         """Log that an outgoing message was refused. Also called by the native methods."""
         if (suppressed := self._refusal_throttle.admit()) is not None:
-            suffix = f" ({suppressed} similar lines were left out)" if suppressed else ""
+            suffix = f" ({suppressed} similar lines were suppressed)" if suppressed else ""
             extra = {"peer_id": destination, "reason": reason}
             logger.warning("Message to %s not taken: %s%s", destination, reason, suffix, extra=extra)
 

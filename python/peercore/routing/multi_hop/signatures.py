@@ -87,7 +87,7 @@ def _claim(data: dict[str, Any], receiver: str) -> tuple[str, bytes, str]:
     forward = data.get("forward")
     sender = forward["original_sender"] if forward else data["sender"]
     if not isinstance(sender, str):
-        raise TypeError("a sender is a str")
+        raise TypeError("the sender must be a str")
     if not forward:
         return sender, _advertised_text(data, receiver), data["signature"]
     message_id = _core.base_message_id(data["message_id"])

@@ -312,7 +312,9 @@ class Connection:
 
     def _on_handshake(self, protocol: str | None) -> None:
         if protocol != ALPN or self.opened.done():
-            self.end(ConnectionError(f"the QUIC server there is no node: it did not choose the protocol {ALPN}"))
+            self.end(
+                ConnectionError(f"the QUIC server there is not a peercore node: it did not choose the protocol {ALPN}")
+            )
             return
         self._is_open = self.minds_refusals = True
         self._watch_in(KEEP_ALIVE_S if self.is_dialer else None)

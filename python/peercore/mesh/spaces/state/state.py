@@ -113,7 +113,7 @@ class State:
         """Return the current value of each key that has changed before the application could add a handler."""
         if skipped := self.unheard.skipped:
             self._frame.count("changes_skipped", skipped)
-            logger.warning("A handler of on_change misses %d changes from before its space was opened", skipped)
+            logger.warning("An on_change handler missed %d changes from before its space was opened", skipped)
 
         changes: list[EncodedChange] = []
         for (collection, key), author in self.unheard.authors.items():

@@ -154,7 +154,7 @@ class Postgres:
     def __init__(self, url: str) -> None:
         check_text(tasks_url=url)
         if not re.match(r"\s*postgres(ql)?://", url, re.IGNORECASE):
-            raise ValueError(f"tasks_url is no URL of PostgreSQL; write {EXAMPLE}")
+            raise ValueError(f"tasks_url is not a PostgreSQL URL; write {EXAMPLE}")
         self._server = Server(parse_url(url), read_only=False)
         self._loop: Loop | None = None
         self._reader_refused_at = -math.inf
@@ -200,7 +200,7 @@ class Postgres:
             return await asyncio.shield(asyncio.wrap_future(future))  # a cancellation would cost the connection
         except asyncio.CancelledError:
             if future.cancelled():
-                raise OSError("the store of jobs was closed") from None
+                raise OSError("the job store was closed") from None
             raise
 
     def save_clock(self, max_lag_s: float = math.inf) -> None:
@@ -244,7 +244,9 @@ class Postgres:
                 await self._reader.open()
             except sqlite3.Error as error:
                 self._reader_refused_at = clock.monotonic()
-                logger.warning("Reads of jobs share the connection of the writes for a minute: %s", error)
+                logger.warning(
+                    "The job store uses its write connection for reads too during the next minute: %s", error
+                )
                 raise
         try:
             return await self._reader.transact(statements, self.has_extra)

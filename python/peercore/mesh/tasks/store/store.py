@@ -488,7 +488,9 @@ class JobStore:
         owners = await self._table.owners_of(absent)
         self._lose([each for each, owner in owners.items() if owner != self._table.owner])
         if self._may_be_pruned and (missing := [each for each in absent if each not in owners]):
-            logger.warning("%d jobs are taken for finished, since this member was away for over a day", len(missing))
+            logger.warning(
+                "%d jobs are assumed to have finished, because this member was offline for over a day", len(missing)
+            )
             self._lose(missing)
         self._may_be_pruned = False
         self._confirmed_at = self._beat_at
@@ -549,7 +551,7 @@ class JobStore:
 
     def _log_failure(self, error: OSError) -> None:
         if self._log_throttle.admit() is not None:
-            logger.warning("The store of jobs has failed, and is tried again: %s", error)
+            logger.warning("The job store failed; retrying: %s", error)
 
 
 def _fail(futures: Iterable[asyncio.Future[Any]], error: Exception) -> None:
