@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 
 from peercore.mesh.spaces.channel import Channel
+from peercore.mesh.spaces.event_store import EventStore
 from peercore.mesh.spaces.exchange import Exchange
 from peercore.mesh.spaces.overlay import DIGESTS, NEWS
 from tests.sim.mesh.scenario import simulated, until
@@ -250,6 +251,45 @@ async def test_new_members_read_the_events_that_only_the_hub_has_kept(team, hub_
     await holders.spaces["m2"].append("new")
     with team.slow("m1", delay_s=0.3):  # so that the replicas that have pruned respond first
         assert await asyncio.gather(*map(read_first_event, "abcd")) == ["old"] * 4
+
+
+async def prune_while_offline(team, size, keeper=None):
+    """Return the holders, after all but the keeper have pruned an event that the stopped "m1" has missed."""
+    holders = await Holders.start(team, size)
+    await holders.members["m1"].stop()
+    holders.drop("m1")
+    for name, member in holders.members.items():
+        if name != keeper:
+            await member.space("plan", keep=4)
+    await holders.spaces["m0"].append("old")
+    await asyncio.sleep(6)
+    return holders
+
+
+@simulated
+async def test_a_returning_member_asks_each_partner_once_for_events_that_all_have_pruned(team):
+    def count_holes(store, *arguments):
+        asked.append(store)
+        return holes(store, *arguments)
+
+    holders = await prune_while_offline(team, 5)
+    asked = []
+    holes = EventStore.holes
+    EventStore.holes = count_holes
+    with team.slow("m1", delay_s=0.04):
+        space = await (await team.restart("m1")).space("plan")
+        await space.sync()
+    assert len(asked) == len(holders.members) + 1, "the first partner is asked again just before the skip"
+
+
+@simulated
+async def test_a_silent_partner_does_not_hold_up_the_events_that_another_has_kept(team):
+    holders = await prune_while_offline(team, 5, keeper="m4")
+    silent = holders.spaces["m2"]._replica.exchange
+    silent.respond = lambda *_: asyncio.Event().wait()
+    with team.slow("m4", delay_s=0.1):  # so that the replicas that have pruned respond first
+        space = await (await team.restart("m1")).space("plan")
+        await until(lambda: [event.kind for event in space.history()] == ["old"], within=2)
 
 
 # -- graceful shutdowns

@@ -17,8 +17,9 @@ due            True            the pull begins
 pulling        False           the pull ends: idle, or due if another was requested meanwhile
 backing off    either          the delay after a failure is over: due, or idle if the partner has gone
 
-A pull first asks for the summary, and then takes the part's lock. It releases the lock early if a request takes
-`_STALLED_S`, or in order to pull from others first. Two pulls of one part may therefore run at once.
+A pull first asks for the summary, and then takes the part's lock. It keeps the lock while it asks other partners for
+events that its source has pruned. It releases the lock early if it waits `_STALLED_S` for a peer, so two pulls of one
+part may run at once.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Set
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Set
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Literal, Protocol
 
@@ -340,12 +341,20 @@ class Exchange:
             self._audit_soon()
         self.compare_soon(peer_ids)
 
-    def _announce_pulled(self, source: str, news_count: int) -> None:
-        """Send digests after a part has changed during a pull. If news may explain the change, an audit is enough."""
-        if self._news_count == news_count:
-            self.compare_soon(self.overlay.receivers(DIGESTS) - {source})
-        else:
-            self._audit_soon()
+    @contextmanager
+    def announcing_changes(self, source: str, part: int) -> Iterator[None]:
+        """Send digests if a part changes during a pull. If news may explain the change, an audit is enough."""
+        before = self._parts[part].summary()
+        news_count = self._news_count
+        try:
+            yield
+        finally:
+            # What is pulled is not forwarded as news, and a pull that failed may have brought some of it.
+            if self._replica.is_open and self._parts[part].summary() != before:
+                if self._news_count == news_count:
+                    self.compare_soon(self.overlay.receivers(DIGESTS) - {source})
+                else:
+                    self._audit_soon()
 
     # -- pulls
 
@@ -375,32 +384,44 @@ class Exchange:
         for part in range(len(self._parts)):
             await self.pull(peer_id, part, is_for_sync=True)
 
-    async def pull(
-        self, peer_id: str, part: int, *, if_pruned: _IfPruned = "ask others", is_for_sync: bool = False
-    ) -> None:
+    async def pull(self, peer_id: str, part: int, *, is_for_sync: bool = False) -> None:
         """Fetch what a peer has and this replica lacks. Raises OSError. Bad responses go to `Channel.on_invalid`.
 
         Pulls of one part run one at a time, or a new replica would fetch everything from every partner.
         """
         summary = await self._channel.request(peer_id, self._tag, "summary", part)
-        with ExitStack() as held_lock:  # `_Source` may close this to release the lock early
-            await self._pull_locks[part].acquire()
-            held_lock.callback(self._pull_locks[part].release)
-            before = self._parts[part].summary()
-            news_count = self._news_count
-            try:
-                # This is checked under the lock, since the previous pull may have brought everything.
-                if self._parts[part].lacks(summary):
-                    self._replica.count("pulls")
-                    source = _Source(self, self._replica, peer_id, part, held_lock, if_pruned)
-                    source.is_for_sync = is_for_sync
-                    await self._parts[part].pull(source)
-            except ValueError as error:
-                self._channel.on_invalid(peer_id, error)
-            finally:
-                # What is pulled is not forwarded as news, and a pull that failed may have brought some of it.
-                if self._replica.is_open and self._parts[part].summary() != before:
-                    self._announce_pulled(peer_id, news_count)
+        lock = _PullLock(self._pull_locks[part])
+        try:
+            await _Source(self, self._replica, peer_id, part, lock, is_for_sync=is_for_sync).pull(summary)
+        finally:
+            lock.release()
+
+
+class _PullLock:
+    """One pull's hold on the lock of its part. The pulls that it makes from other partners share it."""
+
+    def __init__(self, lock: asyncio.Lock) -> None:
+        self._lock = lock
+        self._is_held = False
+
+    async def acquire(self) -> None:
+        if not self._is_held:
+            await self._lock.acquire()
+            self._is_held = True
+
+    def release(self) -> None:
+        if self._is_held:
+            self._is_held = False
+            self._lock.release()
+
+    @contextmanager
+    def released_if_stalled(self) -> Iterator[None]:
+        """Release the lock if the block takes `_STALLED_S`, so that one slow peer does not block other pulls."""
+        timer = asyncio.get_running_loop().call_later(_STALLED_S, self.release)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 class _HasPrunedToo(Exception):
@@ -412,9 +433,7 @@ class _HasPrunedToo(Exception):
 
 
 class _Source:
-    """Implements `Source` for one pull."""
-
-    is_for_sync = False
+    """Runs one pull from one peer, and implements `Source` for it."""
 
     def __init__(
         self,
@@ -422,15 +441,31 @@ class _Source:
         replica: ReplicaView,
         peer_id: str,
         part: int,
-        held_lock: ExitStack,
-        if_pruned: _IfPruned,
+        lock: _PullLock,
+        *,
+        if_pruned: _IfPruned = "ask others",
+        is_for_sync: bool = False,
     ):
+        self.is_for_sync = is_for_sync
         self._exchange = exchange
         self._replica = replica
         self._peer_id = peer_id
         self._part = part
-        self._held_lock = held_lock
+        self._lock = lock
         self._if_pruned = if_pruned
+
+    async def pull(self, summary: Any) -> None:
+        """Take the lock, and fetch what the peer's summary shows to be lacking. The caller releases the lock."""
+        part = self._replica.parts[self._part]
+        await self._lock.acquire()
+        with self._exchange.announcing_changes(self._peer_id, self._part):
+            try:
+                # This is checked under the lock, since the previous pull may have brought everything.
+                if part.lacks(summary):
+                    self._replica.count("pulls")
+                    await part.pull(self)
+            except ValueError as error:
+                self._replica.channel.on_invalid(self._peer_id, error)
 
     async def request(self, request: Any) -> Any:
         return await self._ask("pull", self._part, request)
@@ -450,25 +485,44 @@ class _Source:
             raise _HasPrunedToo(missing)
         if self._if_pruned == "skip":
             return
-        self._held_lock.close()
-        await self._replica.connect(with_hubs=True)
+        # The lock is kept. Otherwise each waiting pull would find the same events missing, and ask all partners too.
+        with self._lock.released_if_stalled():
+            await self._replica.connect(with_hubs=True)
         missing_at = {self._peer_id: missing}
-        for peer_id in self._exchange.partners - {self._peer_id}:
-            try:
-                with suppress(Gone):
-                    await self._exchange.pull(peer_id, self._part, if_pruned="give up")
-            except _HasPrunedToo as pruned:
-                missing_at[peer_id] = pruned.missing
+        asked = {self._peer_id}
+        while unasked := self._exchange.partners - asked:  # partners may appear meanwhile
+            asked |= unasked
+            missing_at |= await self._pull_from_others(unasked, "give up")
         # Readers do not go back for skipped events, so the replica that has pruned the fewest decides what to skip.
         most_complete = min(missing_at, key=missing_at.__getitem__)
         if most_complete != self._peer_id:
-            with suppress(Gone):
-                await self._exchange.pull(most_complete, self._part, if_pruned="skip")
+            await self._pull_from_others({most_complete}, "skip")
+
+    async def _pull_from_others(self, peer_ids: set[str], if_pruned: _IfPruned) -> dict[str, int]:
+        """Pull from peers in the order in which they respond. Return `missing` for each that has pruned too."""
+        replica = self._replica
+        missing_at = {}
+        pending = {
+            asyncio.create_task(replica.channel.request(peer_id, replica.tag, "summary", self._part)): peer_id
+            for peer_id in peer_ids
+        }
+        try:
+            while pending:
+                with self._lock.released_if_stalled():
+                    summaries, _ = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                summary = summaries.pop()
+                peer_id = pending.pop(summary)
+                source = _Source(self._exchange, replica, peer_id, self._part, self._lock, if_pruned=if_pruned)
+                try:
+                    with suppress(Gone):
+                        await source.pull(summary.result())
+                except _HasPrunedToo as pruned:
+                    missing_at[peer_id] = pruned.missing
+        finally:
+            for request in pending:
+                request.cancel()
+        return missing_at
 
     async def _ask(self, *request: object) -> Any:
-        """Make a request. If it stalls, release the part's lock, so that one slow peer does not block other pulls."""
-        stalled = asyncio.get_running_loop().call_later(_STALLED_S, self._held_lock.close)
-        try:
+        with self._lock.released_if_stalled():
             return await self._replica.channel.request(self._peer_id, self._replica.tag, *request)
-        finally:
-            stalled.cancel()
