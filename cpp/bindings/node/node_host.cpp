@@ -324,7 +324,7 @@ PyObject* NodeHost::send_many(node::Peer& peer, std::string_view type, PyObject*
     return nullptr;
   }
   if (peer.session->id() != session) {
-    return raise(Error{Errc::link_lost, "the peer stayed away"});
+    return raise(Error{Errc::link_lost, "the peer remained unreachable"});
   }
   // A lane is acknowledged in its order, so one future covers all its messages.
   for (const auto& end : ends) {

@@ -269,7 +269,7 @@ void Node::set_limit(const std::string& peer_id, double rate) {
 }
 
 void Node::on_expired(Peer& peer, Ticket ticket) {
-  observer_.on_failed(ticket, {Errc::request_timeout, "the message had not begun to leave by its deadline"});
+  observer_.on_failed(ticket, {Errc::request_timeout, "the message was still queued at its deadline"});
   clear_full(peer);
   observer_.on_room(peer);
 }

@@ -67,7 +67,7 @@ SharedTable::SharedTable(std::span<std::byte> memory, Reserve reserve, const Rul
 
 Result<SharedTable> SharedTable::open(std::span<std::byte> memory, const Secret& secret, Reserve reserve,
                                       const Rules& rules, Counters& counters) {
-  const Error foreign{Errc::invalid_argument, "it is damaged, or no table of token buckets"};
+  const Error foreign{Errc::invalid_argument, "it is damaged, or not a table of token buckets"};
   if (memory.size() < bytes_for(1)) {
     return foreign;
   }

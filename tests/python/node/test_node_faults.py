@@ -261,5 +261,5 @@ async def test_a_peer_that_is_given_up_amid_a_list_fails_all_of_it():
     async with Node(identity(1), give_up_after=0.001) as node:
         async with Node(identity(2)) as gone:
             node.add_peer(gone.peer_id, gone.addresses[0])
-        with pytest.raises(errors.LinkLost, match="stayed away"):
+        with pytest.raises(errors.LinkLost, match="remained unreachable"):
             await node.send_many(gone.peer_id, "number", [bytes(1000)] * 50_000)

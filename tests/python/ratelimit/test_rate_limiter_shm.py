@@ -64,7 +64,7 @@ def test_a_file_of_version_1_opens(store):
     ("change", "text"),
     [
         (lambda sample: b"hello", "too short"),
-        (lambda sample: b"x" * len(sample), "no table of token buckets"),
+        (lambda sample: b"x" * len(sample), "not a table of token buckets"),
         (lambda sample: sample[:-68], "damaged"),
         (lambda sample: sample[:68] + b"\2" + sample[69:], "format version 2"),
     ],

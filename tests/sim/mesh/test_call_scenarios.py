@@ -272,7 +272,7 @@ async def test_callbacks_need_not_name_the_member_if_it_is_the_only_provider(tea
     assert await asyncio.gather(*calls, ann.call("ask", "late")) == ["bob"] * 3
     assert (await ann.call("session", "go"))["result"] == "bob"
     assert await ann.find_agents(target) == []
-    with pytest.raises(RpcError, match="no living member"):
+    with pytest.raises(RpcError, match="no live member"):
         await from_program
 
     ann.register_agent("memory", lambda *_: "ann", ["recall"])

@@ -66,7 +66,7 @@ async def test_a_removed_members_name_passes_only_through_a_ticket(team):
     boss = await team.restart("boss")
     assert (await team.join(boss, "guest", name="ann")).name == "ann-2"
     assert (await team.start("heir", join=await boss.invite("ann"))).name == "ann"
-    assert warnings_of(team, boss, "gets all rights")
+    assert warnings_of(team, boss, "inherits all its permissions")
 
 
 @pytest.mark.parametrize("folder", [{}, {"folder": None}], ids=["with a folder", "without"])
@@ -205,7 +205,7 @@ async def test_a_member_that_has_been_in_step_goes_on_with_a_warning(team, is_st
     begun = team.now
     await boss.remove("ops")
     assert (team.now - begun < 3) == is_stopped
-    assert warnings_of(team, boss, "joined unseen")
+    assert warnings_of(team, boss, "without this member's knowledge")
 
 
 @simulated
@@ -417,7 +417,7 @@ async def test_a_void_member_joins_again_with_its_folder(team, knows):
         assert got == [("box", 1)]
         box = await team.restart("box")
     await boss.remove("box")
-    with pytest.raises(InvalidTicket, match="new folder"):
+    with pytest.raises(InvalidTicket, match="new state directory"):
         await team.restart("box", join=await boss.invite())
 
 

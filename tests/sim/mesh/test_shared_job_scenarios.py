@@ -154,7 +154,7 @@ async def test_an_heir_leaves_a_due_job_to_a_member_that_the_worker_admits(team)
     await database.join("dashboard")
     await asyncio.sleep(100)
     assert team.logged("heir", logging.WARNING) == [
-        "Jobs of the task Step are left to any member that can place them: "
+        "Jobs of the task Step are released to any member that can find a worker for them: "
         "the allow= of the worker worker does not admit heir"
     ]
     await database.join("web2")

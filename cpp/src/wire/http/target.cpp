@@ -151,7 +151,7 @@ void begin_parameters(std::string& target) {
   }
 }
 
-Error bad_location() { return {Errc::http_malformed, "the response redirects to what is not a URL of http or https"}; }
+Error bad_location() { return {Errc::http_malformed, "the response redirects to an invalid or non-HTTP URL"}; }
 
 // A location without scheme and host; `target` is what it is relative to.
 std::string resolved(std::string_view target, std::string_view location) {

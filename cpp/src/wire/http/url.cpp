@@ -189,7 +189,7 @@ Result<Url> parse_any_url(std::string_view text, std::string_view& rest) {
   Url url;
   url.scheme = scheme_of(text);
   if (url.scheme.empty()) {
-    return invalid_url("a URL begins with a scheme, such as http://");
+    return invalid_url("a URL must begin with a scheme, such as http://");
   }
   const std::string_view authority = authority_in(text);
   // Browsers end the host at a backslash, so two readers of "http://a\@b" would go to different hosts.
@@ -210,7 +210,7 @@ Result<Url> parse_any_url(std::string_view text, std::string_view& rest) {
 Result<Url> parse_origin(std::string_view text, std::string_view& rest) {
   const std::string scheme = scheme_of(text);
   if (scheme != "http" && scheme != "https" && scheme != kUnixScheme) {
-    return invalid_url("a URL begins with http://, https:// or http+unix://");
+    return invalid_url("a URL must begin with http://, https:// or http+unix://");
   }
   return parse_any_url(text, rest);
 }
@@ -225,7 +225,7 @@ Result<Url> parse_url(std::string_view text) {
     return url;
   }
   if (path.find_first_of("?#") != std::string_view::npos) {
-    return invalid_url("a base URL has no query and no fragment");
+    return invalid_url("a base URL must have no query and no fragment");
   }
   while (path.ends_with('/')) {
     path.remove_suffix(1);

@@ -8,7 +8,7 @@ namespace peercore::wire::websocket {
 
 Result<Endpoint> parse_endpoint(std::string_view text) {
   if (const std::string scheme = http::scheme_of(text); scheme != "ws" && scheme != "wss") {
-    return Error{Errc::request_refused, "the URL of a WebSocket begins with ws:// or wss://"};
+    return Error{Errc::request_refused, "a WebSocket URL must begin with ws:// or wss://"};
   }
   std::string_view rest;
   Result<http::Url> url = http::parse_any_url(text, rest);

@@ -55,7 +55,7 @@ async def removed_member(visit: Visit) -> None:
     visit.insist("removal-parts", isinstance(error, RpcError) and "removed" in str(error), error)
     await visit.refuse(ticket, "revoked")
     wisher = await visit.start(await visit.act("invite"), name=removed.name)
-    await visit.refuse(named := await visit.act("invite", removed.name), "new folder", removed)
+    await visit.refuse(named := await visit.act("invite", removed.name), "new state directory", removed)
     heir = await visit.start(named)
     visit.insist("joiner-name", (wisher.mesh.name, heir.mesh.name) == (f"{removed.name}-2", removed.name))
     visit.insist("removal-hits-no-other", not other.mesh.is_removed)
