@@ -509,8 +509,8 @@ class _Source:
         try:
             while pending:
                 with self._lock.released_if_stalled():
-                    summaries, _ = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-                summary = summaries.pop()
+                    await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                summary = next(request for request in pending if request.done())
                 peer_id = pending.pop(summary)
                 source = _Source(self._exchange, replica, peer_id, self._part, self._lock, if_pruned=if_pruned)
                 try:
