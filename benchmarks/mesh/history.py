@@ -118,7 +118,7 @@ def past_rows(scale: Scale) -> list[Row]:
 
 
 def join_rows(scale: Scale) -> list[Row]:
-    """Return the rows for each size. Before 200 members, their one loop falls so far behind that a join fails."""
+    """Return the rows for each size. All members share one event loop, which cannot keep up with 200."""
 
     async def measure(root: Path) -> list[Row]:
         rows = []

@@ -78,5 +78,5 @@ async def test_mistakes_have_their_code(http):
         assert (await http.post(PATH, **sent)).json()["error"]["code"] == code
     assert (await http.post("/a2a/far/none", json=call)).status_code == 404
     wrong_path = await http.post("/a2a/far:none", json=call)
-    assert (wrong_path.status_code, "/a2a/MEMBER/AGENT" in wrong_path.text) == (404, True)
+    assert (wrong_path.status_code, "/a2a/MEMBER/AGENT/" in wrong_path.text) == (404, True)
     assert (await http.get("/a2a/far/none/.well-known/agent-card.json")).status_code == 404

@@ -178,7 +178,7 @@ class Gateway:
         path = scope["path"].removeprefix(scope.get("root_path", ""))
         other = path.rstrip("/") if path.endswith("/") else f"{path}/"
         if not any(each.path_regex.match(other) for each in self._paths):
-            raise HTTPException(404, "no such path: MCP is at /mcp and /mcp/MEMBER/AGENT, and A2A at /a2a/MEMBER/AGENT")
+            raise HTTPException(404, "no such path: MCP is at /mcp and /mcp/MEMBER/AGENT, A2A at /a2a/MEMBER/AGENT/")
         query = scope.get("query_string", b"").decode("latin-1")
         await RedirectResponse(public_url(request, other) + (query and f"?{query}"))(scope, receive, send)
 
