@@ -12,4 +12,4 @@ async def team(tmp_path):
     made = Team(tmp_path)
     yield made
     await made.kill()
-    assert not made.complaints()
+    assert not made.complaints(), "".join(f"{log.name}:\n{log.read_text()}" for log in tmp_path.glob("*.log"))
