@@ -19,7 +19,7 @@ from peercore.overlay.catalog import PACKAGE, SERVICES, is_services_folder, modu
 RETRY_AFTER = "retry_after is a float (an int in v1.2): see docs/reference/migration.md#rate-limiter"
 TIMES = "created_at and expires_at are datetimes (strings in v1.2): see docs/reference/migration.md#offline-queue"
 NAME = "this import bypasses peercore and loads the v1.2 service: see docs/reference/migration.md#other-names"
-PATCH = "this patch has no effect on peercore's services: see docs/reference/migration.md#all-services"
+PATCH = "this patch fails or has no effect with peercore: see docs/reference/migration.md#all-services"
 
 _PATCHING = frozenset({"patch", "setattr"})  # unittest.mock.patch and pytest's monkeypatch.setattr
 _LOADING = frozenset({"spec_from_file_location", "SourceFileLoader", "run_path"})

@@ -297,6 +297,8 @@ def _prepare_module(command: Command) -> Program:
 
 def _find_main(name: str) -> ModuleSpec:
     """Find module `name`, or ``name.__main__`` for a package. Ends the process if there is none."""
+    if name.startswith("."):
+        raise SystemExit(f"{sys.executable}: -m takes an absolute module name, not {name!r}; omit -m to run a script")
     try:
         spec = importlib.util.find_spec(name)
     except ModuleNotFoundError as error:

@@ -629,7 +629,7 @@ COMPONENTS = {
             Metric("mail_delivered_total", "Stored messages that were handled.", "mail_delivered"),
             Metric(
                 "mail_lost_total",
-                "Messages that were dropped, expired, dead-lettered or purged.",
+                "Messages that were dropped, expired, corrupted or purged.",
                 {f"mail_{each}": each for each in ("dropped", "expired", "dead", "purged")},
                 "reason",
             ),

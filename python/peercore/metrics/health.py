@@ -338,9 +338,9 @@ def _invalid_data(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 
 @_rule(DEGRADED, "mesh")
 def _member_messages_fail(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
-    """messages were recently dropped, expired, dead-lettered or purged, or their handler failed or was missing"""
+    """messages were recently dropped, expired, corrupted or purged, or their handler failed or was missing"""
     if lost := sum(growth.of(f"mail_{end}", figures) for end in ("dropped", "expired", "dead", "purged")):
-        yield f"{lost} messages were dropped, expired, dead-lettered or purged {growth.span}"
+        yield f"{lost} messages were dropped, expired, corrupted or purged {growth.span}"
     if unhandled := growth.of("mail_unhandled", figures) + growth.of("mail_handlers_failed", figures):
         yield f"{unhandled} deliveries had a missing or failing handler {growth.span}"
 

@@ -339,7 +339,7 @@ def test_what_works_in_another_way_is_a_hint(stack: Path) -> None:
     hints = {text.partition(":")[0]: text.rpartition(" (")[2] for text in report["warnings"] if "migration.md" in text}
     assert hints == {
         "retry_after is a float (an int in v1.2)": "more.py:4, services/api_server.py:50)",
-        "this patch has no effect on peercore's services": "more.py:5, more.py:6, tool.py:2)",
+        "this patch fails or has no effect with peercore": "more.py:5, more.py:6, tool.py:2)",
         "created_at and expires_at are datetimes (strings in v1.2)": "times.py:2)",
     }
 

@@ -51,6 +51,7 @@ FORMS = {
     "code": ["-c", PROBE, "a", "-m"],
     "missing script": ["missing.py"],
     "missing module": ["-m", "missing"],
+    "missing relative module": ["-m", "./missing.py"],
     "missing inner module": ["-m", "folder.missing"],
     "missing outer package": ["-m", "missing.inner"],
     "folder without main": ["elsewhere"],

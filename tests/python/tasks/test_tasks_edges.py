@@ -85,7 +85,7 @@ async def test_recovered_jobs_share_an_input(team):
 async def test_a_job_is_repeated_with_its_inputs_and_its_hook(team):
     await team.worker()
     job = await team.submit("b", waits=True, after=[await team.submit("a")])
-    with pytest.raises(ValueError, match="has not ended"):
+    with pytest.raises(ValueError, match="cannot be repeated, because it has not ended"):
         await job.repeat()
     assert await job.cancel()
     for count in (1, 2):

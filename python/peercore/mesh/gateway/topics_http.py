@@ -84,7 +84,7 @@ def _filter_of(request: Request) -> str:
     """Return the request's validated topic filter, which is "#" by default. Raises HTTPException."""
     given, *others = request.query_params.getlist("filter") or ["#"]
     if others:
-        raise HTTPException(400, "a stream must have exactly one filter")
+        raise HTTPException(400, "a stream can have at most one filter")
     wanted = "/".join("+" if level == " " else level for level in given.split("/"))  # a query's + reads as a space
     try:
         check_filter(wanted)

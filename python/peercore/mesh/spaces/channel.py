@@ -115,7 +115,7 @@ class Channel:
                 return result
             case ["failure", str(cause), *_]:
                 raise ConnectionError(printable(cause[:500]))
-        raise Gone(f"the peer {peer_id} has disconnected")
+        raise Gone(f"the peer {peer_id} did not respond, or no longer has the space")
 
     async def when_ready(self, peer_id: str, respond: Callable[[], Awaitable[Any]]) -> Any:
         """Call `respond` once the stream to the peer has drained, so that large responses do not pile up in memory."""

@@ -653,7 +653,7 @@ class Tasks:
         if (record := (await self._store.get([job_id])).get(job_id)) is None:
             raise KeyError(f"there is no job {job_id!r}")
         if record.status not in FINAL or job_id in self._repeating:
-            raise ValueError(f"the job {job_id!r} cannot be retried, because it has not ended")
+            raise ValueError(f"the job {job_id!r} cannot be repeated, because it has not ended")
         self._repeating.add(job_id)
         try:
             await self._request_repetition(record)
