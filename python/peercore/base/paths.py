@@ -18,7 +18,7 @@ logger = get_logger(__name__)
 _DATABASES = r"(?:postgres(?:ql)?|rediss?|valkeys?|mysql|mariadb|mongodb|sqlite)(?:\+\w+)?"
 _KEYWORDS = r"(?:host|hostaddr|server|data source|dsn|dbname|database|user|user id|uid|port|service|sslmode)"
 _HOST = r"(?:\[[\w:%.]+]|[\w.-]+)"
-# pathlib makes one slash of two, so the schemes of databases are recognised with one as well.
+# pathlib makes one slash of two, so the schemes of databases are recognized with one as well.
 _WITH_PASSWORD = re.compile(
     rf"""(?://)? [^/:@]* : .* @ [\w\[]         # user:password@host, also behind a scheme
     | .* / {_DATABASES} :/ .* @                # a URL that was joined to a folder

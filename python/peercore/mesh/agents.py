@@ -57,7 +57,7 @@ _WITH_ROUNDS = ("tools/call", "prompts/get", "resources/read")
 
 
 def mark_of(mesh_id: str, salt: str) -> str:
-    """Return a value by which only those who know a mesh's id can recognise the mesh."""
+    """Return a value by which only those who know a mesh's id can recognize the mesh."""
     return f"{salt}.{hashlib.sha256(f'{salt}.{mesh_id}'.encode()).hexdigest()}"
 
 

@@ -43,7 +43,7 @@ class DeliveryWorker:
     """Takes messages out of a queue, calls `send` for each, and records the results.
 
     Delivery is at least once. A message is sent again if its worker died, or if its result could not be recorded. The
-    repeat has the same ``message_id``, by which a recipient can recognise it.
+    repeat has the same ``message_id``, by which a recipient can recognize it.
 
     If `send` fails because of an open circuit breaker, a saturated connection pool, or a 429 with ``Retry-After``, the
     peer has not handled the message. The worker then postpones it for 1 to 300 s, and does not count the attempt. This

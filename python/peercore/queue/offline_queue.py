@@ -34,7 +34,7 @@ from peercore.queue.options import (
 class PersistentOfflineQueue(QueueInspection):
     """Keeps messages for absent agents, in an SQLite file that v1.2 processes can share, or on PostgreSQL.
 
-    When `enqueue` returns, the message is on disk. Delivery is at least once, and a receiver recognises a duplicate by
+    When `enqueue` returns, the message is on disk. Delivery is at least once, and a receiver recognizes a duplicate by
     its ``message_id``. Several event loops and threads may use the queue. Calls raise sqlite3's exceptions, as in v1.2,
     and the queue's exceptions in `peercore.errors`.
 
