@@ -91,9 +91,8 @@ def help_of(words):
 
 def flags(words):
     """Return the flags of a command."""
-    listed = re.findall(
-        r"^  (-\S.*?)(?:  |$)", help_of(words).partition("\nOptions:")[2] or help_of(words), re.MULTILINE
-    )
+    text = help_of(words).partition("\nCommands:")[0]  # the prose after that may mention the subcommands' flags
+    listed = re.findall(r"^  (-\S.*?)(?:  |$)", text.partition("\nOptions:")[2] or text, re.MULTILINE)
     return sorted({flag for line in listed for flag in re.findall(r"(?<![\w-])--?[a-z][\w-]*", line)})
 
 

@@ -20,7 +20,9 @@ MIXED = [(NEW, OLD), (OLD, NEW), (NEW, LAST), (LAST, NEW)]
 _BUILT = Path(__file__).parents[3] / "build/released"
 _PROGRAM = Path(__file__).with_name("team_member.py")
 # An author "who is unknown" is the expected reason for rejecting an unsigned job, which is logged after 10 s.
-_NOT_UNDERSTOOD = re.compile("invalid|(?<!who is )unknown|malformed|damaged|no handler|version|Traceback", re.IGNORECASE)
+_NOT_UNDERSTOOD = re.compile(
+    "invalid|(?<!who is )unknown|malformed|damaged|no handler|version|Traceback", re.IGNORECASE
+)
 
 
 class Member:
