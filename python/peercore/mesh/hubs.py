@@ -282,7 +282,7 @@ class _HubReservation(Reservation):
         self._on_change()
 
     def _log_failure(self, reason: str) -> None:
-        logger.info("No reservation at the hub %s, which is tried again: %s", self._hub.peer_id, reason)
+        logger.info("No reservation at the hub %s; retrying: %s", self._hub.peer_id, reason)
 
 
 def relay_addresses(addresses: Iterable[str]) -> list[str]:

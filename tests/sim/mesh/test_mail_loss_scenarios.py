@@ -133,7 +133,7 @@ async def test_a_send_between_two_runs_of_a_name_raises_unless_the_next_comes_at
     await sees(hub, "cron")
     cut_short, _ = await asyncio.gather(hub.send("cron", "slow"), cron.stop(), return_exceptions=True)
     assert isinstance(cut_short, ConnectionError)
-    with pytest.raises(ConnectionError, match="cron has left"):
+    with pytest.raises(ConnectionError, match="cron is ephemeral and has left"):
         await hub.send("cron", "note", 1)
     sending = asyncio.ensure_future(hub.send("cron", "note", 2))
     got = collect(await team.restart(cron))
