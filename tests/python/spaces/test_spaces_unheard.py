@@ -81,7 +81,7 @@ async def test_the_kept_keys_are_bounded_and_a_loss_is_reported(meshes, caplog):
     ben, _ = await returned(meshes, lambda space: space.map("m").update(dict.fromkeys(keys, 1)))
     heard, budget = listen(await ben.space("plan")), ben._spaces._run._shared.unheard
     await until(lambda: len(heard) == 255)
-    assert "misses 5 changes" in caplog.text
+    assert "missed 5 changes" in caplog.text
     assert budget == unheard.Budget()
 
 
