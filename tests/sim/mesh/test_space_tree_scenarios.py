@@ -292,6 +292,36 @@ async def test_a_silent_partner_does_not_hold_up_the_events_that_another_has_kep
         await until(lambda: [event.kind for event in space.history()] == ["old"], within=2)
 
 
+@simulated
+async def test_a_reader_skips_no_more_than_it_must_when_the_most_complete_replica_crashes(team):
+    async def respond_and_note_holes(peer_id, request):
+        response = await respond(peer_id, request)
+        if request[0] == "pull" and request[2][0] == "holes":
+            has_reported_holes.set()
+        return response
+
+    holders = await prune_while_offline(team, 5)
+    for keeper, kind in (("m4", "kept by m4"), ("m3", "kept by m3 and m4")):
+        await holders.members[keeper].space("plan", keep=3600)
+        await holders.spaces["m0"].append(kind)
+        await asyncio.sleep(6)
+    await holders.spaces["m0"].append("new")
+
+    has_reported_holes = asyncio.Event()
+    most_complete = holders.spaces["m4"]._replica.exchange
+    respond = most_complete.respond
+    most_complete.respond = respond_and_note_holes
+    returning = await team.restart("m1")
+    # The more complete replicas respond last, and m4 crashes while m3 is being asked.
+    with team.slow("m4", delay_s=0.02), team.slow("m3", delay_s=0.1):
+        space = await returning.space("plan")
+        first_event = asyncio.create_task(anext(space.events()))
+        await has_reported_holes.wait()
+        await asyncio.sleep(0.1)
+        await team.kill(holders.members["m4"])
+        assert (await first_event).kind == "kept by m3 and m4"
+
+
 # -- graceful shutdowns
 
 

@@ -492,13 +492,20 @@ class _Source:
         asked = {self._peer_id}
         while unasked := self._exchange.partners - asked:  # partners may appear meanwhile
             asked |= unasked
-            missing_at |= await self._pull_from_others(unasked, "give up")
+            missing_at |= await self._pull_from_others(unasked)
         # Readers do not go back for skipped events, so the replica that has pruned the fewest decides what to skip.
-        most_complete = min(missing_at, key=missing_at.__getitem__)
-        if most_complete != self._peer_id:
-            await self._pull_from_others({most_complete}, "skip")
+        for peer_id in sorted(missing_at, key=missing_at.__getitem__):
+            if peer_id == self._peer_id:
+                return
+            source = self._other_source(peer_id, if_pruned="skip")
+            with suppress(Gone):  # the next most complete replica then decides
+                await source.pull(await source._ask("summary", self._part))
+                return
 
-    async def _pull_from_others(self, peer_ids: set[str], if_pruned: _IfPruned) -> dict[str, int]:
+    def _other_source(self, peer_id: str, *, if_pruned: _IfPruned) -> _Source:
+        return _Source(self._exchange, self._replica, peer_id, self._part, self._lock, if_pruned=if_pruned)
+
+    async def _pull_from_others(self, peer_ids: set[str]) -> dict[str, int]:
         """Pull from peers in the order in which they respond. Return `missing` for each that has pruned too."""
         replica = self._replica
         missing_at = {}
@@ -512,7 +519,7 @@ class _Source:
                     await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
                 summary = next(request for request in pending if request.done())
                 peer_id = pending.pop(summary)
-                source = _Source(self._exchange, replica, peer_id, self._part, self._lock, if_pruned=if_pruned)
+                source = self._other_source(peer_id, if_pruned="give up")
                 try:
                     with suppress(Gone):
                         await source.pull(summary.result())
