@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from tests.soak.mesh.holdings import Holdings
-from tests.soak.mesh.seats import SEATS
+from tests.soak.mesh.seats import SEATS, SHARERS
 from tests.soak.resources import SLACK as PROCESS_SLACK
 
 SLACK = PROCESS_SLACK | {
@@ -56,6 +56,8 @@ IDLE_BYTES, BYTES_PER_RELAYED_LINK = 1200, 1500
 """What an idle member may send each second. Both ends of a relayed link try to make it direct, with a hub's help.
 
 These are limits and no slack, because traffic that faults leave behind is already there at the first rest."""
+SHARED_JOBS_BYTES = 2050
+"""What a member that shares its jobs sends to PostgreSQL each second, in heartbeats and polls at fixed intervals."""
 
 
 @dataclass(frozen=True)
@@ -88,7 +90,9 @@ def growth(rests: list[Rest]) -> list[str]:
 def _idle_limit(name: str, held: Holdings) -> int:
     """The sockets of a killed process send for 15 more minutes. The first process on a host has no such excuse."""
     is_first = held.life == 0 and name in SEATS  # a successor, such as "bea-2", takes over a used host
-    return IDLE_BYTES + BYTES_PER_RELAYED_LINK * held.relayed_links + (0 if is_first else held.orphans_bytes)
+    orphans_bytes = 0 if is_first else held.orphans_bytes
+    database_bytes = SHARED_JOBS_BYTES if name in SHARERS else 0
+    return IDLE_BYTES + BYTES_PER_RELAYED_LINK * held.relayed_links + orphans_bytes + database_bytes
 
 
 def _excess(name: str, first: Rest, later: Rest) -> list[str]:
