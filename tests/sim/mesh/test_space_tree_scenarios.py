@@ -322,6 +322,35 @@ async def test_a_reader_skips_no_more_than_it_must_when_the_most_complete_replic
         assert (await first_event).kind == "kept by m3 and m4"
 
 
+@pytest.mark.parametrize("recovers", [True, False])
+@simulated
+async def test_a_failing_partner_is_logged_and_nothing_is_skipped_while_it_runs(team, recovers):
+    async def fail_pulls(peer_id, request):
+        if request[0] == "pull":
+            raise OSError("disk I/O error")
+        return await respond(peer_id, request)
+
+    holders = await prune_while_offline(team, 4, keeper="m3")
+    await holders.members["m0"].space("plan", keep=3600)
+    await holders.spaces["m0"].append("new")
+    failing = holders.spaces["m3"]._replica.exchange
+    respond = failing.respond
+    failing.respond = fail_pulls
+
+    space = await (await team.restart("m1")).space("plan")
+    first_event = asyncio.create_task(anext(space.events()))
+    await asyncio.sleep(40)
+    cause = f"the peer {holders.members['m3'].node.peer_id} reports: disk I/O error"
+    assert set(team.logged("m1", logging.WARNING)) == {f"The space 'plan' cannot catch up; retrying: {cause}"}
+    assert not first_event.done()
+
+    if recovers:
+        failing.respond = respond
+    else:
+        await holders.members["m3"].stop()
+    assert (await asyncio.wait_for(first_event, 20)).kind == ("old" if recovers else "new")
+
+
 # -- graceful shutdowns
 
 

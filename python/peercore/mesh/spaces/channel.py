@@ -114,7 +114,7 @@ class Channel:
             case ["result", result, *_]:
                 return result
             case ["failure", str(cause), *_]:
-                raise ConnectionError(printable(cause[:500]))
+                raise ConnectionError(f"the peer {peer_id} reports: {printable(cause[:500])}")
         raise Gone(f"the peer {peer_id} did not respond, or no longer has the space")
 
     async def when_ready(self, peer_id: str, respond: Callable[[], Awaitable[Any]]) -> Any:

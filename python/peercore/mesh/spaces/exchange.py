@@ -48,6 +48,7 @@ _NEWS_OVERHEAD_BYTES = 100
 _DIGEST_DELAY_S = 0.05  # comparisons that are requested within this time are combined
 _AUDIT_DELAY_S = 1.0
 _STALLED_S = 2.0
+_QUIET_FAILURES = 7  # failed pulls that are not logged; their backoff adds up to about 20 s
 _MAX_PROOFS = 32  # in one "authors" request
 _MAX_REACHED = 16_384  # peer ids in the response to a sync
 _ID_PREFIX_LENGTH = 12  # the length of an abbreviated peer id in `told`
@@ -77,6 +78,7 @@ class ReplicaView(Protocol):
     async def flush(self) -> None: ...
     async def connect(self, *, with_hubs: bool = False) -> None: ...
     def count(self, counter: str) -> None: ...
+    def warn(self, text: str, *values: object) -> None: ...
     def spawn(self, work: Coroutine[Any, Any, None]) -> object: ...
     def call_later(self, delay: float, callback: Callable[[], object]) -> object: ...
 
@@ -297,7 +299,7 @@ class Exchange:
                 if peer_id not in self.partners:
                     break
             except ConnectionError as error:
-                raise ConnectionError(f"the sync with the peer {peer_id} failed: {error}") from None
+                raise ConnectionError(f"the sync failed: {error}") from None
         return []
 
     # -- digests
@@ -373,8 +375,11 @@ class Exchange:
                 self._pull_due[key] = False
                 try:
                     await self.pull(peer_id, part)
-                except OSError:
+                except OSError as error:
                     self._replica.count("pulls_failed")
+                    if attempts.failures >= _QUIET_FAILURES and not isinstance(error, Gone):
+                        name = self._replica.definition.name
+                        self._replica.warn("The space %r cannot catch up; retrying: %s", name, error)
                     await asyncio.sleep(attempts.next_delay())
                     self._pull_due[key] = peer_id in self.partners
         finally:
@@ -521,6 +526,7 @@ class _Source:
                 peer_id = pending.pop(summary)
                 source = self._other_source(peer_id, if_pruned="give up")
                 try:
+                    # Any other error fails the pull: it may be temporary, and a skip cannot be undone.
                     with suppress(Gone):
                         await source.pull(summary.result())
                 except _HasPrunedToo as pruned:

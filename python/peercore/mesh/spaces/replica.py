@@ -47,6 +47,7 @@ class Shared:
     authors: Authors
     channel: Channel
     connect: Callable[[Replica, bool], Awaitable[None]]  # `Partners.connect`
+    warn: Callable[..., None]  # a rate-limited `logger.warning`
     quota: int  # the limit of `size` in bytes, which applies only to this member's own writes
     size: int = 0
     # the bytes of each part, by space number; `size` is the sum
@@ -82,6 +83,7 @@ class Replica:
         self.authors = shared.authors
         self.channel = shared.channel
         self.count = shared.count
+        self.warn = shared.warn
         self.spawn = shared.protocol.spawn
         self.call_later = shared.protocol.call_later
         self._connect = shared.connect

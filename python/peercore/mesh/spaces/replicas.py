@@ -66,6 +66,7 @@ class Replicas(Protocol):
             authors=self.authors,
             channel=self.channel,
             connect=self.partners.connect,
+            warn=self._warn,
             quota=quota,
         )
 
