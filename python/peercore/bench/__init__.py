@@ -18,6 +18,6 @@ Terms:
   separately.
 - A *ratio* is the other side's time divided by peercore's. A *curve* has the times at several sizes or percentiles.
 
-The package holds what ``--against FOLDER`` needs. Our own baseline, comparisons with other libraries, curves and memory
+The package holds what ``--against DIR`` needs. Our own baseline, comparisons with other libraries, curves and memory
 probes are in a checkout's benchmarks/ folder, whose README.md describes the method.
 """

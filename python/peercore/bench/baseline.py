@@ -118,5 +118,5 @@ def find(against: Path | None = None) -> Opponent:
         return Opponent(root / IN_CHECKOUT, OURS)
     raise NoBaseline(
         f"the plain-Python baseline is part of the repository ({IN_CHECKOUT}), not of the installed package: "
-        "run this inside a checkout, or name a services folder with --against FOLDER"
+        "run this inside a checkout, or pass a services directory with --against DIR"
     )

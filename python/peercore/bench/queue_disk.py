@@ -57,7 +57,7 @@ def on_disk(wanted: Path | None = None, memory_allowed: bool = False) -> Iterato
     parent = wanted or next(path for path in usual if path.is_dir() and os.access(path, os.W_OK))
     kind = file_system_of(parent)
     if kind in IN_MEMORY and not memory_allowed:
-        raise NotADisk(f"{parent.resolve()} is on {kind}, not on a disk: name a folder that is, with --folder")
+        raise NotADisk(f"{parent.resolve()} is on {kind}, not on a disk: choose another directory with --folder")
     with tempfile.TemporaryDirectory(prefix="queue-bench-", dir=parent) as folder:
         yield Disk(Path(folder).resolve(), kind, _sync_us(Path(folder)))
 

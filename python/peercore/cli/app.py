@@ -31,7 +31,7 @@ Exit codes:
 Examples:
   {PROGRAM} mesh up --create --serve time=mcp-server-time
   {PROGRAM} doctor
-  {PROGRAM} run -m uvicorn services.api_server:app --workers 2
+  {PROGRAM} run --compat v1.2 -m uvicorn services.api_server:app
   {PROGRAM} bench rate_limiter --json report.json
   {PROGRAM} queue ls data/offline_queue.db --status failed
   {PROGRAM} registry ls --alive

@@ -60,10 +60,10 @@ Options:
 Returns the program's exit code, or 2 for a usage error.
 
 Examples:
-  peercore run -m uvicorn services.api_server:app --workers 2
+  peercore run --compat v1.2 -m uvicorn services.api_server:app
   peercore run --module rate_limiter run_agent.py --port 9000
   peercore run --module all --module peer_messaging run_agent.py
-  peercore run --compat v1.2 run_agent.py
+  peercore run run_agent.py
   peercore run --limiter-store shm://api run_agent.py
   peercore run -m pytest tests/
 """

@@ -239,7 +239,7 @@ class Participant:
             raise self._folder.unusable(f"it is damaged, or belongs to another key: {error}") from None
         if self._ticket and self._ticket.invitation.mesh_id != proof[0].id:
             raise InvalidTicket(
-                f"the ticket belongs to another mesh than the state directory {self._folder.path}: use a new directory"
+                f"the ticket belongs to another mesh, not the one in {self._folder.path}: use a new state directory"
             )
 
         self._roster.mesh_id = proof[0].id

@@ -112,7 +112,7 @@ class BaseProtocol:
         """
 
     def on_link(self, peer_id: str, up: bool) -> Awaitable[None] | None:
-        """Override this method, plain or async, to learn when a link opens or closes.
+        """Override this method, sync or async, to learn when a link opens or closes.
 
         The arguments are those of a callback of `Node.on_link`. The node calls the method between `on_start` and
         `on_stop`. It first reports the links that are already open.
@@ -120,7 +120,7 @@ class BaseProtocol:
         return None
 
     def on_dial_failed(self, peer_id: str, address: str, cause: str) -> Awaitable[None] | None:
-        """Override this method, plain or async, to learn of each failed dial to a given peer id.
+        """Override this method, sync or async, to learn of each failed dial to a given peer id.
 
         The node keeps dialling while messages wait for the peer.
 
@@ -348,7 +348,7 @@ class BaseProtocol:
     # -- timers and tasks; these raise NodeClosed unless the protocol is running
 
     def call_later(self, delay: float, callback: Callable[[], object]) -> Timer:
-        """Call a plain or async `callback` once, after `delay` seconds. The returned `Timer` can cancel the call."""
+        """Call a sync or async `callback` once, after `delay` seconds. The returned `Timer` can cancel the call."""
         timer = Timer(self.__timers)
         loop = self.__loop()
 
@@ -360,7 +360,7 @@ class BaseProtocol:
         return timer
 
     def every(self, interval: float, callback: Callable[[], object]) -> Timer:
-        """Call a plain or async `callback` every `interval` seconds, until the returned `Timer` is cancelled.
+        """Call a sync or async `callback` every `interval` seconds, until the returned `Timer` is cancelled.
 
         The first call comes after one interval. A call is skipped if the previous call is still running.
         """

@@ -205,7 +205,7 @@ class Handlers:
             self._run(log, callback, peer_id, value)
 
     def _run(self, on_error: Callable[[Exception], None], callback: Callable[..., object], *arguments: object) -> None:
-        """Run a plain or async callback as a handler whose result is ignored."""
+        """Run a sync or async callback as a handler whose result is ignored."""
 
         async def finish(work: Awaitable[object]) -> None:
             try:

@@ -84,7 +84,7 @@ class Node(_core.NodeCalls):
         The address or addresses to listen on, such as ``tcp://host:port`` or ``unix:///path``. Port 0 means any free
         port. docs/advanced/transports.md has the other schemes. With None, nobody can dial this node.
     allow
-        The peer ids that get a link, whichever side dials, or a quick, plain function of the peer id. An empty list
+        The peer ids that get a link, whichever side dials, or a quick, sync function of the peer id. An empty list
         admits nobody.
     network_key
         32 secret bytes. The node links only with nodes that have the same key. Other nodes do not even learn its id.
@@ -670,7 +670,7 @@ class Node(_core.NodeCalls):
         message_type
             The handler for the type ``"*"`` receives every type that has no handler of its own.
         handler
-            A plain or async function that receives a `peercore.Message`. For a request, its result is the response.
+            A sync or async function that receives a `peercore.Message`. For a request, its result is the response.
             Each call runs in a copy of the `contextvars` context in which the node was started.
         together
             Give the handler a list of the messages that arrived together, which is faster for small messages. Such a
@@ -691,7 +691,7 @@ class Node(_core.NodeCalls):
     def on_link(self, callback: _LinkCallback) -> _LinkCallback:
         """Add a callback that the node calls as ``callback(peer_id, up)`` when a link opens or closes.
 
-        The callback may be plain or async, and its exceptions are logged. This method also works as a decorator.
+        The callback may be sync or async, and its exceptions are logged. This method also works as a decorator.
 
         The calls for one peer alternate, whichever side has dialled. ``up`` is True before the first message of a link,
         and False after its last message. A link closes when the peer is lost or restarts, when either node stops, or
@@ -800,7 +800,7 @@ class Node(_core.NodeCalls):
     def on_congestion(self, callback: _CongestionCallback) -> _CongestionCallback:
         """Add a callback that the node calls as ``callback(peer_id, level)`` when a peer's congestion changes.
 
-        The callback may be plain or async, and its exceptions are logged. This method also works as a decorator.
+        The callback may be sync or async, and its exceptions are logged. This method also works as a decorator.
 
         The levels are those of ``congestion`` in `Bandwidth`. The node reports a higher level at once, and a lower
         level after a second. When a link closes, its level becomes ``"none"``.

@@ -125,7 +125,7 @@ class OrderedStream:
     protocol, message_type
         The stream claims this message type for this protocol.
     on_message
-        A plain function that receives the sender's peer id and the message. It should raise ValueError for an invalid
+        A sync function that receives the sender's peer id and the message. It should raise ValueError for an invalid
         message.
     max_bytes
         The largest size of an encoded message, for both sending and receiving.

@@ -83,7 +83,7 @@ def ends_task(error: BaseException) -> bool:
 
 
 async def call_hook(hook: Callable[..., Any] | None, *arguments: Any) -> BaseException | None:
-    """Call a plain or async hook on the loop, and return what it raised."""
+    """Call a sync or async hook on the loop, and return what it raised."""
     try:
         if hook is not None and inspect.isawaitable(value := hook(*arguments)):
             await value

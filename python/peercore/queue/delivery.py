@@ -68,9 +68,9 @@ class DeliveryWorker:
         The `PersistentOfflineQueue` to deliver from. Any number of workers and processes may serve one file. Workers on
         any number of hosts may serve one PostgreSQL queue.
     send
-        A plain or async function that takes one message. A true result means that the message is delivered. A false
-        result or an exception is a failed attempt. A plain function runs in the loop's default executor. The worker
-        cannot cancel a plain function, so a call that `send_timeout` or `stop` has abandoned may overlap with the next
+        A sync or async function that takes one message. A true result means that the message is delivered. A false
+        result or an exception is a failed attempt. A sync function runs in the loop's default executor. The worker
+        cannot cancel a sync function, so a call that `send_timeout` or `stop` has abandoned may overlap with the next
         attempt.
 
         Raise `peercore.errors.RetryLater` to postpone the message for 0.1 to 300 s without using up an attempt, or
@@ -101,7 +101,7 @@ class DeliveryWorker:
         The seconds for which `stop` waits for the sends in progress. A send that is cancelled after that time does not
         count as an attempt. None sets no limit.
     on_delivered, on_failed, on_dead
-        Plain or async hooks. The worker calls ``on_delivered(message)`` after a delivery, ``on_failed(message, error)``
+        Sync or async hooks. The worker calls ``on_delivered(message)`` after a delivery, ``on_failed(message, error)``
         after a failed attempt that will be repeated, and ``on_dead(message, error)`` after the last attempt. A plain
         hook runs on the event loop. A hook's exception is logged. A call of a hook may be missed if the process dies,
         or if `stop` runs out of time.

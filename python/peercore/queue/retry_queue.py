@@ -86,7 +86,7 @@ class MessageQueue:
         Run a plain send function in the loop's default executor. A function that turns out to return awaitables runs on
         the event loop.
     on_discard
-        A plain or async function that is called with a `DeadLetter` for each discarded message.
+        A sync or async function that is called with a `DeadLetter` for each discarded message.
     dead_letter_size
         How many of the latest dead letters the queue keeps for `dead_letters`.
     persistent
@@ -97,7 +97,7 @@ class MessageQueue:
         A function that returns the seconds since the epoch. It replaces both the monotonic clock and the wall clock.
     compat
         ``"v1.2"`` selects v1.2's behaviour. The queue then has no size limit and uses v1.2's backoff. It sends one
-        message at a time, in v1.2's order, and calls plain functions on the event loop.
+        message at a time, in v1.2's order, and calls sync functions on the event loop.
 
     Raises
     ------
@@ -276,7 +276,7 @@ class MessageQueue:
         Parameters
         ----------
         send_func
-            A plain or async function that is called as ``send_func(target_id, message_type, payload)``. A true result
+            A sync or async function that is called as ``send_func(target_id, message_type, payload)``. A true result
             means that the message is delivered. A false result or an exception is a failed attempt.
             `peercore.errors.RetryLater` postpones the message for up to 300 s without using up an attempt, and
             `peercore.errors.DoNotRetry` discards it at once. Its subclass ``Undeliverable`` is only a failed attempt.

@@ -73,7 +73,7 @@ def rate_limit(
     burst_size
         How many calls a client may make at once. The default is a sixth of the rate, and at least 1.
     key_func
-        A plain or async function that takes the ``Request`` or ``WebSocket`` and returns what identifies the client,
+        A sync or async function that takes the ``Request`` or ``WebSocket`` and returns what identifies the client,
         such as a user's name. The result replaces the client's address in the key, so each function still has its own
         buckets. It is not called outside a request. Its exceptions propagate.
     trusted_proxies

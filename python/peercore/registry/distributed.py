@@ -408,7 +408,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._refusals.log_new(from_node, refused)
 
     def add_gossip_callback(self, callback: GossipCallback) -> None:
-        """Add a function that sends this node's gossip messages. It may be plain or async.
+        """Add a function that sends this node's gossip messages. It may be sync or async.
 
         The registry calls it as ``callback(node_id, message)``, with the destination's id and the message as a dict.
         """

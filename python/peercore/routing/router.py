@@ -224,7 +224,7 @@ class MessageRouter(_core.MessageRouter):
     def register_agent(self, agent_id: str, handler: Callable[[dict[str, Any]], Any]) -> None:
         """Register a local agent, whose `handler` gets the messages for `agent_id`.
 
-        The handler is a plain or async function that takes the message. A local agent takes precedence over a peer with
+        The handler is a sync or async function that takes the message. A local agent takes precedence over a peer with
         the same id.
         """
         if not callable(handler):

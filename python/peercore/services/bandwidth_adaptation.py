@@ -153,7 +153,7 @@ class BandwidthAdaptationManager:
     async def start(self, send_callback: Callable[[Any], Any]) -> None:
         """Start to send the queued messages. If the manager is already running, only replace its callback.
 
-        `send_callback` is a plain or async function that gets one message at a time. If it raises an exception or
+        `send_callback` is a sync or async function that gets one message at a time. If it raises an exception or
         returns False, the message is lost and counts as an error.
         """
         if not callable(send_callback):

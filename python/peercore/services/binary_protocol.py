@@ -228,7 +228,7 @@ class BinaryProtocolHandler:
         return messages
 
     async def process_message(self, message: BinaryMessage) -> None:
-        """Call the plain or async handler of the message's type. A message without a handler is ignored."""
+        """Call the sync or async handler of the message's type. A message without a handler is ignored."""
         handler = self._handlers.get(message.message_type)
         if handler is not None and inspect.isawaitable(result := handler(message)):
             await result

@@ -260,7 +260,7 @@ class ChunkedTransferManager:
         return self._transfers.get(transfer_id)
 
     def register_completion_callback(self, transfer_id: str, callback: Callable[[str, Any], Any]) -> None:
-        """Set the plain or async function that `handle_completed_transfer` calls for this transfer."""
+        """Set the sync or async function that `handle_completed_transfer` calls for this transfer."""
         self._callbacks[transfer_id] = callback
 
     async def handle_completed_transfer(self, transfer: ChunkedTransfer) -> None:

@@ -274,7 +274,7 @@ class GroupMessagingService:
         Parameters
         ----------
         send_callback
-            A plain or async function that is called as ``send_callback(member_id, payload)``, for all recipients
+            A sync or async function that is called as ``send_callback(member_id, payload)``, for all recipients
             concurrently. An exception or the result False marks the delivery as failed. Any other result marks it as
             delivered. The method returns when all calls have ended. Without a callback, the message is only stored.
 

@@ -259,7 +259,7 @@ class DHTRegistry:
         return await self._search(capability, count, lambda peer: capability in peer.capabilities)
 
     def add_peer_discovered_callback(self, callback: Callable[[PeerInfo], object]) -> None:
-        """Add a plain or async function that gets the `PeerInfo` of each other peer when it is first found."""
+        """Add a sync or async function that gets the `PeerInfo` of each other peer when it is first found."""
         self._peer_callbacks.append(callback)
 
     def remove_peer_discovered_callback(self, callback: Callable[[PeerInfo], object]) -> None:

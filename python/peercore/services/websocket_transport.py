@@ -115,7 +115,7 @@ class WebSocketClient:
     entity_id
         The name by which the server knows this client.
     message_handler
-        A plain or async function that is called with each received `WSMessage`, in order. Its exceptions are logged.
+        A sync or async function that is called with each received `WSMessage`, in order. Its exceptions are logged.
     """
 
     def __init__(
@@ -230,7 +230,7 @@ class WebSocketServer:
     port
         With 0, the system chooses a free port, and `start` stores it in the attribute ``port``.
     message_handler
-        A plain or async function that is called as ``message_handler(entity_id, message)`` for each message of a
+        A sync or async function that is called as ``message_handler(entity_id, message)`` for each message of a
         client, in order. The id is None if the client gave none. The handler's exceptions are logged.
     """
 

@@ -44,7 +44,7 @@ def not_negative(seconds: float | None) -> float | None:
 Home = Annotated[
     OptionalPath,
     option(
-        "FOLDER",
+        "DIR",
         "The state directory, which holds this member's key and data. Default: the PEERCORE_HOME environment "
         "variable if set, otherwise peercore/mesh in $XDG_STATE_HOME or ~/.local/state.",
     ),

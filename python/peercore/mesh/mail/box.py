@@ -29,8 +29,8 @@ logger = get_logger("peercore.mesh")
 # Why a letter leaves the box. Each value is also a counter's name. "dead" is a damaged row, not a `DeadLetter`.
 End = Literal["delivered", "dropped", "expired", "dead", "purged"]
 _CAUSES = {
-    "expired": "mail for a member without a folder expires after an hour",
-    "dead": "the row in mail.db holds no envelope",
+    "expired": "messages for an ephemeral member expire after an hour",
+    "dead": "the row in mail.db is corrupt",
     "purged": "the row in mail.db was deleted",
 }
 

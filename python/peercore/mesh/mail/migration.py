@@ -75,7 +75,7 @@ def list_letters(folder: Path) -> list[Stored]:
         if db.execute("PRAGMA user_version").fetchone() != (0,):
             raise sqlite3.DatabaseError("it is not a queue of release 0.7.0")
         if not db.execute("SELECT 1 FROM sqlite_master").fetchone():  # a full disk has cut its creation short
-            logger.warning("%s is empty. If mail was waiting here, restore the file from a backup.", folder / QUEUE)
+            logger.warning("%s is empty. If it held pending messages, restore the file from a backup.", folder / QUEUE)
             return []
         return [
             Stored(number, receiver, sender, message_id, size, to_epoch(expires), _why_dead(message_id, status, error))

@@ -84,7 +84,7 @@ class MultiHopRouter(_core.HopRouter):
         the destination's card. The destination needs this option too. To confirm a message, it also needs this node's
         card.
     resolver
-        A plain or async function that takes a peer id, and returns the peer's URL or None. By default, the router looks
+        A sync or async function that takes a peer id, and returns the peer's URL or None. By default, the router looks
         in the peer service's ``peers``, and then in the registry.
     endpoint
         One URL to use for all next hops.
@@ -110,7 +110,7 @@ class MultiHopRouter(_core.HopRouter):
     signer
         An `Identity`, or another object with the method ``sign(data)``, that signs this node's messages.
     verifier
-        A plain or async function ``verifier(sender_id, data, signature)`` that returns whether a signature is valid.
+        A sync or async function ``verifier(sender_id, data, signature)`` that returns whether a signature is valid.
         With a verifier, the router drops the messages and route advertisements that have no valid signature.
     learn_routes
         The seconds between route advertisements. By default, the router neither sends nor accepts them.
@@ -370,7 +370,7 @@ class MultiHopRouter(_core.HopRouter):
     def register_handler(self, message_type: str, handler: Handler) -> None:
         """Set the handler for the messages to this node whose ``payload["type"]`` is `message_type`.
 
-        The handler is a plain or async function that takes the payload. The handler for ``"default"`` gets the messages
+        The handler is a sync or async function that takes the payload. The handler for ``"default"`` gets the messages
         that have no type.
         """
         self._message_handlers[message_type] = handler
@@ -413,7 +413,7 @@ class MultiHopRouter(_core.HopRouter):
             The ASGI application that gets all other requests. Without `on_message`, it also gets the messages that are
             not meant for the router.
         on_message
-            A plain or async function that gets the JSON value of each message that is not meant for the router.
+            A sync or async function that gets the JSON value of each message that is not meant for the router.
         **limits
             The only keyword is ``max_body_bytes``, which limits a request's body. Its default is 16 MiB.
         """

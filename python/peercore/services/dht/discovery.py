@@ -62,7 +62,7 @@ class DHTDiscovery:
     __aexit__ = life_cycle.leave
 
     def on_peer_discovered(self, callback: Callable[[NodeInfo], object]) -> None:
-        """Add a plain or async function that is called with the `NodeInfo` of each node that a lookup finds.
+        """Add a sync or async function that is called with the `NodeInfo` of each node that a lookup finds.
 
         The function is called again each time that another lookup finds the same node.
         """
