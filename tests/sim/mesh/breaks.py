@@ -188,16 +188,18 @@ BREAKS = {
 }
 
 
-def search(name: str) -> str | None:
-    """Return how a break was noticed, or None."""
+def search(name: str) -> tuple[bool, str]:
+    """Return whether a break was noticed, and the details."""
     each = BREAKS[name]
     with tempfile.TemporaryDirectory(prefix="break-") as folder:
         path = shutil.copytree(PACKAGE, Path(folder, "peercore")) / each.file
         path.write_text(path.read_text().replace(each.old, each.new))
         failure = _first_failure(Path(folder), each.seeds, each.only)
-    if failure and not _first_failure(PACKAGE.parent, [int(failure["seed"])], each.only):
-        return f"with seed {failure['seed']}: {failure['problem']:.120}"
-    return None
+    if not failure:
+        return False, "NOT NOTICED"
+    if control := _first_failure(PACKAGE.parent, [int(failure["seed"])], each.only):
+        return False, f"SEED {control['seed']} FAILS WITHOUT THE BREAK: {control['problem']:.120}"
+    return True, f"noticed with seed {failure['seed']}: {failure['problem']:.120}"
 
 
 def _first_failure(sources: Path, seeds: Iterable[int], only: tuple[str, ...]) -> re.Match[str] | None:
@@ -214,9 +216,9 @@ def main() -> int:
     options = parser.parse_args()
     missed = 0
     with ThreadPoolExecutor(os.cpu_count()) as threads:
-        for name, found in zip(options.names, threads.map(search, options.names), strict=True):
-            print(f"{name}: noticed {found}" if found else f"{name}: NOT NOTICED", flush=True)
-            missed += not found
+        for name, (is_noticed, details) in zip(options.names, threads.map(search, options.names), strict=True):
+            print(f"{name}: {details}", flush=True)
+            missed += not is_noticed
     return bool(missed)
 
 
