@@ -46,17 +46,23 @@ def retry_delay_after(run: Run) -> float | None:
     return RETRY_DELAY_S * 2**retries_used if retries_used < RETRIES else None
 
 
+def _cannot_be_redelivered(run: Run) -> bool:
+    """What an ephemeral member sends to itself has no next start to wait for, so a shutdown makes a failure final."""
+    return run.operation.app is run.app and not run.app.host.folder
+
+
 def _has_failed_in_shutdown(run: Run) -> bool:
-    # What a member without a folder sends to itself has no next start to wait for, so a failure at a stop is final.
-    cannot_wait = run.operation.app is run.app and not run.app.host.folder
-    return _is_ordinary_failure(run) and was_postponed(run) and not cannot_wait
+    return _is_ordinary_failure(run) and was_postponed(run) and not _cannot_be_redelivered(run)
 
 
 def is_final(run: Run) -> bool:
     """Return whether a run has succeeded, or has failed for the last time."""
     if run.outcome != RAISED:
         return run.outcome == RETURNED
-    return retry_delay_after(run) is None and not _has_failed_in_shutdown(run)
+    if (delay := retry_delay_after(run)) is None:
+        return not _has_failed_in_shutdown(run)
+    is_retry_cancelled = run is run.operation.runs[-1] and run.app.stop_called_at < run.ended + delay
+    return is_retry_cancelled and _cannot_be_redelivered(run)
 
 
 def may_be_unstored(run: Run) -> bool:
