@@ -65,14 +65,24 @@ class Stream:
 
 
 class Copies:
-    """The copies of one group."""
+    """The copies of one group. `roles_at` is `History.roles_at` of its current history."""
 
-    def __init__(self) -> None:
+    def __init__(self, roles_at: Callable[[list[bytes]], dict[str, str] | None]) -> None:
+        self._roles_at = roles_at
         self.dropped: list[tuple[bytes, int]] = []  # stream and last number of the batches to delete from the disk
         self.streams: dict[tuple[str, bytes], Stream] = {}  # oldest first
         self.members: dict[str, int] = {}  # each other member -> the depth at which it was admitted
         self.size = 0  # bytes of all copies
         self.size_in_memory = 0  # bytes that are not written to disk yet
+
+    def set_members(self, members: dict[str, int]) -> None:
+        """Replace `members`. New ones get no existing copy, since its author cannot have known of them."""
+        # A batch is accepted only together with all changes that its author had.
+        newcomers = members.keys() - self.members.keys()
+        for stream in self.streams.values():
+            for peer in newcomers:
+                stream.confirm(peer, stream.batches[-1].last)
+        self.members = members
 
     def add(self, header: Header, batch: Batch) -> bool:
         """Keep a batch that is new, if there is a third member. Returns whether it is kept."""
@@ -89,6 +99,11 @@ class Copies:
         stream.quiet_ticks = 0
         self.size += batch.size
         self.size_in_memory += 0 if batch.pieces is None else batch.size
+
+        # The depth is not enough: an admin with an outdated list can admit a member later, at a lower depth.
+        if header.heads and (recipients := self._roles_at(header.heads)) is not None:
+            for peer in self.members.keys() - recipients.keys():
+                stream.confirm(peer, batch.last)
 
         # The author owes nobody a message before `header.oldest`.
         self._drop(stream, slice(bisect.bisect_left(stream.batches, header.oldest, key=_LAST)))

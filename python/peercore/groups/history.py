@@ -111,6 +111,10 @@ class History:
         """The root's depth and id, as comparable bytes. The greater generation wins."""
         return self.root.depth.to_bytes(8, "big") + self.root.id
 
+    def roles_at(self, heads: list[bytes]) -> dict[str, str] | None:
+        """Return the member list as of `heads`, or None if one of them is unknown, as it is after a checkpoint."""
+        return self._view_of(self.past_of(heads)).roles if self.knows(heads) else None
+
     # -- changes
 
     def change(self, identity: Identity, target: str, role: str | None, notes: Sequence[bytes] = ()) -> None:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from peercore.signed import Format, FromLaterRelease, fields
 
 VERSION = 2
+_HASH_BYTES = 32
 
 
 def _format(kind: str, *shapes: Any, added: tuple[Any, ...] = (), is_strict: bool = False) -> Format:
@@ -38,6 +39,12 @@ def digest(data: bytes) -> bytes:
     return hashlib.sha256(data).digest()
 
 
+def epoch_of(generation: bytes, heads: list[bytes]) -> bytes:
+    """Return a history's hash, followed by its heads. They have no field of their own, which 0.7.0 would reject."""
+    joined = b"".join(heads)
+    return digest(generation + joined) + joined
+
+
 class Header(NamedTuple):
     """What the author of a batch has signed. The fields from `depth` on are None in a batch of version 1."""
 
@@ -61,6 +68,11 @@ class Header(NamedTuple):
         """Return the header in a record. is_stored: its signature was checked before."""
         author, _, content = BATCH.read_unchecked(record) if is_stored else BATCH.open(record)
         return cls(author, *content)
+
+    @property
+    def heads(self) -> list[bytes]:
+        """The heads of the author's history; see `epoch_of`. Releases before 0.10.0 state none."""
+        return [self.epoch[at : at + _HASH_BYTES] for at in range(_HASH_BYTES, len(self.epoch), _HASH_BYTES)]
 
 
 class Progress(NamedTuple):

@@ -264,6 +264,25 @@ def test_a_member_gets_copies_in_order_and_only_from_its_admission_on():
     assert (cat.got, set(receipt.status.values())) == ([(ben.id, 1), (ben.id, 2)], {"delivered"})
 
 
+@pytest.mark.parametrize("admission_arrives_first", [False, True])
+def test_a_member_admitted_from_an_outdated_list_gets_no_earlier_copies(admission_arrives_first):
+    (ann, ben, cat), dan = group_of(3, "admin"), Member(9)
+    ben.change(Member(8).id, "member")
+    ben.send("before")
+    ann.change(dan.id, "member")  # at the same depth as the change that ann has missed
+    for each in (ann, ben) if admission_arrives_first else (ben, ann):
+        each.sync(cat)
+    cat.sync(ann, ben, dan)
+    assert cat.pass_on(dan) == []
+
+    ben.send("after")
+    ben.sync(cat)
+    cat.pass_on(dan)
+    cat.pass_on(ann)
+    assert dan.got == [(ben.id, "after")]
+    assert ann.got == [(ben.id, "before"), (ben.id, "after")]
+
+
 def test_copies_are_dropped_when_all_have_them_or_their_author_is_removed():
     ann, ben, cat = group_of(3)
     for others in ([ann], [ann, cat]):
