@@ -22,6 +22,7 @@ from typing import Any
 from peercore import Mesh
 from peercore.errors import RpcError
 from peercore.tasks import Task
+from peercore.topics.broadcast import LOG_S
 from tests.sim.mesh.judge.records import text_of
 from tests.sim.mesh.runs import fix_hashes
 from tests.sim.mesh.scenario import Team
@@ -33,7 +34,8 @@ _NAMES = "ann", "hub", "bea", "cal", "dot"
 _WEIGHTS = {"call": 4, "stream": 2, "mail": 4, "topic": 2, "group": 1, "write": 1, "event": 1, "job": 2, "beat": 0.4}
 _OPERATIONS, _ROUNDS, _WARM_UP_ROUNDS = 100_000, 20, 6
 """Caches and logs with a limit fill during the warm-up, so a much shorter run would take them for leaks."""
-_ROUND_S, _REST_S = 100.0, 45.0
+_ROUND_S = 100.0
+_REST_S = LOG_S + 5  # empties the topics' log, whose size varies by more than the limit allows in a whole run
 _MAX_SLOPES = {"python_blocks": 0.05, "heap_kib": 0.01, "files_mib": 10e-6}
 _MAX_ROWS = 0.002
 """These limits are for each operation, and for all members together."""
@@ -63,6 +65,7 @@ class Busy(Mesh):
         self.register_agent("flow", flow)
         self.tasks.serve(Stumble, concurrency=2)
         self.on("note", bool)
+        self.node.on("warm-up", bool)
         self.on_member(bool)
         self.groups.on_message(bool)
         await self.topics.subscribe("#", bool)
@@ -116,6 +119,19 @@ async def _play_round(team: Team, members: list[Any], dice: random.Random, done:
     await asyncio.gather(*under_way)
 
 
+async def _grow_encode_buffers(members: list[Any]) -> None:
+    """A node keeps the buffer of its largest message, up to 1 MiB. Growing it late would look like a leak."""
+    for index, member in enumerate(members):
+        await member.node.request(members[index - 1].node.peer_id, "warm-up", ["x" * 100] * 4000)
+
+
+async def _rest(team: Team) -> None:
+    """Reconnect and wait. A simulated connection keeps the buffers of its largest burst until it closes."""
+    for name in _NAMES:
+        team.network.reset(name)
+    await asyncio.sleep(_REST_S)
+
+
 def _measure(team: Team, members: list[Any], done: Counter[str]) -> dict[str, float]:
     team.forget()
     gc.collect()
@@ -134,10 +150,11 @@ async def _play(team: Team) -> None:
     members = [await team.start("ann", kind=Busy, name="ann", create=True)]
     members += [await team.join(members[0], name, kind=Busy, name=name, hub=name == "hub") for name in _NAMES[1:]]
     await asyncio.gather(*(member.prepare() for member in members), members[0].groups.create("all", _NAMES[1:]))
+    await _grow_encode_buffers(members)
     dice, done, rests = random.Random(1), Counter[str](), []
     for _ in range(_ROUNDS):
         await _play_round(team, members, dice, done)
-        await asyncio.sleep(_REST_S)
+        await _rest(team)
         rests.append((done.total(), _measure(team, members, done)))
     operations, figures = zip(*rests[_WARM_UP_ROUNDS:], strict=True)
     for name in figures[-1]:
