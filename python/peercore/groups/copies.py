@@ -67,7 +67,7 @@ class Stream:
 class Copies:
     """The copies of one group. `roles_at` is `History.roles_at` of its current history."""
 
-    def __init__(self, roles_at: Callable[[list[bytes]], dict[str, str] | None]) -> None:
+    def __init__(self, roles_at: Callable[[Header], dict[str, str] | None]) -> None:
         self._roles_at = roles_at
         self.dropped: list[tuple[bytes, int]] = []  # stream and last number of the batches to delete from the disk
         self.streams: dict[tuple[str, bytes], Stream] = {}  # oldest first
@@ -80,7 +80,7 @@ class Copies:
         # A batch is accepted only together with all changes that its author had.
         newcomers = members.keys() - self.members.keys()
         for stream in self.streams.values():
-            for peer in newcomers:
+            for peer in newcomers - stream.cursors.keys():  # one with a cursor was absent only for a while
                 stream.confirm(peer, stream.batches[-1].last)
         self.members = members
 
@@ -101,9 +101,11 @@ class Copies:
         self.size_in_memory += 0 if batch.pieces is None else batch.size
 
         # The depth is not enough: an admin with an outdated list can admit a member later, at a lower depth.
-        if header.heads and (recipients := self._roles_at(header.heads)) is not None:
-            for peer in self.members.keys() - recipients.keys():
-                stream.confirm(peer, batch.last)
+        recipients = (self._roles_at(header) or self.members).keys()
+        for peer in (self.members.keys() | stream.cursors.keys()) - recipients:
+            stream.confirm(peer, batch.last)
+        for peer in recipients - stream.cursors.keys():
+            stream.cursors[peer] = 0
 
         # The author owes nobody a message before `header.oldest`.
         self._drop(stream, slice(bisect.bisect_left(stream.batches, header.oldest, key=_LAST)))

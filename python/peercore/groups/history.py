@@ -111,9 +111,13 @@ class History:
         """The root's depth and id, as comparable bytes. The greater generation wins."""
         return self.root.depth.to_bytes(8, "big") + self.root.id
 
-    def roles_at(self, heads: list[bytes]) -> dict[str, str] | None:
-        """Return the member list as of `heads`, or None if one of them is unknown, as it is after a checkpoint."""
-        return self._view_of(self.past_of(heads)).roles if self.knows(heads) else None
+    def roles_at(self, header: records.Header) -> dict[str, str] | None:
+        """Return the member list that a batch's author had, or None if it cannot be reconstructed."""
+        heads = header.heads
+        # The epoch also covers the root. A head can outlast a checkpoint as a late change, but it loses its ancestors.
+        if header.epoch != records.epoch_of(self.generation, heads) or not self.knows(heads):
+            return None
+        return self._view_of(self.past_of(heads)).roles
 
     # -- changes
 

@@ -59,7 +59,7 @@ class Replica:
         self.me = identity.peer_id
         self.on_forged: Callable[[str], object] = lambda peer: None  # called when a peer sends a forged piece
         self.is_forgotten = False  # its node has deleted it
-        self.copies = Copies(lambda heads: self.history.roles_at(heads))
+        self.copies = Copies(lambda header: self.history.roles_at(header))
         self.progress = b""  # the signed `Progress` report to send to the members
         self.roles: dict[str, str] = {}
         self.inboxes: dict[str, Inbox] = {}

@@ -152,10 +152,11 @@ class SendLog:
         self.last += 1
         self.sent += 1
         if not self._open:
+            overhead = max(BATCH_OVERHEAD, len(self._epoch))  # many heads make a long header
             self.batches.append(
-                Batch(self.last, self.last, self._key, stream=self.stream, waiting=len(self.recipients))
+                Batch(self.last, self.last, self._key, overhead, stream=self.stream, waiting=len(self.recipients))
             )
-            self.size += BATCH_OVERHEAD
+            self.size += overhead
         self._open.append(message)
         batch = self.batches[-1]
         batch.last = self.last

@@ -283,6 +283,38 @@ def test_a_member_admitted_from_an_outdated_list_gets_no_earlier_copies(admissio
     assert ann.got == [(ben.id, "before"), (ben.id, "after")]
 
 
+def test_a_member_gets_its_copies_although_a_checkpoint_has_missed_its_admission():
+    (ann, ben, cat), dan = group_of(3, "admin"), Member(9)
+    ann.replica.commit(ann.replica.history._with_checkpoint(ann.identity, ann.replica.history.depth + 1))
+    ben.change(dan.id, "member")
+    ben.change(Member(8).id, "member")
+    ben.send("x")
+    ann.sync(ben, cat)
+    ben.sync(cat)
+    cat.sync(dan)
+    cat.pass_on(dan)
+    assert dan.got == [(ben.id, "x")]
+
+
+def test_a_member_that_is_briefly_removed_still_passes_on_its_copies():
+    ann, ben, cat, dan = group_of(4)
+    ben.send("x")
+    ben.sync(cat)
+    for role in (None, "member"):
+        ann.change(cat.id, role)
+        ann.sync(cat, dan)
+    cat.pass_on(dan)
+    assert dan.got == [(ben.id, "x")]
+
+
+def test_a_long_epoch_counts_towards_the_backlog():
+    ann, ben = group_of(2)
+    log = ann.replica.log
+    log.begin_epoch(records.epoch_of(b"", [bytes(32)] * 200), 1, [ben.id])
+    ann.send("x")
+    assert log.size == log.batches[0].size > 200 * 32
+
+
 def test_copies_are_dropped_when_all_have_them_or_their_author_is_removed():
     ann, ben, cat = group_of(3)
     for others in ([ann], [ann, cat]):
