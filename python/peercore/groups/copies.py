@@ -8,6 +8,7 @@ only does the bookkeeping; `Saver` writes and deletes the data on disk.
 from __future__ import annotations
 
 import bisect
+import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from operator import attrgetter
@@ -65,24 +66,14 @@ class Stream:
 
 
 class Copies:
-    """The copies of one group. `roles_at` is `History.roles_at` of its current history."""
+    """The copies of one group."""
 
-    def __init__(self, roles_at: Callable[[Header], dict[str, str] | None]) -> None:
-        self._roles_at = roles_at
+    def __init__(self) -> None:
         self.dropped: list[tuple[bytes, int]] = []  # stream and last number of the batches to delete from the disk
         self.streams: dict[tuple[str, bytes], Stream] = {}  # oldest first
         self.members: dict[str, int] = {}  # each other member -> the depth at which it was admitted
         self.size = 0  # bytes of all copies
         self.size_in_memory = 0  # bytes that are not written to disk yet
-
-    def set_members(self, members: dict[str, int]) -> None:
-        """Replace `members`. New ones get no existing copy, since its author cannot have known of them."""
-        # A batch is accepted only together with all changes that its author had.
-        newcomers = members.keys() - self.members.keys()
-        for stream in self.streams.values():
-            for peer in newcomers - stream.cursors.keys():  # one with a cursor was absent only for a while
-                stream.confirm(peer, stream.batches[-1].last)
-        self.members = members
 
     def add(self, header: Header, batch: Batch) -> bool:
         """Keep a batch that is new, if there is a third member. Returns whether it is kept."""
@@ -94,18 +85,15 @@ class Copies:
             stream = self.streams[header.author, header.stream] = Stream(name, header.author)
         if stream.batches and batch.first <= stream.batches[-1].last:
             return False
+        batch.depth = header.depth or 0
+        batch.epoch = header.epoch
+        if stream.batches and stream.batches[-1].epoch == batch.epoch:
+            batch.epoch = stream.batches[-1].epoch  # share the bytes, which grow with the group
         stream.batches.append(batch)
         stream.newest = batch.header
         stream.quiet_ticks = 0
         self.size += batch.size
         self.size_in_memory += 0 if batch.pieces is None else batch.size
-
-        # The depth is not enough: an admin with an outdated list can admit a member later, at a lower depth.
-        recipients = (self._roles_at(header) or self.members).keys()
-        for peer in (self.members.keys() | stream.cursors.keys()) - recipients:
-            stream.confirm(peer, batch.last)
-        for peer in recipients - stream.cursors.keys():
-            stream.cursors[peer] = 0
 
         # The author owes nobody a message before `header.oldest`.
         self._drop(stream, slice(bisect.bisect_left(stream.batches, header.oldest, key=_LAST)))
@@ -135,7 +123,12 @@ class Copies:
         if peer != stream.author and (since := self.members.get(peer)) is not None:
             admitted = bisect.bisect_left(stream.batches, since, key=attrgetter("depth"))
             start = max(admitted, bisect.bisect(stream.batches, stream.cursors.get(peer, 0), key=_LAST))
-            yield from map(stream.batches.__getitem__, range(start, len(stream.batches)))
+            candidates = map(stream.batches.__getitem__, range(start, len(stream.batches)))
+
+            # The depth is not enough: an admin with an outdated list can admit a member later, at a lower depth.
+            for epoch, batches in itertools.groupby(candidates, attrgetter("epoch")):
+                if not records.epoch_excludes(epoch, peer):
+                    yield from batches
 
     def prune(self, is_accepted: Callable[[str, Batch], bool]) -> None:
         """Drop what every member has, and the streams whose next batch nobody would accept."""

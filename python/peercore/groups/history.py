@@ -25,7 +25,6 @@ from peercore.groups import records
 from peercore.groups.changes import ID_BYTES, Change, View, merge
 from peercore.groups.checkpoint import EVERYBODY, Checkpoint, write_checkpoint
 from peercore.groups.errors import GroupError, NotAMember, NotPermitted
-from peercore.groups.records import Header
 from peercore.identity import Identity
 from peercore.roles import ADMIN, OWNER, RANK, VIEWER, needed_role
 from peercore.signed import id_of
@@ -111,14 +110,6 @@ class History:
     def generation(self) -> bytes:
         """The root's depth and id, as comparable bytes. The greater generation wins."""
         return self.root.depth.to_bytes(8, "big") + self.root.id
-
-    def roles_at(self, header: Header) -> dict[str, str] | None:
-        """Return the member list that a batch's author had, or None if it cannot be reconstructed."""
-        heads = header.heads
-        # The epoch also covers the root. A head can outlast a checkpoint as a late change, but it loses its ancestors.
-        if header.epoch != records.epoch_of(self.generation, heads) or not self.knows(heads):
-            return None
-        return self._view_of(self.past_of(heads)).roles
 
     # -- changes
 

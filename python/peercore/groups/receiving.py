@@ -103,9 +103,7 @@ class Inbox:
         # A version 1 header does not name its predecessor, so `_is_next` would reject the copy.
         if header.depth is not None:
             size += BATCH_OVERHEAD + len(piece.header)
-            self._keep(
-                header, Batch(first, last, self._key, size, piece.header, len(parts), stream, header.depth, parts)
-            )
+            self._keep(header, Batch(first, last, self._key, size, piece.header, len(parts), stream, pieces=parts))
         batch = id_of(piece.header)
         return [Incoming(batch, number, each) for number, each in enumerate(messages, first) if number > after]
 

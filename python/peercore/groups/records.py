@@ -7,12 +7,14 @@ types of untrusted input, and raises ValueError if it is malformed. `Replica` bu
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from peercore.signed import Format, FromLaterRelease, fields
 
 VERSION = 2
 _HASH_BYTES = 32
+_FINGERPRINT_BYTES = 4
 
 
 def _format(kind: str, *shapes: Any, added: tuple[Any, ...] = (), is_strict: bool = False) -> Format:
@@ -39,10 +41,21 @@ def digest(data: bytes) -> bytes:
     return hashlib.sha256(data).digest()
 
 
-def epoch_of(generation: bytes, heads: list[bytes]) -> bytes:
-    """Return a history's hash, followed by its heads. They have no field of their own, which 0.7.0 would reject."""
-    joined = b"".join(heads)
-    return digest(generation + joined) + joined
+def epoch_of(generation: bytes, heads: list[bytes], members: Iterable[str]) -> bytes:
+    """Return a history's hash, followed by its members' fingerprints. 0.7.0 would reject a separate field for those."""
+    history_hash = digest(generation + b"".join(heads))
+    return history_hash + b"".join(sorted(_fingerprint(history_hash, peer) for peer in members))
+
+
+def epoch_excludes(epoch: bytes, peer: str) -> bool:
+    """Whether an epoch lists its members, and this peer is not among them. Releases before 0.10.0 list none."""
+    fingerprints = epoch[_HASH_BYTES:]
+    return bool(fingerprints) and _fingerprint(epoch[:_HASH_BYTES], peer) not in fingerprints
+
+
+def _fingerprint(history_hash: bytes, peer: str) -> bytes:
+    # The hash is a salt, so nobody can prepare an identity whose fingerprint collides with a member's.
+    return digest(history_hash + peer.encode())[:_FINGERPRINT_BYTES]
 
 
 class Header(NamedTuple):
@@ -68,11 +81,6 @@ class Header(NamedTuple):
         """Return the header in a record. is_stored: its signature was checked before."""
         author, _, content = BATCH.read_unchecked(record) if is_stored else BATCH.open(record)
         return cls(author, *content)
-
-    @property
-    def heads(self) -> list[bytes]:
-        """The heads of the author's history; see `epoch_of`. Releases before 0.10.0 state none."""
-        return [self.epoch[at : at + _HASH_BYTES] for at in range(_HASH_BYTES, len(self.epoch), _HASH_BYTES)]
 
 
 class Progress(NamedTuple):

@@ -59,7 +59,7 @@ class Replica:
         self.me = identity.peer_id
         self.on_forged: Callable[[str], object] = lambda peer: None  # called when a peer sends a forged piece
         self.is_forgotten = False  # its node has deleted it
-        self.copies = Copies(lambda header: self.history.roles_at(header))
+        self.copies = Copies()
         self.progress = b""  # the signed `Progress` report to send to the members
         self.roles: dict[str, str] = {}
         self.inboxes: dict[str, Inbox] = {}
@@ -131,8 +131,9 @@ class Replica:
             recipients = [peer for peer in self.log.cursors if peer in self.roles]
         else:
             recipients = []
-        self.log.begin_epoch(records.epoch_of(self._generation, self._heads), self.history.depth, recipients)
-        self.copies.set_members({peer: view.latest[peer].since for peer in recipients if self.me in self.roles})
+        epoch = records.epoch_of(self._generation, self._heads, self.roles)
+        self.log.begin_epoch(epoch, self.history.depth, recipients)
+        self.copies.members = {peer: view.latest[peer].since for peer in recipients if self.me in self.roles}
 
     # -- sending requests
 

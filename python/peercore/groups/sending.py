@@ -44,8 +44,8 @@ class Batch:
     header: bytes = b""
     piece_count: int = 0
     stream: bytes = b""
-    # The header's `depth`, set when a batch is received or loaded. Only `Copies` reads it, so `SendLog` leaves it at 0.
-    depth: int = 0
+    depth: int = 0  # this and `epoch` are from the header; `Copies` sets them, to find the recipients
+    epoch: bytes = b""
     pieces: list[bytes] | None = field(default=None, repr=False)  # None: they are only on disk
     waiting: int = 0  # the number of recipients whose cursor has not passed it
     failed: dict[str, int] = field(default_factory=dict)  # recipient -> the first message that it does not get
@@ -152,7 +152,7 @@ class SendLog:
         self.last += 1
         self.sent += 1
         if not self._open:
-            overhead = max(BATCH_OVERHEAD, len(self._epoch))  # many heads make a long header
+            overhead = max(BATCH_OVERHEAD, len(self._epoch))  # a large group has long headers
             self.batches.append(
                 Batch(self.last, self.last, self._key, overhead, stream=self.stream, waiting=len(self.recipients))
             )

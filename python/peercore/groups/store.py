@@ -277,7 +277,6 @@ def _batch_of(row: tuple[Any, ...]) -> tuple[Header, Batch]:
     batch = Batch(*fields(list(row), int, int, bytes, int, bytes, int))
     header = Header.read(batch.header, is_stored=True)
     batch.stream = header.stream
-    batch.depth = header.depth or 0
     return header, batch
 
 

@@ -283,6 +283,34 @@ def test_a_member_admitted_from_an_outdated_list_gets_no_earlier_copies(admissio
     assert ann.got == [(ben.id, "before"), (ben.id, "after")]
 
 
+@pytest.mark.parametrize("is_reloaded", [False, True])
+def test_a_checkpoint_does_not_give_earlier_copies_to_a_later_member(is_reloaded):
+    (ann, ben, cat), dan = group_of(3, "admin"), Member(9)
+    ben.change(Member(8).id, "member")
+    ben.send("before")
+    ann.change(dan.id, "member")
+    ann.replica.commit(ann.replica.history._with_checkpoint(ann.identity, ann.replica.history.depth + 1))
+    ann.sync(ben, cat, dan)
+    ben.sync(cat)
+    if is_reloaded:
+        (stream,) = cat.replica.copies.streams.values()
+        cat.adopt(History.of(cat.replica.history.records()))
+        cat.replica.copies.add(records.Header.read(stream.newest), *stream.batches)
+    cat.sync(ann, dan)
+    cat.pass_on(dan)
+    cat.pass_on(ann)
+    assert (dan.got, ann.got) == ([], [(ben.id, "before")])
+
+
+def test_copies_of_an_earlier_release_are_passed_on():
+    ann, ben, cat = group_of(3)
+    ben.replica.log.begin_epoch(records.digest(b"lists no members"), ben.replica.history.depth, [ann.id, cat.id])
+    ben.send("x")
+    ben.sync(ann)
+    ann.pass_on(cat)
+    assert cat.got == [(ben.id, "x")]
+
+
 def test_a_member_gets_its_copies_although_a_checkpoint_has_missed_its_admission():
     (ann, ben, cat), dan = group_of(3, "admin"), Member(9)
     ann.replica.commit(ann.replica.history._with_checkpoint(ann.identity, ann.replica.history.depth + 1))
@@ -310,9 +338,9 @@ def test_a_member_that_is_briefly_removed_still_passes_on_its_copies():
 def test_a_long_epoch_counts_towards_the_backlog():
     ann, ben = group_of(2)
     log = ann.replica.log
-    log.begin_epoch(records.epoch_of(b"", [bytes(32)] * 200), 1, [ben.id])
+    log.begin_epoch(records.epoch_of(b"", [], map(str, range(1000))), 1, [ben.id])
     ann.send("x")
-    assert log.size == log.batches[0].size > 200 * 32
+    assert log.size == log.batches[0].size > 4000
 
 
 def test_copies_are_dropped_when_all_have_them_or_their_author_is_removed():
@@ -454,15 +482,13 @@ def test_records_have_the_documented_envelope():
 def test_random_histories_converge_and_deliver_once_and_in_order(seed, compact_after, monkeypatch):
     monkeypatch.setattr(history, "COMPACT_AFTER", compact_after)
     chance, members, sent = random.Random(seed), group_of(5, "admin"), []
-    readmitted = set()  # a copy may reach them of a message whose author had them for removed
     for number in range(300):
         one, other = chance.sample(members, 2)
         dice = chance.random()
         if dice < 0.1:
             with contextlib.suppress(NotPermitted):
                 role = chance.choice(["owner", "admin", "admin", "member", "viewer", None])
-                one.change((target := chance.choice(members)).id, role)
-                readmitted |= {target} if role is None else set()
+                one.change(chance.choice(members).id, role)
         elif dice < 0.3:
             if one.replica.roles.get(one.id, "viewer") != "viewer":
                 sent.append((one, number, one.send([number, bytes(2 * PIECE_BYTES if dice < 0.105 else 1)])))
@@ -498,5 +524,5 @@ def test_random_histories_converge_and_deliver_once_and_in_order(seed, compact_a
         status = {number: each.status.get(receiver.id) for one, number, each in sent if one is sender}
         assert got == sorted(set(got))
         assert {number for number in status if status[number] == "delivered"} <= set(got)
-        assert all(status[number] for number in got) or receiver in readmitted
+        assert all(status[number] for number in got)
         assert sender not in agreed or ("pending" not in status.values() and sender.replica.log.size == 0)

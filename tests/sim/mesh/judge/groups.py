@@ -172,10 +172,7 @@ class GroupRules(Rules):
         if lists[0] == lists[1] and len(news) < 2:
             yield Finding("group-recipients", {*message.recipients} == lists[0].keys() - {message.sender}, [message])
         for run in message.runs:
-            # A copy may go to a new member of which the sender had not heard yet.
-            is_new = any(each.target == run.app.peer_id != message.sender and each.role for each in news)
-            is_recipient = run.app.peer_id in message.recipients or is_new
-            yield Finding("group-recipients", is_recipient, [run, *chat.changes[-6:]])
+            yield Finding("group-recipients", run.app.peer_id in message.recipients, [run, *chat.changes[-6:]])
             if run.outcome == RAISED and run.ended < run.app.stopping_at:
                 yield Finding("group-error-logged", run.app.has_logged(f"Provoked('{message.id}')", run.ended), [run])
 
