@@ -17,7 +17,8 @@ The same exchanges synchronize the member list, which is a graph of signed *chan
 
 Terms:
 
-- A *run* is a node's lifetime from start to stop. A *stream* is what one author sends to a group in one run.
+- A *run* is a node's lifetime from start to stop. A *stream* is what one author sends to a group in one run, and
+  `streams` defines its id.
 - A *piece* is up to 1 MiB of an encrypted batch. An *epoch* is one version of the member list, with its own keys.
 - A *cursor* is the message number up to which the sender owes a recipient nothing. A *position* is the number of the
   last message that the recipient has handled.

@@ -394,7 +394,8 @@ class Groups(Protocol):
         identity = self.node.identity
         cursors = saved.cursors or {}
         history = History.of([record for _, record in saved.changes])
-        log = SendLog(identity, saved.id, max([saved.last, *cursors.values(), *(each.last for each in saved.batches)]))
+        last = max([saved.last, *cursors.values(), *(each.last for each in saved.batches)])
+        log = SendLog(identity, saved.id, last, started_at=clock.wall())
         log.restore(saved.batches, cursors)
         replica = Replica(identity, history, log)
         for sender, stream, number in restored.positions:
@@ -413,7 +414,7 @@ class Groups(Protocol):
 
     def _new_session(self, history: History, added_by: str) -> Session:
         identity = self.node.identity
-        replica = Replica(identity, history, SendLog(identity, history.id))
+        replica = Replica(identity, history, SendLog(identity, history.id, started_at=clock.wall()))
         return Session(replica, added_by, self._store, self._shared)
 
     def _adopt(self, session: Session) -> Group:

@@ -13,6 +13,7 @@ from peercore import _core, cbor
 from peercore.groups import records
 from peercore.groups.records import Header, Piece
 from peercore.groups.sending import BATCH_OVERHEAD, MAX_MESSAGE_BYTES, PIECE_BYTES, Batch
+from peercore.groups.streams import supersedes
 from peercore.identity import Identity
 from peercore.sealing import unseal
 from peercore.signed import Forged, fields, id_of
@@ -47,6 +48,10 @@ class Inbox:
         self.positions[stream] = number
         if len(self.positions) > MAX_STREAMS:
             del self.positions[next(iter(self.positions))]
+
+    def is_superseded(self, header: Header) -> bool:
+        """Whether a copy of this batch is too late, because messages of a run that continues it were handled."""
+        return any(supersedes(stream, header.stream, header.last) for stream in reversed(self.positions))
 
     def forget_parts(self) -> None:
         """Free an incomplete batch. Its sender will start again."""

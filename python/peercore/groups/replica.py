@@ -313,7 +313,7 @@ class Replica:
 
     def receive_copies(self, peer: str, offer: Offer, newest: Header) -> tuple[list[Incoming], str]:
         """As `receive`, for an offer."""
-        if offer.run != self._run:
+        if offer.run != self._run or self.inbox_of(newest.author).is_superseded(newest):
             return [], ""
         if not self.is_in_sync(offer):  # it could pass them on to somebody who was removed before they were sent
             return [], "this member lacks changes of the member list"
@@ -326,7 +326,8 @@ class Replica:
     def offer_response(self, newest: Header, *, busy: bool, is_wanted: bool) -> OfferResponse:
         """Return the response to an offer."""
         inbox = self.inbox_of(newest.author)
-        position = inbox.positions.get(newest.stream, 0)
+        # Superseded copies are acknowledged, so that the peer drops them.
+        position = newest.last if inbox.is_superseded(newest) else inbox.positions.get(newest.stream, 0)
         return OfferResponse(self.identity.public_key, self._run, position, len(inbox.parts), busy, is_wanted)
 
 

@@ -23,6 +23,7 @@ from peercore.base import randomness
 from peercore.base.options import check_seconds
 from peercore.base.waiting import wait_for
 from peercore.groups import records
+from peercore.groups.streams import new_stream_id
 from peercore.identity import Identity
 
 PIECE_BYTES = 1 << 20
@@ -83,8 +84,8 @@ class SendLog:
     Nothing leaves before it is stored, so no recipient has a message whose `send` has failed.
     """
 
-    def __init__(self, identity: Identity, group: bytes, last: int = 0) -> None:
-        self.stream = randomness.token(16)
+    def __init__(self, identity: Identity, group: bytes, last: int = 0, *, started_at: float) -> None:
+        self.stream = new_stream_id(last, started_at)
         self.last = self.stored = self.released = last
         self.batches: list[Batch] = []
         self.cursors: dict[str, int] = {}  # recipient -> the last message that was delivered to it or has failed

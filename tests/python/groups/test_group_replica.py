@@ -31,8 +31,12 @@ class Member:
         self.identity = identity(number)
         self.id, self.replica, self.got = self.identity.peer_id, None, []
 
-    def adopt(self, history):
-        self.replica = Replica(self.identity, history, SendLog(self.identity, history.id))
+    def adopt(self, history, last=0, started_at=0):
+        self.replica = Replica(self.identity, history, SendLog(self.identity, history.id, last, started_at=started_at))
+
+    def restart(self, last, at):
+        """Begin a run with an empty backlog, whose numbers follow `last`."""
+        self.adopt(self.replica.history, last, at)
 
     def change(self, target, role):
         self.replica.commit(self.replica.draft(target, role))
@@ -333,6 +337,61 @@ def test_a_member_that_is_briefly_removed_still_passes_on_its_copies():
         ann.sync(cat, dan)
     cat.pass_on(dan)
     assert dan.got == [(ben.id, "x")]
+
+
+@pytest.mark.parametrize("restarts", [1, 3])
+@pytest.mark.parametrize("seconds_apart", [0, 60])
+def test_the_copy_of_a_failed_message_does_not_follow_those_of_a_later_run(restarts, seconds_apart):
+    ann, ben, cat = group_of(3)
+    for run in range(1, restarts + 1):
+        ben.send("failed for cat")
+        ben.sync(ann)
+        ben.restart(last=run, at=run * seconds_apart)
+    ben.send("later")
+    ben.sync(cat)
+    ann.pass_on(cat)
+    ann.replica.prune_copies()
+    assert (cat.got, ann.replica.copies.size) == ([(ben.id, "later")], 0)
+
+
+def test_a_copy_is_dropped_if_a_later_run_overtakes_it_on_the_way():
+    ann, ben, cat = group_of(3)
+    ben.send("failed for cat")
+    ben.sync(ann)
+    (stream,) = ann.replica.copies.streams.values()
+    response = cat.take_offer(ann.id, ann.replica.offer(stream, None, [], []))
+    pieces = ann.replica.on_offer_response(cat.id, stream, response)
+    ben.restart(last=1, at=60)
+    ben.send("later")
+    ben.sync(cat)
+    cat.take_offer(ann.id, ann.replica.offer(stream, response, pieces, stream.batches[0].pieces))
+    assert cat.got == [(ben.id, "later")]
+
+
+@pytest.mark.parametrize("is_of_an_earlier_release", [False, True])
+def test_the_copy_of_a_message_that_its_author_has_forgotten_arrives_late(is_of_an_earlier_release):
+    ann, ben, cat = group_of(3)
+    ben.send("forgotten")
+    ben.sync(ann)
+    ben.restart(last=0, at=60)
+    if is_of_an_earlier_release:
+        ben.replica.log.stream = random.Random(1).randbytes(16)
+    ben.send("later")
+    ben.sync(cat)
+    ann.pass_on(cat)
+    assert cat.got == [(ben.id, "later"), (ben.id, "forgotten")]
+
+
+def test_copies_arrive_after_their_author_was_restored_from_a_backup():
+    ann, ben, cat = group_of(3)
+    ben.restart(last=100, at=60)
+    ben.send("before the restore")
+    ben.sync(ann, cat)
+    ben.restart(last=50, at=120)
+    ben.send("after it")
+    ben.sync(ann)
+    ann.pass_on(cat)
+    assert cat.got == [(ben.id, "before the restore"), (ben.id, "after it")]
 
 
 def test_a_long_epoch_counts_towards_the_backlog():

@@ -130,6 +130,9 @@ BREAKS = {
         "close_batch()\n                    self._fail_next",
         ("groups", "stop"),
     ),
+    "copies-reach-later-members": Break(
+        "groups/copies.py", "if not records.epoch_excludes(epoch, peer):", "if True:", ("groups", "kill")
+    ),
     "a-failure-ends-a-topics-batch": Break(
         "topics/subscription.py", "self._owner.on_failure(", "return self._owner.on_failure(", ("topics",)
     ),
