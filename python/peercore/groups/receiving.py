@@ -10,10 +10,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from peercore import _core, cbor
-from peercore.groups import records
+from peercore.groups import records, streams
 from peercore.groups.records import Header, Piece
 from peercore.groups.sending import BATCH_OVERHEAD, MAX_MESSAGE_BYTES, PIECE_BYTES, Batch
-from peercore.groups.streams import supersedes
 from peercore.identity import Identity
 from peercore.sealing import unseal
 from peercore.signed import Forged, fields, id_of
@@ -51,7 +50,7 @@ class Inbox:
 
     def is_superseded(self, header: Header) -> bool:
         """Whether a copy of this batch is too late, because messages of a run that continues it were handled."""
-        return any(supersedes(stream, header.stream, header.last) for stream in reversed(self.positions))
+        return streams.is_superseded(header.stream, header.last, self.positions)
 
     def forget_parts(self) -> None:
         """Free an incomplete batch. Its sender will start again."""

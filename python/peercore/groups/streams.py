@@ -21,13 +21,30 @@ def new_stream_id(last: int, started_at: float) -> bytes:
     return _STREAM_ID.pack(last, int(started_at) % 2**32, randomness.token(4))
 
 
-def supersedes(later: bytes, earlier: bytes, number: int) -> bool:
-    """Whether the stream `later` has taken over the messages of the stream `earlier` up to this number."""
-    if not all(len(stream) == _STREAM_ID.size and stream.startswith(_PREFIX) for stream in (later, earlier)):
-        return False
-    taken_over, later_start, _ = _STREAM_ID.unpack(later)
-    _, earlier_start, _ = _STREAM_ID.unpack(earlier)
+def is_superseded(stream: bytes, last: int, positions: dict[bytes, int]) -> bool:
+    """Whether a later run has continued a stream after the number `last`, judging by a receiver's positions.
 
-    # Numbers alone would mistake new messages for old ones when the sender is restored from a backup. Times alone would
-    # drop the messages that a sender without a directory has forgotten, of which only the copies are left.
-    return bool(number <= taken_over and earlier_start <= later_start)
+    A sender that was restored from a backup, or has no directory, reuses numbers. Only the copies are left of the
+    messages that it has forgotten, so the answer is False on any sign of that.
+    """
+    after, started_at = _start_of(stream)
+    if started_at is None:
+        return False
+    is_continued = False
+    for other, position in positions.items():
+        if other == stream or position <= after:
+            continue
+        other_after, other_started_at = _start_of(other)
+        if other_after < last:  # both streams have used the same numbers
+            return False
+        # A receiver that joined late cannot see the reuse. The time shows that higher numbers predate a restore.
+        is_continued |= other_started_at is not None and other_started_at >= started_at
+    return is_continued
+
+
+def _start_of(stream: bytes) -> tuple[int, int | None]:
+    """Return the number and the time in a stream id, or 0 and None for a random id."""
+    if len(stream) != _STREAM_ID.size or not stream.startswith(_PREFIX):
+        return 0, None
+    after, started_at, _ = _STREAM_ID.unpack(stream)
+    return after, started_at

@@ -369,17 +369,22 @@ def test_a_copy_is_dropped_if_a_later_run_overtakes_it_on_the_way():
 
 
 @pytest.mark.parametrize("is_of_an_earlier_release", [False, True])
-def test_the_copy_of_a_message_that_its_author_has_forgotten_arrives_late(is_of_an_earlier_release):
+@pytest.mark.parametrize("restarts_again", [False, True])
+def test_the_copy_of_a_message_that_its_author_has_forgotten_arrives_late(is_of_an_earlier_release, restarts_again):
     ann, ben, cat = group_of(3)
     ben.send("forgotten")
     ben.sync(ann)
     ben.restart(last=0, at=60)
     if is_of_an_earlier_release:
         ben.replica.log.stream = random.Random(1).randbytes(16)
+    ben.send("has the same number")
+    ben.sync(cat)
+    if restarts_again:
+        ben.restart(last=1, at=120)
     ben.send("later")
     ben.sync(cat)
     ann.pass_on(cat)
-    assert cat.got == [(ben.id, "later"), (ben.id, "forgotten")]
+    assert [payload for _, payload in cat.got] == ["has the same number", "later", "forgotten"]
 
 
 def test_copies_arrive_after_their_author_was_restored_from_a_backup():

@@ -137,6 +137,29 @@ async def test_an_absent_member_stops_nobody_and_the_counters_say_what_it_lost(t
 
 
 @simulated
+async def test_failed_messages_do_not_arrive_after_those_of_the_senders_next_run(team):
+    ann, ben, cat = [await start(team, number, keeps=True) for number in range(1, 4)]
+    group, address = await ann.create(ben, cat), cat.node.addresses[0]
+    await cat.stop()
+    await group.send(["fails for cat", bytes(10_000)])
+    await until(lambda: ben.got)
+    await ann.stop()
+
+    ann = await start(team, 1, keeps=True, max_backlog_bytes=15_000)
+    await ann.team.send(["later", bytes(10_000)])
+    await ben.stop()
+    cat = await start(team, 3, keeps=True, listen=address)
+    await until(lambda: cat.got)
+    await cat.stop()
+
+    ben = await start(team, 2, keeps=True)
+    assert ben.groups.get_stats()["copies_bytes"]
+    restarted = await start(team, 3, keeps=True, listen=address)
+    await until(lambda: not ben.groups.get_stats()["copies_bytes"])
+    assert [name for name, _ in cat.got + restarted.got] == ["later"]
+
+
+@simulated
 async def test_a_member_that_is_back_loses_no_more_however_slow_it_is(team):
     ann = await start(team, 1, max_backlog_bytes=50_000)
     ben, cat = await start(team, 2), await start(team, 3, keeps=True)
