@@ -185,7 +185,7 @@ BREAKS = {
         "mesh/tasks/recovery.py", "self._adopted[job] = job.number", "pass", ("tasks",)
     ),
     "jobs-stay-with-a-lost-worker": Break(
-        "mesh/tasks/dispatcher.py", "for job in self._submitter.running_at(peer_id):", "for job in ():", ("tasks",)
+        "mesh/tasks/dispatcher.py", "self._submitter.running_at(peer_id):", "():", ("tasks", "kill")
     ),
     "commits-are-not-synced": Break("base/database.py", "synchronous = FULL", "synchronous = OFF", ("spaces", "power")),
 }
