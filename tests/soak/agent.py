@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import faulthandler
 import json
 import logging
@@ -226,7 +227,7 @@ class Agent:
                 with socket.socket(fileno=os.dup(int(name))) as connection:
                     is_tcp = connection.family == socket.AF_INET
                     if is_tcp and connection.getpeername() and self._dice.random() < share:  # a listening one has none
-                        connection.shutdown(socket.SHUT_RDWR)
+                        _cut(connection)
                         cut += 1
         return cut
 
@@ -234,6 +235,18 @@ class Agent:
         """What this agent knows of the others, and what it has to do."""
         entries = {entry.entity_id: entry.endpoint for entry in self.registry.get_all_entries()}
         return {"entries": entries, "tasks": len(asyncio.all_tasks()), **await self.member.look()}
+
+
+def _cut(connection: socket.socket) -> None:
+    """End a TCP connection. The pool's are reset, and all others are shut down."""
+    if connection.getpeername()[1] != HTTP_PORT:
+        connection.shutdown(socket.SHUT_RDWR)
+        return
+    # A local shutdown looks like a FIN from a server that never received the request, so the pool would resend a POST.
+    # No network can cause that. Connecting to AF_UNSPEC, an address of zeros, resets a connection on Linux.
+    address = bytes(16)
+    if ctypes.CDLL(None, use_errno=True).connect(connection.fileno(), address, len(address)):
+        raise OSError(ctypes.get_errno(), "cannot reset the connection")
 
 
 async def live(task: Task) -> None:
