@@ -100,7 +100,7 @@ class AiohttpExchange:
             self.cancel()
             raise
         finally:
-            call.sent = call.sent or self.sent
+            call.record_exchange(sent=self.sent)
             peer.note_cookies()
         self.elapsed = time.monotonic() - began
         return info

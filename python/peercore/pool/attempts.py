@@ -287,7 +287,7 @@ async def _send_and_follow(
         await require_aiohttp(frozenset({"cookies"}))
         await peer.cookies.open_jar()
     if first is not None:
-        call.sent = first.sent
+        call.record_exchange(sent=first.sent)
     while True:
         exchange = await hop.send(ends) if first is None else first
         first = None
@@ -352,7 +352,7 @@ class _Hop:
             else:
                 self.call.uploading = await send_with_upload(exchange, aiter(self.body.pieces), self.body.length)
         finally:  # a timeout may cancel this wait, and must not make a POST look unsent
-            self.call.sent = self.call.sent or exchange.sent
+            self.call.record_exchange(sent=exchange.sent)
         return exchange
 
     def _headers_to_send(self) -> list[tuple[str, str]]:
@@ -492,6 +492,6 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
     if call.whole:
         return FullResponse(status, exchange.reason, Headers(exchange.headers), content, exchange.content_type, info)
     if status == TOO_MANY_REQUESTS and check is None and "retry-after" in (headers := Headers(exchange.headers)):
-        call.sent = info.method != call.method  # a POST that was redirected to a GET has had its effect
+        call.record_rejection(after_redirect=info.method != call.method)
         raise (await import_errors()).TooManyRequests(status, headers, content, exchange.reason, info)
     return body_value(content, exchange.content_type)

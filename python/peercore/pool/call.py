@@ -80,8 +80,6 @@ class Call:
         The peer's ``total_timeout``, if that is the limit that would end the latest attempt.
     uploading
         The task that sends a streamed body.
-    sent
-        The peer may have acted on some attempt.
     status
         The status of the latest attempt's response, or 0 if it got none.
     """
@@ -109,8 +107,29 @@ class Call:
     given: dict[str, Any] = field(default_factory=dict)  # the caller's original keywords
     foreign: frozenset[str] = frozenset()  # the given options that need aiohttp; if any, aiohttp sends the request
     uploading: asyncio.Task[None] | None = None
-    sent: bool = False
     status: int = 0
+    _sent: bool = field(default=False, init=False)
+
+    @property
+    def sent(self) -> bool:
+        """Whether the peer may have acted on the request, so that repeating it could repeat a side effect.
+
+        It turns true in `record_exchange`. Only `record_rejection` makes it false again, when the peer itself says that
+        it has not processed the request.
+        """
+        return self._sent
+
+    def record_exchange(self, *, sent: bool) -> None:
+        """Record whether an exchange has sent any bytes. Call this however it ends, also when it is cancelled."""
+        self._sent = self._sent or sent
+
+    def record_rejection(self, *, after_redirect: bool) -> None:
+        """Record a 429 with ``Retry-After``, which says that the request was not processed.
+
+        `after_redirect` means that a redirect had turned the request into a GET. Only that GET was rejected then, and
+        the original request has had its effect.
+        """
+        self._sent = after_redirect
 
     def add_headers(self, fields: list[tuple[str, str]]) -> None:
         """Send these header fields too. The caller's own object stays as it is."""
