@@ -14,6 +14,8 @@ A simple request whose first attempt succeeds runs entirely in C++, on the fast 
 4. After a failure, `attempts` decides whether repeating the request is safe, and `retry` chooses the delay.
 5. The caller gets the decoded body, a `response`, or one of the `errors`.
 
+`single_post` is the request that `HttpDeliveryWorker` makes, without retries or redirects.
+
 `options` has the settings of the pool, and `config` and `tls` those of a peer. `websocket` is a separate pool, which
 shares `breaker`, `config` and the exceptions.
 

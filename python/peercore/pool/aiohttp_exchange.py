@@ -10,14 +10,18 @@ from __future__ import annotations
 import io
 import ssl
 import time
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peercore import _core
 from peercore.base.url import parse_url
+from peercore.pool.aiohttp_session import SessionSettings
 from peercore.pool.call import MIN_TIMEOUT_S, OWN, Call, header_pairs
 from peercore.pool.error_import import import_errors
 from peercore.pool.peer import Peer
 from peercore.pool.response import PooledResponse, RequestInfo
+
+if TYPE_CHECKING:
+    from yarl import URL
 
 
 class AiohttpExchange:
@@ -130,11 +134,15 @@ class AiohttpExchange:
         if peer.closed:
             raise RuntimeError("the connections to this peer were closed")
         options["timeout"] = aiohttp.ClientTimeout(**call.timeouts._replace(total=total)._asdict())
-        url, socket_path = _address(peer.config.base_url, call.path)
+        url, socket_path = _address(peer.config.base_url, call)
         if defaults := call.applicable_defaults(peer.defaults.headers):
-            url = _add_default_headers(options, defaults, url)
+            _add_default_headers(options, defaults, url)
+        if any(name.lower() == "authorization" for name, _ in (*call.headers, *defaults)):
+            # The header replaces credentials in the URL, as in the native client. aiohttp rejects having both.
+            url = url.with_user(None)
         fingerprint = tls.get("fingerprint", b"")
-        session = await peer.sessions.get(socket_path, peer.config.keepalive_timeout, fingerprint, peer.cookies.jar)
+        settings = SessionSettings(socket_path, peer.config.keepalive_timeout, fingerprint, call.single_post)
+        session = await peer.sessions.get(settings, peer.cookies.jar)
         return await session.request(call.method, url, trace_request_ctx=self, **options)
 
     def _take_head(self, response: Any, history: tuple[PooledResponse, ...]) -> RequestInfo:
@@ -152,19 +160,12 @@ class AiohttpExchange:
         return RequestInfo(response.method, str(response.url), shown, history)
 
 
-def _add_default_headers(options: dict[str, Any], defaults: list[tuple[str, str]], url: str) -> str:
-    """Add the peer's default headers to aiohttp's `options`, and return the URL to request."""
-    from yarl import URL
-
+def _add_default_headers(options: dict[str, Any], defaults: list[tuple[str, str]], url: URL) -> None:
+    """Add the peer's default headers to aiohttp's `options`."""
     from peercore.pool.aiohttp_headers import private_value
 
-    parsed = URL(url)
-    marked = [(name, private_value(value, parsed)) for name, value in defaults]
+    marked = [(name, private_value(value, url)) for name, value in defaults]
     options["headers"] = [*header_pairs(options.get("headers")), *marked]
-    if any(name.lower() == "authorization" for name, _ in defaults):
-        # The header replaces credentials in the URL, as in the native client. aiohttp rejects having both.
-        return str(parsed.with_user(None))
-    return url
 
 
 def _redirect(response: Any) -> PooledResponse:
@@ -185,10 +186,15 @@ async def require_aiohttp(options: frozenset[str]) -> Any:
     return aiohttp
 
 
-def _address(base_url: str, path: str) -> tuple[str, str]:
+def _address(base_url: str, call: Call) -> tuple[URL, str]:
     """Return the URL as aiohttp takes it, and the path of the Unix socket, "" for a peer that is not on one."""
-    url = base_url + (path if path.startswith("/") else f"/{path}")
-    parts = parse_url(url)
-    if not parts.unix_path:
-        return url, ""
-    return f"http://{parts.userinfo}{'@' if parts.userinfo else ''}localhost{parts.rest}", parts.unix_path
+    from yarl import URL
+
+    parts = parse_url(base_url)
+    root = base_url.removesuffix(parts.rest)
+    if parts.unix_path:
+        root = f"http://{parts.userinfo}{'@' if parts.userinfo else ''}localhost"
+    if call.single_post:
+        return URL(f"{URL(root)}{call.path}", encoded=True), parts.unix_path
+    separator = "" if call.path.startswith("/") else "/"
+    return URL(root + parts.rest + separator + call.path), parts.unix_path

@@ -14,7 +14,8 @@ import time
 import weakref
 from collections.abc import AsyncGenerator
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 from peercore import _core
 from peercore.pool.call import IDEMPOTENT
@@ -27,6 +28,15 @@ ASSUMED_KEEP_ALIVE_S = 4.0
 """How long a peer that announces no timeout is trusted to keep an idle connection. uvicorn closes it after 5 s."""
 
 
+class SessionSettings(NamedTuple):
+    """The settings that are fixed for a session. Requests share connections only if they agree in all of them."""
+
+    socket_path: str  # of a Unix socket, or ""
+    keepalive_timeout: float
+    fingerprint: bytes  # of the only accepted certificate, or b""
+    head_first: bool  # deliver a response's head even if its body is malformed
+
+
 class Sessions:
     """A peer's aiohttp sessions, one for each event loop, and so their open connections.
 
@@ -34,17 +44,17 @@ class Sessions:
     """
 
     def __init__(self) -> None:
-        # Maps (loop, socket path, keepalive timeout, fingerprint) to (session, the generator that holds it).
-        self._open: dict[tuple[asyncio.AbstractEventLoop, str, float, bytes], tuple[Any, AsyncGenerator[Any]]] = {}
+        # Each value is a session and the generator that holds it.
+        self._open: dict[tuple[asyncio.AbstractEventLoop, SessionSettings], tuple[Any, AsyncGenerator[Any]]] = {}
         self._ssl: dict[str, ssl.SSLContext] = {}
 
-    async def get(self, socket_path: str, keepalive_timeout: float, fingerprint: bytes, jar: Any) -> Any:
+    async def get(self, settings: SessionSettings, jar: Any) -> Any:
         """Return the session of the running loop. Never suspends."""
-        key = (asyncio.get_running_loop(), socket_path, keepalive_timeout, fingerprint)
+        key = (asyncio.get_running_loop(), settings)
         if key not in self._open:
             for ended in [each for each in list(self._open) if each[0].is_closed()]:
                 self._open.pop(ended, None)
-            holder = _session(*key[1:], jar)
+            holder = _session(settings, jar)
             self._open[key] = await anext(holder), holder
         return self._open[key][0]
 
@@ -67,12 +77,12 @@ class Sessions:
         """Close every session on its own loop, from any thread."""
         self._ssl.clear()
         while self._open:
-            (loop, *_), (_, holder) = self._open.popitem()
+            (loop, _), (_, holder) = self._open.popitem()
             with suppress(RuntimeError):  # the loop was closed
                 loop.call_soon_threadsafe(lambda each: asyncio.ensure_future(each.aclose()), holder)
 
 
-async def _session(socket_path: str, keepalive_timeout: float, fingerprint: bytes, jar: Any) -> AsyncGenerator[Any]:
+async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
     """Yield one session, and close it when the generator is closed.
 
     A server may close an idle connection just as we send on it. Like the native client, the session therefore does not
@@ -81,6 +91,9 @@ async def _session(socket_path: str, keepalive_timeout: float, fingerprint: byte
     import aiohttp
 
     from peercore.pool.aiohttp_headers import OriginCheckedRequest
+    from peercore.pool.aiohttp_protocol import PoolProtocol
+
+    socket_path, keepalive_timeout, fingerprint, head_first = settings
 
     async def note_sent(_session: Any, context: Any, _details: Any) -> None:
         # This is the `AiohttpExchange`. Its flag decides whether a retry is safe.
@@ -115,8 +128,10 @@ async def _session(socket_path: str, keepalive_timeout: float, fingerprint: byte
     options: dict[str, Any] = {"limit": 0, "keepalive_timeout": keepalive_timeout}  # the native pool has the limit
     if fingerprint and not socket_path:  # the request's own `ssl=` is needed for the client certificate
         options["ssl"] = aiohttp.Fingerprint(fingerprint)
+    connector = Connector(socket_path, **options) if socket_path else Connector(**options)
+    connector._factory = partial(PoolProtocol, asyncio.get_running_loop(), head_first=head_first)
     async with aiohttp.ClientSession(
-        connector=Connector(socket_path, **options) if socket_path else Connector(**options),
+        connector=connector,
         cookie_jar=jar,
         trace_configs=[tracing],
         request_class=OriginCheckedRequest,

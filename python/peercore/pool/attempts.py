@@ -16,7 +16,7 @@ import itertools
 import json
 import re
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
@@ -30,7 +30,7 @@ from peercore.pool.error_import import import_errors
 from peercore.pool.failure_log import log_retry
 from peercore.pool.peer import OverriddenAdmission, Peer, basic_authorization
 from peercore.pool.refusals import PeerNotRegisteredError
-from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value
+from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value, discard_body
 from peercore.pool.retry import is_retryable, retry_delay
 from peercore.pool.upload import send_with_upload
 
@@ -100,7 +100,12 @@ async def perform(
         await _settle(admission, "neutral")  # does nothing if it is settled already
 
 
-async def perform_traced(peer: Peer, call: Call) -> Any:
+def perform_maybe_traced(peer: Peer, call: Call) -> Coroutine[Any, Any, Any]:
+    """Return `perform` for a new request, in a span if the program has a tracer provider."""
+    return perform(peer, call) if tracing.provider() is None else _perform_traced(peer, call)
+
+
+async def _perform_traced(peer: Peer, call: Call) -> Any:
     """Call `perform` in a client span whose context the request carries, unless the caller has set a context."""
     given = {name.lower() for name, _ in call.headers}
     if call.only_connect or "traceparent" in given:
@@ -146,7 +151,7 @@ def _next_delay(peer: Peer, call: Call, error: Exception, retries: int, ends: fl
     from peercore.pool.errors import ServerError, TooManyRequests
 
     options = peer.options
-    if retries + 1 >= peer.config.max_retries or not is_retryable(error, options):
+    if call.single_post or retries + 1 >= peer.config.max_retries or not is_retryable(error, options):
         return None
     if not _can_resend_body(call, rate_limited=isinstance(error, TooManyRequests)):
         return None
@@ -378,7 +383,7 @@ class _Hop:
             decode=call.decode,
             lease=call.lease if self.target is self.own else None,
             timeouts=[float(seconds or 0.0) for seconds in (_left(ends), *call.timeouts[1:])],
-            redirected=bool(self.history),
+            redirected=bool(self.history) or call.single_post,  # either way, `path` is the finished target
         )
 
     async def follow(self, exchange: _core.HttpExchange, info: RequestInfo) -> bool:
@@ -457,6 +462,8 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
     Raises the exchange's error, ServerError for a status of 500 or more, and errors of decoding the body. Raises
     TooManyRequests where the body of a limiter's rejection would pass for a result.
     """
+    if call.single_post and exchange.status:  # the status counts even if the body is broken
+        return await _result_without_body(exchange, info)
     if exchange.failed:
         raise (await import_errors()).failure_of(exchange, info)
     status = exchange.status
@@ -495,3 +502,12 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
         call.record_rejection(after_redirect=info.method != call.method)
         raise (await import_errors()).TooManyRequests(status, headers, content, exchange.reason, info)
     return body_value(content, exchange.content_type)
+
+
+async def _result_without_body(exchange: Exchange, info: RequestInfo) -> FullResponse:
+    """Return a response with an empty `content`. Raises ServerError, so that the breaker counts a 5xx as a failure."""
+    await discard_body(exchange)
+    headers = Headers(exchange.headers)
+    if exchange.status >= SERVER_ERROR:
+        raise (await import_errors()).ServerError(exchange.status, headers, b"", exchange.reason, info)
+    return FullResponse(exchange.status, exchange.reason, headers, b"", exchange.content_type, info)

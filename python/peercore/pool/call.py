@@ -76,6 +76,9 @@ class Call:
         The lower-case names of the headers that take precedence over the peer's default headers.
     long_lived
         The caller streams the response from a peer that has a ``read_timeout``.
+    single_post
+        The call comes from `post_once`. Its `path` is the whole request target, which is sent as it is. It gets one
+        attempt, and the response's body is discarded.
     cut_after
         The peer's ``total_timeout``, if that is the limit that would end the latest attempt.
     uploading
@@ -100,6 +103,7 @@ class Call:
     idempotent: bool
     own_header_names: set[str]
     long_lived: bool
+    single_post: bool = False
     cut_after: float | None = None
     whole: bool = False  # return a `FullResponse` instead of only the body
     lease: _core.HttpLease | None = None  # the connection that `acquire` has reserved

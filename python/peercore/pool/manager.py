@@ -12,14 +12,14 @@ from __future__ import annotations
 import asyncio
 import threading
 import weakref
-from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import fields
 from functools import cached_property
 from typing import Any
 
 from peercore import _core
-from peercore.base import life_cycle, loop_io, tracing
+from peercore.base import life_cycle, loop_io
 from peercore.base.eager_task import start_eagerly
 from peercore.base.fork import reset_after_fork
 from peercore.base.monitored import monitored
@@ -27,7 +27,7 @@ from peercore.base.native import native
 from peercore.base.options import Unpack
 from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
-from peercore.pool.attempts import perform, perform_traced
+from peercore.pool.attempts import perform, perform_maybe_traced
 from peercore.pool.body import json_body
 from peercore.pool.breaker import CircuitBreaker, apply_settings, breaker_for, states_of
 from peercore.pool.call import Call, read_call
@@ -39,6 +39,7 @@ from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults, read_defaults
 from peercore.pool.pool_metrics import breaker_figures, http_metrics
 from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
 from peercore.pool.response import FullResponse
+from peercore.pool.single_post import PostResponse, post_once, request_target
 from peercore.pool.tls import client_tls
 
 _CONFIG = frozenset(field.name for field in fields(PeerConnectionPool) if field.name not in ("peer_id", "base_url"))
@@ -172,6 +173,7 @@ class PooledConnectionManager(_core.HttpPool):
         self._peers: dict[str, Peer] = {}  # the registered peers whose `Peer` has been created
         self._sessions = SessionsView(self._peers)
         self._pools: dict[str, PeerConnectionPool] = {}
+        self._trailing_slashes: dict[str, str] = {}  # by peer id, what `base_url` lacks of the registered URL
         self._circuit_breakers: dict[str, CircuitBreaker] = {}
         self._metrics: dict[str, ConnectionMetrics] = {}
         self._retry_counts: dict[str, int] = {}
@@ -200,6 +202,7 @@ class PooledConnectionManager(_core.HttpPool):
         """
         with self._peers_lock:
             self._pools.clear()
+            self._trailing_slashes.clear()
             self._keepalive_given_for.clear()
             self._circuit_breakers.clear()
             if not self._options.v1_2:
@@ -295,6 +298,10 @@ class PooledConnectionManager(_core.HttpPool):
                     breaker.state = CircuitState.CLOSED
                     breaker.failure_count = 0
             self._pools[peer_id] = config
+            if base_url != config.base_url:
+                self._trailing_slashes[peer_id] = base_url[len(config.base_url) :]
+            elif before is not None:
+                self._trailing_slashes.pop(peer_id, None)
             if keepalive_given := self._keepalive_given or "max_keepalive" in kwargs:
                 self._keepalive_given_for.add(peer_id)
             elif before is not None:
@@ -335,7 +342,8 @@ class PooledConnectionManager(_core.HttpPool):
 
     def _publish(self, peer: Peer) -> None:
         """Let the native methods find the peer, unless Python has to look at every request to it."""
-        if peer.native is not None and not self._options.breaker_per_attempt and self._options.compat != V1_2:
+        if peer.allows_fast_path and not self._options.breaker_per_attempt and self._options.compat != V1_2:
+            assert peer.native is not None
             self._natives[peer.peer_id] = (peer.native, peer, peer.config, peer.breaker, peer.metrics)
         else:
             self._natives.pop(peer.peer_id, None)
@@ -347,6 +355,7 @@ class PooledConnectionManager(_core.HttpPool):
         """
         with self._peers_lock:
             self._pools.pop(peer_id, None)
+            self._trailing_slashes.pop(peer_id, None)
             self._keepalive_given_for.discard(peer_id)
             self._circuit_breakers.pop(peer_id, None)
             self._metrics.pop(peer_id, None)
@@ -450,6 +459,53 @@ class PooledConnectionManager(_core.HttpPool):
         response: FullResponse = await self._perform(peer, call)
         return response
 
+    async def _post_once(
+        self,
+        peer_id: str,
+        body: bytes,
+        headers: Mapping[str, str] | Iterable[tuple[str, str]] = (),
+        *,
+        path: str = "",
+    ) -> PostResponse:
+        """Send exactly one POST, and return the response's status and headers. `HttpDeliveryWorker` is built on this.
+
+        The request is neither retried nor redirected, and every status is returned, whatever the pool's options are.
+        The response's body is discarded, so it may be malformed, truncated or endless. The peer's circuit breaker,
+        limits, timeouts, metrics, default headers and tracing apply as for `request`, where a 5xx is a failure.
+
+        Parameters
+        ----------
+        body
+            The bytes to send, unchanged.
+        headers
+            These override the peer's default headers. The default ``Content-Type`` is ``application/octet-stream``.
+        path
+            If it is empty, the request goes to exactly the registered URL, with its trailing slash and its query.
+            Otherwise it is appended to that URL's path, and the query is kept.
+
+        Raises
+        ------
+        PeerNotRegisteredError
+            The peer is not registered, or was unregistered during the request.
+        CircuitBreakerOpenError
+            The peer's circuit breaker refuses the request. Nothing was sent.
+        peercore.pool.single_post.ConnectFailedError
+            No connection was made, so nothing was sent. This includes DNS and TLS failures, and connect timeouts.
+        peercore.pool.errors.PoolSaturated
+            No connection became free within ``connect_timeout``. Nothing was sent. Check for it before
+            `asyncio.TimeoutError`, which is one of its base classes.
+        asyncio.TimeoutError
+            The request was sent, and no response came within ``total_timeout`` or ``read_timeout``.
+        TypeError, ValueError
+            An argument or a setting of the peer, such as its URL, is invalid. Nothing was sent.
+        aiohttp.ClientError
+            The connection broke, or the response is not HTTP. The peer may have processed the request.
+        """
+        peer = self._peer(peer_id)
+        target = request_target(peer.config.base_url + self._trailing_slashes.get(peer_id, ""), path)
+        options = {"data": body, "headers": headers, "allow_redirects": False, "auto_decompress": False}
+        return await post_once(peer, self._read(peer, "POST", target, False, options))
+
     @asynccontextmanager
     async def acquire(self, peer_id: str) -> AsyncIterator[PeerConnection]:
         """Reserve one connection for several requests: ``async with pool.acquire(peer_id) as connection``.
@@ -481,7 +537,7 @@ class PooledConnectionManager(_core.HttpPool):
     def _perform(self, peer: Peer, call: Call) -> Coroutine[Any, Any, Any]:
         if self._options.v1_2 and peer.config.max_retries < 1:
             raise ConnectionPoolError(f"Request to peer {peer.peer_id} failed")
-        return perform(peer, call) if tracing.provider() is None else perform_traced(peer, call)
+        return perform_maybe_traced(peer, call)
 
     async def _continue(
         self,

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import re
 import sys
 from collections import OrderedDict
 from collections.abc import Hashable
@@ -18,7 +19,7 @@ from contextlib import suppress
 from typing import Any
 
 from peercore import _core
-from peercore.base.url import ascii_url, parse_url, scheme_of
+from peercore.base.url import ascii_url, parse_url, scheme_of, url_for_log
 from peercore.pool.aiohttp_session import Sessions
 from peercore.pool.breaker import CircuitBreaker, given_values
 from peercore.pool.call import Call, Timeouts
@@ -31,6 +32,9 @@ from peercore.pool.tls import file_version, tls_settings
 
 MAX_VARIANTS = 16
 """How many variants a peer keeps. The least recently used one is retired first."""
+
+_QUERY_OR_FRAGMENT = r"[?#][^\x00-\x20\x7f]*\Z"
+"""Does not match one with a space or a control character, which is left for the URL parser to reject."""
 
 
 class Peer:
@@ -74,7 +78,9 @@ class Peer:
         """Create the main pool, which connects on demand. Copy its settings, because callers can change `config`."""
         self._limits = self._limits_of(self.config)
         self.base_url = self.config.base_url
-        native = self._connect_to(self.base_url, self._tls)
+        without_query = re.sub(_QUERY_OR_FRAGMENT, "", self.base_url)
+        self._has_query = without_query != self.base_url  # no path can be appended, so only `post_once` can use it
+        native = self._connect_to(without_query, self._tls)
         if self.defaults != NO_DEFAULTS:
             self._configure_fast_path(native)
         return native
@@ -105,7 +111,10 @@ class Peer:
             )
         except (ValueError, TypeError) as error:
             kind = TypeError if isinstance(error, TypeError) else ValueError
-            raise kind(f"peer {self.peer_id!r} at {url!r}: {error}") from None
+            raise kind(f"{self._describe(url)}: {error}") from None
+
+    def _describe(self, url: str) -> str:
+        return f"peer {self.peer_id!r} at {url_for_log(url)!r}"
 
     def _max_keepalive(self, config: PeerConnectionPool) -> int:
         """Return the limit on idle connections. As in v1.2 there is none by default, so that bursts reuse them."""
@@ -114,6 +123,11 @@ class Peer:
 
     def _limits_of(self, config: PeerConnectionPool) -> tuple[int, int, int]:
         return config.max_connections, self._max_keepalive(config), config.keepalive_timeout
+
+    @property
+    def allows_fast_path(self) -> bool:
+        """Whether the peer's settings let the C++ fast path send its requests."""
+        return self.native is not None and not self._has_query
 
     @property
     def connections(self) -> int:
@@ -155,6 +169,8 @@ class Peer:
         """Return the connections that the call's `ssl=` asks for."""
         if self.native is None:
             self.native = self._connect()
+        if self._has_query and not call.single_post:
+            raise ValueError(f"{self._describe(self.base_url)}: a base URL must have no query and no fragment")
         if call.ssl is True or call.ssl is None or not self.native.secure:
             return self.native
         return self._variant(self.config.base_url, self.tls_for(call))

@@ -29,6 +29,10 @@ if TYPE_CHECKING:
 _ERROR_BODY_BYTES = 64 << 10
 _ERROR_BODY_TIMEOUT_S = 1.0
 
+# An unwanted body is read only to keep its connection. Beyond these limits, a new connection is cheaper.
+_DISCARDED_BODY_BYTES = 256 << 10
+_DISCARDED_BODY_TIMEOUT_S = 0.25
+
 
 class Headers(dict[str, str]):
     """The headers of a request or response, as a dict that ignores the case of names.
@@ -451,6 +455,23 @@ class _Source:
         if not self._exchange.complete:
             with suppress(RuntimeError):  # the loop was closed, and the connection with it
                 self._loop.call_soon_threadsafe(self._exchange.cancel)
+
+
+async def discard_body(exchange: Any) -> None:
+    """End an exchange whose body is not needed. Its connection is kept if the body is short and arrives promptly."""
+
+    async def read_to_end() -> None:
+        size = 0
+        while not exchange.complete and size <= _DISCARDED_BODY_BYTES:
+            await exchange.progress()
+            size += len(exchange.take())
+
+    try:
+        if not exchange.complete:
+            with suppress(Exception):  # a stalled or broken body must not hide the status
+                await wait_for(read_to_end(), _DISCARDED_BODY_TIMEOUT_S)
+    finally:
+        exchange.cancel()
 
 
 def _read_json(content: bytes, content_type: str) -> Any:

@@ -1,0 +1,197 @@
+"""`_post_once` makes one request to exactly the registered URL, and says what became of it."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator
+from typing import Any
+
+import aiohttp
+import pytest
+from pool_managers import PEER, busy, make_manager
+
+from peercore.pool.errors import PoolSaturated
+from peercore.pool.single_post import ConnectFailedError
+from peercore.services.connection_pool import CircuitBreakerOpenError, PeerNotRegisteredError, PooledConnectionManager
+from tests.servers.scripted import ScriptedServer, answer, forever, hang, pause, request, reset, send
+
+ACCEPTING = [forever(request(), send(answer()))]
+KEY = {"Idempotency-Key": "1"}
+OK_HEAD = b"HTTP/1.1 200 OK\r\n"
+CHUNKED_HEAD = OK_HEAD + b"Transfer-Encoding: chunked\r\n\r\n"
+
+
+@pytest.fixture(params=["native", "compat", "aiohttp"])
+async def pool(request: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[PooledConnectionManager]:
+    options = {"compat": "v1.2"} if request.param == "compat" else {"raise_for_status": True}
+    async with make_manager(**options) as manager:
+        if request.param == "aiohttp":
+            read = manager._read
+            monkeypatch.setattr(manager, "_read", lambda *given: read(*given[:-1], given[-1] | {"max_line_size": 8190}))
+        yield manager
+
+
+@pytest.mark.parametrize(
+    ("registered", "path", "target"),
+    [
+        ("", "", "/"),
+        ("/hooks", "", "/hooks"),
+        ("/hooks/", "", "/hooks/"),
+        ("?key=1", "", "/?key=1"),
+        ("/a%7Eb//?sp=%2Frun%2f&next=/#top", "", "/a%7Eb//?sp=%2Frun%2f&next=/"),
+        ("/hooks?next=/", "", "/hooks?next=/"),
+        ("/zoë/", "", "/zo%C3%AB/"),
+        ("/hooks/", "/inbox/", "/hooks/inbox/"),
+        ("/hooks/?key=1", "in box?n=2", "/hooks/in%20box?key=1&n=2"),
+        ("/hooks/", "?n=2", "/hooks/?n=2"),
+    ],
+)
+async def test_the_target(pool: PooledConnectionManager, registered: str, path: str, target: str) -> None:
+    with ScriptedServer(ACCEPTING) as server:
+        pool.register_peer(PEER, server.url + registered)
+        assert (await pool._post_once(PEER, b"{}", path=path)).status == 200
+    assert [(each.method, each.target, each.body) for each in server.requests] == [("POST", target, b"{}")]
+
+
+async def test_registering_again_changes_the_trailing_slash(pool: PooledConnectionManager) -> None:
+    targets = ["/hooks/", "/hooks", "/hooks/"]
+    with ScriptedServer(ACCEPTING) as server:
+        for target in targets:
+            pool.register_peer(PEER, server.url + target)
+            await pool._post_once(PEER, b"")
+    assert [each.target for each in server.requests] == targets
+
+
+async def test_other_methods_keep_their_urls(pool: PooledConnectionManager) -> None:
+    with ScriptedServer(ACCEPTING) as server:
+        pool.register_peer(PEER, f"{server.url}/hooks/")
+        await pool.post(PEER, "/inbox")
+        pool.register_peer(PEER, f"{server.url}/hooks?key=secret")
+        with pytest.raises(aiohttp.InvalidURL, match="no query") as raised:
+            await pool.post(PEER, "/inbox")
+    assert [each.target for each in server.requests] == ["/hooks/inbox"]
+    assert "secret" not in repr(raised.value)
+
+
+async def test_headers_override_the_defaults_and_the_urls_credentials(pool: PooledConnectionManager) -> None:
+    with ScriptedServer(ACCEPTING) as server:
+        url = server.url.replace("//", "//a:b@") + "/?sig=%2F"
+        pool.register_peer(PEER, url, headers={"X-Api-Key": "key", "X-Kind": "default"})
+        await pool._post_once(PEER, b"{}", {"X-Kind": "own", "Content-Type": "application/json"})
+        await pool._post_once(PEER, b"{}", {"Authorization": "Bearer token"})
+    first, second = (each.headers for each in server.requests)
+    assert (first["x-api-key"], first["x-kind"], first["content-type"]) == ("key", "own", "application/json")
+    assert (first["authorization"], second["authorization"]) == ("Basic YTpi", "Bearer token")
+    assert {each.target for each in server.requests} == {"/?sig=%2F"}
+
+
+@pytest.mark.parametrize("status", [204, 302, 307, 404, 429, 500, 503])
+async def test_every_status_is_returned_after_one_request(pool: PooledConnectionManager, status: int) -> None:
+    response = answer(status=status, reason="Because", headers={"Location": "/login", "Retry-After": "0"})
+    with ScriptedServer([forever(request(), send(response))]) as server:
+        pool.register_peer(PEER, server.url)
+        seen = await pool._post_once(PEER, b"{}", KEY)
+    assert (seen.status, seen.reason, seen.headers["LOCATION"]) == (status, "Because", "/login")
+    assert len(server.requests) == 1
+    metrics = await pool.get_metrics(PEER)
+    assert (metrics["total_requests"], metrics["failed_requests"]) == (1, int(status >= 500))
+
+
+BODIES = {
+    "invalid JSON": [send(answer(b"OK", headers={"Content-Type": "application/json"}))],
+    "invalid UTF-8": [send(answer(b"\xff", headers={"Content-Type": "text/plain; charset=utf-8"}))],
+    "invalid gzip": [send(answer(b"plain", headers={"Content-Encoding": "gzip"}))],
+    "unknown encoding": [send(answer(b"plain", headers={"Content-Encoding": "br"}))],
+    "invalid chunk": [send(CHUNKED_HEAD + b"not a size\r\n")],
+    "invalid chunk after 100": [send(b"HTTP/1.1 100 Continue\r\n\r\n" + CHUNKED_HEAD + b"not a size\r\n")],
+    "too long": [send(answer(b"more than announced\r\n\r\n", content_length=2))],
+    "truncated": [send(answer(b"half", content_length=8))],
+    "huge": [send(answer(content_length=1 << 40)), forever(send(bytes(1 << 16)))],
+    "endless": [send(CHUNKED_HEAD), forever(send(b"1\r\nx\r\n"), pause(0.01))],
+    "stalled": [send(answer(content_length=8)), hang()],
+}
+
+
+@pytest.mark.parametrize("body", BODIES)
+async def test_a_2xx_counts_whatever_its_body(pool: PooledConnectionManager, body: str) -> None:
+    with ScriptedServer([request(), *BODIES[body]]) as server:
+        pool.register_peer(PEER, server.url, total_timeout=None)
+        assert (await pool._post_once(PEER, b"{}", KEY)).status == 200
+    counters = pool.snapshot()[PEER]
+    assert (counters["successful_requests"], counters["connections"]["in_use"]) == (1, 0)
+
+
+async def test_a_body_that_follows_its_head_does_not_cost_the_connection(pool: PooledConnectionManager) -> None:
+    with ScriptedServer([forever(request(), send(answer(content_length=2)), pause(0.005), send(b"ok"))]) as server:
+        pool.register_peer(PEER, server.url)
+        for _ in range(2):
+            await pool._post_once(PEER, b"{}")
+    assert (len(server.connections), len(server.requests)) == (1, 2)
+
+
+async def test_a_request_on_a_reused_connection_that_breaks_is_not_resent(pool: PooledConnectionManager) -> None:
+    with ScriptedServer([request(), send(answer()), request(), reset()], ACCEPTING) as server:
+        pool.register_peer(PEER, server.url)
+        await pool._post_once(PEER, b"{}", KEY)
+        with pytest.raises(aiohttp.ClientConnectionError):
+            await pool._post_once(PEER, b"{}", KEY)
+    assert len(server.requests) == 2
+
+
+async def test_a_refused_connection(pool: PooledConnectionManager) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        pool.register_peer(PEER, f"http://a:secret@127.0.0.1:{closed.getsockname()[1]}/?key=secret")
+        with pytest.raises(ConnectFailedError, match=r"127\.0\.0\.1") as raised:
+            await pool._post_once(PEER, b"{}")
+    assert not raised.value.timed_out
+    assert "secret" not in repr(raised.value)
+
+
+@pytest.mark.parametrize("timeout", ["connect_timeout", "total_timeout"])
+async def test_a_timeout_while_connecting(pool: PooledConnectionManager, timeout: str) -> None:
+    with ScriptedServer([hang()]) as server:  # it never completes the TLS handshake
+        pool.register_peer(PEER, f"https://127.0.0.1:{server.port}/?key=secret", **{timeout: 0.05})
+        with pytest.raises(ConnectFailedError) as raised:
+            await pool._post_once(PEER, b"{}")
+    assert raised.value.timed_out
+    assert "secret" not in repr(raised.value)
+
+
+@pytest.mark.parametrize("timeout", ["read_timeout", "total_timeout"])
+async def test_a_timeout_after_sending(pool: PooledConnectionManager, timeout: str) -> None:
+    with ScriptedServer([request(), send(answer()), request(), hang()]) as server:
+        pool.register_peer(PEER, server.url)
+        await pool._post_once(PEER, b"{}", KEY)  # so that connecting does not count toward the timeout
+        pool.register_peer(PEER, server.url, **{timeout: 0.1})
+        with pytest.raises(asyncio.TimeoutError):
+            await pool._post_once(PEER, b"{}", KEY)
+    assert len(server.connections) == 1
+
+
+async def test_refusals_of_the_pool(pool: PooledConnectionManager) -> None:
+    with pytest.raises(PeerNotRegisteredError):
+        await pool._post_once(PEER, b"{}")
+    for url in ("bob.example", "http://127.0.0.1:1/?key=1\n"):
+        pool.register_peer(PEER, url)
+        with pytest.raises(aiohttp.InvalidURL):
+            await pool._post_once(PEER, b"{}")
+    with ScriptedServer(busy()) as server:
+        pool.register_peer(PEER, server.url, failure_threshold=1)
+        assert (await pool._post_once(PEER, b"{}")).status == 503
+        with pytest.raises(CircuitBreakerOpenError):
+            await pool._post_once(PEER, b"{}")
+
+
+async def test_a_saturated_pool(pool: PooledConnectionManager) -> None:
+    with ScriptedServer([request(), hang()]) as server:
+        config = pool.register_peer(PEER, server.url, max_connections=1)
+        first = asyncio.ensure_future(pool._post_once(PEER, b"{}"))
+        await asyncio.to_thread(server.wait_until, lambda: len(server.requests) == 1)
+        config.connect_timeout = 0.02
+        with pytest.raises(PoolSaturated):
+            await pool._post_once(PEER, b"{}")
+        pool.unregister_peer(PEER)
+        with pytest.raises(PeerNotRegisteredError):
+            await first
