@@ -2,10 +2,11 @@
 
 import pytest
 
-from tests.python.release.team import LAST, NEW
+from tests.python.release.team import NEW
 
 pytestmark = pytest.mark.released
 
+WITHOUT_SCHEDULES = "0.9.0"
 DECLARE = "mesh.tasks.schedule(Double(4), id='double', every=0.1, where='worker')"
 
 
@@ -18,8 +19,8 @@ async def test_a_rollback_finishes_a_scheduled_job_and_an_upgrade_resumes_the_sc
     [job_id] = await member.ask("list(mesh.tasks._submitter.jobs)")
     await member.stop()
 
-    member = await team.start(LAST, "member", tasks_url=url)
-    worker = await team.join(LAST, "worker", member)
+    member = await team.start(WITHOUT_SCHEDULES, "member", tasks_url=url)
+    worker = await team.join(WITHOUT_SCHEDULES, "worker", member)
     assert await member.ask(f"await (await mesh.tasks.get({job_id!r})).result()") == 8
     await member.stop()
 

@@ -103,7 +103,7 @@ def serve_raising(error):
     return f"mesh.tasks.serve(type('Double', (Double,), {{'__module__': '__main__', 'process': {process}}}))"
 
 
-@pytest.mark.parametrize("release", [OLD, LAST])
+@pytest.mark.parametrize("release", [OLD, "0.9.0"])
 async def test_an_older_owner_takes_retry_later_and_do_not_retry_for_ordinary_failures(team, release):
     owner = await team.start(release, "owner", create=True)
     worker = await team.join(NEW, "worker", owner)

@@ -152,6 +152,17 @@ async def test_its_groups_open_with_their_members_and_undelivered_messages(files
     assert arrived == [{"missed": 0}, {"missed": 1}, {"missed": 2}, "new"]
 
 
+async def test_its_groups_deliver_messages_and_copies_whose_epochs_have_fingerprints(tmp_path):
+    files = shutil.copytree(DATA / "release_0_10_0", tmp_path / "release")
+    inbox = asyncio.Queue()
+    async with node_of(2) as ben, node_of(3) as cyd:
+        ben.add_peer(cyd.peer_id, cyd.addresses[0])
+        async with Groups(ben, directory=files / "groups_ben"), Groups(cyd, directory=files / "groups_cyd") as cyds:
+            cyds.on_message(lambda message: inbox.put_nowait(message.payload))
+            arrived = {await asyncio.wait_for(inbox.get(), 60) for _ in range(2)}
+    assert arrived == {"from Ann", "from Ben"}
+
+
 async def test_its_mailbox_delivers_what_it_holds_to_its_client(files):
     inbox = asyncio.Queue()
     async with node_of(4) as post, node_of(1, None) as ann, node_of(2, None) as ben:
