@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from hypothesis import HealthCheck, settings
+from privileges import skip_unprivileged
 
 # The extension reads this when it is imported, here and in the programs that tests start.
 os.environ["PEERCORE_ASSERTIONS"] = "1"
@@ -131,7 +132,7 @@ def namespaces() -> None:
         with hosts(1):
             pass
     except NoNamespaces as error:
-        pytest.skip(f"no network namespaces can be made here: {error}")
+        skip_unprivileged(f"no network namespaces can be made here: {error}")
 
 
 @pytest.fixture(scope="session")

@@ -15,41 +15,48 @@ env:
   CCACHE_DIR: /ccache
 
 # The images are Debian 12 with the Python of their name, which uses Debian's SQLite. `make` installs what else is needed.
+# The containers are privileged, because tests mount file systems and create namespaces. Their init process reaps the
+# orphans whose end some tests wait for.
 jobs:
   test:
     name: Python ${{ matrix.python }} on ${{ matrix.runner }}
     runs-on: ${{ matrix.runner }}
-    container: python:${{ matrix.python }}-bookworm
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --privileged --init
     strategy:
       fail-fast: false
       matrix:
         python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
         runner: [ubuntu-latest, ubuntu-24.04-arm]
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/cache@v4
+      - uses: actions/checkout@v5
+      - run: git config --global --add safe.directory "$PWD"
+      - uses: actions/cache@v5
         with:
           path: /ccache
           key: test-${{ runner.arch }}-${{ matrix.python }}-${{ github.sha }}
           restore-keys: test-${{ runner.arch }}-${{ matrix.python }}-
-      - run: make test
+      - run: make package test
       - run: make test-integration-python PYTEST_ARGS="-m 'integration and not (slow or released or outside or soak)'"
 
   check:
     name: ${{ matrix.what }}
     runs-on: ubuntu-latest
-    container: python:3.11-bookworm
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
     strategy:
       fail-fast: false
       matrix:
-        what: [lint, docs, test-integration, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread,
+        what: [lint, docs, package test-integration, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread,
           sanitize-python, dist-arm]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # lint compares with the last release
       - run: git config --global --add safe.directory "$PWD"
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: /ccache
           key: ${{ matrix.what }}-${{ github.sha }}

@@ -13,7 +13,7 @@ jobs:
     name: The tag matches the version
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - if: github.ref_type == 'tag'
         run: |
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' pyproject.toml)
@@ -36,12 +36,12 @@ jobs:
       matrix:
         python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: make dist-manylinux
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: dist-x86-64-${{ matrix.python }}
           path: build/manylinux/dist/peercore-*
@@ -55,12 +55,12 @@ jobs:
       matrix:
         python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: make dist
       # One of the jobs gives the source distribution, which is the same in all of them.
       - if: matrix.python != '3.11'
         run: rm build/dist/*.tar.gz
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: dist-arm-${{ matrix.python }}
           path: build/dist/peercore-*
@@ -74,7 +74,7 @@ jobs:
     permissions:
       id-token: write # PyPI knows this workflow as the project's publisher: there is no token to keep
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           pattern: dist-*
           path: dist

@@ -5,6 +5,8 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+from privileges import run_privileged
+
 
 class SmallDisk:
     def __init__(self, folder: Path) -> None:
@@ -22,9 +24,9 @@ class SmallDisk:
 
 @contextlib.contextmanager
 def small_disk(folder: Path, megabytes: int = 4) -> Iterator[SmallDisk]:
-    """Mount a tmpfs at `folder`, which needs the right to mount: root's, or that of `unshare -rm`."""
+    """Mount a tmpfs at `folder`. Skips the test without the right to mount: root's, or that of `unshare -rm`."""
     folder.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", str(folder)], check=True)
+    run_privileged("mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", folder)
     try:
         yield SmallDisk(folder)
     finally:

@@ -9,12 +9,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from privileges import run_privileged
 from waiting import SAFETY_S
 
-pytestmark = [
-    pytest.mark.integration,
-    pytest.mark.skipif(os.geteuid() != 0, reason="it needs the right to make a namespace"),
-]
+pytestmark = pytest.mark.integration
 
 ORPHANS = """
 import os, subprocess, time
@@ -32,8 +30,9 @@ SLOW_MODULE = "import time\nprint('importing', flush=True)\ntime.sleep(600)\n"
 
 @contextmanager
 def container(*arguments):
-    command = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", sys.executable, *arguments]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+    unshare = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"]
+    run_privileged(*unshare, "true")
+    with subprocess.Popen([*unshare, sys.executable, *arguments], stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process
         finally:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from node_pairs import identity
+from privileges import run_privileged
 from waiting import SAFETY_S, until
 
 from peercore import Node
@@ -150,10 +151,11 @@ async def test_a_sender_that_starts_from_an_old_copy_is_heard_whatever_its_clock
 @pytest.fixture
 def disk(tmp_path):
     """A file system of 4 MB, which a process keeps mounted in a namespace of its own."""
+    run_privileged("unshare", "-rm", "mount", "-t", "tmpfs", "tmpfs", tmp_path)
     script = 'mount -t tmpfs -o size=4m tmpfs "$0" && echo && exec cat'
     command = [shutil.which("unshare"), "-rm", "sh", "-c", script, tmp_path]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as keeper:
-        assert keeper.stdout.readline(), "this test needs user namespaces"
+        assert keeper.stdout.readline()
         yield keeper.pid, tmp_path
 
 

@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from privileges import run_privileged
 from waiting import until
 
 from peercore import Mesh
@@ -169,7 +170,6 @@ async def test_what_root_makes_in_a_users_folder_belongs_to_that_user(meshes):
 
 
 @pytest.mark.integration
-@needs_root
 @pytest.mark.parametrize("mode", [0o400, 0o444])
 @pytest.mark.parametrize("is_linked", [False, True])
 async def test_a_new_folder_takes_a_key_that_is_mounted_read_only(meshes, mode, is_linked, caplog):
@@ -179,9 +179,7 @@ async def test_a_new_folder_takes_a_key_that_is_mounted_read_only(meshes, mode, 
     (key := meshes.root / "server/identity.pem").parent.mkdir()
     key.symlink_to(secret) if is_linked else key.touch()
     mounted = secrets if is_linked else key
-    await asyncio.to_thread(
-        subprocess.check_call, ["mount", "-o", "bind,ro", secrets if is_linked else secret, mounted]
-    )
+    await asyncio.to_thread(run_privileged, "mount", "-o", "bind,ro", secrets if is_linked else secret, mounted)
     try:
         assert (await meshes.found()).node.peer_id == identity.peer_id
     finally:

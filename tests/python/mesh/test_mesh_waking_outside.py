@@ -13,6 +13,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from privileges import skip_unprivileged
 from push_service import CONTENT, Browser
 from waiting import until
 
@@ -35,7 +36,7 @@ def test_a_real_service_takes_the_push(service, tmp_path, authority):
         with namespaces.hosts(1) as (host,):
             done = subprocess.run(host.command(*words), cwd=tmp_path, env=environment, capture_output=True, text=True)
     except namespaces.NoNamespaces as error:
-        pytest.skip(str(error))
+        skip_unprivileged(f"no network namespaces can be made here: {error}")
     assert (done.returncode, done.stdout) == (0, "woken\n"), done.stderr
 
 

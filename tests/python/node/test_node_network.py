@@ -12,6 +12,7 @@ import pytest
 from bad_line import bad_line, refusal
 from node_pairs import identity
 from node_process import NodeProcess
+from privileges import skip_unprivileged
 from waiting import until
 
 from peercore import Node
@@ -19,8 +20,11 @@ from peercore import Node
 WATCHFUL = {"keep_alive_interval": 0.5, "answer_timeout": 0.5, "connection_timeout": 0.5}
 """Options of a node that gives a link up after a second of silence, and tries again soon."""
 
-REFUSAL = refusal()
-pytestmark = pytest.mark.skipif(bool(REFUSAL), reason=REFUSAL)
+
+@pytest.fixture(scope="module", autouse=True)
+def _networks_allowed():
+    if reason := refusal():
+        skip_unprivileged(reason)
 
 
 @contextlib.asynccontextmanager

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from privileges import run_privileged
 
 from peercore import _core
 
@@ -19,7 +20,7 @@ TESTS = [path for path in (ROOT / "tests").rglob("*.py") if not path.is_relative
 @pytest.fixture(scope="module")
 def commands():
     """The commands behind the test targets of `.ci/run`, each as a list of words."""
-    targets = re.findall(r"\bstage [^#&\n]* make (test[a-z-]*)", (ROOT / ".ci/run").read_text())
+    targets = re.findall(r"stage [^#&\n]* make (test[a-z-]*)", (ROOT / ".ci/run").read_text())
     printed = subprocess.check_output(["make", "-n", *targets], cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
     return [shlex.split(line) for line in printed.replace("\\\n", "").splitlines() if re.search(r"(py|c)test ", line)]
 
@@ -90,6 +91,14 @@ def test_the_tests_run_with_the_assertions_of_the_core_and_other_programs_withou
     program = "from peercore import _core; print(_core.ASSERTIONS_ENABLED)"
     printed = subprocess.check_output(["env", "-u", "PEERCORE_ASSERTIONS", sys.executable, "-c", program])
     assert printed == b"False\n"
+
+
+@pytest.mark.parametrize(("required", "outcome"), [("", pytest.skip), ("1", pytest.fail)])
+def test_a_missing_privilege_skips_a_test_except_in_ci(monkeypatch, required, outcome):
+    monkeypatch.setenv("PEERCORE_REQUIRE_PRIVILEGES", required)
+    with pytest.raises((pytest.skip.Exception, pytest.fail.Exception), match="permission denied") as raised:
+        run_privileged("sh", "-c", "echo permission denied >&2; exit 1")
+    assert raised.type is outcome.Exception
 
 
 def test_a_quick_test_cannot_start_a_server():

@@ -1,12 +1,10 @@
 """`keep=` frees a full disk."""
 
-import os
-
 import pytest
 from small_disk import small_disk
 from waiting import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.skipif(os.geteuid() != 0, reason="it needs the right to mount")]
+pytestmark = pytest.mark.integration
 
 
 async def fill_with_events(log, size):
