@@ -8,6 +8,7 @@
 #   make BASE=HEAD~3 test-changed  what to compare with, instead of origin/main
 #   make PYTEST_ARGS="-k overlay" test
 #   make SANITIZED=tests/python/node sanitize-python
+#   make PARTS="tests/cpp/wire tests/fuzz/cbor_fuzz.cpp" sanitize-address fuzz
 #   make PLATFORMS="oldest newest" test-platforms
 
 PYTHON ?= python3
@@ -63,7 +64,11 @@ VENV_PYTHON := $(VENV)/bin/python
 NATIVE_SOURCES := $(shell find cpp -type f) CMakeLists.txt pyproject.toml
 CXX_SOURCES := $(shell find cpp tests benchmarks -name '*.cpp')
 CXX_HEADERS := $(shell find cpp tests benchmarks -name '*.hpp')
-FUZZERS = $(patsubst tests/fuzz/%_fuzz.cpp,%,$(wildcard tests/fuzz/*_fuzz.cpp))
+# The C++ tests that `unit-tests` builds, and that the sanitizers and `fuzz` run.
+PARTS = $(wildcard tests/cpp/* tests/sim tests/fuzz/*_fuzz.cpp)
+COMPONENTS = $(notdir $(filter tests/cpp/%,$(PARTS)))
+SIMULATIONS = $(notdir $(filter tests/sim,$(PARTS)))
+FUZZERS = $(patsubst tests/fuzz/%_fuzz.cpp,%,$(filter tests/fuzz/%,$(PARTS)))
 export BUILD_TOOLS = $(shell sed -n 's/^requires = \[\(.*\)\]/\1/p' pyproject.toml | sed 's/", "/" "/g')
 
 step = @printf '\n==> %s\n' '$(1)'
@@ -72,6 +77,7 @@ keep = mkdir -p $(@D); cat >$@.$$$$; if cmp -s $@.$$$$ $@; then rm $@.$$$$; else
 configure = @cmake -S . -B $(1) -G Ninja --log-level=WARNING -DPEERCORE_PYTHON=OFF $(2)
 with_sanitizer = -DCMAKE_CXX_COMPILER=clang++-$(CLANG) -DCMAKE_BUILD_TYPE=RelWithDebInfo -DPEERCORE_SANITIZE=$(1)
 build = @bash -c 'source .ci/common.sh && watched "$$@"' - $(subst /,-,$(1:build/%=%)) cmake --build $(1) $(2)
+any_of = ($(shell tr ' ' '|' <<<'$(strip $(1))'))
 # Of each simulation only the first block of seeds is quick, and of the crash images those of the default journal mode.
 SLOW_CTESTS := '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
 INTEGRATION_CTESTS := '^(sim|fuzz)\.|QueueCrash|QueueFault|ThatRaces|_NOT_BUILT'
@@ -108,7 +114,7 @@ clean:  ## remove what was built
 
 # pip has work for one core only: it installs what pytest needs while the C++ tests run.
 test:  ## the quick tests of every component, which need no server and no root
-	@$(MAKE) -s -j 2 package $(STAMPS)/extra-test test-cpp
+	@$(MAKE) -s -j 2 dev-package $(STAMPS)/extra-test test-cpp
 	@$(MAKE) test-python
 	$(call step,All quick tests have passed. Other targets run what they leave out)
 	@$(HELP) | grep -E '^(test-(integration|releases|lowest|outside|long)|sanitize) '
@@ -161,7 +167,7 @@ test-platforms: deps-build  ## other toolchains, distributions and servers, and 
 
 # What only some of the scripts need.
 test-platforms: $(if $(filter wheel wheel-speed,$(PLATFORMS)),dist-manylinux)
-test-platforms: $(if $(filter wheel wheel-speed servers,$(PLATFORMS)),test-package deps)
+test-platforms: $(if $(filter wheel wheel-speed servers,$(PLATFORMS)),optimized-test-package deps)
 
 test-all:  ## test, test-integration, test-releases, test-outside, then the Python tests under sanitizers
 	@for target in test test-integration test-releases test-outside sanitize-python; do $(MAKE) $$target; done
@@ -192,15 +198,15 @@ test-long: test-package deps released  ## the long versions of Python tests
 	$(VENV_PYTHON) -m pytest -n $$(($(JOBS) + 1)) --dist worksteal -o faulthandler_timeout=1800 $(call marked,soak) \
 	  -m soak $(PYTEST_ARGS)
 
-soak: test-package deps released  ## the services and a whole mesh under load and faults, for SOAK_S seconds
+soak: optimized-test-package deps released  ## the services and a whole mesh under load and faults, for SOAK_S seconds
 	$(call step,The services and a whole mesh under load and faults for $(SOAK_S) s)
 	@$(MAKE) -j 2 --keep-going soak-services soak-mesh
 
 # These two work at a fixed pace. Together they need less than two cores.
-soak-services: test-package deps
+soak-services: optimized-test-package deps
 	$(VENV_PYTHON) -m tests.soak.run --seconds $(SOAK_S) --report build/soak/report.json
 
-soak-mesh: test-package deps released
+soak-mesh: optimized-test-package deps released
 	$(VENV_PYTHON) -m tests.soak.mesh.run --seconds $(SOAK_S) --report build/soak/mesh/report.json
 
 release-check:  ## all of CI with nothing skipped, and the checks that are too long for every change
@@ -230,16 +236,20 @@ sanitize: sanitize-address sanitize-thread sanitize-python  ## C++ tests under A
 sanitize-address: | deps-check
 	$(call step,C++ tests under ASAN and UBSAN)
 	$(call configure,build/asan/cpp,$(call with_sanitizer,address))
-	$(call build,build/asan/cpp)
-	.ci/ctest build/asan/cpp -E $(SLOW_CTESTS)
+	$(call build,build/asan/cpp,--target $(COMPONENTS:%=%_tests) $(SIMULATIONS:%=tests/%/all) $(FUZZERS:%=%_regressions))
+	.ci/ctest build/asan/cpp -R '^$(call any_of,$(COMPONENTS:%=%\.) $(SIMULATIONS:%=%\.) $(FUZZERS:%=fuzz\.%$$))' \
+	  -E $(SLOW_CTESTS)
 
 # Only these components know threads. tests/python/project/test_shape.py keeps the others free of them.
 THREADED := base|crypto|dht|net|storage
+THREADED_PARTS = $(filter $(subst |, ,$(THREADED)),$(COMPONENTS))
 sanitize-thread: | deps-check
+ifneq ($(THREADED_PARTS),)
 	$(call step,C++ tests under TSAN)
 	$(call configure,build/tsan,$(call with_sanitizer,thread))
-	$(call build,build/tsan,--target $(addsuffix _tests,$(subst |, ,$(THREADED))))
-	.ci/ctest build/tsan -R '^($(THREADED))\.'
+	$(call build,build/tsan,--target $(THREADED_PARTS:%=%_tests))
+	.ci/ctest build/tsan -R '^$(call any_of,$(THREADED_PARTS))\.'
+endif
 
 sanitize-python: test-package $(STAMPS)/sanitized-package
 	@.ci/sanitize-python $(PYTEST_ARGS)
@@ -250,7 +260,8 @@ sanitize-changed:  ## the quick tests under ASAN, for each component whose bindi
 	    PYTEST_ARGS='-m "$(QUICK) and not rss"';)
 
 # This installation has a copy of the Python sources.
-$(STAMPS)/sanitized-package: $(STAMPS)/package $(shell find python -name '*.py') | deps-check
+$(STAMPS)/sanitized-package: $(NATIVE_SOURCES) $(STAMPS)/native-files $(STAMPS)/venv \
+  $(shell find python -name '*.py') | deps-check
 	$(call step,Building the package with ASAN and UBSAN)
 	@touch $@.begun
 	@.ci/venv-on-top build/asan/venv
@@ -261,7 +272,7 @@ $(STAMPS)/sanitized-package: $(STAMPS)/package $(shell find python -name '*.py')
 fuzz: | deps-check  ## every fuzzer for FUZZ_S seconds (60); the corpus stays in build/fuzz/corpus
 	$(call step,Building the fuzzers)
 	$(call configure,build/fuzz/cpp,$(call with_sanitizer,address) -DPEERCORE_FUZZ=ON -DPEERCORE_TESTS=OFF)
-	$(call build,build/fuzz/cpp)
+	$(call build,build/fuzz/cpp,--target $(FUZZERS:%=%_fuzz))
 	@$(MAKE) -j $(JOBS) --output-sync=target $(FUZZERS:%=fuzz-%)
 
 fuzz-%: FORCE
@@ -275,7 +286,7 @@ coverage: test-package $(STAMPS)/extra-coverage  ## lines that no test runs, in 
 
 # --- measuring --------------------------------------------------------------------------------------------------------
 
-prepare-bench: deps-bench released test-package $(STAMPS)/bench-venv build/mcp-proxy/bin/mcp-proxy
+prepare-bench: deps-bench released optimized-test-package $(STAMPS)/bench-venv build/mcp-proxy/bin/mcp-proxy
 	$(call step,Building the C++ benchmarks)
 	$(call configure,build/bench,-DPEERCORE_TESTS=OFF -DPEERCORE_BENCHMARKS=ON)
 	$(call build,build/bench)
@@ -289,7 +300,7 @@ figures: prepare-bench  ## the main rows, written into the README and the manual
 	$(call step,Recording the figures)
 	build/bench/venv/bin/python -m benchmarks.figures record
 
-bench-guard: deps $(LAST_RELEASE)/peercore test-package  ## the main rows beside the last release; fails below 0.8 of it
+bench-guard: deps $(LAST_RELEASE)/peercore optimized-test-package  ## the main rows; fails below 0.8 of the last release
 	$(call step,Speed beside release $(lastword $(RELEASES)))
 	$(VENV_PYTHON) -m benchmarks.guard $(LAST_RELEASE)
 
@@ -366,25 +377,44 @@ $(STAMPS)/extra-%: pyproject.toml $(STAMPS)/venv
 $(STAMPS)/native-files: FORCE
 	@printf '%s\n' $(sort $(NATIVE_SOURCES)) | { $(keep); }
 
-$(STAMPS)/package: $(if $(wildcard python/peercore/_core.*.so),,FORCE)
-# The stamp has the time of the beginning, so that a source which is edited meanwhile counts as newer.
-$(STAMPS)/package: $(NATIVE_SOURCES) .ci/install-package .ci/use-sources $(STAMPS)/native-files $(STAMPS)/venv
+# One build of the extension is installed at a time. The stamp `package` says that the optimized build is installed and
+# current, and `any-package` that either build is. A stamp has the time at which its build began, so that a source which
+# is edited meanwhile counts as newer.
+$(STAMPS)/package $(STAMPS)/any-package: $(if $(wildcard python/peercore/_core.*.so),,FORCE) $(NATIVE_SOURCES) \
+  .ci/install-package .ci/use-sources $(STAMPS)/native-files $(STAMPS)/venv
+
+$(STAMPS)/package:
 	$(call step,Building the extension (a few minutes the first time))
 	@touch $@.begun
 	@.ci/install-package $(VENV) build/wheel
 	@.ci/use-sources
+	@touch -r $@.begun $(STAMPS)/any-package && mv $@.begun $@
+
+$(STAMPS)/any-package:
+	$(call step,Building the extension for development)
+	@touch $@.begun && rm -f $(STAMPS)/package
+	@.ci/install-package $(VENV) build/dev cmake.build-type=Development
+	@.ci/use-sources
 	@mv $@.begun $@
 
-package: $(STAMPS)/package
+package: $(STAMPS)/package  ## the optimized extension, as pip builds it
 	@$(VENV_PYTHON) -m compileall -q python/peercore
 
-test-package: package $(STAMPS)/extra-test
+# In a second make, which sees the stamps and the extension as a `package` on the same command line has left them.
+dev-package: | $(filter package,$(MAKECMDGOALS))  ## an extension that builds quickly, unless the optimized one is current
+	@$(MAKE) -s $(STAMPS)/any-package
+	@$(VENV_PYTHON) -m compileall -q python/peercore
+
+test-package: dev-package $(STAMPS)/extra-test
+
+# For whatever measures speed, or works at a fixed pace.
+optimized-test-package: package $(STAMPS)/extra-test
 
 # After the extension, if both are asked for: each build fills all cores, and two at once need twice the memory.
-unit-tests: | deps-build $(filter package,$(MAKECMDGOALS))
+unit-tests: | deps-build $(filter package dev-package,$(MAKECMDGOALS))
 	$(call step,Building the C++ unit tests)
-	$(call configure,build/unit,-DCMAKE_CXX_FLAGS_RELEASE=-O1)
-	$(call build,build/unit,--target $(addsuffix _tests,$(notdir $(wildcard tests/cpp/*))))
+	$(call configure,build/unit,-DCMAKE_BUILD_TYPE=Development)
+	$(call build,build/unit,--target $(COMPONENTS:%=%_tests))
 
 cpp-tests: unit-tests
 	$(call step,Building the C++ simulations and fuzz regressions)
@@ -406,7 +436,7 @@ $(STAMPS)/libp2p-venv: docs/examples/libp2p/pyproject.toml $(STAMPS)/venv | test
 	@touch $@
 
 # The versions of what peercore is compared with must decide nothing about those of the tests.
-$(STAMPS)/bench-venv: pyproject.toml $(STAMPS)/venv | test-package
+$(STAMPS)/bench-venv: pyproject.toml $(STAMPS)/venv | optimized-test-package
 	$(call step,Python packages for bench)
 	@.ci/venv-on-top build/bench/venv
 	build/bench/venv/bin/python -m pip install --only-deps ".[bench]"

@@ -19,12 +19,12 @@ from typing import NamedTuple
 
 from benchmarks.connection_pool import epoll_server
 from benchmarks.measurements import SUBJECTS, page
+from benchmarks.run_scale import run_scale
 from peercore.bench import components, plot
 from peercore.bench.harness import installed
 from peercore.bench.report import Report, Row, Section
 from peercore.bench.report_page import markdown_table
 from peercore.bench.rounds import Spread
-from peercore.bench.scale import FULL
 from peercore.bench.short import BARS, Headline
 from peercore.bench.table import figure, times
 
@@ -79,7 +79,7 @@ def record() -> Report:
     if epoll_server.find() is None or not all(map(installed, ("zenoh", "celery"))):
         raise ValueError("the benchmarks' programs or packages are missing: `make figures` installs them")
     wanted = {component: subject.parts for component, subject in SUBJECTS.items()}
-    return components.run(wanted, None, None, FULL, lambda part: print(part, file=sys.stderr))
+    return components.run(wanted, None, None, run_scale(is_quick=False), lambda part: print(part, file=sys.stderr))
 
 
 def load(path: Path) -> Report:

@@ -1,6 +1,6 @@
 """``python -m benchmarks.guard RELEASE`` compares the main rows with a release, and fails if one has fallen below 0.8.
 
-RELEASE is a folder with the package, such as build/released/0.9.0. Each side is a process that runs the same code on
+RELEASE is a folder with the package, such as build/released/0.10.0. Each side is a process that runs the same code on
 its own peercore: ``python -m benchmarks.guard`` responds to each name of a row with the nanoseconds of one sample.
 """
 
@@ -21,6 +21,7 @@ from benchmarks.beside_release import compare
 from benchmarks.mesh import pair
 from benchmarks.methods.calls import CALLS
 from benchmarks.methods.parts import Caller, MethodsBench
+from benchmarks.run_scale import run_scale
 from peercore.bench import baseline
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE
@@ -29,7 +30,7 @@ from peercore.bench.queue_disk import on_disk
 from peercore.bench.report import Row
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import Side, interleave, nothing_logged
-from peercore.bench.scale import FULL, QUICK, Scale
+from peercore.bench.scale import Scale
 
 FLOOR = 0.8
 _ROOT = Path(__file__).parents[1]
@@ -127,7 +128,8 @@ def verdict(rows: Sequence[Row]) -> str | None:
 
 
 if __name__ == "__main__":
-    folders, amount = [word for word in sys.argv[1:] if word != "--quick"], QUICK if "--quick" in sys.argv else FULL
+    folders = [word for word in sys.argv[1:] if word != "--quick"]
+    amount = run_scale(is_quick="--quick" in sys.argv)
     if not folders:
         _serve(amount)
         sys.exit()

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 
+from benchmarks.run_scale import run_scale
 from peercore.bench import components
 from peercore.bench.report import Row
 from peercore.bench.report_page import rows_table
-from peercore.bench.scale import FULL, QUICK
 
 PARTS = {
     "connection_pool": ("file upload", "streamed download", "memory of read()", "WebSocket broadcast"),
@@ -28,7 +28,7 @@ def main(words: list[str]) -> str | None:
     """Print the rows, and return what is wrong. A quick run is not judged."""
     if words not in ([], ["--quick"]):
         return "usage: python -m benchmarks.small_deployment [--quick]"
-    rows = components.run(PARTS, None, None, QUICK if words else FULL, lambda part: None).rows
+    rows = components.run(PARTS, None, None, run_scale(is_quick=bool(words)), lambda part: None).rows
     print(rows_table(rows))
     failed = [row.name for row in rows if _fails(row)]
     return f"skipped or below the floor: {'; '.join(failed)}" if failed and not words else None

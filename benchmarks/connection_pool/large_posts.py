@@ -16,6 +16,7 @@ from typing import Any
 
 import aiohttp
 
+from benchmarks.run_scale import run_scale
 from peercore.bench import baseline, nginx
 from peercore.bench.certificates import Authority
 from peercore.bench.connection_pool import UNIT, calls
@@ -24,7 +25,7 @@ from peercore.bench.http_bodies import JSON, MEDIUM, POSTED_JSON, SINK
 from peercore.bench.report import Row, compared
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import ResultsDiffer, Side, interleave, own_code
-from peercore.bench.scale import FULL, QUICK, Scale
+from peercore.bench.scale import Scale
 from peercore.services import connection_pool
 
 COOKIE, WHOLE, CONTEXT = (f"POST 50 kB JSON {how}" for how in ("after a cookie", "by request_full", "with ssl=context"))
@@ -102,7 +103,7 @@ def main(words: list[str]) -> str | None:
     """Print the rows, and return what is wrong. A quick run is not judged."""
     if words not in ([], ["--quick"]):
         return "usage: python -m benchmarks.connection_pool.large_posts [--quick]"
-    print(rows_table(rows := measure(QUICK if words else FULL)))
+    print(rows_table(rows := measure(run_scale(is_quick=bool(words)))))
     slow = [row.name for row in rows if row.ratio and row.ratio.median < FLOORS[row.name]]
     return f"below the floor: {', '.join(slow)}" if slow and not words else None
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import sys
 
 from benchmarks.mesh.parts import PARTS
+from benchmarks.run_scale import run_scale
 from peercore.bench import components
 from peercore.bench.report_page import rows_table
-from peercore.bench.scale import FULL, QUICK
 
 if __name__ == "__main__":
-    parts, scale = [word for word in sys.argv[1:] if word != "--quick"], QUICK if "--quick" in sys.argv else FULL
+    parts = [word for word in sys.argv[1:] if word != "--quick"]
+    scale = run_scale(is_quick="--quick" in sys.argv)
     if not set(parts) <= set(PARTS):
         sys.exit(f"usage: python -m benchmarks.mesh [--quick] [{' | '.join(PARTS)}]...")
     print(

@@ -23,11 +23,12 @@ from typing import Any
 
 import peercore
 from benchmarks.beside_release import ROOT, compare, member_process
+from benchmarks.run_scale import run_scale
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.report import Row
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import ResultsDiffer
-from peercore.bench.scale import FULL, QUICK, Scale
+from peercore.bench.scale import Scale
 
 _SMALL, _LARGE, _COMMAND = "call, 200 B, 64 in flight", "call, 100 kB of text", "peercore mesh call, the whole command"
 FLOORS = {_SMALL: 1.3, _LARGE: 1.2, _COMMAND: 1.4}
@@ -114,7 +115,8 @@ def verdict(rows: Sequence[Row]) -> str | None:
 
 def main(words: list[str]) -> str | None:
     """Print the rows, and return what is wrong. A quick run is not judged."""
-    folders, scale = [word for word in words if word != "--quick"], QUICK if "--quick" in words else FULL
+    folders = [word for word in words if word != "--quick"]
+    scale = run_scale(is_quick="--quick" in words)
     if len(folders) != 1:
         return "usage: python -m benchmarks.mesh.call_cost RELEASE [--quick]"
     try:

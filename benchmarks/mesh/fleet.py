@@ -16,11 +16,12 @@ from tempfile import TemporaryDirectory
 
 from benchmarks.mesh.pair import Increment, task
 from benchmarks.mesh.past import OPTIONS
+from benchmarks.run_scale import run_scale
 from peercore import Mesh
 from peercore.base.open_files import raise_limit
 from peercore.base.waiting import poll_until
 from peercore.bench.rounds import ResultsDiffer
-from peercore.bench.scale import FULL, QUICK, Scale
+from peercore.bench.scale import Scale
 
 _TIMEOUT_S = 120.0
 _ABSENCE_S = 1.0
@@ -133,7 +134,8 @@ async def _measure(row: Callable[[_Fleet], Awaitable[float]], size: int, scale: 
 
 def main(words: Sequence[str]) -> str | None:
     """Print the rows, and return a complaint or None."""
-    names, scale = [word for word in words if word != "--quick"], QUICK if "--quick" in words else FULL
+    names = [word for word in words if word != "--quick"]
+    scale = run_scale(is_quick="--quick" in words)
     if not set(names) <= set(ROWS):
         return f"usage: python -m benchmarks.mesh.fleet [--quick] [{' | '.join(ROWS)}]..."
     sizes, too_high = scale.pick((6, 30), (2, 3)), []

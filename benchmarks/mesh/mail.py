@@ -19,13 +19,14 @@ from typing import Any
 
 import peercore
 from benchmarks import servers
+from benchmarks.run_scale import run_scale
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE, require
 from peercore.bench.queue_disk import on_disk
 from peercore.bench.report import Row, compared
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import Side, interleave
-from peercore.bench.scale import FULL, QUICK, Scale
+from peercore.bench.scale import Scale
 
 _ROOT, _OWN = Path(__file__).parents[2], Path(peercore.__file__).parents[1]
 _AT_ONCE = 100
@@ -121,7 +122,8 @@ def hub_rows(release: Path, scale: Scale) -> list[Row]:
 
 
 if __name__ == "__main__":
-    words, amount = [word for word in sys.argv[1:] if word != "--quick"], QUICK if "--quick" in sys.argv else FULL
+    words = [word for word in sys.argv[1:] if word != "--quick"]
+    amount = run_scale(is_quick="--quick" in sys.argv)
     if len(words) != 1:
         sys.exit("usage: python -m benchmarks.mesh.mail RELEASE [--quick]")
     print(rows_table(direct_rows(amount) + hub_rows(Path(words[0]), amount)))

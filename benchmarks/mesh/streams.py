@@ -18,13 +18,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from benchmarks.run_scale import run_scale
 from peercore import Mesh, SyncMesh
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE
 from peercore.bench.report import Row, compared
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import ResultsDiffer, Side, interleave
-from peercore.bench.scale import FULL, QUICK, Scale
+from peercore.bench.scale import Scale
 
 _LARGE, _SMALL = "each 1 MiB item of a stream, CPU of both members", "each 10 B item of a stream"
 _SYNC = "SyncMesh.call, p50"
@@ -152,7 +153,7 @@ def main(words: list[str]) -> str | None:
     """Print the rows, and return what is wrong. A quick run is not judged."""
     if words not in ([], ["--quick"]):
         return "usage: python -m benchmarks.mesh.streams [--quick]"
-    print(rows_table(rows := measure(QUICK if words else FULL)))
+    print(rows_table(rows := measure(run_scale(is_quick=bool(words)))))
     slow = [row.name for row in rows if row.ratio and row.ratio.median < FLOORS[row.name]]
     return f"below the floor: {'; '.join(slow)}" if slow and not words else None
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 import sys
 
 from benchmarks.methods.parts import PARTS
+from benchmarks.run_scale import run_scale
 from peercore.bench import components
 from peercore.bench.report import Row
 from peercore.bench.report_page import rows_table
-from peercore.bench.scale import FULL, QUICK
 
 
 def _is_too_slow(row: Row) -> bool:
@@ -19,7 +19,8 @@ def _is_too_slow(row: Row) -> bool:
 
 
 if __name__ == "__main__":
-    texts, scale = [word for word in sys.argv[1:] if word != "--quick"], QUICK if "--quick" in sys.argv else FULL
+    texts = [word for word in sys.argv[1:] if word != "--quick"]
+    scale = run_scale(is_quick="--quick" in sys.argv)
     parts = [name for name in PARTS if any(text in name for text in texts or [""])]
     if not parts:
         sys.exit(f"no row has {' or '.join(texts)} in its name")

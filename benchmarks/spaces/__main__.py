@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 
+from benchmarks.run_scale import run_scale
 from benchmarks.spaces.parts import PARTS
 from peercore.bench import components
 from peercore.bench.report_page import rows_table
-from peercore.bench.scale import FULL, QUICK
 
 if __name__ == "__main__":
-    parts, scale = [word for word in sys.argv[1:] if word != "--quick"], QUICK if "--quick" in sys.argv else FULL
+    parts = [word for word in sys.argv[1:] if word != "--quick"]
+    scale = run_scale(is_quick="--quick" in sys.argv)
     if not set(parts) <= set(PARTS):
         sys.exit(f"usage: python -m benchmarks.spaces [--quick] [{' | '.join(PARTS)}]...")
     print(

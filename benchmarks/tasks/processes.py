@@ -9,12 +9,13 @@ import sys
 import time
 from functools import partial
 
+from benchmarks.run_scale import run_scale
 from peercore import Mesh, SyncMesh
 from peercore.bench.harness import PEERCORE
 from peercore.bench.report import Row, compared
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import ResultsDiffer, Side, interleave
-from peercore.bench.scale import FULL, QUICK, Scale
+from peercore.bench.scale import Scale
 from peercore.tasks import Task
 
 FLOOR = 1.6
@@ -70,7 +71,7 @@ def main(words: list[str]) -> str | None:
     """Print the row, and return what is wrong. A quick run is not judged."""
     if words not in ([], ["--quick"]):
         return "usage: python -m benchmarks.tasks.processes [--quick]"
-    print(rows_table([row := measure(QUICK if words else FULL)]))
+    print(rows_table([row := measure(run_scale(is_quick=bool(words)))]))
     return "below the floor" if row.ratio and row.ratio.median < FLOOR and not words else None
 
 

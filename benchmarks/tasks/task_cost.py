@@ -19,13 +19,14 @@ from pathlib import Path
 
 import peercore
 from benchmarks.beside_release import ROOT, compare, member_process
+from benchmarks.run_scale import run_scale
 from benchmarks.tasks import member
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.queue_disk import on_disk
 from peercore.bench.report import Row
 from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import ResultsDiffer
-from peercore.bench.scale import FULL, QUICK, Scale
+from peercore.bench.scale import Scale
 from peercore.tasks import Task
 
 _LARGE, _EMPTY = "a task with a field of 900 kB", "an empty task, 100 in flight"
@@ -90,7 +91,8 @@ def measure(release: Path, scale: Scale) -> list[Row]:
 
 def main(words: list[str]) -> str | None:
     """Print the rows, and return what is wrong. A quick run is not judged."""
-    folders, scale = [word for word in words if word != "--quick"], QUICK if "--quick" in words else FULL
+    folders = [word for word in words if word != "--quick"]
+    scale = run_scale(is_quick="--quick" in words)
     if len(folders) != 1:
         return "usage: python -m benchmarks.tasks.task_cost RELEASE [--quick]"
     try:

@@ -31,6 +31,8 @@ target_link_libraries(_core PRIVATE c_api_bindings)
 target_precompile_headers(_core PRIVATE <pybind11/pybind11.h> <pybind11/stl.h>)
 if(CMAKE_INTERPROCEDURAL_OPTIMIZATION)
   target_compile_options(_core PRIVATE -O2)  # at -O3, the link would spend most of its time on copies of pybind11
+elseif(CMAKE_BUILD_TYPE STREQUAL "Development")
+  target_compile_options(_core PRIVATE -O0)  # these units take the longest to compile, and hold no hot loop
 endif()
 # pybind11 puts 100 KB of code of its own into every unit, so several folders are compiled as one.
 foreach(folders "pool|wire|crypto" "queue|ratelimit" "registry|routing" "node|onion")
@@ -49,6 +51,9 @@ target_compile_definitions(
   _core PRIVATE PEERCORE_VERSION="${PROJECT_VERSION}" PEERCORE_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
                 PEERCORE_SANITIZERS="${PEERCORE_SANITIZE}")
 install(TARGETS _core LIBRARY DESTINATION peercore)
+include(Licences)
+install_licence(pybind11 "${pybind11_INCLUDE_DIR}/.."
+                "${pybind11_DIR}/../../../../pybind11-${pybind11_VERSION}.dist-info/licenses/LICENSE")
 if(PEERCORE_PORTABLE)
   target_link_options(_core PRIVATE -Wl,--exclude-libs,ALL)
   # SQLite must not be in the process twice (decision 6). Under its own name the copy beside the module serves only
@@ -64,9 +69,10 @@ if(PEERCORE_PORTABLE)
               DESTINATION peercore/lib/licences RENAME "${package}.txt")
     endforeach()
   endif()
-  install(FILES "${pybind11_DIR}/../../../../pybind11-${pybind11_VERSION}.dist-info/licenses/LICENSE"
-          DESTINATION peercore/lib/licences RENAME pybind11.txt)
 else()
+  if(sodium_LIBRARY MATCHES "\\.a$")
+    install_licence(libsodium "${sodium_INCLUDE_DIR}/..")
+  endif()
   # The loader does not search a prefix such as /opt/zstd by itself. CMake leaves the system's directories out.
   set_target_properties(_core PROPERTIES INSTALL_RPATH_USE_LINK_PATH ON)
 endif()

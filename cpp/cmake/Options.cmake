@@ -19,7 +19,12 @@ option(PEERCORE_UNITY "Compile sources that share heavy headers a few at a time"
 option(PEERCORE_COVERAGE "Note which lines run, for gcov" OFF)
 
 if(NOT CMAKE_BUILD_TYPE AND NOT CMAKE_CONFIGURATION_TYPES)
-  set(CMAKE_BUILD_TYPE Release CACHE STRING "Release, Debug or RelWithDebInfo" FORCE)
+  set(CMAKE_BUILD_TYPE Release CACHE STRING "Release, Development, Debug or RelWithDebInfo" FORCE)
+endif()
+# The build type of the edit loop and the C++ tests: quick to compile and link, and fast enough for the simulations.
+set(CMAKE_CXX_FLAGS_DEVELOPMENT -O1)
+if(CMAKE_BUILD_TYPE STREQUAL "Development")
+  set(CMAKE_INTERPROCEDURAL_OPTIMIZATION OFF)  # if this is unset, pybind11 enables link-time optimization
 endif()
 
 set(CMAKE_CXX_STANDARD 20)

@@ -19,6 +19,7 @@ import typer
 from rich.console import Console
 from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
+from peercore import _core
 from peercore.bench import environment, table
 from peercore.bench import plot as picture
 from peercore.bench import report_page as page
@@ -127,6 +128,8 @@ def bench(
         raise typer.BadParameter(f"--plot: {plot.name} has an unsupported format; use {', '.join(picture.SUFFIXES)}")
     for path in [] if plot is None else [picture.beside(plot, kind) for kind in KINDS]:
         _check_writable("--plot", path)
+    if not quick and _core.build_info()["build_type"] == "Development":
+        raise typer.BadParameter("this is a development build, which is not optimized; run `make package` first")
     try:
         scale = replace(QUICK, short=short) if quick else SHORT if short else FULL
         report = _measure(_wanted(components or (), against, short), against, folder, scale)

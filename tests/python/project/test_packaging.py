@@ -116,8 +116,14 @@ def test_installation_holds_the_package_and_nothing_else() -> None:
     names = installed_files()
     assert sum(name.startswith("peercore/_core.") and name.endswith(".so") for name in names) == 1
     stray = re.compile(r"(^|/)(tests?|benchmarks|cpp|include|lib|cmake)/|\.(cpp|hpp|a|o|cmake)$|^(?!peercore)")
-    scripts = re.compile(r"^(\.\./)+bin/")
-    assert [name for name in names if stray.search(name) and not scripts.search(name)] == []
+    expected = re.compile(r"^(\.\./)+bin/|^peercore/lib/licences/")
+    assert [name for name in names if stray.search(name) and not expected.search(name)] == []
+
+
+def test_installation_has_the_licences_of_the_code_in_the_extension() -> None:
+    libraries = subprocess.check_output(["ldd", _core.__file__], text=True)
+    linked_in = ["pybind11"] if "libsodium.so" in libraries else ["libsodium", "pybind11"]
+    assert {f"peercore/lib/licences/{name}.txt" for name in linked_in} <= set(installed_files())
 
 
 def test_sdist_holds_every_source(sdist: set[str]) -> None:
