@@ -16,6 +16,21 @@ same_as_released() {
     && [ -z "$(git ls-files --others --exclude-standard -- "$@")" ]
 }
 
+# own_includes SOURCE…: prints the sources, and those of our headers that they include.
+own_includes() {
+  g++ -std=c++20 -MM -MG -nostdinc -nostdinc++ "$@" -I{cpp/include,cpp/src,cpp/bindings,tests,tests/cpp} \
+    | tr -s ' \\' '\n' | grep -E '^(cpp|tests|benchmarks)/'
+}
+
+# hash_sources PATHSPEC…: prints the hash and name of each of these files that Git does not ignore.
+hash_sources() {
+  git ls-files -z --cached --others --exclude-standard -- "$@" \
+    | sort -zu | while IFS= read -r -d '' file; do [ ! -e "$file" ] || printf '%s\0' "$file"; done | xargs -0 sha256sum
+}
+
+# Git lists nothing in another user's clone, or in a folder that an outer repository ignores.
+git_lists_sources() { hash_sources .ci | grep -F ' .ci/common.sh' >/dev/null; }
+
 # Turns ninja's steps into one line: a counter on a terminal, and dots in a log.
 progress() {
   local line

@@ -127,6 +127,67 @@ def test_bindings_are_checked_when_they_or_those_that_they_include_have_changed(
     assert list(filter(is_checked, components)) == checked
 
 
+@pytest.mark.parametrize("baseline", ["record", "release"])
+@pytest.mark.parametrize(
+    ("changed", "checked"),
+    [
+        ("cpp/src/wire/cbor.cpp", ["tests/cpp/net", "tests/cpp/wire", "tests/fuzz/socket_fuzz.cpp"]),
+        ("cpp/include/peercore/net/socket.hpp", ["tests/cpp/net", "tests/fuzz/socket_fuzz.cpp"]),
+        ("tests/cpp/pool/breaker_test.cpp", ["tests/cpp/pool"]),
+        ("Makefile", ["tests/cpp/net", "tests/cpp/pool", "tests/cpp/wire", "tests/fuzz/socket_fuzz.cpp"]),
+        ("python/peercore/node.py", []),
+    ],
+)
+def test_cpp_tests_run_when_a_component_that_they_use_has_changed(clone, baseline, changed, checked):
+    def checked_parts():
+        parts = ["tests/cpp/net", "tests/cpp/pool", "tests/cpp/wire", "tests/fuzz/socket_fuzz.cpp"]
+        done = clone.run(".ci/unless-passed", "--parts", *parts, "--", "echo")
+        assert done.returncode == 0, done.stderr
+        return [] if done.stdout.startswith("Skipped") else done.stdout.removeprefix("PARTS=").split()
+
+    for component, name in [("net", "socket"), ("pool", "breaker"), ("wire", "cbor")]:
+        include = f'#include "peercore/{component}/{name}.hpp"\n'
+        clone.write(f"cpp/include/peercore/{component}/{name}.hpp", "")
+        clone.write(f"cpp/src/{component}/{name}.cpp", include)
+        clone.write(f"tests/cpp/{component}/{name}_test.cpp", include)
+    clone.write("cpp/src/net/socket.cpp", '#include "peercore/wire/cbor.hpp"\n')  # no header shows this dependency
+    clone.write("tests/fuzz/socket_fuzz.cpp", '#include "peercore/net/socket.hpp"\n')
+    if baseline == "release":
+        clone.release()
+    else:
+        assert len(checked_parts()) == 4
+    clone.write(changed, " ")
+    assert checked_parts() == checked
+    assert checked_parts() == []
+
+
+def run_ci(clone, *arguments, failing="nothing"):
+    """Run CI with a `make` that fails for one target. Return the exit code, and the targets in their order."""
+    clone.tool("make", f'echo "$1" >>../targets; [ "$1" != {failing} ]')
+    (clone.folder / "targets").write_text("")
+    (clone.root / ".ci/unless-passed").write_text('#!/bin/bash\nuntil [ "$1" = make ]; do shift; done; exec "$@"')
+    return clone.run(".ci/run", *arguments).returncode, (clone.folder / "targets").read_text().split()
+
+
+@pytest.mark.parametrize("arguments", [[], ["--release"]])
+def test_the_quick_tests_run_first(clone, arguments):
+    assert run_ci(clone, *arguments, failing="test") == (1, ["prepare-ci", "test"])
+
+
+def test_a_release_check_resumes_at_the_stage_that_failed(clone):
+    _, until_failure = run_ci(clone, "--release", failing="bench-guard")
+    code, resumed = run_ci(clone, "--release")
+    assert (code, resumed[:3]) == (0, ["prepare-ci", "test", "bench-guard"])
+    _, complete = run_ci(clone, "--release")
+    assert sorted(complete) == sorted(until_failure + resumed[3:])
+
+
+def test_a_release_check_starts_again_after_any_change(clone):
+    run_ci(clone, "--release", failing="test-integration-cpp")
+    clone.write("docs/index.md", "changed")
+    assert "sim" in run_ci(clone, "--release", failing="test-integration-cpp")[1]
+
+
 def test_without_a_record_only_the_release_check_repeats_what_was_released(clone):
     clone.release()
     for name in ("python/peercore/node.py", "pyproject.toml", "tests/data/release_1_0_0/surface.lines"):
