@@ -32,6 +32,7 @@ from peercore.pool.peer import OverriddenAdmission, Peer, basic_authorization
 from peercore.pool.refusals import PeerNotRegisteredError
 from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value, discard_body
 from peercore.pool.retry import is_retryable, retry_delay
+from peercore.pool.span import span_attributes
 from peercore.pool.upload import send_with_upload
 
 if TYPE_CHECKING:
@@ -110,8 +111,7 @@ async def _perform_traced(peer: Peer, call: Call) -> Any:
     given = {name.lower() for name, _ in call.headers}
     if call.only_connect or "traceparent" in given:
         return await perform(peer, call)
-    attributes = {"http.request.method": call.method, "peer.service": str(peer.peer_id)}
-    with tracing.span(call.method, "CLIENT", attributes) as context:
+    with tracing.span(call.method, "CLIENT", span_attributes(peer, call)) as context:
         call.add_headers([field for field in tracing.as_fields(context).items() if field[0] not in given])
         span = tracing.current_span()
         try:

@@ -118,7 +118,7 @@ async def test_a_request_continues_the_callers_trace(spans: list[Any], options: 
         async with manager_for(server.url) as manager:
             with trace.get_tracer("test").start_as_current_span("order"):
                 await manager.post(PEER, "/?key=secret", headers=headers, **options)
-                await manager.submit(PEER, "POST", "/", headers=headers, **options)
+                await manager.submit(PEER, "POST", "/", params={"key": "secret"}, headers=headers, **options)
                 await manager.get(PEER, "/", headers={"TraceParent": PARENT}, **options)
     (*clients, order), (*traced, own) = spans, server.requests
     for span, request in zip(clients, traced, strict=True):
@@ -129,10 +129,51 @@ async def test_a_request_continues_the_callers_trace(spans: list[Any], options: 
         assert dict(span.attributes) == {
             "http.request.method": "POST",
             "peer.service": PEER,
+            "server.address": "127.0.0.1",
+            "server.port": server.port,
+            "url.full": f"{server.url}/?key=REDACTED",
             "http.response.status_code": 200,
         }
     assert (own.headers["traceparent"], own.head.lower().count(b"traceparent")) == (PARENT, 1)
     assert headers == {"X-Own": "1"}
+
+
+@pytest.mark.parametrize(
+    ("path", "params", "shown"),
+    [
+        ("", None, "/api"),
+        ("orders/a@b#secret", None, "/api/orders/a@b"),
+        ("/?key=secret==&secret", {"a&b": ["secret", 1]}, "/api/?key=REDACTED&REDACTED&a%26b=REDACTED&a%26b=REDACTED"),
+        ("/", "to=secret@example.org", "/api/?to=REDACTED"),
+    ],
+)
+async def test_a_spans_url_has_no_secrets(spans: list[Any], path: str, params: Any, shown: str) -> None:
+    with ScriptedServer(FLAWLESS) as server:
+        async with manager_for(server.url.replace("//", "//shop:secret@") + "/api/") as manager:
+            await manager.get(PEER, path, params=params)
+    assert [span.attributes["url.full"] for span in spans] == [server.url + shown]
+
+
+async def test_a_single_post_is_traced(spans: list[Any]) -> None:
+    with ScriptedServer(FLAWLESS) as server:
+        async with manager_for(f"{server.url}/hooks/?key=secret") as manager:
+            await manager._post_once(PEER, b"{}")
+    assert [span.attributes["url.full"] for span in spans] == [f"{server.url}/hooks/?key=REDACTED"]
+    assert "traceparent" in server.requests[0].headers
+
+
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        ("http+unix://%2Fnowhere.sock", {"server.address": "/nowhere.sock", "url.full": "http://localhost/"}),
+        ("http://shop:se/cret@127.0.0.1:1", {}),
+    ],
+)
+async def test_a_span_of_a_peer_without_a_port(spans: list[Any], url: str, expected: dict[str, str]) -> None:
+    async with manager_for(url) as manager:
+        await outcome(manager.get(PEER, "/"))
+    (span,) = spans
+    assert {name: value for name, value in span.attributes.items() if name.startswith(("server", "url"))} == expected
 
 
 async def test_a_traced_submit_still_starts_at_once(spans: list[Any]) -> None:
