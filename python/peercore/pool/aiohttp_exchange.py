@@ -7,7 +7,6 @@ both alike. The pool's breaker, retries and metrics still apply, as do the peer'
 
 from __future__ import annotations
 
-import io
 import ssl
 import time
 from typing import TYPE_CHECKING, Any
@@ -112,13 +111,14 @@ class AiohttpExchange:
     async def _request(self, peer: Peer, call: Call, total: float | None) -> Any:
         """Translate the call into aiohttp's options, wait for a slot, and return aiohttp's response."""
         aiohttp = await require_aiohttp(call.foreign)
+        from peercore.pool.aiohttp_payload import payload_of
+
         tls = peer.tls_for(call)
         if tls.get("spki_pins"):
             names = ", ".join(sorted(call.foreign))
             raise ValueError(f"request() option {names} needs aiohttp, which cannot check the peer's spki_pins")
         options: dict[str, Any] = {name: value for name, value in call.given.items() if name not in OWN}
-        if isinstance(options.get("data"), io.StringIO):  # `body_of` has consumed it already
-            options["data"] = call.body.data.decode()
+        options["data"] = payload_of(call.body, call.given.get("data"))
         options["allow_redirects"] = call.follow
         if isinstance(call.ssl, ssl.SSLContext):
             options["ssl"] = call.ssl

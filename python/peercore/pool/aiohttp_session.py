@@ -17,7 +17,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from peercore import _core
 from peercore.pool.call import IDEMPOTENT
 from peercore.pool.tls import file_version
 
@@ -136,7 +135,6 @@ async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
         trace_configs=[tracing],
         request_class=OriginCheckedRequest,
         response_class=Response,
-        json_serialize=lambda value: _core.json_body(value).decode(),
     ) as session:
         yield session
 

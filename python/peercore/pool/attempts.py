@@ -66,6 +66,8 @@ async def perform(
     metrics = peer.metrics  # with compat="v1.2", registering the peer again replaces them
     if admission is None:
         admission = await peer.admit()
+    for file in call.body.files:
+        file.begin_upload()
     try:
         for retries in itertools.count():
             error: Exception
@@ -98,6 +100,8 @@ async def perform(
                 raise _public_error(peer, error) from None
             metrics.record_retry()
     finally:
+        for file in call.body.files:
+            file.end_upload()
         await _settle(admission, "neutral")  # does nothing if it is settled already
 
 
@@ -166,7 +170,7 @@ def _can_resend_body(call: Call, *, rate_limited: bool) -> bool:
     """Return whether the body allows a retry. `retry_non_idempotent` does not extend to uploads."""
     if call.body.pieces is None:
         return True
-    if call.foreign or call.body.consumed:  # aiohttp closes a file after sending it
+    if call.foreign or call.body.consumed:  # aiohttp may still be reading the failed attempt's body
         return False
     return rate_limited or (call.idempotent and call.body.rewindable)
 

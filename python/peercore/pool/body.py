@@ -9,14 +9,15 @@ The content types are aiohttp's, so that a server sees what it saw from v1.2.
 from __future__ import annotations
 
 import asyncio
+import copy
 import io
 import os
-import threading
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from peercore import _core
 from peercore.pool.error_import import import_errors
+from peercore.pool.file_cursor import FileCursor, is_being_uploaded, is_seekable
 from peercore.pool.upload import UPLOAD_BUFFER
 from peercore.wire.json_text import json_text
 
@@ -30,6 +31,7 @@ class Body(NamedTuple):
     """A request body. It is streamed from `pieces`, unless that is None and `data` holds all of it.
 
     `length` is the total size in bytes, or None if it is unknown. `headers` are those that an aiohttp payload supplies.
+    `files` has a cursor for each file object that the body is read from.
     """
 
     data: bytes = b""
@@ -37,6 +39,7 @@ class Body(NamedTuple):
     length: int | None = 0
     content_type: str | None = None
     headers: tuple[tuple[str, str], ...] = ()
+    files: tuple[FileCursor, ...] = ()
 
     @property
     def consumed(self) -> bool:
@@ -80,11 +83,12 @@ def body_of(data: Any, json_value: Any) -> Body:
     if isinstance(data, str):
         return _whole(data.encode(), "text/plain; charset=utf-8")
     if isinstance(data, io.StringIO):
-        return _whole(data.read().encode(), "text/plain; charset=utf-8")
+        cursor = FileCursor(data)
+        return _whole(cursor.read().encode(), "text/plain; charset=utf-8")._replace(files=(cursor,))
     if isinstance(data, io.IOBase):
         return _file(data)
     if _is_binary_temporary_file(data):
-        return Body(pieces=_FilePieces(data, _bytes_left(data)), length=None, content_type="application/octet-stream")
+        return _binary_file(data, "application/octet-stream")._replace(length=None)
     if _is_aiohttps(data, "Payload"):
         return _payload(data)
     if isinstance(data, AsyncIterable):
@@ -129,13 +133,22 @@ def _file(file: io.IOBase) -> Body:
 
     name = getattr(file, "name", None)
     guessed = mimetypes.guess_type(os.path.basename(name))[0] if isinstance(name, str) else None
-    text = isinstance(file, io.TextIOBase)
-    content_type = "text/plain; charset=utf-8" if text else guessed or "application/octet-stream"
-    length = None if text else _bytes_left(file)
+    if not isinstance(file, io.TextIOBase):
+        return _binary_file(file, guessed or "application/octet-stream")
+    content_type = "text/plain; charset=utf-8"
     if isinstance(file, io.TextIOWrapper) and file.encoding.lower() in ("utf-8", "utf8") and _is_at_start(file):
-        length = _bytes_left(file.buffer)  # many servers take no body without a length
-        return Body(pieces=_FilePieces(file.buffer, length), length=length, content_type=content_type)
-    return Body(pieces=_FilePieces(file, length), length=length, content_type=content_type)
+        return _binary_file(file.buffer, content_type)  # many servers take no body without a length
+    # The length of a text file is unknown even if it is seekable, because the text is encoded again.
+    cursor = FileCursor(file)
+    pieces = _FilePieces(cursor, rewindable=isinstance(file, io.TextIOWrapper) and cursor.seekable())
+    return Body(pieces=pieces, length=None, content_type=content_type, files=(cursor,))
+
+
+def _binary_file(file: Any, content_type: str) -> Body:
+    cursor = FileCursor(file)
+    length = cursor.bytes_left()
+    pieces = _FilePieces(cursor, rewindable=length is not None)
+    return Body(pieces=pieces, length=length, content_type=content_type, files=(cursor,))
 
 
 def _is_binary_temporary_file(data: Any) -> bool:
@@ -146,76 +159,35 @@ def _is_binary_temporary_file(data: Any) -> bool:
     return type(data).__module__ == "tempfile" and "b" in getattr(data, "mode", "")
 
 
-def _is_at_start(file: io.IOBase) -> bool:
+def _is_at_start(file: io.TextIOWrapper) -> bool:
+    """Return whether a text file is to be sent from its start, so that its bytes can be sent as they are."""
+    if is_being_uploaded(file) or is_being_uploaded(file.buffer):  # its position is in use, so follow that upload
+        return is_being_uploaded(file.buffer)
     try:
         return file.tell() == 0 and file.seek(0) == 0
     except OSError:
         return False
 
 
-def _bytes_left(file: Any) -> int | None:
-    """Bytes from here to the end of a file, None for one that is not seekable."""
-    try:
-        here = file.tell()
-        end = file.seek(0, io.SEEK_END)
-        file.seek(here)
-    except (OSError, ValueError):
-        return None
-    return int(max(0, end - here))
-
-
-def _is_seekable(file: Any) -> bool:
-    try:
-        position = file.tell()  # `seekable()` is also true for a text file on which `next()` has disabled `tell()`
-        if isinstance(file, io.TextIOWrapper):
-            return file.seekable()  # a trial seek would go back over its read-ahead, which can break a gzip stream
-        file.seek(position)
-    except Exception:  # file-like objects refuse in many ways, and can still be sent once
-        return False
-    return True
-
-
 class _FilePieces:
-    """Reads a file in a thread, because a disk may be slow. Each iteration of a seekable file starts over."""
+    """Reads a file in a thread, because a disk may be slow. Each iteration of a rewindable file starts over."""
 
-    def __init__(self, file: Any, length: int | None) -> None:
-        # The length of a text file is unknown even if it is seekable, because the text is encoded again.
-        is_seekable_text = isinstance(file, io.TextIOWrapper) and _is_seekable(file)
-        self.consumed = length is None and not is_seekable_text
-        self._file = file
-        self._start = 0 if self.consumed else file.tell()
-        self._lock = threading.Lock()  # a read for the previous attempt may still run
+    def __init__(self, cursor: FileCursor, *, rewindable: bool) -> None:
+        self.consumed = not rewindable
+        self._cursor = cursor
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        position = self._start
+        position = self._cursor.tell()  # `read_at` does not move it
         total = 0
         while True:
             # A request fills its buffer while it still waits for a connection, and thousands may be waiting.
             is_sending = total > UPLOAD_BUFFER
             size = _LARGE_READ_BYTES if is_sending and not self.consumed else _SMALL_READ_BYTES
-            data, position = await asyncio.to_thread(self._read, position, size)
+            data, position = await asyncio.to_thread(self._cursor.read_at, position, size)
             if not data:
                 return
             total += len(data)
             yield data.encode() if isinstance(data, str) else data
-
-    def _read(self, position: int, size: int) -> tuple[Any, int]:
-        """Return the piece at `position`, and the position of the next one."""
-        with self._lock:
-            if self.consumed:
-                return self._file.read(size), 0
-            if self._file.tell() != position:  # any seek may make a compressed text file decompress from its start
-                self._rewind(position)
-            data = self._file.read(size)
-            return data, self._file.tell()
-
-    def _rewind(self, position: int) -> None:
-        try:
-            self._file.seek(position)
-        except OSError as error:
-            from peercore.pool.errors import BodyIsGone
-
-            raise BodyIsGone("the file in the request's body could not be rewound") from error
 
 
 async def _each(pieces: Iterable[Any]) -> AsyncIterator[bytes]:
@@ -232,8 +204,35 @@ def _is_aiohttps(data: Any, name: str) -> bool:
 
 def _payload(payload: Any) -> Body:
     """Return a body that streams an aiohttp `Payload`."""
+    cursors: list[FileCursor] = []
+    payload = _with_cursors(payload, cursors)
     headers = tuple((str(name), value) for name, value in payload.headers.items())
-    return Body(pieces=_PayloadPieces(payload), length=payload.size, headers=headers)
+    return Body(pieces=_PayloadPieces(payload), length=payload.size, headers=headers, files=tuple(cursors))
+
+
+def _with_cursors(payload: Any, cursors: list[FileCursor]) -> Any:
+    """Return a copy of a payload that reads its files through cursors of its own, and add those to `cursors`."""
+    if not type(payload).__module__.startswith("aiohttp."):  # an application's subclass may keep state of its own
+        return payload
+    if _is_aiohttps(payload, "MultipartWriter"):
+        copied = copy.copy(payload)
+        copied._parts = [(_with_cursors(part, cursors), *encodings) for part, *encodings in payload]
+        return copied
+    if not _is_aiohttps(payload, "IOBasePayload"):
+        return payload
+    cursor = FileCursor(payload._value)
+    cursors.append(cursor)
+    if not cursor.seekable():
+        return payload
+    # From aiohttp 3.12 on, a payload that is sent again begins where it began the first time.
+    if getattr(payload, "_start_position", 0) is None:
+        payload._start_position = cursor.tell()
+    cursor.seek(getattr(payload, "_start_position", cursor.tell()))
+    copied = copy.copy(payload)
+    copied._value = cursor
+    if _is_aiohttps(payload, "BytesIOPayload"):  # it has measured from wherever another upload had left the file
+        copied._size = cursor.bytes_left()
+    return copied
 
 
 def _is_rewindable(payload: Any) -> bool:
@@ -245,7 +244,7 @@ def _is_rewindable(payload: Any) -> bool:
         return all(_is_rewindable(part) for part, *_ in payload)
     if _is_aiohttps(payload, "IOBasePayload"):
         keeps_file_open = hasattr(payload, "consumed")  # since aiohttp 3.12
-        return keeps_file_open and _is_seekable(payload._value)
+        return keeps_file_open and is_seekable(payload._value)
     return _is_aiohttps(payload, "BytesPayload")
 
 

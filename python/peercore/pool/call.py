@@ -30,7 +30,7 @@ NATIVE = frozenset(
 OWN = frozenset(
     {
         "timeout", "allow_redirects", "raise_for_status", "deadline", "retry", "ssl", "verify_ssl", "ssl_context",
-        "fingerprint", "trace_request_ctx",
+        "fingerprint", "trace_request_ctx", "json", "data",
     }
 )  # fmt: skip
 """The options that are not forwarded to aiohttp as they are. The pool applies or converts them itself."""

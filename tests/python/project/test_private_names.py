@@ -46,7 +46,7 @@ IN_PYTHON = [
     ("bench/hop_node.py", "_url_of", "Gives the baseline a URL for each peer."),
     ("overlay/replay.py overlay/replay_check.py", "_nonce_timestamps _seen_nonces", "The graft replaces their scan."),
     ("pool/aiohttp_session.py", "_factory", "aiohttp has no option for the protocol class of its connections."),
-    ("pool/body.py", "_value", "Reaches the file in an aiohttp payload, to check that it can be rewound."),
+    ("pool/body.py", "_size _start_position _value", "Copies an aiohttp payload and its `_parts` for each upload."),
     ("postgres/default_files.py", "_dot_postgresql_path", "asyncpg has no option to skip its default TLS files."),
     ("postgres/server.py", "_transport", "Reaches asyncpg's socket."),
     ("ratelimit/redis_pipeline.py", "_sock", "Lets the event loop watch redis-py's socket."),
