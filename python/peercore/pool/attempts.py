@@ -25,10 +25,10 @@ from peercore.base.url import ascii_url
 from peercore.base.waiting import wait_for
 from peercore.pool.aiohttp_exchange import AiohttpExchange, require_aiohttp
 from peercore.pool.body import EMPTY
-from peercore.pool.call import MIN_TIMEOUT_S, Call
+from peercore.pool.call import MIN_TIMEOUT_S, Call, basic_authorization
 from peercore.pool.error_import import import_errors
 from peercore.pool.failure_log import log_retry
-from peercore.pool.peer import OverriddenAdmission, Peer, basic_authorization
+from peercore.pool.peer import OverriddenAdmission, Peer
 from peercore.pool.refusals import PeerNotRegisteredError
 from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value, discard_body
 from peercore.pool.retry import is_retryable, retry_delay
@@ -251,6 +251,10 @@ async def attempt(
     request, if that was done already. `ends` is the deadline for the whole response, on the monotonic clock.
     """
     native = await _connections(peer, call)
+    if call.foreign and call.only_connect:  # connecting natively would bypass the proxy
+        call.slot = peer.reserve(call, None)
+        await call.slot
+        return call.slot, RequestInfo(call.method, native.origin, [])
     if call.foreign:
         foreign = AiohttpExchange()
         peer.through_aiohttp += 1

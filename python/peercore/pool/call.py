@@ -7,6 +7,7 @@ the manager calls, therefore also decides whether the request has to go through 
 from __future__ import annotations
 
 import asyncio
+import base64
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -108,6 +109,7 @@ class Call:
     whole: bool = False  # return a `FullResponse` instead of only the body
     lease: _core.HttpLease | None = None  # the connection that `acquire` has reserved
     only_connect: bool = False  # obtain the connection for `acquire`, and send nothing
+    slot: _core.HttpExchange | None = None  # what `only_connect` obtains instead, if aiohttp makes the connections
     given: dict[str, Any] = field(default_factory=dict)  # the caller's original keywords
     foreign: frozenset[str] = frozenset()  # the given options that need aiohttp; if any, aiohttp sends the request
     uploading: asyncio.Task[None] | None = None
@@ -141,6 +143,14 @@ class Call:
         self.own_header_names.update(name.lower() for name, _ in fields)
         if self.foreign:
             self.given["headers"] = header_pairs(self.given.get("headers")) + fields
+
+    def use_proxy(self, proxy: str) -> None:
+        """Send the request through the peer's proxy, unless the caller has named another."""
+        if "proxy" not in self.foreign:
+            self.foreign |= {"proxy"}
+            # These are copies, as on the native path, because the caller of `submit` may change its objects.
+            headers = header_pairs(self.given.get("headers"))
+            self.given = {**self.given, "proxy": proxy, "headers": headers, "params": self.params}
 
     def applicable_defaults(self, defaults: tuple[tuple[str, str], ...]) -> list[tuple[str, str]]:
         """Return those of the peer's default headers that this call does not override."""
@@ -215,6 +225,15 @@ def _authorization(auth: Any, headers: Mapping[str, str]) -> str:
     if "authorization" in headers:
         raise ValueError("auth= and an Authorization header are mutually exclusive: pass only one of them")
     return str(auth.encode())
+
+
+def basic_authorization(userinfo: str) -> tuple[str, str]:
+    """Return the header field for the `user:password` of a URL. Latin-1 where it fits, as aiohttp sends it."""
+    from urllib.parse import unquote
+
+    text = unquote(userinfo if ":" in userinfo else f"{userinfo}:")
+    credentials = text.encode("latin-1" if max(text) <= "\xff" else "utf-8")
+    return "Authorization", "Basic " + base64.b64encode(credentials).decode()
 
 
 def _ssl(options: dict[str, Any]) -> Any:

@@ -109,6 +109,9 @@ class PooledConnectionManager(_core.HttpPool):
     receive_spin
         The seconds for which the pool busy-polls for a response if only one request is in flight. The limit is 0.01,
         and 0.00006 is a good value to try.
+    trust_env
+        Use the proxy in ``HTTP_PROXY`` or ``HTTPS_PROXY`` for each peer that has no ``proxy`` of its own, unless
+        ``NO_PROXY`` names its host. The environment variables are read when the peer is registered.
     compat
         ``"v1.2"`` selects v1.2's behaviour for the options that are left at None.
 
@@ -150,6 +153,7 @@ class PooledConnectionManager(_core.HttpPool):
         max_answer_bytes: int = DEFAULT_MAX_ANSWER_BYTES,
         step_directly: bool = False,
         receive_spin: float = 0.0,
+        trust_env: bool = False,
         compat: str | None = None,
     ) -> None:
         self.default_max_connections = default_max_connections
@@ -168,6 +172,7 @@ class PooledConnectionManager(_core.HttpPool):
             max_answer_bytes=max_answer_bytes,
             step_directly=step_directly,
             receive_spin=receive_spin,
+            trust_env=trust_env,
             compat=compat,
         ).resolved()
         self._peers: dict[str, Peer] = {}  # the registered peers whose `Peer` has been created
@@ -246,6 +251,9 @@ class PooledConnectionManager(_core.HttpPool):
             ``read_timeout`` is the number of seconds for which the peer may be silent. If it is set, ``total_timeout``
             does not cover a streamed body, and cancelling `PooledResponse.iter_chunks` releases the response.
 
+            ``proxy`` is the URL of an HTTP proxy for all of the peer's requests, and may contain a user and a password.
+            It needs aiohttp, and cannot be combined with ``spki_pins``.
+
         Returns
         -------
         PeerConnectionPool
@@ -254,8 +262,9 @@ class PooledConnectionManager(_core.HttpPool):
         Raises
         ------
         TypeError, ValueError
-            A keyword is unknown, or ``headers`` or ``read_timeout`` is invalid. A pool with `ignore_unknown_options`
-            ignores such a keyword.
+            A keyword is unknown, or ``headers``, ``read_timeout`` or ``proxy`` is invalid. A pool with
+            `ignore_unknown_options` ignores such a keyword. With `trust_env`, an invalid proxy in the environment
+            raises ValueError too.
         """
         defaults = (self.default_max_connections, self.default_max_keepalive, self.default_keepalive_timeout)
         arguments = (base_url, kwargs, defaults)
@@ -263,7 +272,7 @@ class PooledConnectionManager(_core.HttpPool):
         if peer is not None and peer.is_as_registered(arguments) and self._pools.get(peer_id) is peer.config:
             return peer.config
         tls: dict[str, Any] = {}
-        has_peer_defaults = False
+        has_peer_defaults = trust_env = self._options.trust_env
         config = PeerConnectionPool(peer_id, base_url.rstrip("/"), *defaults)
         for name, value in kwargs.items():
             if name in _CONFIG:
@@ -279,7 +288,8 @@ class PooledConnectionManager(_core.HttpPool):
             tls = client_tls(tls)
         peer_defaults = NO_DEFAULTS
         if has_peer_defaults:
-            peer_defaults = read_defaults(kwargs, ignore_invalid=bool(self._options.ignore_unknown_options))
+            ignore_invalid = bool(self._options.ignore_unknown_options)
+            peer_defaults = read_defaults(base_url, kwargs, trust_env=trust_env, ignore_invalid=ignore_invalid)
         with self._peers_lock:
             before = self._pools.get(peer_id)
             peer = self._peers.get(peer_id)
@@ -308,9 +318,10 @@ class PooledConnectionManager(_core.HttpPool):
                 self._keepalive_given_for.discard(peer_id)
             if peer is not None:
                 peer.reconfigure(config, tls, keepalive_given, peer_defaults)
-                # An identical registration can be skipped next time, unless it has keywords that may be mutable or name
-                # files. With compat="v1.2" it is never skipped, because it resets the breaker and the metrics.
-                peer.note_registration(arguments if kwargs.keys() <= _CONFIG and not self._options.v1_2 else None)
+                # An identical registration can be skipped next time, unless it reads mutable objects, files or the
+                # environment. With compat="v1.2" it is never skipped, because it resets the breaker and the metrics.
+                can_skip = kwargs.keys() <= _CONFIG and not trust_env and not self._options.v1_2
+                peer.note_registration(arguments if can_skip else None)
                 self._publish(peer)
             elif tls or has_peer_defaults:  # only a Peer stores these, and TLS files may be gone by the first request
                 self._make_peer(peer_id, config, tls, peer_defaults)
@@ -533,6 +544,8 @@ class PooledConnectionManager(_core.HttpPool):
         finally:
             connection.end()
             lease.end()
+            if connecting.slot is not None:
+                connecting.slot.cancel()
 
     def _perform(self, peer: Peer, call: Call) -> Coroutine[Any, Any, Any]:
         if self._options.v1_2 and peer.config.max_retries < 1:
@@ -552,7 +565,9 @@ class PooledConnectionManager(_core.HttpPool):
         """Continue a request whose first attempt the fast path made but cannot finish."""
         if sent_json:  # the caller's object may have changed since
             options["data"] = json_body(sent_json)
-        return await perform(peer, self._read(peer, method, path, True, options), admission, exchange)
+        # Not `_read`: the request began without a proxy, even if the peer has been given one since.
+        call = read_call(method, path, True, options, peer.timeouts(), self._options.raise_for_status)
+        return await perform(peer, call, admission, exchange)
 
     def _peer(self, peer_id: str) -> Peer:
         peer = self._find_peer(peer_id)
@@ -562,7 +577,10 @@ class PooledConnectionManager(_core.HttpPool):
 
     def _read(self, peer: Peer, method: str, path: str, read_response: bool, options: dict[str, Any]) -> Call:
         """Validate a request's arguments, and combine them with the defaults of the peer and the pool."""
-        return read_call(method, path, read_response, options, peer.timeouts(), self._options.raise_for_status)
+        call = read_call(method, path, read_response, options, peer.timeouts(), self._options.raise_for_status)
+        if peer.defaults.proxy is not None:
+            call.use_proxy(peer.defaults.proxy)
+        return call
 
     # -- metrics
 

@@ -41,6 +41,7 @@ class PeerKeywords(TypedDict, total=False):
     # The keys are `Any` because a mapping is invariant in them, and aiohttp's header names are a subclass of str.
     headers: Mapping[Any, str] | Iterable[tuple[str, str] | list[str]] | None
     read_timeout: float | None
+    proxy: str | None
 
 
 class HttpPoolOptions(NamedTuple):
@@ -56,6 +57,7 @@ class HttpPoolOptions(NamedTuple):
     max_answer_bytes: int = DEFAULT_MAX_ANSWER_BYTES
     step_directly: bool = False
     receive_spin: float = 0.0
+    trust_env: bool = False
     compat: str | None = None
 
     @property

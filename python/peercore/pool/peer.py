@@ -10,7 +10,6 @@ The manager creates and reconfigures peers, and `attempts` asks them for the poo
 from __future__ import annotations
 
 import asyncio
-import base64
 import re
 import sys
 from collections import OrderedDict
@@ -22,7 +21,7 @@ from peercore import _core
 from peercore.base.url import ascii_url, parse_url, scheme_of, url_for_log
 from peercore.pool.aiohttp_session import Sessions
 from peercore.pool.breaker import CircuitBreaker, given_values
-from peercore.pool.call import Call, Timeouts
+from peercore.pool.call import Call, Timeouts, basic_authorization
 from peercore.pool.config import ConnectionMetrics, PeerConnectionPool
 from peercore.pool.cookies import Cookies
 from peercore.pool.options import HttpPoolOptions
@@ -127,7 +126,7 @@ class Peer:
     @property
     def allows_fast_path(self) -> bool:
         """Whether the peer's settings let the C++ fast path send its requests."""
-        return self.native is not None and not self._has_query
+        return self.native is not None and not self._has_query and self.defaults.proxy is None
 
     @property
     def connections(self) -> int:
@@ -320,15 +319,6 @@ def default_fields(url: str, keepalive_timeout: float) -> list[tuple[str, str]]:
     if "@" in url and (userinfo := parse_url(url).userinfo):
         fields.append(basic_authorization(userinfo))
     return fields
-
-
-def basic_authorization(userinfo: str) -> tuple[str, str]:
-    """Return the header field for the `user:password` of a URL. Latin-1 where it fits, as aiohttp sends it."""
-    from urllib.parse import unquote
-
-    text = unquote(userinfo if ":" in userinfo else f"{userinfo}:")
-    credentials = text.encode("latin-1" if max(text) <= "\xff" else "utf-8")
-    return "Authorization", "Basic " + base64.b64encode(credentials).decode()
 
 
 def merged_counters(each: list[dict[str, Any]]) -> dict[str, Any]:

@@ -1,19 +1,20 @@
-"""The ``headers`` and ``read_timeout`` options of `register_peer`.
+"""The ``headers``, ``read_timeout`` and ``proxy`` options of `register_peer`.
 
 They are not fields of `PeerConnectionPool`. Programs print and serialize that dataclass, so it keeps v1.2's fields and
-must not contain API keys.
+must not contain API keys or passwords.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from peercore.base.logs import get_logger
 from peercore.base.options import check_seconds
 from peercore.pool.call import header_pairs
+from peercore.pool.proxy import check_proxy, proxy_from_environment
 
 logger = get_logger("services.connection_pool")
 
@@ -26,22 +27,28 @@ class PeerDefaults(NamedTuple):
 
     headers: tuple[tuple[str, str], ...] = ()
     read_timeout: float | None = None
+    proxy: str | None = None
 
     def __repr__(self) -> str:
-        return f"<PeerDefaults read_timeout={self.read_timeout}>"  # headers may be secrets
+        return f"<PeerDefaults read_timeout={self.read_timeout}>"  # the others may hold secrets
 
 
 NO_DEFAULTS = PeerDefaults()
 
 
-def read_defaults(options: Mapping[str, Any], *, ignore_invalid: bool) -> PeerDefaults:
-    """Return the defaults among the keywords of `register_peer`.
+def read_defaults(base_url: str, options: Mapping[str, Any], *, trust_env: bool, ignore_invalid: bool) -> PeerDefaults:
+    """Return the defaults among the keywords of `register_peer`. With `trust_env`, the environment may add a proxy.
 
     An invalid value raises TypeError or ValueError. With `ignore_invalid`, it is logged and skipped instead, because
     programs written for v1.2 may pass anything under these names.
     """
+    checks: dict[str, Callable[[Any], Any]] = {
+        "headers": _check_headers,
+        "read_timeout": _check_read_timeout,
+        "proxy": lambda given: check_proxy(given, base_url),
+    }
     checked: dict[str, Any] = {}
-    for name, check in (("headers", _check_headers), ("read_timeout", _check_read_timeout)):
+    for name, check in checks.items():
         if options.get(name) is None:
             continue
         try:
@@ -50,6 +57,8 @@ def read_defaults(options: Mapping[str, Any], *, ignore_invalid: bool) -> PeerDe
             if not ignore_invalid:
                 raise
             logger.warning("register_peer() ignores its %s option: %s", name, error)
+    if trust_env and "proxy" not in checked:
+        checked["proxy"] = proxy_from_environment(base_url)
     return PeerDefaults(**checked)
 
 
