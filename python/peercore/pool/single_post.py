@@ -70,11 +70,15 @@ async def post_once(peer: Peer, call: Call) -> PostResponse:
         if isinstance(error, errors.ServerError):
             return PostResponse(error.status, error.message, error.headers)
         is_network_error = isinstance(error, (errors.ClientError, asyncio.TimeoutError))
-        if call.sent or not is_network_error or isinstance(error, (errors.PoolSaturated, errors.InvalidAddress)):
+        if not is_network_error or isinstance(error, (errors.PoolSaturated, errors.InvalidAddress)):
             raise
-        timed_out = isinstance(error, asyncio.TimeoutError)
-        # aiohttp's message for a timeout quotes the query, which may hold a token.
-        cause = "connecting timed out" if timed_out else str(error)
-        message = f"no connection to peer {peer.peer_id} at {url_for_log(peer.config.base_url)}: {cause}"
-        raise ConnectFailedError(message, timed_out) from None
+        # Some of aiohttp's errors quote the URL. Its query may hold a token, and the caller stores the message.
+        text = re.sub(r"(://[^\s?]*)\?\S*", r"\1", str(error))
+        if not call.sent:
+            timed_out = isinstance(error, asyncio.TimeoutError)
+            message = f"no connection to peer {peer.peer_id} at {url_for_log(peer.config.base_url)}"
+            raise ConnectFailedError(f"{message}: {text or 'timed out'}", timed_out) from None
+        if text != str(error):
+            raise errors.ClientError(text) from None
+        raise
     return PostResponse(response.status, response.reason, response.headers)

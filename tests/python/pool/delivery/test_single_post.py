@@ -139,6 +139,14 @@ async def test_a_request_on_a_reused_connection_that_breaks_is_not_resent(pool: 
     assert len(server.requests) == 2
 
 
+async def test_a_response_that_is_not_http(pool: PooledConnectionManager) -> None:
+    with ScriptedServer([request(), send(b"not HTTP\r\n\r\n")]) as server:
+        pool.register_peer(PEER, f"{server.url}/?key=secret")
+        with pytest.raises(aiohttp.ClientError) as raised:
+            await pool._post_once(PEER, b"{}")
+    assert "secret" not in f"{raised.value} {raised.value!r}"
+
+
 async def test_a_refused_connection(pool: PooledConnectionManager) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
