@@ -9,6 +9,7 @@
 #include "pool/context_codec.hpp"
 #include "pool/http_exchange.hpp"
 #include "pool/http_request.hpp"
+#include "pool/idle_connection.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -81,6 +82,7 @@ std::shared_ptr<HttpPeer> make_peer(const std::string& text, const py::dict& opt
   settings.slots.max_connections = count_option(options, "max_connections");
   settings.slots.max_keepalive = count_option(options, "max_keepalive");
   settings.slots.keepalive_timeout = Seconds{options["keepalive_timeout"].cast<double>()};
+  settings.idle_limit = &process_idle_limit();
   settings.parser.body_bytes = settings.decoder.output_bytes = options["max_answer_bytes"].cast<std::uint64_t>();
   auto peer = std::make_shared<HttpPeer>(std::move(url), std::move(settings),
                                          options["fields"].cast<std::vector<std::pair<std::string, std::string>>>());
@@ -252,6 +254,7 @@ const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(o
   def_method<ExchangeObject>("drained", &upload_drained, "Return a future for when all is sent, or the exchange ends.");
   def_method<ExchangeObject>("raise_for_failure", &raise_for_failure, "Raise the exchange's error, if it has one.");
   def_method<ExchangeObject>("_wake", [](py::handle self) { checked_exchange(self).wake(); });
+  register_idle_connection(module);
   using Self = const PeerHandle&;
   py::class_<net::HttpLease>(module, "HttpLease", "One connection for several requests, one after the other.")
       .def(py::init<>())

@@ -65,6 +65,7 @@ HttpConnection::HttpConnection(HttpOrigin& origin, pool::PeerSlots::ConnectionId
 }
 
 HttpConnection::~HttpConnection() {
+  leave_idle_limit();  // first, because shutting TLS down may let another thread run
   if (lease_ != nullptr) {
     lease_->connection_ = nullptr;
   }

@@ -131,12 +131,16 @@ void HttpOrigin::open(HttpExchange& exchange, ConnectionId id) {
     exchange.observer_->on_progress(exchange);
     return;
   }
+  if (settings_.idle_limit != nullptr) {
+    settings_.idle_limit->refresh();
+  }
   const Seconds dial_by = now + exchange.deadlines.dial_timeout.value_or(kNever);
   connections_[index]->dial(std::min(exchange.deadlines.connect_by.value_or(dial_by), dial_by));
 }
 
 // Validate, use.
 void HttpOrigin::reuse(HttpExchange& exchange, ConnectionId id, Seconds now) {
+  connection(id).leave_idle_limit();
   if (exchange.request.placeholder || connection(id).version() != settings_of(exchange).version ||
       connection(id).stale(now, exchange.request.idempotent && !exchange.request.upload)) {
     destroy(id);
@@ -186,6 +190,9 @@ void HttpOrigin::put_back(HttpConnection& from, bool reusable, Seconds now, Seco
       break;
     case PeerSlots::Released::Kind::kept:
       watch_expiry();
+      if (settings_.idle_limit != nullptr) {
+        settings_.idle_limit->add(from, *loop_.driver.inbox(), IdleLimit::Closing::inline_on_own_loop);
+      }
       break;
     case PeerSlots::Released::Kind::close:
       drop(id);
@@ -223,6 +230,12 @@ void HttpOrigin::on_broken(HttpConnection& from, Error error, bool response_star
 void HttpOrigin::on_ended_idle(HttpConnection& from, bool unsolicited) {
   counters_.unsolicited += unsolicited ? 1U : 0U;
   drop(from.id());
+}
+
+void HttpOrigin::on_idle_limit(HttpConnection& from) {
+  if (slots_.evict_idle(from.id())) {
+    drop(from.id());
+  }
 }
 
 void HttpOrigin::drop(ConnectionId id) {

@@ -159,6 +159,15 @@ void PeerSlots::mark_placeholder(ConnectionId id) noexcept {
   --counters_.opened;
 }
 
+bool PeerSlots::evict_idle(ConnectionId id) noexcept {
+  const Connection* const connection = connections_.find(id);
+  if (connection == nullptr || connection->state != State::idle) {
+    return false;
+  }
+  evict(id, Eviction::idle_limit);
+  return true;
+}
+
 bool PeerSlots::cancel(WaiterId id) noexcept {
   if (waiters_.find(id) == nullptr) {
     return false;

@@ -106,9 +106,16 @@ async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
             repeatable = req.method in IDEMPOTENT and not req.body
             while True:
                 connection = await super().connect(req, *args, **kwargs)
+                connection.protocol.end_idle()
                 if repeatable or time.monotonic() < safe_until.get(connection.protocol, math.inf):
                     return connection
                 connection.close()  # the peer's own close might cross the request
+
+        def _release(self, key: Any, protocol: Any, **kwargs: Any) -> None:
+            super()._release(key, protocol, **kwargs)
+            if not self.closed and protocol.is_connected():
+                with suppress(RuntimeError):  # a finalizer may release a connection while its loop is not running
+                    protocol.mark_idle()
 
     class Response(aiohttp.ClientResponse):
         async def start(self, connection: Any) -> Any:

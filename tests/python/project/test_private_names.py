@@ -45,6 +45,7 @@ IN_PYTHON = [
     ("base/tracing.py", "_TRACER_PROVIDER", "OpenTelemetry's public function searches the environment at each call."),
     ("bench/hop_node.py", "_url_of", "Gives the baseline a URL for each peer."),
     ("overlay/replay.py overlay/replay_check.py", "_nonce_timestamps _seen_nonces", "The graft replaces their scan."),
+    # That file also overrides the connector's `_release`, which the scan takes for a name of our own.
     ("pool/aiohttp_session.py", "_factory", "aiohttp has no option for the protocol class of its connections."),
     ("pool/body.py", "_size _start_position _value", "Copies an aiohttp payload and its `_parts` for each upload."),
     ("postgres/default_files.py", "_dot_postgresql_path", "asyncpg has no option to skip its default TLS files."),

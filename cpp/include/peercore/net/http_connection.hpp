@@ -10,6 +10,7 @@
 #include "peercore/net/dialer.hpp"
 #include "peercore/net/http_exchange.hpp"
 #include "peercore/net/http_origin.hpp"
+#include "peercore/net/idle_limit.hpp"
 #include "peercore/net/poller.hpp"
 #include "peercore/net/stream.hpp"
 #include "peercore/pool/peer_slots.hpp"
@@ -28,13 +29,13 @@ namespace peercore::net {
 ///
 /// What ends a use (`on_response`, `on_broken`, `on_ended_idle` of the origin) may destroy the connection or start its
 /// next use: nothing of it is touched after such a report.
-class HttpConnection final : private Poller::Handler {
+class HttpConnection final : public IdleLimit::Connection, private Poller::Handler {
  public:
   /// `exchange`: the one it is opened for.
   HttpConnection(HttpOrigin& origin, pool::PeerSlots::ConnectionId id, HttpExchange& exchange);
   HttpConnection(const HttpConnection&) = delete;
   HttpConnection& operator=(const HttpConnection&) = delete;
-  ~HttpConnection();
+  ~HttpConnection() override;
 
   /// Begins to connect, until `deadline`; the exchange is sent once that is done.
   void dial(Seconds deadline);
@@ -69,6 +70,7 @@ class HttpConnection final : private Poller::Handler {
 
  private:
   void on_ready(std::uint32_t events) override;
+  void close_idle() override { origin_.on_idle_limit(*this); }
   void on_dialed(Result<std::unique_ptr<Stream>> dialed);
 
   void attach(HttpExchange& exchange) noexcept;

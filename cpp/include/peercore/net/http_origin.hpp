@@ -19,6 +19,7 @@
 namespace peercore::net {
 
 class HttpConnection;
+class IdleLimit;
 struct HttpTotals;
 
 /// What the origins of one loop share.
@@ -51,6 +52,7 @@ struct HttpOriginSettings {
   wire::http::DecoderLimits decoder;
   std::shared_ptr<HttpTotals> totals;  ///< where its counters go at its end; null: nowhere
   std::uint64_t version = 0;           ///< a connection serves only requests of the version that it was opened for
+  IdleLimit* idle_limit = nullptr;     ///< what it shares with other origins; null: no such limit
 };
 
 /// The connections of one event loop to one peer, and the requests that wait for one.
@@ -128,6 +130,7 @@ class HttpOrigin final : private TimerHeap::Handler {
   void on_response(HttpConnection& from, bool reusable, Seconds keep_for);
   void on_broken(HttpConnection& from, Error error, bool response_started);
   void on_ended_idle(HttpConnection& from, bool unsolicited);
+  void on_idle_limit(HttpConnection& from);
 
   HttpLoop& loop_;
   HttpOriginSettings settings_;

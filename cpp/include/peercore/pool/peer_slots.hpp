@@ -24,7 +24,7 @@ struct SlotLimits {
 
 /// Why a connection was closed.
 enum class Eviction {
-  /// More than `max_keepalive` were idle.
+  /// More than `max_keepalive` were idle, or too many of all peers together.
   idle_limit,
   /// Idle for too long.
   expired,
@@ -125,6 +125,10 @@ class PeerSlots {
 
   /// `id`, just opened, only holds a slot under `max_connections`: it counts neither as opened nor as evicted.
   void mark_placeholder(ConnectionId id) noexcept;
+
+  /// Gives up an idle connection for a limit that spans peers; close it and call `closed`. Returns false if it is
+  /// not idle, for example because it is to be closed already.
+  [[nodiscard]] bool evict_idle(ConnectionId id) noexcept;
 
   /// Removes a waiter. Returns false if it was already granted a connection, which the caller must then release.
   bool cancel(WaiterId id) noexcept;
