@@ -7,13 +7,17 @@ the default path, so that an application moves to PostgreSQL without a code chan
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 from typing import Any
 
+from peercore.base.logs import get_logger
 from peercore.base.paths import is_address
 from peercore.base.variables import unquoted
 from peercore.postgres.libpq import EXAMPLE, ServerUrl, parse_url
+
+logger = get_logger("services.persistent_offline_queue")
 
 DEFAULT_PATH = "data/offline_queue.db"
 URL_VARIABLE = "PEERCORE_QUEUE_URL"
@@ -32,7 +36,8 @@ def server_url(db_path: Any) -> ServerUrl | None:
         For any other address than a URL of PostgreSQL, and for one that `parse_url` refuses.
     """
     text = os.fspath(db_path)
-    if text == DEFAULT_PATH and (configured := unquoted(os.environ.get(URL_VARIABLE, ""))):
+    configured = unquoted(os.environ.get(URL_VARIABLE, ""))
+    if text == DEFAULT_PATH and configured:
         if not _URL.match(text := configured):  # the error omits the value, which may contain a password
             raise ValueError(f"{URL_VARIABLE} is not a URL; write {EXAMPLE}")
     elif not (isinstance(text, str) and _URL.match(text)):
@@ -41,5 +46,24 @@ def server_url(db_path: Any) -> ServerUrl | None:
                 f"a queue's path looks like the address of a server; write the URL {EXAMPLE}, without quotes, "
                 "or begin a file's path with ./"
             )
+        # Following the variable here would strand the messages of an application that already uses this file.
+        if configured and _is_default_file(path):
+            _warn_of_ignored_url(path)
         return None
     return parse_url(text)
+
+
+def _is_default_file(path: str) -> bool:
+    """Return whether `path` leads to the same file as the default path. The file need not exist."""
+    try:
+        return os.path.realpath(os.path.expanduser(os.path.expandvars(path))) == os.path.realpath(DEFAULT_PATH)
+    except (OSError, ValueError):  # the working directory is gone, or the path has a null byte
+        return False
+
+
+@functools.cache  # once in a process, also if a queue is created for each request
+def _warn_of_ignored_url(path: str) -> None:
+    logger.warning(
+        "%s is ignored for %r, so this queue uses SQLite. The variable replaces only the exact path %r",
+        *(URL_VARIABLE, path, DEFAULT_PATH),
+    )

@@ -12,7 +12,9 @@ from queue_servers import sql, tool
 from benchmarks.servers import free_port
 from peercore.bench.child_environment import without_preload
 from peercore.postgres.libpq import Host, read_url
-from peercore.queue.location import server_url
+from peercore.queue import location
+from peercore.queue.location import DEFAULT_PATH, URL_VARIABLE, server_url
+from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
 
 @pytest.mark.parametrize(
@@ -113,3 +115,34 @@ def test_the_environment_may_ask_for_the_primary(monkeypatch):
     monkeypatch.setenv("PGTARGETSESSIONATTRS", "primary")
     assert read_url("a:1,b:2/db").target == "primary"
     assert read_url("a:1,b:2/db?target_session_attrs=standby").target == "standby"
+
+
+@pytest.fixture
+def _url_in_environment(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv(URL_VARIABLE, "postgresql://app:secret@127.0.0.1/app")
+    location._warn_of_ignored_url.cache_clear()
+
+
+@pytest.mark.usefixtures("_url_in_environment")
+@pytest.mark.parametrize("folder", ["./data", "{cwd}/data", "data/../data", "link", "~/data", "$HOME/data"])
+def test_another_spelling_of_the_default_file_stays_a_file_and_is_reported_once(folder, tmp_path, caplog):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "link").symlink_to("data")
+    path = f"{folder.format(cwd=tmp_path)}/offline_queue.db"
+    for _ in range(2):
+        assert PersistentOfflineQueue(path).db_path.resolve() == (tmp_path / DEFAULT_PATH).resolve()
+    (message,) = caplog.messages
+    assert URL_VARIABLE in message
+    assert path in message
+    assert "secret" not in message
+
+
+@pytest.mark.usefixtures("_url_in_environment")
+def test_no_warning_for_the_default_path_for_other_files_or_without_the_variable(monkeypatch, caplog):
+    assert server_url(DEFAULT_PATH) is not None
+    assert [server_url(path) for path in ("data/other.db", "other/offline_queue.db", ":memory:", "a\0b")] == [None] * 4
+    monkeypatch.delenv(URL_VARIABLE)
+    assert server_url(f"./{DEFAULT_PATH}") is None
+    assert caplog.messages == []
