@@ -8,6 +8,7 @@ calls these functions from its constructor.
 from __future__ import annotations
 
 import fcntl
+import functools
 import hashlib
 import itertools
 import os
@@ -18,8 +19,11 @@ from typing import Any
 
 from peercore import _core
 from peercore.base import shared_memory
+from peercore.base.logs import get_logger
 from peercore.base.url import REDIS_SCHEMES, scheme_of
 from peercore.base.variables import unquoted
+
+logger = get_logger("services.rate_limiter")
 
 VARIABLE = "PEERCORE_LIMITER_STORE"
 
@@ -86,3 +90,14 @@ def use_shared_memory(limiter: _core.RateLimiter, url: str, name: str, capacity:
             ) from None
         finally:
             fcntl.flock(fd, fcntl.LOCK_UN)  # closing would not do: the mapping keeps the file open
+    if limiter.max_buckets is not None and limiter.max_buckets < capacity:
+        _warn_of_small_file(path, limiter.max_buckets, capacity)
+
+
+@functools.cache  # once in a process, also if a limiter is created for each request
+def _warn_of_small_file(path: str, actual: int, wanted: int) -> None:
+    logger.warning(
+        "max_buckets=%d is ignored: %s was created for %d buckets, and evicts clients beyond that. "
+        "To enlarge it, stop all workers and delete the file, which resets its buckets",
+        *(wanted, path, actual),
+    )

@@ -34,6 +34,16 @@ def test_the_file_is_private_keeps_its_size_and_outlives_its_limiter(store):
     assert [later.check_now(key)[1]["remaining"] for key in ("999", "0")] == [0, 1]
 
 
+def test_a_raised_max_buckets_that_the_file_ignores_is_reported_once(store, caplog):
+    for max_buckets in (100, 100, 5):
+        limiter_on(store, name="a", max_buckets=max_buckets)
+    assert caplog.messages == []
+    assert [limiter_on(store, name="a", max_buckets=2000).max_buckets for _ in range(2)] == [100, 100]
+    (message,) = caplog.messages
+    (path,) = shm_files(store)
+    assert all(part in message for part in ("max_buckets=2000", "100 buckets", str(path)))
+
+
 async def test_cleanup_and_the_view_of_buckets_reach_the_file(store):
     clock = ManualClock()
     first, second = (limiter_on(store, 10, 60, name="a", clock=clock) for _ in range(2))
