@@ -16,12 +16,18 @@ namespace peercore::bindings {
 namespace {
 
 using registry::ChangeLog;
+using registry::SaveDeadlines;
 
 // How often a call looks whether a process that does not share the log has written the file.
 constexpr std::chrono::milliseconds kFileInterval{100};
+// Up to this many agents, a save is cheap, and heartbeats get no deadlines that would delay it.
+constexpr Py_ssize_t kMaxAgentsWithoutDeadlines = 100;
+// How long after a heartbeat's deadline a worker saves it for another one, which may have exited.
+constexpr std::int64_t kTakeoverDelayUs = 2'000'000;
 
 PyObject* catch_up_name_ = nullptr;
 PyObject* last_heartbeat_name_ = nullptr;
+PyObject* registered_at_name_ = nullptr;
 
 AgentStore& as_store(PyObject* object) noexcept { return *reinterpret_cast<AgentStore*>(object); }
 
@@ -41,16 +47,53 @@ Ref current_time(const AgentStore& self, ZonedTime& time) {
   return now;
 }
 
+// -- the deadlines of heartbeats
+
+// Nothing if the attribute is not an aware datetime: callers may assign any value.
+std::optional<std::int64_t> time_attribute(PyObject* agent, PyObject* name) {
+  const Ref value = Ref::steal(PyObject_GetAttr(agent, name));
+  ZonedTime time;
+  if (!value || !is_datetime(value.get()) || read_datetime(value.get(), time) != TimeRefusal::none) {
+    PyErr_Clear();
+    return std::nullopt;
+  }
+  return time.us;
+}
+
+// Call it while `agent` still has its previous heartbeat. `number` is kUntilCleared for a heartbeat of this worker.
+void add_deadline(const AgentStore& self, PyObject* agent, std::int64_t time_us, SaveDeadlines::Number number) {
+  if (PyDict_GET_SIZE(self.state->index.agents()) <= kMaxAgentsWithoutDeadlines) {
+    return;
+  }
+  SaveDeadlines& deadlines = self.state->open_deadlines();
+  if (deadlines.add_if_overdue(number, time_us)) {
+    return;
+  }
+  const bool is_own = number == SaveDeadlines::kUntilCleared;
+  const auto previous_us = time_attribute(agent, last_heartbeat_name_);
+  if (!is_own && previous_us == time_us) {
+    return;  // the log also returns some of this worker's heartbeats, which have their deadlines
+  }
+  const bool is_first = previous_us == time_attribute(agent, registered_at_name_);
+  const std::int64_t wait_us = previous_us ? SaveDeadlines::max_wait_us(time_us - *previous_us, is_first) : 0;
+  deadlines.add(number, time_us + wait_us + (is_own ? 0 : kTakeoverDelayUs), time_us);
+}
+
 // -- the log
 
 bool apply_heartbeat(const AgentStore& self, const ChangeLog::Record& record) {
   const Ref id = Ref::steal(PyUnicode_DecodeUTF8(record.id.data(), std::ssize(record.id), "replace"));
-  const Ref time = Ref::steal(make_datetime({std::clamp(record.value, kEarliestUs, kLatestUs)}));
+  const std::int64_t time_us = std::clamp(record.value, kEarliestUs, kLatestUs);
+  const Ref time = Ref::steal(make_datetime({time_us}));
   if (!id || !time || PyDict_SetItem(self.heard, id.get(), time.get()) < 0) {
     return false;
   }
   const Ref agent = Ref::share(PyDict_GetItemWithError(self.state->index.agents(), id.get()));
-  return agent ? PyObject_SetAttr(agent.get(), last_heartbeat_name_, time.get()) == 0 : PyErr_Occurred() == nullptr;
+  if (!agent) {
+    return PyErr_Occurred() == nullptr;
+  }
+  add_deadline(self, agent.get(), time_us, record.number);
+  return PyObject_SetAttr(agent.get(), last_heartbeat_name_, time.get()) == 0;
 }
 
 bool read_new_records(const AgentStore& self) {
@@ -173,6 +216,9 @@ PyObject* heartbeat(PyObject* object, PyObject* id) {
     if (appended == ChangeLog::Appended::yes && PyDict_SetItem(self.heard, id, now.get()) < 0) {
       return nullptr;
     }
+    if (self.follows != 0) {
+      add_deadline(self, agent.get(), time.us, SaveDeadlines::kUntilCleared);
+    }
     return PyObject_SetAttr(agent.get(), last_heartbeat_name_, now.get()) < 0 ? nullptr : Py_NewRef(Py_True);
   }
 }
@@ -249,7 +295,9 @@ bool AgentStore::init() {
 bool register_agent_store(PyObject* module) {
   catch_up_name_ = PyUnicode_InternFromString("catch_up");
   last_heartbeat_name_ = PyUnicode_InternFromString("last_heartbeat");
-  return catch_up_name_ != nullptr && last_heartbeat_name_ != nullptr && prepare_datetime() &&
+  registered_at_name_ = PyUnicode_InternFromString("registered_at");
+  return catch_up_name_ != nullptr && last_heartbeat_name_ != nullptr && registered_at_name_ != nullptr &&
+         prepare_datetime() &&
          add_type<AgentStore>(module, {.name = "peercore._core.AgentStore",
                                        .create = Guarded<new_object<AgentStore>>::call,
                                        .methods = methods,

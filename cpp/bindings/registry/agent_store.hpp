@@ -4,6 +4,7 @@
 #include <optional>
 
 #include "peercore/registry/change_log.hpp"
+#include "peercore/registry/save_deadlines.hpp"
 #include "registry/agent_index.hpp"
 
 namespace peercore::bindings {
@@ -13,7 +14,14 @@ struct AgentStore {
   struct State {
     AgentIndex index;
     std::optional<registry::ChangeLog> log{};
+    registry::SaveDeadlines deadlines{};
     std::chrono::nanoseconds next_file_check{};
+
+    /// `deadlines`, without those of the heartbeats that any worker has saved.
+    registry::SaveDeadlines& open_deadlines() noexcept {
+      deadlines.drop_saved(log ? log->saved() : 0);
+      return deadlines;
+    }
   };
 
   PyObject_HEAD

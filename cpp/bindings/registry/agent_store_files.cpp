@@ -39,6 +39,12 @@ void attach_log(py::handle store, int fd, int folder_fd, bool alone) {
     const auto& log = log_of(self);
     return log && log->has_unsaved() ? log->last_change() : 0;
   });
+  def_method<AgentStore>("earliest_deadline", [](py::handle self) -> std::optional<double> {
+    const auto due_us = checked_cast<AgentStore>(self).state->open_deadlines().earliest();
+    return due_us ? std::optional(static_cast<double>(*due_us) / 1e6) : std::nullopt;
+  });
+  def_method<AgentStore>("clear_deadlines",
+                         [](py::handle self) { checked_cast<AgentStore>(self).state->deadlines.clear(); });
   def_method<AgentStore>("seek", [](py::handle self, std::uint64_t number) {
     if (auto& log = log_of(self)) {
       log->seek(number);

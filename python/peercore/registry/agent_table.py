@@ -18,6 +18,7 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
+import os
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
@@ -109,7 +110,18 @@ class AgentTable(SharedAgents):
         """Whether changes wait in the log, such as those of a worker that was killed."""
         if self.follows:
             super().catch_up()
-        return self.follows and bool(self._announced) and self.path.parent.is_dir()
+        return self.follows and bool(self._announced) and os.path.isdir(self.path.parent)
+
+    def heartbeat_delay(self) -> float:
+        """Return the seconds for which the unsaved heartbeats may still wait. It is 0 in a small registry."""
+        due = self.earliest_deadline()
+        # After a failed save, the file lacks heartbeats whose deadlines are gone.
+        if due is None or self.save_error is not None:
+            return 0.0
+        try:
+            return max(0.0, due - self.now().timestamp())
+        except Exception:  # from the application's clock; the save reports it
+            return 0.0
 
     def is_being_saved(self) -> bool:
         """Whether any process or thread is writing the file."""
@@ -149,6 +161,7 @@ class AgentTable(SharedAgents):
         An error is logged, never raised; the file is then what it was, and the agents are still here.
         """
         self.unsaved = True
+        self.clear_deadlines()
         try:
             with self._file.locked():
                 try:

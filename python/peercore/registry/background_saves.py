@@ -7,6 +7,9 @@ therefore three ways to save:
 - A caller on an event loop uses `submit` or `run`. A background thread makes one save for all queued requests.
 - A timer thread saves heartbeats, retries on a full disk, and saves changes that a dead worker left in the shared log.
 
+The timer saves the heartbeats of a small registry once per interval. In a registry with over 100 agents, the native
+store gives each heartbeat a deadline (see ``save_deadlines.hpp``), and the timer waits for the earliest one.
+
 Hooks at the end of the module also save before a fork and at exit.
 """
 
@@ -16,6 +19,7 @@ import _thread
 import asyncio
 import atexit
 import contextlib
+import math
 import os
 import threading
 import time
@@ -39,6 +43,8 @@ HEARTBEAT_SAVE_INTERVAL_S = 1.0
 # In large registries, the interval grows to this multiple of the CPU time of a save.
 _SAVE_TIMES = 20
 _GRACE_INTERVALS = 2  # how many save intervals another worker gets to save its own log records
+# Deadlines are on the wall clock. If that stands still or is set back, this ends the wait for another worker's save.
+_MAX_WATCH_S = 20.0
 _MAX_SMALL_AGENTS = 1000  # larger registries pause between saves, since one for each change costs too much
 _PAUSE_S = 1.0  # the longest pause between two saves
 # Smaller registries pause for proportionally less, because a process that a signal kills leaves its changes unsaved.
@@ -90,6 +96,7 @@ class BackgroundSaves:
         self._waiting: list[_Request] = []
         self._thread: threading.Thread | None = None
         self.heartbeats_unsaved = False
+        self._heartbeats_due = 0.0  # monotonic; valid while `heartbeats_unsaved` is true
         self._save_cpu_s = 0.0
         self._pause_ends = 0.0
         self._pause_gate: threading.Lock | None = None  # released to end the pause early
@@ -107,6 +114,7 @@ class BackgroundSaves:
     def note_heartbeat(self) -> None:
         """Have a timer save the heartbeats. Needed only while `heartbeats_unsaved` is false."""
         with self._table.lock:
+            self._heartbeats_due = time.monotonic() + self._table.heartbeat_delay()
             self.heartbeats_unsaved = True
             if self._start_timer():
                 return
@@ -141,23 +149,42 @@ class BackgroundSaves:
         thread_sleep.set(sleep)
         while self._timer is timer:
             sleep(self._interval())
+            if self._timer is timer and 0 < (delay := self._heartbeat_delay()) < self._interval():
+                sleep(delay)  # the next tick would be too late
             if self._timer is not timer:  # this is a forked child
                 return
-            if self._is_overdue() or self._has_heartbeats() or self._waits_for_room():
+            if self._is_overdue() or self._heartbeat_delay() <= 0 or self._waits_for_room():
                 self._perform({Task.SAVE})
             with self._table.lock:
                 if not (self._watched or self.heartbeats_unsaved or self._waits_for_room()):
                     self._timer = None
 
     def _is_overdue(self) -> bool:
-        """Return whether the watched log records are still unsaved after their grace period, which ends the watch."""
+        """Return whether the watched log records are unsaved after their grace period and their deadlines.
+
+        The watch ends when they are saved or overdue.
+        """
         if not self._watched or time.monotonic() < self._watch_ends:
             return False
-        position, self._watched = self._watched, 0
-        if self._table.last_saved() >= position:
+        # The log is read first, so that a save in the meantime cannot make its records look urgent.
+        may_wait = not self._table.log_has_unsaved_changes() and self._table.heartbeat_delay() > 0
+        is_saved = self._table.last_saved() >= self._watched
+        if may_wait and not is_saved and time.monotonic() < self._watch_ends + _MAX_WATCH_S:
+            return False
+        self._watched = 0
+        if is_saved:
             self._table.report_unsaved()  # calls may have found later records meanwhile
             return False
         return self._table.follows and self._table.last_unsaved() != 0 and os.path.isdir(self.path.parent)
+
+    def _heartbeat_delay(self) -> float:
+        """Return the seconds until this worker has to save its heartbeats, or infinity if it has none."""
+        if not self._has_heartbeats():
+            return math.inf
+        with self._table.lock:
+            # A later heartbeat can bring the deadline forward, but a wall clock that is set back must not postpone it.
+            self._heartbeats_due = min(self._heartbeats_due, time.monotonic() + self._table.heartbeat_delay())
+            return self._heartbeats_due - time.monotonic()
 
     def _has_heartbeats(self) -> bool:
         """Whether heartbeats wait to be saved. Those of a folder that was deleted are dropped."""

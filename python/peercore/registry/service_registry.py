@@ -55,8 +55,8 @@ class ServiceRegistry:
     data_dir
         The folder of the file. It is created if it is missing. The default is ``data/agents`` in the working directory.
     auto_save
-        Write the file after each change, and read what other processes write to it. Heartbeats are written about once a
-        second.
+        Write the file after each change, and read what other processes write to it. Heartbeats are written with the
+        delay that `heartbeat` describes.
     max_clock_skew
         The seconds by which the heartbeat of a live agent may lie in the future.
     reject_naive
@@ -185,7 +185,10 @@ class ServiceRegistry:
     def heartbeat(self, entity_id: str) -> bool:
         """Record that an agent is alive now, and return whether it is registered.
 
-        The heartbeat reaches the file about a second later.
+        Workers that share the directory see the heartbeat at once. It reaches the file about a second later, or at
+        `flush`. With more than 100 agents, it may wait for half the time since the agent's previous heartbeat, up to
+        15 s, and an agent's first heartbeat may wait 15 s. It is saved sooner if the file would otherwise show the
+        agent as stale under the default timeout of 60 s.
         """
         found = self._table.heartbeat(entity_id)
         if found and not self._saves.heartbeats_unsaved and self._table.follows:
