@@ -14,7 +14,6 @@ using test::key_of;
 using test::numbered;
 
 constexpr std::int64_t kStart = 1'767'323'045 * kSecond;
-constexpr std::size_t kBootstrapNodes = 3;
 constexpr std::size_t kBatch = 200;
 
 std::int64_t generation_of(const crdt::Entry& entry) {
@@ -68,6 +67,9 @@ Cluster::Cluster(const Conditions& conditions, std::uint64_t seed)
              Kind::heartbeat, i);
     schedule(static_cast<std::int64_t>(below(static_cast<std::uint64_t>(conditions_.cleanup_interval))), Kind::cleanup,
              i);
+    if (const auto interval = static_cast<std::uint64_t>(conditions_.anti_entropy_interval); interval != 0) {
+      schedule(static_cast<std::int64_t>(below(interval)), Kind::anti_entropy, i);
+    }
   }
   for (std::size_t i = 0; i < peers_.size() * conditions_.entities_per_node; ++i) {
     Entity& entity = entities_.emplace_back();
@@ -86,12 +88,13 @@ void Cluster::start(std::size_t node) {
   options.node_id = config.node_id;
   options.extended_digest = peer.extended;
   options.batch = kBatch;
+  options.can_broadcast = conditions_.can_broadcast;
   if (peer.software != Software::defaults) {
     config.merge_policy = MergePolicy::v1_2;
     config.restart_safe = options.extended_digest = false;
     config.keep_own_expired = config.show_tombstones = true;
   }
-  for (std::size_t i = 0; i < kBootstrapNodes; ++i) {
+  for (std::size_t i = 0; i < conditions_.bootstrap_nodes; ++i) {
     options.bootstrap.push_back(numbered("node-", i));
   }
   peer.node = std::make_unique<GossipNode>(std::move(config), std::move(options));
@@ -124,6 +127,12 @@ void Cluster::handle(const Event& event) {
       send(event.node, peer.node->round(clock, [this] { return random_(); }));
       schedule(conditions_.gossip_interval, Kind::round, event.node);
       break;
+    case Kind::anti_entropy:
+      if (peer.software != Software::v1_2) {
+        send(event.node, peer.node->anti_entropy(clock, [this] { return random_(); }));
+      }
+      schedule(conditions_.anti_entropy_interval, Kind::anti_entropy, event.node);
+      break;
     case Kind::heartbeat:
       for (const Entity& entity : entities_) {
         if (heartbeats_ && entity.owner == event.node) {
@@ -149,21 +158,30 @@ void Cluster::handle(const Event& event) {
 void Cluster::send(std::size_t from, std::vector<Message> messages) {
   for (Message& message : messages) {
     check_bounds(message);
-    const auto to = by_name_.find(message.to);
-    if (to == by_name_.end()) {
-      faults_.push_back("message to an unknown node " + message.to);
-      continue;
-    }
-    if (cut_.contains(from) && cut_.contains(to->second)) {
-      continue;
-    }
     const auto shared = std::make_shared<const Message>(std::move(message));
-    const std::size_t copies = below(100) < conditions_.doubled_percent ? 2 : 1;
-    for (std::size_t copy = 0; copy < copies; ++copy) {
-      if (peers_[from].group == peers_[to->second].group && below(100) >= conditions_.lost_percent) {
-        const auto delay = 1 + below(static_cast<std::uint64_t>(conditions_.max_delay));
-        schedule(static_cast<std::int64_t>(delay), Kind::deliver, to->second, shared);
+    if (shared->to.empty()) {
+      for (std::size_t to = 0; to < peers_.size(); ++to) {
+        if (to != from) {
+          transmit(from, to, shared);
+        }
       }
+    } else if (const auto to = by_name_.find(shared->to); to != by_name_.end()) {
+      transmit(from, to->second, shared);
+    } else {
+      faults_.push_back("message to an unknown node " + shared->to);
+    }
+  }
+}
+
+void Cluster::transmit(std::size_t from, std::size_t to, const std::shared_ptr<const Message>& message) {
+  if (cut_.contains(std::minmax(from, to))) {
+    return;
+  }
+  const std::size_t copies = below(100) < conditions_.doubled_percent ? 2 : 1;
+  for (std::size_t copy = 0; copy < copies; ++copy) {
+    if (peers_[from].group == peers_[to].group && below(100) >= conditions_.lost_percent) {
+      const auto delay = 1 + below(static_cast<std::uint64_t>(conditions_.max_delay));
+      schedule(static_cast<std::int64_t>(delay), Kind::deliver, to, message);
     }
   }
 }

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <map>
 #include <memory>
@@ -7,6 +8,7 @@
 #include <random>
 #include <set>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "registry/gossip_node.hpp"
@@ -36,6 +38,12 @@ struct Conditions {
   unsigned doubled_percent = 5;
   /// Nodes that speak only v1.2's messages.
   unsigned plain_percent = 10;
+  /// 0: no anti-entropy. v1.2 never runs it.
+  std::int64_t anti_entropy_interval = 0;
+  /// The first so many nodes are the seeds of all.
+  std::size_t bootstrap_nodes = 3;
+  /// See Gossip::Options. A broadcast goes to every node that the sender reaches.
+  bool can_broadcast = true;
   /// What all nodes run at first.
   Software software = Software::defaults;
   /// Programs sign their entities. Only v1.2 raises the version of such an entry with each heartbeat.
@@ -67,7 +75,9 @@ class Cluster {
   /// The node neither sends nor receives from now on, as if it had died.
   void isolate(std::size_t node) { peers_[node].group = peers_.size() + node; }
   /// No messages pass between these two from now on.
-  void cut(std::size_t one, std::size_t other) { cut_ = {one, other}; }
+  void cut(std::size_t one, std::size_t other) { cut_.insert(std::minmax(one, other)); }
+  /// Undoes `cut`.
+  void connect(std::size_t one, std::size_t other) { cut_.erase(std::minmax(one, other)); }
   /// Only messages within a group arrive.
   void partition(std::size_t groups);
   void heal() { partition(1); }
@@ -107,7 +117,7 @@ class Cluster {
     std::size_t group = 0;
     std::map<std::string, std::int64_t, std::less<>> deleted;  ///< generation of each tombstone seen in this life
   };
-  enum class Kind : std::uint8_t { round, heartbeat, cleanup, deliver };
+  enum class Kind : std::uint8_t { round, anti_entropy, heartbeat, cleanup, deliver };
   struct Event {
     std::int64_t time;
     std::uint64_t order;
@@ -125,6 +135,7 @@ class Cluster {
   void schedule(std::int64_t delay, Kind kind, std::size_t node, std::shared_ptr<const Message> message = {});
   void handle(const Event& event);
   void send(std::size_t from, std::vector<Message> messages);
+  void transmit(std::size_t from, std::size_t to, const std::shared_ptr<const Message>& message);
   void heartbeat(const Entity& entity);
   void check_bounds(const Message& message);
   void check_deleted(std::size_t node);
@@ -137,7 +148,7 @@ class Cluster {
   std::int64_t now_;
   std::uint64_t next_order_ = 0;
   bool heartbeats_ = true;
-  std::set<std::size_t> cut_;
+  std::set<std::pair<std::size_t, std::size_t>> cut_;  ///< the lower number first
   std::vector<Peer> peers_;
   std::vector<Entity> entities_;
   std::map<std::string, std::size_t, std::less<>> by_name_;

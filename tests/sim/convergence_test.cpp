@@ -226,5 +226,94 @@ TEST_P(ScaleDown, SurvivorsNeverMissEachOthersEntities) {
 
 INSTANTIATE_TEST_SUITE_P(Seeds, ScaleDown, ::testing::Range(std::uint64_t{0}, kBlocks));
 
+// ---- networks in which not every node reaches every other
+
+constexpr std::size_t kSiteNodes = 8;
+
+/// Two sites that cannot reach each other, with the default intervals and no seeds. Nodes 0 and kSiteNodes are their
+/// gateways.
+Cluster two_sites(std::uint64_t seed, bool can_broadcast = true) {
+  Conditions conditions = three_hosts(seed % 2 == 1);
+  conditions.nodes = 2 * kSiteNodes;
+  conditions.software = Software::defaults;
+  conditions.anti_entropy_interval = 60 * kSecond;
+  conditions.bootstrap_nodes = 0;
+  conditions.can_broadcast = can_broadcast;
+  Cluster cluster(conditions, seed);
+  for (std::size_t east = 0; east < kSiteNodes; ++east) {
+    for (std::size_t west = kSiteNodes; west < 2 * kSiteNodes; ++west) {
+      cluster.cut(east, west);
+    }
+  }
+  return cluster;
+}
+
+/// Lets time pass, and returns the percentage of misses if every node looks up every entity once a second.
+double missed_percent(Cluster& cluster, int seconds) {
+  double lookups = 0;
+  double missed = 0;
+  for (int second = 0; second < seconds; ++second) {
+    cluster.run(kSecond);
+    for (std::size_t node = 0; node < cluster.size(); ++node) {
+      for (std::size_t owner = 0; owner < cluster.size(); ++owner) {
+        ++lookups;
+        missed += cluster.finds(node, owner) ? 0 : 1;
+      }
+    }
+  }
+  return 100 * missed / lookups;
+}
+
+/// Lets each site settle by itself, and then opens all links between the sites.
+void join_after_a_separate_start(Cluster& cluster) {
+  cluster.run(300 * kSecond);
+  for (std::size_t east = 0; east < kSiteNodes; ++east) {
+    for (std::size_t west = kSiteNodes; west < 2 * kSiteNodes; ++west) {
+      cluster.connect(east, west);
+    }
+  }
+}
+
+class TwoSites : public ::testing::TestWithParam<std::uint64_t> {};
+
+TEST_P(TwoSites, SitesThatStartedApartMergeWithinOneAntiEntropyInterval) {
+  for (const std::uint64_t seed : seeds_of(GetParam())) {
+    SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
+    Cluster cluster = two_sites(seed);
+    join_after_a_separate_start(cluster);
+    cluster.run(61 * kSecond);
+    EXPECT_TRUE(all_are_found(cluster, 600, [](auto /*node*/, auto /*owner*/) { return false; }));
+    EXPECT_THAT(cluster.faults(), IsEmpty());
+  }
+}
+
+// Most of the peers that a node knows are owners at the other site, which it cannot reach.
+TEST_P(TwoSites, OneLinkBetweenGatewaysKeepsAllEntitiesAlive) {
+  for (const std::uint64_t seed : seeds_of(GetParam())) {
+    SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
+    Cluster cluster = two_sites(seed);
+    cluster.connect(0, kSiteNodes);
+    cluster.run(200 * kSecond);
+    EXPECT_LT(missed_percent(cluster, 900), 0.5);
+    EXPECT_THAT(cluster.faults(), IsEmpty());
+  }
+}
+
+INSTANTIATE_TEST_SUITE_P(Seeds, TwoSites, ::testing::Range(std::uint64_t{0}, kBlocks));
+
+// These two show that the checks above depend on the broadcast.
+TEST(TwoSitesWithoutBroadcasts, StaySplit) {
+  Cluster cluster = two_sites(0, false);
+  join_after_a_separate_start(cluster);
+  EXPECT_GE(missed_percent(cluster, 600), 50.0);
+}
+
+TEST(TwoSitesWithoutBroadcasts, MissEntitiesBehindAGateway) {
+  Cluster cluster = two_sites(0, false);
+  cluster.connect(0, kSiteNodes);
+  cluster.run(200 * kSecond);
+  EXPECT_GT(missed_percent(cluster, 900), 0.5);
+}
+
 }  // namespace
 }  // namespace peercore::registry::sim

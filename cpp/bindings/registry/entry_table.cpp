@@ -318,19 +318,38 @@ void EntryTable::remove(Slot slot) {
   const Ref former = detach_object(slot, std::make_unique<crdt::Entry>(registry_.erase(slot)));
 }
 
-std::size_t EntryTable::cleanup(std::int64_t now) {
+// Returns the keys of the dict `ids` under which another node's entry is stored. Runs no Python code.
+std::vector<Ref> EntryTable::owned_elsewhere(PyObject* ids) const {
+  std::vector<Ref> found;
+  PyObject* id = nullptr;
+  for (Py_ssize_t at = 0; PyDict_Next(ids, &at, &id, nullptr) != 0;) {
+    if (const Slot slot = slot_of(id); slot != Registry::kNone && !registry_.is_own(slot)) {
+      found.push_back(Ref::share(id));
+    }
+  }
+  return found;
+}
+
+EntryTable::Cleaned EntryTable::cleanup(std::int64_t now, PyObject* own_ids) {
   sync();
   std::vector<Ref> removed;
+  // Scanning `own_ids` once is cheaper than making a str for each removed entry, and most cleanups need no scan.
+  std::vector<Ref> replaced;
+  bool has_scanned = false;
   const Registry::Cleaned cleaned = registry_.cleanup_expired(now, [&](Slot slot) {
+    if (!registry_.is_own(slot) && !std::exchange(has_scanned, true)) {
+      replaced = owned_elsewhere(own_ids);
+    }
     removed.push_back(object_at(slot) != nullptr ? detach_object(slot, copy_of(slot)) : Ref());
   });
+  std::erase_if(replaced, [&](const Ref& id) { return slot_of(id.get()) != Registry::kNone; });
   // Forgetting silent nodes may scan all entries, so it is throttled.
   constexpr std::int64_t kScanIntervalUs = 60'000'000;
   if (!removed.empty() || now < last_silent_scan_ || now - last_silent_scan_ > kScanIntervalUs) {
     last_silent_scan_ = now;
     gossip_.forget_silent(registry_, now);
   }
-  return cleaned.expired;
+  return {cleaned.expired, std::move(replaced)};
 }
 
 bool EntryTable::set_field(EntryObject& entry, std::size_t field, PyObject* value) {

@@ -69,7 +69,12 @@ class EntryTable {
   [[nodiscard]] PyObject* register_local(std::array<PyObject*, kEntryFields> fields, std::int64_t now);
   [[nodiscard]] bool put(PyObject* id, PyObject* entry);
   void remove(Slot slot);
-  [[nodiscard]] std::size_t cleanup(std::int64_t now);
+  struct Cleaned {
+    std::size_t expired = 0;
+    std::vector<Ref> replaced;  ///< the keys of `own_ids` under which another node's entry was removed
+  };
+  /// `own_ids`: a dict whose keys are the ids that this node has registered.
+  [[nodiscard]] Cleaned cleanup(std::int64_t now, PyObject* own_ids);
   [[nodiscard]] bool set_field(EntryObject& entry, std::size_t field, PyObject* value);
 
   /// Copies to the core what callers have changed in place in "parts": capability lists and vector clocks. May run
@@ -101,6 +106,7 @@ class EntryTable {
     return std::make_unique<crdt::Entry>(registry_.entry(slot).view());
   }
   [[nodiscard]] std::unique_ptr<crdt::Entry> copy_if_referenced(Slot slot);
+  [[nodiscard]] std::vector<Ref> owned_elsewhere(PyObject* ids) const;
   void replace(Slot slot, crdt::EntryView view);
   [[nodiscard]] bool merge(PyObject* object, EntryReader& reader, std::int64_t now);
   [[nodiscard]] registry::Registry::Merged merge_at(Slot known, const KeyView& id, const crdt::EntryView& view,

@@ -47,6 +47,7 @@ std::unique_ptr<EntryTable> make_table(const py::dict& given) try {
   config.limits.max_message_entries = size("max_message_entries");
   options.gossip.max_gossip_peers = size("max_gossip_peers");
   options.gossip.extended_digest = flag("extended_digest");
+  options.gossip.can_broadcast = flag("can_broadcast");
   options.gossip.bootstrap = given["bootstrap"].cast<std::vector<std::string>>();
   options.naive = flag("reject_naive") ? NaiveTime::refused : NaiveTime::as_utc;
   options.copy_on_read = flag("copy_on_read");
@@ -189,6 +190,15 @@ void count_rejected(EntryTable& table, const std::string& reason) {
   throw py::value_error("unknown reason for a rejection: " + reason);
 }
 
+py::tuple cleanup(EntryTable& table, double now, const py::dict& own_ids) {
+  const EntryTable::Cleaned cleaned = table.cleanup(to_us(now), own_ids.ptr());
+  py::list replaced;
+  for (const Ref& id : cleaned.replaced) {
+    replaced.append(py::handle(id.get()));
+  }
+  return py::make_tuple(cleaned.expired, replaced);
+}
+
 [[gnu::cold]] void bind_changes(py::class_<EntryTable>& type) {
   type.def("merge",
            [](EntryTable& table, py::handle entry, double now) { return table.merge(entry.ptr(), to_us(now)); })
@@ -210,7 +220,7 @@ void count_rejected(EntryTable& table, const std::string& reason) {
            })
       .def("unregister", change_local<&Registry::unregister_local>)
       .def("heartbeat", change_local<&Registry::heartbeat>)
-      .def("cleanup", [](EntryTable& table, double now) { return table.cleanup(to_us(now)); })
+      .def("cleanup", cleanup)
       .def("sync", py::overload_cast<>(&EntryTable::sync))
       .def("count_rejected", count_rejected);
 }

@@ -299,7 +299,12 @@ std::vector<Gossip::Effect> Gossip::anti_entropy(Registry& registry, std::int64_
   const std::vector<const std::string*> nodes = choose_peers(registry, 1, now_us, random);
   const std::string_view node = nodes.empty() ? std::string_view() : std::string_view(*nodes.front());
   note_sketch_sent(node, now_us);
-  return {digest_to(node, true, smallest_sketch(registry, now_us))};
+  const std::optional<std::string> sketch = smallest_sketch(registry, now_us);
+  Effects effects{digest_to(node, true, sketch)};
+  if (options_.can_broadcast && !node.empty()) {
+    effects.push_back(digest_to({}, true, sketch));
+  }
+  return effects;
 }
 
 // ---- responses

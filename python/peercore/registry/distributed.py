@@ -175,6 +175,7 @@ class DistributedRegistry(_core.DistributedRegistry):
             max_entries=max_entries,
             max_bytes=max_bytes,
             max_message_entries=max_message_entries,
+            can_broadcast=transport is None,
             bootstrap=[getattr(peer, "node_id", peer) for peer in peers],
         )
         self.node_id = node_id
@@ -188,8 +189,8 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._direct = validator is None and clock is time.time
         self._to_self = options["digest_target"] == "self" and transport is None  # links lead to other nodes only
         self._table = _core.EntryTable(options)
-        own_node = node_id if options["keep_own_expired"] else None
-        self._scanning = ScanningQueries(self._table, own_node, options["show_tombstones"])
+        self._table_heartbeat = self._table.heartbeat  # binding the method at each call costs a tenth of a heartbeat
+        self._scanning = ScanningQueries(self._table, node_id, options["keep_own_expired"], options["show_tombstones"])
         self._peers: Dict[str, Any] = {}  # noqa: UP006
         self._gossip_round = 0
         self._gossip_callbacks: List[GossipCallback] = []  # noqa: UP006
@@ -241,6 +242,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         own = self._table.live(entity_id) if self._copy_on_read else entry
         if self._v1_2_merge and own.node_id != self.node_id:  # v1.2's rule has kept another node's entry
             own = RegistryEntry(*fields, entry.registered_at, entry.last_heartbeat, node_id=self.node_id)
+            self._own_agents.heard[entity_id] = self._clock()
         self._own_agents.entries[entity_id] = own
         if self.local_registry is not None:
             self.local_registry.register(*fields)
@@ -273,26 +275,32 @@ class DistributedRegistry(_core.DistributedRegistry):
         signature covers that field.
 
         A heartbeat restores an agent that this node registered, if the registry has neither a live entry nor a
-        tombstone for its id. That happens when another node registered the same id and then died.
+        tombstone for its id. That happens when the entry has expired, or when another node registered the same id and
+        then died. In the second case, the agent is restored only if its heartbeats at this node never paused for 120 s.
+        After such a pause, it may have moved, so it has to register again.
         """
-        if not self._table.heartbeat(entity_id, self._clock()):
-            return self._restore(entity_id)
+        now = self._clock()
+        if not self._table_heartbeat(entity_id, now):
+            return self._restore(entity_id, now)
+        self._own_agents.heard[entity_id] = now
         if self.local_registry is not None:
             self.local_registry.heartbeat(entity_id)
         return True
 
-    def _restore(self, entity_id: str) -> bool:
+    def _restore(self, entity_id: str, now: float) -> bool:
         """Register an agent again whose heartbeat found no entry of this node. Return whether that was done."""
         last = self._own_agents.last_entry(entity_id)
         if last is None:
+            self._own_agents.warn_if_foreign(entity_id)
             return False
-        if obstacle := self._own_agents.obstacle(last, self._queries().get(entity_id, self._clock())):
+        self._own_agents.note_unmatched_heartbeat(last, now)
+        if obstacle := self._own_agents.obstacle(last, self._queries().get(entity_id, now), now):
             self._own_agents.warn(entity_id, f"was ignored: {obstacle}")
             return False
         fields = (entity_id, last.entity_name, last.endpoint, list(last.capabilities))
         if self._v1_2_merge and self._table.contains(entity_id):
             self._table.remove(entity_id)  # v1.2's rule could prefer the expired entry
-        self._table.register(fields, self._clock())
+        self._table.register(fields, now)
         restored = self._table.live(entity_id)
         if _METHODS.overridden(self, "_update_hlc"):
             restored.hlc = self._update_hlc()
@@ -411,6 +419,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         """Add a function that sends this node's gossip messages. It may be sync or async.
 
         The registry calls it as ``callback(node_id, message)``, with the destination's id and the message as a dict.
+        This node's own id means that the message is for all nodes that the function can reach.
         """
         self._gossip_callbacks.append(callback)
 
@@ -419,7 +428,9 @@ class DistributedRegistry(_core.DistributedRegistry):
 
         The result is the number of expired entries that were removed.
         """
-        removed: int = self._queries().cleanup(self._clock())
+        removed, replaced = self._queries().cleanup(self._clock(), self._own_agents.entries)
+        if replaced:
+            self._own_agents.note_replaced(replaced)
         if removed:
             self._own_agents.prune()
             logger.info("Removed %d expired entries", removed, extra={"node_id": self.node_id, "count": removed})
@@ -471,7 +482,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._send(messages)
 
     async def _do_anti_entropy(self) -> None:
-        """Send a full digest to one known node, even if it is believed to be up to date."""
+        """Send a full digest to one known node. Without `transport`, also broadcast it to find unknown nodes."""
         self._signatures.renew()
         self._send(self._table.anti_entropy(self._clock(), _seed()))
 

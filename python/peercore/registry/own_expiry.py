@@ -58,14 +58,12 @@ def _note(known: dict[int, weakref.ref[Any]], thing: Any) -> None:
 
 
 class ScanningQueries:
-    """The queries of a native table, done as in v1.2: by calling `is_expired` of every entry.
+    """The queries of a native table, done as in v1.2: by calling `is_expired` of every entry."""
 
-    Cleanup keeps the expired entries of `own_node`, if that is given.
-    """
-
-    def __init__(self, table: _core.EntryTable, own_node: str | None, show_tombstones: bool) -> None:
+    def __init__(self, table: _core.EntryTable, node_id: str, keep_own_expired: bool, show_tombstones: bool) -> None:
         self._table = table
-        self._own_node = own_node
+        self._node_id = node_id
+        self._keep_own_expired = keep_own_expired
         self._show_tombstones = show_tombstones
 
     def _living(self) -> list[Any]:
@@ -101,11 +99,16 @@ class ScanningQueries:
         total, local, _, tombstones = self._table.stats(now)
         return total, local, self._table.size() - len(self._living()), tombstones
 
-    def cleanup(self, _now: float) -> int:
-        """Remove the expired entries, and return their number. Only the native cleanup removes old tombstones."""
+    def cleanup(self, _now: float, own_ids: dict[str, Any]) -> tuple[int, list[str]]:
+        """Remove the expired entries. Only the native cleanup removes old tombstones.
+
+        Return their number, and those of `own_ids` whose removed entry was another node's.
+        """
         living = {entry.entity_id for entry in self._living()}
         gone = [entity_id for entity_id in self._table.ids() if entity_id not in living]
-        gone = [each for each in gone if self._own_node is None or self._table.stored(each).node_id != self._own_node]
+        foreign = [each for each in gone if self._table.stored(each).node_id != self._node_id]
+        if self._keep_own_expired:
+            gone = foreign
         for entity_id in gone:
             self._table.remove(entity_id)
-        return len(gone)
+        return len(gone), [each for each in foreign if each in own_ids]

@@ -225,6 +225,24 @@ TEST(GossipRound, WithNobodyKnownTurnsToWhoeverListens) {
   }
 }
 
+TEST(GossipRound, AntiEntropyIsAlsoBroadcastIfTheTransportCanDoThat) {
+  Gossip::Options broadcasting = options("self", true);
+  broadcasting.can_broadcast = true;
+  GossipNode self = node_of(broadcasting);
+  Numbers numbers(4);
+  store(self, values("agent", 3));
+  self.gossip().forget_node("other");
+  EXPECT_THAT(self.anti_entropy(kNow, numbers.function()), SizeIs(1)) << "without peers, one broadcast is enough";
+
+  self.gossip().note_node("other", kNow);
+  const auto messages = self.anti_entropy(kNow, numbers.function());
+  ASSERT_THAT(messages, SizeIs(2));
+  EXPECT_EQ(messages[0].to, "other");
+  EXPECT_EQ(messages[1].to, "");
+  EXPECT_THAT(messages[1].versions, SizeIs(1));
+  EXPECT_EQ(messages[1].sketch, messages[0].sketch);
+}
+
 TEST(GossipRound, ListOfVersionsOnlyForThoseWhoNeedIt) {
   GossipNode self = node();
   GossipNode other = node("other");

@@ -145,7 +145,7 @@ def _check_stats(registry, stored, shared):
 
 def sketch_of(registry):
     """The text of what it compares with other nodes."""
-    ((_, message),) = registry._table.anti_entropy(registry._clock(), 0)
+    _, message = registry._table.anti_entropy(registry._clock(), 0)[0]
     return message["stamps"]["sketch"]
 
 

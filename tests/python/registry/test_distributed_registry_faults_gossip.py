@@ -33,11 +33,39 @@ async def test_the_first_argument_is_the_destination_of_every_message():
     assert destinations(sent.sent, "gossip_entries") == ["there"]
     sent.take()
     await registry._do_gossip_round()
+    assert destinations(sent.sent) == ["there"]
+
+
+async def test_anti_entropy_goes_to_one_node_and_to_whoever_listens():
+    registry = make(bootstrap=["there"])
+    sent = Recorder(registry)
     await registry._do_anti_entropy()
-    assert destinations(sent.sent) == ["there"] * 2
+    assert destinations(sent.sent) == ["there", "here"]
 
 
-async def test_the_own_id_only_while_nobody_is_known():
+@pytest.mark.parametrize("compat", [None, "v1.2"])
+async def test_sites_that_started_apart_find_each_other(compat):
+    nodes = {name: make(name, compat=compat) for name in ("east-1", "east-2", "west-1", "west-2")}
+    sites_are_linked = False
+
+    def send(sender, to, message):
+        for name in nodes.keys() - {sender} if to == sender else [to]:
+            if sites_are_linked or name[:4] == sender[:4]:
+                nodes[name].on_gossip(sender, message)
+
+    for name, each in nodes.items():
+        each.add_gossip_callback(lambda to, message, sender=name: send(sender, to, message))
+        await register(each, f"agent of {name}")
+    for each in nodes.values():
+        await each._do_gossip_round()
+    assert [len(each.get_all_entries()) for each in nodes.values()] == [2] * 4
+    sites_are_linked = True
+    for each in nodes.values():
+        await each._do_anti_entropy()
+    assert [len(each.get_all_entries()) for each in nodes.values()] == [4] * 4
+
+
+async def test_one_broadcast_each_while_nobody_is_known():
     registry = make()
     sent = Recorder(registry)
     await registry._do_gossip_round()
@@ -175,7 +203,7 @@ async def test_anti_entropy_sends_the_list_of_versions_whatever_is_believed_of_a
     sent.take()
     await registry._do_gossip_round()
     await registry._do_anti_entropy()
-    (_, short), (_, full) = sent.take()
+    (_, short), (_, full), _broadcast = sent.take()
     assert (short["digest"], full["digest"]) == ({}, {"x": 1})
 
 

@@ -49,6 +49,8 @@ class RegistryMachine(RuleBasedStateMachine):
         self.gone = []
         self.held = {}
         self.registered = {}  # (side, id) -> the entry from which a heartbeat may restore the agent
+        self.heard = {}  # (side, id) -> the last heartbeat there before any pause
+        self.replaced = set()  # (side, id) of which a cleanup has removed another node's entry
         here, there = self.registries
         here.add_gossip_callback(lambda _, message: there.on_gossip("here", over_the_wire(message)))
         there.add_gossip_callback(lambda _, message: here.on_gossip("there", over_the_wire(message)))
@@ -73,6 +75,7 @@ class RegistryMachine(RuleBasedStateMachine):
         registry, known = self.registries[side], self.models[side].items.get(entity_id)
         made = asyncio.run(registry.register_local(entity_id, entity_id.upper(), "http://own", capabilities))
         self.registered[side, entity_id] = made
+        self.replaced.discard((side, entity_id))
         item = Item.of(made)
         assert (item.endpoint, item.capabilities, item.node_id) == ("http://own", capabilities, registry.node_id)
         assert (item.status, item.signature) == ("active", None)
@@ -87,7 +90,10 @@ class RegistryMachine(RuleBasedStateMachine):
         expected = self.models[side].heartbeat(entity_id, self.now)
         restores = not expected and self.may_restore(side, entity_id)
         assert self.registries[side].update_heartbeat(entity_id) is (expected or restores)
+        if expected or (self.last_entry(side, entity_id) and not self.has_paused(side, entity_id)):
+            self.heard[side, entity_id] = self.now
         if restores:
+            self.replaced.discard((side, entity_id))
             last = self.registered[side, entity_id]
             made = self.registries[side].get_entry(entity_id)
             assert (made.endpoint, made.capabilities, made.node_id) == (last.endpoint, last.capabilities, last.node_id)
@@ -96,9 +102,25 @@ class RegistryMachine(RuleBasedStateMachine):
             self.models[side].items[entity_id] = Item.of(made)
             self.models[side].made_here.add(entity_id)
 
-    def may_restore(self, side, entity_id):
+    def last_entry(self, side, entity_id):
         last = self.registered.get((side, entity_id))
-        if last is None or last.status.value != "active" or last.node_id != self.registries[side].node_id:
+        return (
+            last if last and last.status.value == "active" and last.node_id == self.registries[side].node_id else None
+        )
+
+    def has_paused(self, side, entity_id):
+        in_entry = self.registered[side, entity_id].last_heartbeat
+        return self.now - max(in_entry, self.heard.get((side, entity_id), in_entry)) >= timedelta(seconds=120)
+
+    def is_foreign(self, side, entity_id):
+        item = self.models[side].items.get(entity_id)
+        return item is not None and item.node_id != self.registries[side].node_id
+
+    def may_restore(self, side, entity_id):
+        if self.last_entry(side, entity_id) is None:
+            return False
+        was_replaced = (side, entity_id) in self.replaced or self.is_foreign(side, entity_id)
+        if was_replaced and self.has_paused(side, entity_id):
             return False
         item = self.models[side].items.get(entity_id)
         return item is None or item.is_expired(self.now)
@@ -106,6 +128,7 @@ class RegistryMachine(RuleBasedStateMachine):
     @rule(side=SIDES, entity_id=IDS)
     def unregister(self, side, entity_id):
         self.registered.pop((side, entity_id), None)
+        self.heard.pop((side, entity_id), None)
         item = self.models[side].own(entity_id)
         assert self.registries[side].unregister_local(entity_id) is (item is not None)
         if item is not None:
@@ -133,7 +156,9 @@ class RegistryMachine(RuleBasedStateMachine):
     @rule(side=SIDES)
     def clean(self, side):
         self.gone += [(each, Item.of(each)) for each in self.registries[side]._entries.values()][:2]
+        foreign = {each for each in self.models[side].items if self.is_foreign(side, each)}
         assert self.registries[side].cleanup_expired() == self.models[side].cleanup(self.now)
+        self.replaced |= {(side, each) for each in foreign - self.models[side].items.keys()}
         stored = [id(each) for each in self.registries[side]._entries.values()]
         self.gone = [(each, item) for each, item in self.gone if id(each) not in stored][-5:]
 
@@ -164,6 +189,7 @@ class RegistryMachine(RuleBasedStateMachine):
         assert self.registries[side]._entries[made.entity_id] is made
         if made.node_id == self.registries[side].node_id:
             self.registered[side, made.entity_id] = made
+            self.replaced.discard((side, made.entity_id))
 
     @rule(side=SIDES, entity_id=IDS)
     def delete(self, side, entity_id):
@@ -174,6 +200,7 @@ class RegistryMachine(RuleBasedStateMachine):
             return
         del self.registries[side]._entries[entity_id]
         self.registered.pop((side, entity_id), None)
+        self.heard.pop((side, entity_id), None)
         self.models[side].remove(entity_id)
         self.gone.append((found, Item.of(found)))
         assert Item.of(found).comparable() == item.comparable()

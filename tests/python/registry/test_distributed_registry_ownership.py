@@ -6,7 +6,7 @@ from registry_nodes import EXPIRE_AFTER_S, NOW, NOW_MS, entry, gossip, make, rej
 
 from peercore import Identity
 from peercore.registry import own_agents, ownership
-from peercore.services.distributed_registry import EntryStatus
+from peercore.services.distributed_registry import EntryStatus, RegistryEntry
 from peercore.services.entry_validator import EntrySignatureValidator
 from peercore.services.registry import ServiceRegistry
 
@@ -271,6 +271,14 @@ def expire(registry):
     registry.cleanup_expired()
 
 
+def outlive(registry, seconds=EXPIRE_AFTER_S):
+    """Let "x" send heartbeats in vain for so long, and then let one more second pass."""
+    for _ in range(seconds // 30):
+        registry._clock.advance(30)
+        assert not registry.update_heartbeat("x")
+    registry._clock.advance(1)
+
+
 @COMPAT
 @pytest.mark.parametrize("cleaned", [False, True])
 @pytest.mark.parametrize("copy_on_read", [False, True])
@@ -284,7 +292,7 @@ async def test_an_agent_returns_when_its_replacement_has_expired(compat, cleaned
     assert registry.get_entry("x").endpoint == "http://new"
     assert "node 'new' has registered the same id" in caplog.text
 
-    registry._clock.advance(EXPIRE_AFTER_S + 1)
+    outlive(registry)
     if cleaned:
         registry.cleanup_expired()
     assert registry.update_heartbeat("x")
@@ -300,11 +308,87 @@ async def test_a_tombstone_prevents_it_until_it_is_deleted(compat):
     other = await take_over(registry)
     other.unregister_local("x")
     gossip(registry, *other.wire_entries())
-    expire(registry)
-    assert not registry.update_heartbeat("x")
-    registry._clock.advance(registry.tombstone_ttl)
+    outlive(registry)
+    registry.cleanup_expired()
+    outlive(registry, registry.tombstone_ttl)
     registry.cleanup_expired()
     assert registry.update_heartbeat("x")
+
+
+@COMPAT
+@pytest.mark.parametrize("cleaned", [False, True])
+@pytest.mark.parametrize("expired_first", [False, True])
+@pytest.mark.parametrize("overridden", [False, True])
+async def test_an_agent_that_moved_away_has_to_register_again(
+    compat, cleaned, expired_first, overridden, caplog, monkeypatch
+):
+    if overridden:  # the registry then cleans up in Python
+
+        def is_expired(self):
+            return registry._clock() - self.last_heartbeat.timestamp() > EXPIRE_AFTER_S
+
+        monkeypatch.setattr(RegistryEntry, "is_expired", is_expired)
+    registry = make(compat=compat)
+    await registry.register_local("x", "X", "http://old", [])
+    if expired_first:
+        expire(registry)
+    await take_over(registry)
+    registry._clock.advance(EXPIRE_AFTER_S + 1)
+    if cleaned:
+        registry.cleanup_expired()
+    outlive(registry, 600)
+    assert registry.get_entry("x") is None
+    assert "register it again" in caplog.text
+
+    await registry.register_local("x", "X", "http://new", [])
+    expire(registry)
+    assert registry.update_heartbeat("x")  # no other node has replaced this registration
+    assert registry.get_entry("x").endpoint == "http://new"
+
+
+async def test_a_pause_counts_also_if_heartbeats_resume_while_the_replacement_lives():
+    registry = make()
+    await registry.register_local("x", "X", "http://old", [])
+    other = await take_over(registry)
+    registry._clock.advance(EXPIRE_AFTER_S)
+    other.update_heartbeat("x")
+    gossip(registry, *other.wire_entries())
+    outlive(registry, 600)
+    assert registry.get_entry("x") is None
+
+
+@COMPAT
+async def test_an_echo_of_the_own_entry_hides_no_heartbeats(compat):
+    registry = make(compat=compat)
+    await registry.register_local("x", "X", "http://old", [])
+    gossip(registry, *registry.wire_entries())  # v1.2's rule stores the copy
+    for _ in range(10):
+        registry._clock.advance(30)
+        assert registry.update_heartbeat("x")
+    await take_over(registry)
+    outlive(registry)
+    assert registry.update_heartbeat("x")
+
+
+@COMPAT
+async def test_an_agent_that_nobody_replaced_returns_after_any_pause(compat):
+    registry = make(compat=compat)
+    await registry.register_local("x", "X", "http://old", [])
+    gossip(registry, entry("another"))
+    registry._clock.advance(86_400)
+    registry.cleanup_expired()
+    assert registry.update_heartbeat("x")
+
+
+@COMPAT
+def test_heartbeats_for_the_agents_of_another_node_are_reported_once(compat, caplog):
+    registry = make(compat=compat)
+    gossip(registry, entry("x"), entry("y"))
+    assert not registry.update_heartbeat("unknown")
+    assert caplog.messages == []
+    assert [registry.update_heartbeat(each) for each in "xyx"] == [False] * 3
+    (message,) = caplog.messages
+    assert all(part in message for part in ("'x'", "'there'", "load balancer"))
 
 
 async def test_unregistering_ends_it_even_if_another_node_has_the_agent():
@@ -312,7 +396,7 @@ async def test_unregistering_ends_it_even_if_another_node_has_the_agent():
     await registry.register_local("x", "X", "http://old", [])
     await take_over(registry)
     assert not registry.unregister_local("x")
-    expire(registry)
+    outlive(registry)
     assert not registry.update_heartbeat("x")
 
 
@@ -328,7 +412,7 @@ async def test_a_registration_that_lost_by_v1_2s_rule_is_restored():
     await take_over(registry)
     registry.get_entry("x").vector_clock.clocks["here"] = 9
     assert (await registry.register_local("x", "X", "http://old", [])).endpoint == "http://new"
-    registry._clock.advance(EXPIRE_AFTER_S + 1)
+    outlive(registry)
     assert registry.update_heartbeat("x")
     assert registry.get_entry("x").endpoint == "http://old"
 
@@ -340,7 +424,8 @@ async def test_the_agent_returns_with_its_later_changes_also_in_the_local_regist
     registry.get_entry("x").endpoint = "http://moved"
     registry.get_entry("x").capabilities.append("b")
     await take_over(registry)
-    expire(registry)
+    outlive(registry)
+    registry.cleanup_expired()
     local.unregister("x")
     assert registry.update_heartbeat("x")
     for agent in (registry.get_entry("x"), local.find_by_id("x")):
@@ -355,7 +440,8 @@ async def test_a_signed_agent_returns_with_a_valid_signature(scheme, identity):
     if identity is None:
         validator.sign_entry(entry, OWN)
     await take_over(registry)
-    expire(registry)
+    outlive(registry)
+    registry.cleanup_expired()
     assert registry.update_heartbeat("x")
     assert validator.validate_entry(registry.get_entry("x")).valid
 

@@ -35,6 +35,8 @@ class Gossip {
     std::size_t max_overdue_peers = 64;
     /// Send and understand `stamps`.
     bool extended_digest = true;
+    /// The transport delivers a message without a destination to every node that it can reach.
+    bool can_broadcast = false;
     /// Peers that are known from the start, and never count as silent.
     std::vector<std::string> bootstrap;
     /// A peer that has sent nothing for this long is silent: a round seldom goes to it, and if it owns no entry it is
@@ -53,7 +55,7 @@ class Gossip {
 
   /// A digest or a batch of entries to send.
   struct Effect {
-    std::string to;  ///< empty: no node is known, so the callback decides
+    std::string to;  ///< empty: a broadcast, whose recipients the transport chooses
     enum class Kind : std::uint8_t { digest, entries } kind = Kind::digest;
     // digest
     bool versions = false;                 ///< with v1.2's list of id and version
@@ -94,6 +96,9 @@ class Gossip {
   /// message nor a heartbeat has arrived lately.
   [[nodiscard]] std::vector<Effect> round(Registry& registry, std::int64_t now_us, const Random& random);
   /// Returns a digest for one peer that always has v1.2's list, in case the peer no longer understands `stamps`.
+  ///
+  /// With `can_broadcast`, the same digest is also broadcast. Rounds go only to known peers, which may be unreachable
+  /// or all on this side of a healed partition. Only the transport knows which other nodes it can reach.
   [[nodiscard]] std::vector<Effect> anti_entropy(Registry& registry, std::int64_t now_us, const Random& random);
 
   /// The responses to a digest. Every exchange ends: a digest gets at most one digest back, a `reply` only while the
