@@ -24,6 +24,7 @@ from peercore.mailbox.errors import MailboxFull
 from peercore.node.errors import MessageTooLarge
 from peercore.outbox.schedule import to_epoch
 from peercore.queue.errors import PayloadTooLarge, QueueFull, is_disk_full
+from peercore.queue.internals import QueueInternals
 from peercore.queue.records import Record, pages
 
 if TYPE_CHECKING:
@@ -44,6 +45,7 @@ class Box:
         self.backlog = Backlog()
         self.sending: Mail | None = None  # the message in delivery, which must not expire or be purged meanwhile
         self._queue = queue
+        self._internals = QueueInternals(queue)
         self._recipient = recipient
         self._counts = counts
         self._dead: dict[str, Mail] = {}  # dead letters, which still count towards the quota
@@ -147,11 +149,11 @@ class Box:
         try:
             # Deletions first, and one at a time: they make room, and each needs only a small journal.
             while self._to_delete:
-                await self._queue._delete(message_id := next(iter(self._to_delete)))
+                await self._internals.delete(message_id := next(iter(self._to_delete)))
                 del self._to_delete[message_id]
             while self._to_give_up:
                 message_id = next(iter(self._to_give_up))
-                await self._queue._give_up(message_id, self._to_give_up[message_id])
+                await self._internals.give_up(message_id, self._to_give_up[message_id])
                 del self._to_give_up[message_id]
         except sqlite3.Error as error:
             if self._throttle.admit() is not None:
@@ -186,6 +188,6 @@ class Box:
         return mails
 
     def _mail_of(self, row: Record) -> Mail:
-        expires = clock.uptime() + (to_epoch(row["expires_at"]) or math.inf) - self._queue._time()
+        expires = clock.uptime() + (to_epoch(row["expires_at"]) or math.inf) - self._internals.now()
         size = len(row["payload"]) * 3 // 4  # the approximate size before base64
         return Mail(row["message_id"], row["sender_id"], size, expires, is_stuck=row["status"] == "failed")

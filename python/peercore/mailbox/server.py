@@ -33,6 +33,7 @@ from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull, NotAllo
 from peercore.node.errors import MessageTooLarge, NodeError
 from peercore.node.protocol import Protocol
 from peercore.queue.errors import is_disk_full
+from peercore.queue.internals import QueueInternals
 from peercore.queue.records import pages
 
 if TYPE_CHECKING:
@@ -108,7 +109,8 @@ class Mailbox(Protocol):
         self._max_messages = check_int("max_messages", max_messages)
         self._max_bytes = check_int("max_bytes", max_bytes)
         self._ttl = min(check_seconds("ttl", ttl), _MAX_TTL_S)
-        if (on_full := queue._options.on_full) != "error":
+        self._internals = QueueInternals(queue)
+        if (on_full := self._internals.options.on_full) != "error":
             harm = "stop all deliveries" if on_full == "block" else "delete accepted mail"
             raise ValueError(f"a queue with on_full={on_full!r} would {harm} when it is full: use on_full='error'")
         self._queue = queue
@@ -199,10 +201,10 @@ class Mailbox(Protocol):
 
     def _make_private(self) -> None:
         """Restrict the queue's files to their owner. Release 0.6.0 and a queue with `compat` let everyone read them."""
-        if self._queue._url is not None:
+        if (file := self._internals.file) is None:
             return
         for suffix in ("", "-journal", "-wal", "-shm"):
-            path = os.path.realpath(self._queue.db_path) + suffix
+            path = os.path.realpath(file) + suffix
             try:
                 if (mode := os.stat(path).st_mode) & 0o077:
                     os.chmod(path, mode & 0o700)
@@ -296,7 +298,7 @@ class Mailbox(Protocol):
         row = {"message_id": f"{_KEYS}.{peer_id}", "sender_id": peer_id, "recipient_id": _KEYS}
         row |= {"message_type": REQUEST_TYPE, "status": "delivered", "delivered_at": _NEVER}
         try:
-            await self._queue._delete(row["message_id"])  # an unreadable row may already have this id
+            await self._internals.delete(row["message_id"])  # an unreadable row may already have this id
             await self._queue.import_records([{**row, "payload": {"key": key.hex()}}])
         except sqlite3.Error as error:
             if is_disk_full(error):

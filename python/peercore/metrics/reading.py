@@ -15,6 +15,7 @@ from typing import Any
 
 from peercore.metrics.queue_file import FileCounts, server_bytes, write_error
 from peercore.pool.pool_metrics import SupportsSnapshot
+from peercore.queue.internals import QueueInternals
 from peercore.transports.brokers.transport import BROKER_COUNTERS
 
 Figures = dict[str, Any]
@@ -51,21 +52,25 @@ def rate_limiter(limiter: Any) -> Figures:
 
 def offline_queue(queue: Any) -> Figures:
     """Read a PersistentOfflineQueue. While it is open, `messages` counts the stored messages by status."""
-    if (engine := queue._engine) is None and queue._closed:
-        raise Closed(f"the queue was closed: {queue._name}")
-    if queue._initialized and not (queue._url or queue.db_path.exists()):  # the next message would begin a new one
-        raise FileNotFoundError(f"the file is gone: {queue.db_path}")
+    internals = QueueInternals(queue)
+    engine: Any = internals.engine  # without a file, it is a PostgresEngine
+    file = internals.file
+    if internals.is_closed:
+        raise Closed(f"the queue was closed: {internals.name}")
+    if internals.is_open and file is not None and not file.exists():  # the next message would begin a new one
+        raise FileNotFoundError(f"the file is gone: {file}")
     return {
         **queue.counters,
         "messages": _file_counts.setdefault(queue, FileCounts()).of(engine) if engine is not None else {},
-        "file_bytes": server_bytes(engine) if queue._url else _bytes_of(queue.db_path),
-        "max_messages": queue._options.max_messages,
+        "file_bytes": server_bytes(engine) if file is None else _bytes_of(file),
+        "max_messages": internals.options.max_messages,
     }
 
 
 def offline_queue_writer(queue: Any) -> Figures:
     """Test whether a queue is writable. `write_error` is the error message, or "" if it is."""
-    return {"write_error": "" if queue._options.read_only else write_error(queue._engine)}
+    internals = QueueInternals(queue)
+    return {"write_error": "" if internals.options.read_only else write_error(internals.engine)}
 
 
 def message_queue(queue: Any) -> Figures:

@@ -22,6 +22,7 @@ from peercore.base.waiting import wait_for
 from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import MessageTooLarge, SendQueueFull
 from peercore.outbox.sender import Undeliverable
+from peercore.queue.internals import QueueInternals
 
 _CONCURRENCY = 1000  # each absent peer occupies one send
 _MAX_ATTEMPTS = 1_000_000  # in effect no limit: a message ends by expiry or by a final refusal
@@ -45,6 +46,7 @@ class Spill:
 
         self._own_id = own_id
         self._queue = queue
+        self._internals = QueueInternals(queue)
         self._send = send
         self._backlog: Counter[str] = Counter()  # the number of stored messages, by peer id
         self._last: dict[str, tuple[int, str]] = {}  # peer -> priority and id of the message that will go last
@@ -159,14 +161,14 @@ class Spill:
 
     async def _on_delivered(self, message: Any) -> None:
         self._remove_from_backlog(message)
-        if not self._disk_was_full and self._worker._store.is_failing:
+        if not self._disk_was_full and QueueInternals.is_deferring_writes(self._worker):
             await self._purge_delivered()
         if self._disk_was_full:  # marking a row as delivered needs room, and deleting it makes some
             import sqlite3
 
             async with self._deleting:
                 with contextlib.suppress(sqlite3.Error):  # the worker marks it when there is room
-                    await self._queue._delete(message.message_id)
+                    await self._internals.delete(message.message_id)
 
     def _probe_later(self, peer_id: str) -> None:
         if peer_id not in self._probing:
@@ -179,7 +181,7 @@ class Spill:
         if not self.has_backlog(peer_id):
             return
         if self._may_be_back(peer_id):
-            self._queue._notify(peer_id, True)
+            self._internals.end_backoff(peer_id)
         else:
             self._probe_later(peer_id)
 

@@ -13,7 +13,8 @@ original Python services, whose processes may use the same SQLite file at the sa
    do not count as attempts. While the queue cannot be written, `full_disk` keeps leases and results in memory.
 
 `inspection` and `records` let operators list, replay and export messages. `engines` looks after the open engines at
-exit and around a fork. `retry_queue`, `retry_messages` and `backoff` form `MessageQueue`, a separate in-memory queue.
+exit and around a fork. `internals` is what peercore's other packages use beyond the public methods. `retry_queue`,
+`retry_messages` and `backoff` form `MessageQueue`, a separate in-memory queue.
 
 Terms:
 
