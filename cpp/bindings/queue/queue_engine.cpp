@@ -194,6 +194,7 @@ storage::EngineOptions options_of(const std::string& path, const py::dict& given
   config.keep_failed = given["keep_failed"].cast<bool>();
   config.return_unreadable = given["raise_on_corrupt"].cast<bool>();
   config.precise_created_at = given["precise_created_at"].cast<bool>();
+  config.expiry_watch = given["expiry_watch"].cast<std::shared_ptr<queue::ExpiryWatch>>();
   config.retry.jitter = given["retry_jitter"].cast<double>();
   config.quota.max_payload_bytes = bound_of(given["max_payload_bytes"], "max_payload_bytes");
   config.quota.max_rows_per_recipient = bound_of(given["max_messages_per_recipient"], "max_messages_per_recipient");
@@ -325,6 +326,9 @@ using Class = py::class_<Engine>;
         },
         factory);
   });
+  type.def("expire", [](Engine& engine, LoopIo& io, std::size_t limit, const MaybeTime& at) {
+    return engine.write(io, [limit, now = instant_of(at)](Queue& queue) { return queue.expire(limit, now); });
+  });
   type.def("cleanup", [](Engine& engine, LoopIo& io, std::int64_t max_age_us, const MaybeTime& at,
                          std::int64_t after_row, std::size_t limit) {
     return engine.write(io, [=, now = instant_of(at)](Queue& queue) {
@@ -350,14 +354,20 @@ using Class = py::class_<Engine>;
 }
 
 [[gnu::cold]] void define_delivery(Class& type) {
-  type.def("claim", [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& owner, double lease_s,
-                       std::size_t recipients, std::size_t per_recipient, std::string after,
-                       const std::map<std::string, bool>& named, bool in_order, const MaybeTime& at) {
-    const queue::ClaimRequest request{owner,   duration_of(lease_s), recipients, per_recipient, std::move(after), named,
-                                      in_order};
-    return engine.write(
-        io, [request, now = instant_of(at)](Queue& queue) { return queue.claim(request, now); }, factory);
-  });
+  type.def("claim",
+           [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& owner, double lease_s,
+              std::size_t recipients, std::size_t per_recipient, std::string after,
+              const std::map<std::string, bool>& named, bool in_order, const std::vector<std::string>& excluded,
+              const std::map<std::string, double>& due_by_s, const MaybeTime& at) {
+             queue::ClaimRequest request{
+                 owner, duration_of(lease_s), recipients, per_recipient, std::move(after), named, in_order};
+             request.excluded.insert(excluded.begin(), excluded.end());
+             for (const auto& [recipient, epoch_s] : due_by_s) {
+               request.due_by.emplace(recipient, Instant{duration_of(epoch_s)});
+             }
+             return engine.write(
+                 io, [request, now = instant_of(at)](Queue& queue) { return queue.claim(request, now); }, factory);
+           });
   type.def("renew", [](Engine& engine, LoopIo& io, const std::string& owner, const std::vector<std::string>& ids,
                        double lease_s, const MaybeTime& at, const std::string& mark) {
     return engine.write(io, [=, now = instant_of(at)](Queue& queue) {
@@ -450,9 +460,26 @@ using Class = py::class_<Engine>;
   });
 }
 
+[[gnu::cold]] void define_expiry_watch(py::module_& module) {
+  using queue::ExpiryWatch;
+  py::class_<ExpiryWatch, std::shared_ptr<ExpiryWatch>>(module, "ExpiryWatch",
+                                                        "Whose expired messages become dead letters, and which did.")
+      .def(py::init<>())
+      .def("add", &ExpiryWatch::add)
+      .def("remove", &ExpiryWatch::remove)
+      .def("is_active", &ExpiryWatch::is_active)
+      .def("recipients", &ExpiryWatch::recipients)
+      .def("report", &ExpiryWatch::report)
+      .def("take", [](ExpiryWatch& watch) -> py::object {
+        auto id = watch.take();  // another program may have stored one that is not UTF-8
+        return id ? response_to_python(*std::move(id), py::none()) : py::none();
+      });
+}
+
 }  // namespace
 
 [[gnu::cold]] void register_queue_engine(py::module_& module) {
+  define_expiry_watch(module);
   module.def(
       "uses_our_sqlite", [](const py::function& connect) { return storage::uses_our_sqlite([&] { connect(); }); },
       py::arg("connect"), "Return whether `connect()` opens a connection with the core's copy of SQLite.");
@@ -501,6 +528,7 @@ using Class = py::class_<Engine>;
   module.def("is_readable_payload", wire::json::is_json, py::arg("text"),
              "Return whether a text is JSON that the queue reads back.");
   module.attr("WORKER_DIED") = Queue::kWorkerDied;
+  module.attr("MESSAGE_EXPIRED") = Queue::kExpired;
   module.attr("QUEUE_COUNTERS") = py::tuple(counters_of({}, {}));
   py::list columns;
   for (const char* name : queue::kRecordColumns) {

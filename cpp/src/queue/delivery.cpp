@@ -71,6 +71,9 @@ Result<void> Queue::claim_next(const ClaimRequest& request, const Lease& lease, 
     if (!recipient) {
       break;
     }
+    if (request.excluded.contains(*recipient)) {
+      continue;
+    }
     const auto got = claim_recipient(*recipient, false, request, lease, now, claim);
     if (!got) {
       return got.error();
@@ -95,8 +98,10 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
   }
   Selection selected = selection(recipient, request.per_recipient, text);
   selected.with_unreadable = true;
+  const auto due_by = request.due_by.find(recipient);
+  const std::string due_at = due_by != request.due_by.end() ? to_text(std::min(due_by->second, now)) : text;
   if (!request.in_order && !at_once) {
-    selected.due_at = text;
+    selected.due_at = due_at;
   }
   auto messages = store_.pending(selected);
   if (!messages) {
@@ -116,7 +121,7 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
     }
     // In order, those behind a suspect are recorded one by one, so a fatal one comes first next time.
     if (!request.in_order || claim.suspects.size() == suspects) {
-      PEERCORE_RETURN_IF_ERROR(note_suspect(message, request.in_order, now, claim));
+      PEERCORE_RETURN_IF_ERROR(note_suspect(message, now, claim));
     }
     PEERCORE_RETURN_IF_ERROR(store_.set_lease(message.row, recipient, lease));
     claim.messages.push_back(std::move(message));
@@ -127,13 +132,13 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
 
 // A lease that is still there has run out. Any of the messages that its worker held may have killed it, so that counts
 // against a message only if it was sent alone. The wait for the lease's end stands for the back-off.
-Result<void> Queue::note_suspect(Message& message, bool in_order, Instant now, Claim& claim) {
+Result<void> Queue::note_suspect(Message& message, Instant now, Claim& claim) {
   const auto expired = store_.lease(message.row);
   if (!expired || !expired.value()) {
     return expired ? Result<void>() : expired.error();
   }
   bool& give_up = claim.suspects.emplace_back(message.message_id, false).second;
-  if (!in_order && !expired.value()->mark().empty()) {
+  if (!expired.value()->mark().empty()) {
     claim.repeat_suspects.push_back(message.message_id);
   }
   if (!expired.value()->is_alone()) {

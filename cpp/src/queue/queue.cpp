@@ -173,15 +173,23 @@ Result<bool> Queue::drop_expired_before(const std::string& now) {
   if (now <= expired_until_ || config_.return_expired) {
     return false;
   }
-  const auto expired = store_.drop_expired(expired_until_, now, kMaxExpired);
+  auto has_dead_lettered = expire_all(parse_instant(now).value_or(kEarliest));
+  if (!has_dead_lettered) {
+    return has_dead_lettered;
+  }
+  const auto until = deletable_before(now);
+  if (!until) {
+    return until.error();
+  }
+  const auto expired = store_.drop_expired(expired_until_, until.value(), kMaxExpired);
   if (!expired) {
     return expired.error();
   }
   if (expired.value().size() < kMaxExpired) {
-    expired_until_ = now;
+    expired_until_ = until.value();
   }
   if (expired.value().empty()) {
-    return false;
+    return has_dead_lettered;
   }
   for (const MessageState& each : expired.value()) {
     usage_.removed(each.recipient_id, each.payload_bytes);
@@ -431,7 +439,12 @@ Result<std::vector<Message>> Queue::peer_online(const std::string& peer_id, std:
 // ---- housekeeping
 
 Result<Deleted> Queue::cleanup(std::chrono::microseconds max_age, RowSlice slice, Instant now) {
-  auto deleted = store_.delete_outdated({to_text(now), to_text(before(now, max_age)), config_.keep_failed}, slice);
+  const auto expired_before = deletable_before(to_text(now));
+  if (!expired_before) {
+    return expired_before.error();
+  }
+  const Cutoffs cutoffs{expired_before.value(), to_text(before(now, max_age)), config_.keep_failed};
+  auto deleted = store_.delete_outdated(cutoffs, slice);
   if (!deleted) {
     return deleted;
   }
@@ -528,6 +541,10 @@ void Queue::foreign_change(bool recount) noexcept {
 void Queue::committed() noexcept {
   counters_ += unsettled_;
   unsettled_ = {};
+  committed_expiry_scan_.reset();
+  if (!unsettled_expired_.empty()) {
+    config_.expiry_watch->report(std::exchange(unsettled_expired_, {}));
+  }
 }
 
 void Queue::rolled_back() noexcept {
@@ -536,6 +553,10 @@ void Queue::rolled_back() noexcept {
   expired_until_.clear();
   orphans_ = true;
   unsettled_ = {};
+  unsettled_expired_.clear();
+  if (auto scan = std::exchange(committed_expiry_scan_, std::nullopt)) {
+    expiry_scan_ = *std::move(scan);
+  }
 }
 
 }  // namespace peercore::queue

@@ -65,7 +65,7 @@ Result<void> for_each_id(const Filter& filter, Run&& run) {
   return {};
 }
 
-// Describes a message that is evicted to make room. The row holds its id, recipient_id and payload size.
+// Describes a message that has expired or is evicted. The row begins with its id, recipient_id and payload size.
 MessageState dropped_state(const Statement& row) {
   MessageState state;
   state.row = row.integer(0);
@@ -107,6 +107,29 @@ Result<void> SqliteQueueStore::delete_rows(Deleted& deleted, queue::RowSlice sli
 }
 
 // ---- ageing
+
+Result<std::vector<queue::ExpiredMessage>> SqliteQueueStore::expired(const queue::ExpiryPosition& after,
+                                                                     std::string_view now, std::size_t limit) {
+  std::vector<queue::ExpiredMessage> found;
+  const auto note = [&](Statement& row) { found.push_back({dropped_state(row), row.text(3), row.text(4)}); };
+  PEERCORE_RETURN_IF_ERROR(
+      statement("SELECT id, recipient_id, length(CAST(payload AS BLOB)), message_id, expires_at FROM messages "
+                "WHERE expires_at BETWEEN ?1 AND ?3 AND (expires_at > ?1 OR id > ?2) AND status = 'pending' "
+                "ORDER BY expires_at, id LIMIT ?4")
+          .for_each(note, after.expires_at, after.row, now, sql_limit(limit)));
+  return found;
+}
+
+Result<queue::AddedRows> SqliteQueueStore::added_after(std::int64_t row) {
+  queue::AddedRows added;
+  const auto note = [&](Statement& found) { added = {found.integer(0), found.optional_text(1)}; };
+  // For min(), SQLite would walk the index of expiry times through the whole history.
+  PEERCORE_RETURN_IF_ERROR(
+      statement("SELECT (SELECT coalesce(max(id), 0) FROM messages), min(expires_at) FROM messages NOT INDEXED "
+                "WHERE id > ? AND status = 'pending' AND typeof(expires_at) = 'text'")
+          .for_each(note, row));
+  return added;
+}
 
 // One pass through the table finds all kinds. No index has the time of delivery, so that pass is needed anyway.
 Result<Deleted> SqliteQueueStore::delete_outdated(const queue::Cutoffs& cutoffs, queue::RowSlice slice) {

@@ -26,12 +26,15 @@ from peercore import _core
 from peercore.base import randomness
 from peercore.base.backoff import backoff_delay
 from peercore.outbox import prefetch
-from peercore.outbox.schedule import Lease, Outcome, Phase, Schedule, by_owner
+from peercore.outbox.holds import Health
+from peercore.outbox.lease import Lease, Outcome, Phase
+from peercore.outbox.schedule import Schedule, by_owner
 from peercore.outbox.sender import GuardedTask, NotStarted, Sender, ends_task
 from peercore.outbox.store import (
     ALONE,
     SUSPECT,
     ClaimRequest,
+    Expiry,
     LeaseMark,
     Message,
     Recall,
@@ -54,6 +57,8 @@ _MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
 # The loop iterations that the caller of an enqueue gets to resume before its message is sent. Each `wait_for`, `gather`
 # or `shield` around the call delays its result by up to two.
 _RESUME_ITERATIONS = 8
+_SUSPECT_RECHECK_S = 0.5  # between checks whether a wait that a suspect causes is over
+_EXPIRED = SendResult(_core.MESSAGE_EXPIRED, final=True)
 _store_backoff_s = functools.partial(backoff_delay, initial=0.05, maximum=5.0)
 
 
@@ -76,6 +81,8 @@ class Settings:
     claim_next: Callable[[str, Any], Message | None] | None = None  # see MemoryStore; for leases that never expire
     # Given a message, its send's exception and the time, returns the seconds to postpone it, or None for a failure.
     postponement: Callable[[Message, BaseException, float], float | None] | None = None
+    health: Callable[[SendResult, float], Health] | None = None  # given a send's result and the time; see `holds`
+    expiry: Expiry | None = None  # its dead letters go to `on_result`
     on_idle: Callable[[], None] | None = None  # called whenever nothing is claimed or due
 
 
@@ -113,12 +120,18 @@ class Outbox:
         self._ended: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._drain_timer: asyncio.TimerHandle | None = None
         self._prefetch_timer: asyncio.TimerHandle | None = None
+        self._suspect_timer: asyncio.TimerHandle | None = None
+        self._expiring: GuardedTask | None = None
+        self._is_expiry_due = False  # whether `_expiring` has to go on, or to begin again
         self._failing: set[str] = set()  # the store operations whose last call failed
         self._early_messages: list[Storing] = []  # uncommitted messages whose transaction the next claim joins
         self._claiming_early: list[Storing] = []  # the messages whose transaction the running claim has joined
         self._error: Exception | None = None
         self._watching = True
         store.watch(self._on_store_change)
+        if settings.expiry is not None:
+            settings.expiry.open()
+        self.expire_soon()
         main = self._spawn(self._run(), self._end, tracked=False)
         main.on_ignored_cancel = self._abort
 
@@ -202,6 +215,7 @@ class Outbox:
             self._stopping.set_result(None)
             if self._settings.drain_timeout_s is not None:
                 self._drain_timer = self.loop.call_later(self._settings.drain_timeout_s, self._abort)
+            self.expire_soon()  # to report the dead letters that the store has made since the last poll
             self._advance()
 
     def _abort(self) -> None:
@@ -210,6 +224,8 @@ class Outbox:
             self._aborted.set_result(None)
             for task in self._sends.values():
                 task.cancel()
+            if self._expiring is not None:
+                self._expiring.cancel()
 
     def _crashed(self, error: BaseException) -> None:
         self._log(logging.ERROR, "a task ended unexpectedly", exc_info=error)
@@ -219,7 +235,7 @@ class Outbox:
 
     def _end(self) -> None:
         self._abort()
-        for timer in (self._drain_timer, self._prefetch_timer):
+        for timer in (self._drain_timer, self._prefetch_timer, self._suspect_timer):
             if timer is not None:
                 timer.cancel()
         self.unwatch()
@@ -233,6 +249,8 @@ class Outbox:
         if self._watching:
             self._watching = False
             self._store.unwatch(self._on_store_change)
+            if self._settings.expiry is not None:
+                self._settings.expiry.close()
 
     def _on_loop(self, function: Callable[..., None], *arguments: Any) -> None:
         if asyncio._get_running_loop() is self.loop:
@@ -303,6 +321,8 @@ class Outbox:
     def _note_change(self, recipient_id: str | None, online: bool) -> None:
         if recipient_id is None:
             self.schedule.rescan()
+            if not self.is_stopping:
+                self.expire_soon()
         else:
             (self.schedule.came_online if online else self.schedule.changed)(recipient_id)
             if self.schedule.is_blocked(recipient_id):  # until its leases end, which calls `_advance`
@@ -342,7 +362,14 @@ class Outbox:
         now = self._store.now()
         named = {recipient_id: mark > 0 for recipient_id, mark in plan.named.items()}
         request = ClaimRequest(
-            settings.lease_s, plan.recipients, plan.per_recipient, plan.after, named, settings.in_order
+            settings.lease_s,
+            plan.recipients,
+            plan.per_recipient,
+            plan.after,
+            named,
+            settings.in_order,
+            excluded=() if named else self.schedule.excluded(),
+            due_by=self.schedule.rounds.due_by(named),
         )
         if (claim := await self._try("claim messages", self._store.claim(owner, request))) is None:
             self.schedule.claim_failed()
@@ -382,13 +409,46 @@ class Outbox:
         while True:
             await asyncio.sleep(interval)
             self.schedule.poll()
-            self._advance()  # also ends a wait for a suspect that has timed out
+            if not self.is_stopping:
+                self.expire_soon()
+            self._advance()
 
     async def _keep_cleaning(self, interval: float) -> None:
         while True:
             await asyncio.sleep(interval)
             cleaned = await self._try("clean up", self._store.cleanup())
             self._counters["cleaned"] += cleaned or 0
+
+    # -- expiry
+
+    def expire_soon(self) -> None:
+        """Make dead letters of expired messages in the background, and report them, if the settings ask for that."""
+        expiry = self._settings.expiry
+        if expiry is not None and expiry.is_active:
+            self._is_expiry_due = True
+            if self._expiring is None:
+                self._expiring = self._spawn(self._expire(expiry), self._advance)
+
+    async def _expire(self, expiry: Expiry) -> None:
+        """Scan a slice at a time and report its dead letters, so that a crash or a stop leaves few unreported."""
+        try:
+            while self._is_expiry_due and not self.is_aborted:
+                self._is_expiry_due = False
+                if not self.is_stopping and await self._try("expire messages", expiry.scan()):
+                    self._is_expiry_due = True
+                while not self.is_aborted and (message := await self._try("read dead letters", expiry.take())):
+                    await self._report_expired(message)
+        finally:
+            self._expiring = None
+
+    async def _report_expired(self, message: Message) -> None:
+        assert self._expiring is not None
+        self._counters["dead"] += 1
+        self._expiring.cancellable = True
+        try:
+            await self._settings.on_result(message, "dead", _EXPIRED)
+        finally:
+            self._expiring.guard()
 
     # -- sending
 
@@ -399,16 +459,24 @@ class Outbox:
         elif self.schedule.can_start():
             started = self.schedule.start(self._store.now())
             self._counters["expired"] += started.expired
+            for lease in started.cleared:  # first, so that this write precedes the marks of the new suspects
+                self._spawn(self._mark_suspect(lease), self._advance)
             for lease in started.send:
                 self._sends[lease] = self._spawn(self._deliver(lease), functools.partial(self._finished, lease))
             self._release_soon(started.release)
+            if started.is_waiting and self._suspect_timer is None:
+                self._suspect_timer = self.loop.call_later(_SUSPECT_RECHECK_S, self._recheck_suspects)
         if self.schedule.is_idle():
             if self._settings.on_idle is not None:
                 self._settings.on_idle()
             for waiter in self._idle_waiters:
-                if not waiter.done():
+                if not waiter.done() and self._expiring is None:
                     waiter.set_result(None)
         self._wake_if_needed()
+
+    def _recheck_suspects(self) -> None:
+        self._suspect_timer = None
+        self._advance()
 
     def _finished(self, lease: Lease) -> None:
         del self._sends[lease]
@@ -449,6 +517,8 @@ class Outbox:
         delivered = result.error is None
         if not delivered and result.exception is not None and not result.final:
             result = result._replace(postpone_s=self._postponement(message, result.exception))
+        if self._settings.health is not None:
+            self._note_health(message, self._settings.health(result, self._store.now()))
         if delivered and self._settings.overlap and not self._failing and self.schedule.overlap(lease):
             self._advance()
         operation = "record a delivery" if delivered else "record a failure"
@@ -467,6 +537,11 @@ class Outbox:
         self._sends[lease].cancellable = True
         await self._settings.on_result(message, verdict, result)
 
+    def _note_health(self, message: Message, health: Health) -> None:
+        self.schedule.note_health(message.recipient_id, health, self._store.now())
+        if health.pause_s:
+            self._wake()  # the claiming task has to set its timer for the end of the pause
+
     def _postponement(self, message: Message, error: BaseException) -> float | None:
         if (decide := self._settings.postponement) is None:
             return None
@@ -479,10 +554,7 @@ class Outbox:
     async def _send(self, lease: Lease) -> SendResult | None:
         """Make one attempt; None if it was cancelled or not begun."""
         if lease.suspect:
-            mark: LeaseMark = ALONE if lease.alone else SUSPECT
-            marking = self._store.renew(lease.owner, [lease.message], self._settings.lease_s, mark)
-            if (kept := await self._try("renew leases", marking)) is not None and not kept:
-                lease.lost = True
+            await self._mark_suspect(lease)
         if lease.lost or lease.recalled or self.is_aborted:
             return None
         if self._incoming_recalls and self._is_recalled(lease):
@@ -510,7 +582,7 @@ class Outbox:
             return None
         except asyncio.CancelledError:
             self._counters["timed_out"] += timed_out
-            return SendResult(f"send took longer than {seconds:g} s") if timed_out else None
+            return SendResult(f"send took longer than {seconds:g} s", timed_out=True) if timed_out else None
         except SystemExit:
             lease.outcome = Outcome.LOST  # the lease expires as after a crash, so that this death is counted
             raise
@@ -520,6 +592,14 @@ class Outbox:
                 timer.cancel()
 
     # -- leases
+
+    async def _mark_suspect(self, lease: Lease) -> None:
+        """Tell the next worker how a suspect is being sent, in case this process dies."""
+        mark: LeaseMark = ALONE if lease.alone else SUSPECT
+        marking = self._store.renew(lease.owner, [lease.message], self._settings.lease_s, mark)
+        kept = await self._try("renew leases", marking)
+        if kept is not None and not kept and lease.phase is Phase.SENDING:
+            lease.lost = True
 
     async def _keep_renewing(self, interval: float) -> None:
         failures = 0

@@ -11,67 +11,25 @@ to the marks on leases.
 
 from __future__ import annotations
 
-import enum
 import itertools
+import math
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import NamedTuple
 
+from peercore.outbox.holds import Health, Holds
+from peercore.outbox.isolation import Decision, Isolation
+from peercore.outbox.lease import Lease, Outcome, Phase
 from peercore.outbox.prefetch import Prefetch
+from peercore.outbox.rounds import Rounds
 from peercore.outbox.store import Claim, Message, Recall, generation
 
 _MAX_NAMED = 1000
 """Recipients that one claim names, which bounds how long it locks the store."""
-_MAX_ALONE_S = 10.0
-"""The longest that a suspect and other sends wait for each other, so that one stuck send cannot stop delivery."""
 _FEW_LEASES = 4
 """With no more claimed messages than this, sending each suspect alone delays little."""
-
-
-class Phase(enum.Enum):
-    """Where a claimed message is."""
-
-    WAITING = enum.auto()
-    SENDING = enum.auto()
-    RECORDING = enum.auto()
-    REPORTING = enum.auto()  # the store has ended the lease, and a hook runs
-    RELEASING = enum.auto()
-    GONE = enum.auto()
-
-
-class Outcome(enum.Enum):
-    """How a send ended."""
-
-    DONE = enum.auto()  # delivered or dead: the recipient's next message may go
-    RETRY = enum.auto()  # failed: holds back the later ones where order is kept
-    LOST = enum.auto()  # another owner has the lease
-    UNSENT = enum.auto()  # not begun, or cancelled: the lease has to be released
-
-
-@dataclass(eq=False, slots=True)
-class Lease:
-    """A claimed message. A message that is claimed again gets another lease."""
-
-    message: Message
-    owner: str  # unique to the claim, so that a late call for an earlier lease cannot affect a later one
-    until: float  # when the lease expires
-    expires: float | None  # when the message expires
-    phase: Phase = Phase.WAITING
-    online_mark: int = 0  # the schedule's latest online mark when the send began
-    lost: bool = False  # a renewal found that the lease is no longer ours
-    recalled: bool = False  # its send must not start
-    suspect: bool = False  # a worker died with it
-    alone: bool = False  # a suspect that is sent with nothing else in flight
-    give_up: bool = False  # too many workers have died with it
-    overlapped: bool = False  # it was delivered, and has given up its slot before that was recorded
-    outcome: Outcome = Outcome.UNSENT
-
-    @property
-    def is_active(self) -> bool:
-        """Whether the lease still has to be renewed."""
-        return self.phase in (Phase.WAITING, Phase.SENDING, Phase.RECORDING) and not self.lost
 
 
 class ClaimPlan(NamedTuple):
@@ -89,6 +47,8 @@ class Started(NamedTuple):
     send: list[Lease]
     release: list[Lease]
     expired: int  # how many of the messages in `release` have expired
+    cleared: list[Lease]  # suspects in flight whose mark has to change from ALONE to SUSPECT
+    is_waiting: bool  # a message waits because of a suspect, which the passing of time can end
 
 
 @dataclass(slots=True)
@@ -123,10 +83,14 @@ class Schedule:
         self.in_order = in_order
         self.in_flight = 0
         self.prefetch = Prefetch(per_recipient)
+        self.holds = Holds(concurrency)
+        self.rounds = Rounds()
+        self._isolation = Isolation()
         self._recording = 0
         self.leases: dict[Lease, None] = {}  # an ordered set
         self._recipients: defaultdict[str, _Recipient] = defaultdict(_Recipient)
         self._ready: OrderedDict[str, None] = OrderedDict()  # the recipients that can send now, in round-robin order
+        self._skipped: list[str] = []  # the recipients that `start` took out of it, since their suspect has to wait
         self._latest: dict[str, Lease] = {}  # the newest lease for each message id
         self._changed: dict[str, int] = {}  # the recipients that may have unclaimed messages, with their online marks
         self._online_mark = 0
@@ -138,7 +102,6 @@ class Schedule:
         self._scans_left = 1  # including the one in progress
         self._next_due: float | None = None
         self._last_start = 0.0
-        self._alone: Lease | None = None  # the suspect in flight, if nothing was started after it
 
     @property
     def recipients_active(self) -> int:
@@ -168,11 +131,13 @@ class Schedule:
 
     def changed(self, recipient_id: str, online_mark: int = 0) -> None:
         """The recipient may have unclaimed messages."""
-        self._changed[recipient_id] = max(online_mark, self._changed.get(recipient_id, 0))
+        if recipient_id not in self.holds:  # else it is claimed for when its hold ends
+            self._changed[recipient_id] = max(online_mark, self._changed.get(recipient_id, 0))
 
     def came_online(self, recipient_id: str) -> None:
         """The recipient is reachable: its messages are due despite their back-off."""
         self._online_mark += 1
+        self.holds.lift(recipient_id)
         self.changed(recipient_id, self._online_mark)
 
     def recall(self, recall: Recall) -> list[Lease]:
@@ -213,10 +178,24 @@ class Schedule:
         self._recalls_during_claim.clear()
         if plan is not None:
             for recipient_id in plan.named:
-                del self._changed[recipient_id]
+                self._changed.pop(recipient_id, None)
+                self.holds.parked.pop(recipient_id, None)
             if not plan.named and plan.after == "":
                 self._next_due = None
+            if not plan.named:
+                for recipient_id in self._backed_up():  # the scan skips them, so they need a claim of their own later
+                    self.changed(recipient_id)
         return plan
+
+    def excluded(self) -> list[str]:
+        """Return the recipients that a scan should skip."""
+        return self.holds.held() + self._backed_up()
+
+    def _backed_up(self) -> list[str]:
+        """Return the recipients whose claimed messages still wait. Scans would pile all leases onto a stalled one."""
+        if self.in_order:  # the store skips a recipient that has any lease
+            return []
+        return [recipient_id for recipient_id, recipient in self._recipients.items() if recipient.waiting]
 
     def claim_failed(self) -> None:
         """The claim has failed and has to be repeated."""
@@ -232,6 +211,9 @@ class Schedule:
             if count >= plan.per_recipient or claim.corrupt:  # corrupt messages took up room in the batch
                 self.changed(recipient_id, online_mark)
             self._update(recipient_id)
+        if not self.in_order:
+            for recipient_id in self.rounds.claimed(plan.named, claim.messages, plan.per_recipient, now):
+                self.changed(recipient_id)
         if claim.suspects:
             self._note_suspects(claim)
         for recall in self._recalls_during_claim:
@@ -262,7 +244,8 @@ class Schedule:
             if lease is not None and lease.phase is Phase.WAITING:
                 lease.give_up = give_up
                 lease.suspect = not give_up
-                lease.alone = lease.suspect and (isolate_all or message_id in repeat_suspects)
+                lease.repeat_suspect = message_id in repeat_suspects
+                lease.alone = lease.suspect and (isolate_all or lease.repeat_suspect)
                 self._recipients[lease.message.recipient_id].had_suspect = True
 
     def sleep_s(self, now: float) -> float | None:
@@ -270,21 +253,26 @@ class Schedule:
         is_due = self._next_due is not None and self._next_due <= now
         if is_due:
             self.rescan()
+        for recipient_id in self.holds.resume(now):
+            self.changed(recipient_id)
         if self._next_plan() is not None:
             return 0.0
-        return None if self._next_due is None or is_due else self._next_due - now
+        next_retry = math.inf if self._next_due is None or is_due else self._next_due
+        wake_at = min(next_retry, self.holds.next_resume)
+        return None if wake_at == math.inf else wake_at - now
 
     def is_idle(self) -> bool:
         """Whether nothing is claimed and, as far as is known, nothing is due."""
-        return not (self._recipients or self._scans_left or self._changed or self._plan)
+        return not (self._recipients or self._scans_left or self._changed or self._plan or self.holds.parked)
 
     def _next_plan(self) -> ClaimPlan | None:
         """Return the claim that is needed and fits the free slots and leases, or None. This changes no state."""
-        if not (self._changed or self._scans_left):
+        has_named = self._changed or self.holds.parked
+        if not (has_named or self._scans_left):
             return None
         free_leases = self.concurrency * self.per_recipient - len(self.leases)
         if self.in_order:
-            room = self.concurrency - len(self._recipients)
+            room = self.concurrency - len(self._recipients) + len(self._skipped)
         else:
             room = 0 if self._ready else self.concurrency - self.in_flight
         room = min(room, free_leases)
@@ -292,13 +280,24 @@ class Schedule:
             return None
         if self.in_order:
             room = self.prefetch.recipients(room, free_leases)
-        if self._changed and not (self._last_was_named and self._scans_left > 0):
+        if has_named and not (self._last_was_named and self._scans_left > 0):
             claimable = (each for each in self._changed.items() if self._is_claimable(*each))
-            if named := dict(itertools.islice(claimable, min(room, _MAX_NAMED))):
+            candidates = itertools.chain(self._next_parked(), claimable) if self.holds.parked else claimable
+            if named := dict(itertools.islice(candidates, min(room, _MAX_NAMED))):
                 return ClaimPlan(named, "", room, min(self.per_recipient, free_leases // len(named)))
         if self._scans_left > 0:
             return ClaimPlan({}, self._cursor, room, min(self.per_recipient, free_leases // room))
         return None
+
+    def _next_parked(self) -> Iterable[tuple[str, int]]:
+        """Return the parked recipients for which there are slots, each with the online mark 0."""
+        claimable = ((recipient_id, 0) for recipient_id in self.holds.parked if self._is_claimable(recipient_id, 0))
+        return itertools.islice(claimable, self._free_stalled_slots())
+
+    def _free_stalled_slots(self) -> int:
+        stalled = self.holds.stalled
+        used = sum(each.in_flight for recipient_id, each in self._recipients.items() if recipient_id in stalled)
+        return max(0, self.holds.stalled_slots - used)
 
     def _is_claimable(self, recipient_id: str, online_mark: int) -> bool:
         # Where order is kept, the store skips a recipient that has any lease, also one of this outbox.
@@ -336,21 +335,30 @@ class Schedule:
 
     def can_start(self) -> bool:
         """Whether a message is ready to be sent, and a slot is free."""
-        return bool(self._ready) and self.in_flight < self.concurrency
+        return bool(self._ready or self._skipped) and self.in_flight < self.concurrency
 
     def start(self, now: float) -> Started:
         """Take as many messages as may be sent now, from one recipient after another."""
         send: list[Lease] = []
         release: list[Lease] = []
+        cleared: list[Lease] = []
         expired = 0
+        decision = Decision.SEND
+        if self._skipped:
+            self._restore_skipped()
         while self._ready and self.in_flight < self.concurrency:
             recipient_id = next(iter(self._ready))
             recipient = self._recipients[recipient_id]
             lease = recipient.waiting[0]
-            if (lease.alone or self._alone) and self.in_flight and 0 <= now - self._last_start < _MAX_ALONE_S:
-                break
+            decision = Decision.SEND
+            if lease.alone or self._isolation.isolated:
+                decision = self._isolation.decide(lease, now, self._last_start if self.in_flight else None)
+                if decision is Decision.HALT:
+                    break
             del self._ready[recipient_id]
-            if lease.until <= now:
+            if decision is Decision.SKIP:
+                self._skipped.append(recipient_id)
+            elif lease.until <= now:
                 self.changed(recipient_id)
                 release += self._withdraw(recipient.waiting)
             elif lease.recalled:
@@ -358,6 +366,12 @@ class Schedule:
             elif lease.expires is not None and lease.expires <= now:
                 expired += 1
                 release += self._withdraw([lease])
+            elif recipient_id in self.holds.paused:
+                release += self._withdraw(recipient.waiting)
+            elif recipient_id in self.holds.stalled and not self._free_stalled_slots():
+                self.holds.parked[recipient_id] = None
+                self._changed.pop(recipient_id, None)
+                release += self._withdraw(recipient.waiting)
             else:
                 recipient.waiting.popleft()
                 recipient.in_flight += 1
@@ -365,10 +379,26 @@ class Schedule:
                 lease.phase = Phase.SENDING
                 lease.online_mark = self._online_mark
                 self._last_start = now
-                self._alone = lease if lease.alone else None
+                if lease.suspect and (earlier := self._isolation.started(lease, now)):
+                    cleared.append(earlier)
                 send.append(lease)
                 self._update(recipient_id)
-        return Started(send, release, expired)
+        return Started(send, release, expired, cleared, decision is Decision.HALT or bool(self._skipped))
+
+    def _restore_skipped(self) -> None:
+        for recipient_id in self._skipped:
+            if recipient_id in self._recipients:
+                self._update(recipient_id)
+        self._skipped.clear()
+
+    def note_health(self, recipient_id: str, health: Health, now: float) -> None:
+        """Take in what a send has shown about its recipient, before the send is `finished`."""
+        was_held = recipient_id in self.holds
+        self.holds.note(recipient_id, health, now)
+        if recipient_id in self.holds:
+            self._changed.pop(recipient_id, None)
+        elif was_held:
+            self.changed(recipient_id)
 
     def may_continue(self, lease: Lease) -> bool:
         """Whether a send that has ended may keep its slot for the recipient's next message."""
@@ -411,8 +441,7 @@ class Schedule:
         else:
             recipient.in_flight -= 1
             self.in_flight -= 1
-        if lease is self._alone:
-            self._alone = None
+        self._isolation.finished(lease)
         release: list[Lease] = []
         if outcome is Outcome.UNSENT:
             lease.phase = Phase.RELEASING
@@ -428,7 +457,7 @@ class Schedule:
                 recipient.waiting.remove(twin)
                 self._forget(twin)
         else:
-            if self._changed.get(recipient_id, 0) <= lease.online_mark:
+            if self._changed.get(recipient_id, 0) <= lease.online_mark and recipient_id not in self.holds:
                 self._changed[recipient_id] = 0  # it has failed since it came online: its back-off applies again
             if self.in_order:
                 release += self._withdraw(recipient.waiting)

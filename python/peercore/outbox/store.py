@@ -7,7 +7,7 @@ store reports changes to a `Watcher`. `MemoryStore` and the persistent queue's `
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
@@ -22,7 +22,7 @@ LeaseMark = Literal["", "/suspect", "/alone"]
 SUSPECT: Final = "/suspect"
 """The message is being sent again after a crash, along with others."""
 ALONE: Final = "/alone"
-"""The message is the only one in flight, so an expiry of its lease counts as a failed attempt."""
+"""The message is isolated from the other suspects, so an expiry of its lease counts as a failed attempt."""
 
 Generation = tuple[datetime | str | None, datetime | str | None]
 """A message's `created_at` and `expires_at`."""
@@ -75,6 +75,7 @@ class SendResult(NamedTuple):
     final: bool = False  # do not retry, however many attempts are left
     cancelled: bool = False  # the caller was cancelled, but the send finished in its thread
     postpone_s: float | None = None  # retry after this delay, and do not count the attempt
+    timed_out: bool = False  # the outbox cancelled the send for taking too long
 
 
 class ClaimRequest(NamedTuple):
@@ -87,6 +88,9 @@ class ClaimRequest(NamedTuple):
     # The recipients to claim for, or empty for a scan of all. True ignores a recipient's backoff and offline status.
     named: dict[str, bool]
     in_order: bool  # stop at a recipient's first message that is not due, and skip recipients with a leased message
+    excluded: Sequence[str] = ()  # a scan may skip these recipients, whose messages the outbox cannot send now
+    # Without order: leave out these recipients' retries that became due after the given time. See `rounds`.
+    due_by: Mapping[str, float] = {}
 
 
 class Claim(NamedTuple):
@@ -97,7 +101,7 @@ class Claim(NamedTuple):
     next_due: float | None  # when the earliest future retry is due
     corrupt: Sequence[str] = ()  # ids of unreadable messages, now dead letters
     suspects: Sequence[tuple[str, bool]] = ()  # (id, give up) of messages that a worker died with
-    repeat_suspects: Sequence[str] = ()  # without order: ids of the suspects whose expired lease had a mark
+    repeat_suspects: Sequence[str] = ()  # ids of the suspects whose expired lease had a mark
 
 
 class Store(Protocol):
@@ -136,3 +140,23 @@ class Store(Protocol):
 
     async def cleanup(self) -> int:
         """Delete what is no longer needed, and return the number of messages."""
+
+
+class Expiry(Protocol):
+    """Makes dead letters of a store's expired messages. Any call of its async methods may raise."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether `scan` and `take` are worth calling."""
+
+    def open(self) -> None:
+        """Keep the store from deleting the messages that are to become dead letters."""
+
+    def close(self) -> None:
+        """Undo `open`. It may be called on any thread."""
+
+    async def scan(self) -> bool:
+        """Make dead letters of some expired messages that are not leased, and return whether more may be left."""
+
+    async def take(self) -> Message | None:
+        """Return the next such dead letter that nobody has taken, or None. The store may make some without a scan."""

@@ -16,14 +16,15 @@ from peercore.base import life_cycle
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
-from peercore.base.options import check_choice, check_int, check_seconds
+from peercore.base.options import check_choice, check_int, check_seconds, read_flag
 from peercore.outbox.errors import RetryLater
+from peercore.outbox.lease import Phase
 from peercore.outbox.outbox import Outbox, Settings
-from peercore.outbox.schedule import Phase
 from peercore.outbox.sender import Sender, call_hook
 from peercore.outbox.store import SendResult, Verdict
+from peercore.queue.expiry import WorkerExpiry
 from peercore.queue.full_disk import FullDiskStore
-from peercore.queue.postponement import postponement
+from peercore.queue.postponement import is_postponed_automatically, postponement
 
 if TYPE_CHECKING:
     from peercore.queue.messages import QueuedMessage
@@ -45,16 +46,18 @@ class DeliveryWorker:
     Delivery is at least once. A message is sent again if its worker died, or if its result could not be recorded. The
     repeat has the same ``message_id``, by which a recipient can recognize it.
 
-    If `send` fails because of an open circuit breaker, a saturated connection pool, or a 429 with ``Retry-After``, the
-    peer has not handled the message. The worker then postpones it for 1 to 300 s, and does not count the attempt. This
-    applies only if the message's ``max_retries`` exceeds 1, and the delay ends in the first half of its lifetime.
+    If `send` fails because of an open circuit breaker, a saturated connection pool, the WebSocket pool's rate limit, or
+    a 429 with ``Retry-After``, the peer has not handled the message. The worker then postpones it for 1 to 300 s, and
+    does not count the attempt. This applies only if the message's ``max_retries`` exceeds 1, and the delay ends in the
+    first half of its lifetime or at least 36 hours before it expires. From such a failure until its next delivery to
+    that recipient, the worker treats the recipient's expired messages as with `dead_letter_expired`.
 
     A message can crash the process that sends it. So after a worker has died, the next worker records each of its
     messages before it sends the recipient's next one, and treats a recipient's first such message as suspect. It sends
-    suspects one at a time, and holds back all other messages for up to 10 s during each such send. A death counts as a
-    failed attempt only if it happens during such a send. The fifth such death makes the message a dead letter, even if
-    its ``max_retries`` is higher. With ``order="none"``, a worker with a backlog keeps its concurrency after one crash,
-    and isolates only the messages that were in flight during a second one.
+    suspects one at a time, and holds back all other messages for up to 10 s in total. After that, it isolates only the
+    suspects that were in flight during a second crash, and only from each other. A death counts as a failed attempt
+    only for the suspect that is isolated. The fifth such death makes the message a dead letter, even if its
+    ``max_retries`` is higher. With ``order="none"``, a worker with a backlog keeps its concurrency after one crash.
 
     While the queue's file is locked or its server is unreachable, the worker keeps trying. It logs the beginning and
     the end of the outage. On a full disk the worker keeps delivering, and records the results when there is room again.
@@ -90,7 +93,7 @@ class DeliveryWorker:
         overtake the messages that are claimed already.
 
         With ``"none"``, up to `per_recipient` sends to one recipient run at once, and a failed message holds nothing
-        back.
+        back. If retries alone would keep a recipient busy, its later messages get half of the claims.
     poll_interval
         The seconds between scans for messages that other queue objects and processes have stored. A change that is made
         through `queue` wakes the worker at once. On PostgreSQL, every new message does. A retry is sent when it is due,
@@ -109,6 +112,11 @@ class DeliveryWorker:
         `on_failed` is also called when the worker postpones a message after an error, but not for `RetryLater`.
     cleanup_interval
         The seconds between calls of ``queue.cleanup_expired()``. With None, the worker never cleans up.
+    dead_letter_expired
+        Make dead letters of expired messages, also of offline recipients, so that they reach `on_dead` and can be
+        replayed. The worker does so at each poll. While it runs, `queue` does the same before a cleanup, and when it
+        needs room. A cleanup through another queue object or process can come first, and delete them. The option has no
+        effect on a queue with ``return_expired`` or ``compat``, which still delivers expired messages.
     name
         The name of this worker in leases and logs.
 
@@ -134,6 +142,7 @@ class DeliveryWorker:
         on_failed: Callable[..., Any] | None = None,
         on_dead: Callable[..., Any] | None = None,
         cleanup_interval: float | None = None,
+        dead_letter_expired: bool = False,
         name: str | None = None,
     ) -> None:
         if not hasattr(queue, "_outbox_store"):
@@ -146,6 +155,7 @@ class DeliveryWorker:
         self._sender = Sender(send)
         self._hooks = {"delivered": on_delivered, "retry": on_failed, "postponed": on_failed, "dead": on_dead}
         self._postponement_log = LogThrottle(1, 60.0)
+        self._expiry = WorkerExpiry(queue, read_flag("dead_letter_expired", dead_letter_expired))
         self._settings = Settings(
             name=name if name is not None else f"DeliveryWorker-{next(_numbers)}",
             logger=logger,
@@ -159,7 +169,8 @@ class DeliveryWorker:
             cleanup_s=_optional_seconds("cleanup_interval", cleanup_interval),
             send_timeout_s=_optional_seconds("send_timeout", send_timeout),
             drain_timeout_s=_optional_seconds("drain_timeout", drain_timeout, allow_zero=True),
-            postponement=postponement,
+            postponement=self._postponement,
+            expiry=self._expiry,
             on_idle=self._note_idle,
         )
         self._counters = Counter(dict.fromkeys(_COUNTERS.split(), 0))
@@ -297,12 +308,21 @@ class DeliveryWorker:
         leases = self._outbox.schedule.leases if self._outbox is not None else {}
         return [lease.message for lease in leases if lease.phase is not Phase.REPORTING]
 
+    def _postponement(self, message: QueuedMessage, error: BaseException, now: float) -> float | None:
+        # A message that is too old to be postponed again may have been postponed before the worker was restarted.
+        if is_postponed_automatically(message, error):
+            self._expiry.postponed(message.recipient_id)
+        return postponement(message, error, now)
+
     async def _report(self, message: QueuedMessage, verdict: Verdict, result: SendResult) -> None:
         """Log a result that the store has recorded, and call its hook."""
         name = self.name
         message_id = message.message_id
         peer_id = message.recipient_id
-        if verdict == "dead":
+        if verdict == "delivered":
+            if self._expiry.delivered(peer_id) and self._outbox is not None:
+                self._outbox.expire_soon()
+        elif verdict == "dead":
             extra = {"worker": name, "message_id": message_id, "peer_id": peer_id}
             logger.warning(
                 "%s: message %s for %.200r given up: %s", name, message_id, peer_id, result.error, extra=extra

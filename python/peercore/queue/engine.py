@@ -88,6 +88,13 @@ class Engine(Protocol):
     ) -> Call[bool]:
         """Set the retry time and end the lease, without counting an attempt. False if the lease was lost."""
 
+    def expire(self, limit: int, at: int | None, /) -> Call[bool]:
+        """Make dead letters of the expired, unleased messages that the options' `expiry_watch` covers.
+
+        Looks at `limit` messages, reports the ids to the watch, and returns whether more may be left. `cleanup` spares
+        the pending messages that the watch covers, and an `enqueue` that needs room treats them as this method does.
+        """
+
     def sweep_orphans(self, limit: int, /) -> Call[bool]:
         """Delete the attempts and leases of deleted messages, and return whether more may be left."""
 

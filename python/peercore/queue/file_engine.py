@@ -83,6 +83,7 @@ class FileEngine:
     sweep_orphans = _with_io(QueueEngine.sweep_orphans)
     complete = _with_io(QueueEngine.complete)
     set_peer = _with_io(QueueEngine.set_peer)
+    expire = _with_io(QueueEngine.expire)
     cleanup = _with_io(QueueEngine.cleanup)
     purge = _with_io(QueueEngine.purge)
     replay = _with_io(QueueEngine.replay)

@@ -14,16 +14,16 @@ from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, cast
 
 from peercore.outbox.store import Recall
-from peercore.queue.codec import US_PER_HOUR, known_id, reason, text
+from peercore.queue.codec import known_id, reason, text
 from peercore.queue.engine import Filter
 from peercore.queue.handle import BEFORE_ALL_ROWS, QueueHandle, logger
 from peercore.queue.messages import QueuedMessage
+from peercore.queue.options import REPLAY_LIFETIME_S
 from peercore.queue.records import ATTEMPTS, IMPORTED, OFFLINE, Record, attempt, normalized
 
 if TYPE_CHECKING:
     from peercore.queue.postgres.engine import PostgresEngine
 
-_REPLAY_US = 72 * US_PER_HOUR
 _ATTEMPTS_PAGE = 20_000
 
 
@@ -122,7 +122,7 @@ class QueueInspection(QueueHandle):
             return sum(counts.values())
         if not self._initialized:
             await self.initialize()  # to know the server's time
-        expires = round(self._time() * 1e6) + _REPLAY_US
+        expires = round(self._time() * 1e6) + REPLAY_LIFETIME_S * 1_000_000
         replayed = await self._write(lambda engine: engine.replay(filter_, expires, self._now_us()))
         if replayed:
             self._notify(recipient_id, False)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import sqlite3
 from collections.abc import Callable
 from typing import Any
 
@@ -16,6 +17,7 @@ from peercore.base.monitored import monitored
 from peercore.outbox.store import Claim, ClaimRequest, Generation, LeaseMark, Message, SendResult, Verdict, generation
 from peercore.queue import codec
 from peercore.queue.engine import NewMessage
+from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
 from peercore.queue.inspection import QueueInspection
 from peercore.queue.location import DEFAULT_PATH
@@ -24,6 +26,7 @@ from peercore.queue.options import (
     DEFAULT_MAX_MESSAGES,
     DEFAULT_MAX_PAYLOAD_BYTES,
     DEFAULT_MAX_PER_RECIPIENT,
+    EXPIRY_SLICE,
     RETRY_LIMIT,
     QueueOptions,
     new_owner,
@@ -325,9 +328,15 @@ class PersistentOfflineQueue(QueueInspection):
         message counts from its failure, if that time is known. A queue with `keep_failed` keeps all failed messages.
         The call deletes in batches, so the file is never locked for long. It logs a warning with the number of
         messages that expired undelivered.
+
+        It does not delete the expired messages that a running `DeliveryWorker` of this queue object keeps as dead
+        letters. See that class's `dead_letter_expired`.
         """
         max_age = codec.days_us(max_age_days)
         now = self._now_us()
+        if self._options.expiry_watch.is_active():
+            now = round(self._time() * 1e6)  # one time for both steps, so that no new dead letter counts as old
+            await self._dead_letter_expired(now)
         expired: list[int] = []
         try:
             return await self._delete_in_slices(
@@ -337,6 +346,17 @@ class PersistentOfflineQueue(QueueInspection):
         finally:  # the slices before an error are gone too
             if count := sum(expired):
                 logger.warning("%s: %d undelivered messages have expired and were deleted", self._name, count)
+
+    async def _dead_letter_expired(self, now_us: int) -> None:
+        """Make dead letters of the expired messages that workers watch, and have the workers report them."""
+        try:
+            while await self._write(lambda engine: engine.expire(EXPIRY_SLICE, now_us)):
+                pass
+        except sqlite3.Error as error:
+            # A cleanup has to work on a full disk. It spares these messages, and a worker's next poll tries again.
+            if not (is_write_failure(error) or is_disk_full(error)):
+                raise
+        self._notify(None, False)
 
     async def get_stats(self) -> QueueStats:
         """Return the numbers of messages by status and by recipient. All numbers describe the same moment."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from peercore import _core
@@ -19,6 +19,8 @@ DEFAULT_MAX_PAYLOAD_BYTES = 16 * 2**20
 DEFAULT_MAX_PER_RECIPIENT = 1_000_000
 DEFAULT_MAX_MESSAGES = 10_000_000
 RETRY_LIMIT = 1000  # the default `limit` of `get_messages_for_retry`
+REPLAY_LIFETIME_S = 72 * 3600  # a replayed message expires no sooner
+EXPIRY_SLICE = 500  # the expired messages that one transaction looks at to make dead letters
 
 # compat="v1.2" forces these values, even if the caller has passed others.
 _V1_2_OPTIONS: dict[str, Any] = {
@@ -59,6 +61,8 @@ class QueueOptions:
     read_only: bool = False
     clock: Callable[[], float] | None = None
     compat: str | None = None
+    # Not an argument. The queue's workers change it while the engine runs, as `expiry` explains.
+    expiry_watch: _core.ExpiryWatch = field(default_factory=_core.ExpiryWatch, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         """Apply `compat`, and check what the engine does not."""

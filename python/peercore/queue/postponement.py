@@ -2,13 +2,14 @@
 
 A message's five attempts take about 15 s, and a circuit breaker stays open for 30 s. If the breaker's rejections
 counted, the shortest outage would turn a backlog into dead letters that the peer never saw. Yet postponing cannot go on
-until the message expires, because an expired message is deleted without a dead letter. The second half of its lifetime
-is therefore left for attempts that count.
+until the message expires, because the application would learn of a dead peer too late. The second half of its lifetime
+is therefore left for attempts that count. `expiry` looks after the messages that expire behind it nevertheless.
 """
 
 from __future__ import annotations
 
 import sys
+import traceback
 from typing import Any
 
 from peercore.base.retry_after import parse_retry_after
@@ -16,6 +17,7 @@ from peercore.outbox.errors import RetryLater
 from peercore.outbox.schedule import to_epoch
 from peercore.queue.backoff import MIN_DELAY_S
 from peercore.queue.messages import QueuedMessage
+from peercore.queue.options import REPLAY_LIFETIME_S
 
 MAX_DELAY_S = 300.0
 """The longest delay before a retry. If a retry is over twice as far away, the engines assume a clock change."""
@@ -23,6 +25,14 @@ MAX_DELAY_S = 300.0
 _MIN_AUTOMATIC_DELAY_S = 1.0
 _MAX_POOL_DELAY_S = 10.0
 _TOO_MANY_REQUESTS = 429
+
+
+class PeerUnavailable(Exception):
+    """A send has found that the peer cannot take messages for now. `retry_after` is its Retry-After header, if any."""
+
+    def __init__(self, text: str, retry_after: str | None = None) -> None:
+        super().__init__(text)
+        self.retry_after = retry_after
 
 
 def requested_delay(request: RetryLater) -> float:
@@ -38,32 +48,49 @@ def postponement(message: QueuedMessage, error: BaseException, now: float) -> fl
         has_expired = expires is not None and expires <= now
         return None if has_expired else requested_delay(error)
 
-    retry_after = _retry_after_of_429(error)
-    if retry_after is None and not _was_rejected_by_pool(error):
-        return None
-    created = to_epoch(message.created_at)
-    has_one_attempt = isinstance(message.max_retries, int | float) and message.max_retries <= 1
-    if created is None or has_one_attempt:
+    if not is_postponed_automatically(message, error) or (created := to_epoch(message.created_at)) is None:
         return None
 
-    if retry_after is not None:
-        delay = _clamp(parse_retry_after(retry_after, now), _MIN_AUTOMATIC_DELAY_S, MAX_DELAY_S)
+    if (retry_after := _retry_after(error)) is not None:
+        delay = retry_after_delay(retry_after, now)
     else:
         # Each postponement is a write, so back off as the outage goes on. The age needs no stored counter.
         delay = _clamp((now - created) / 10, _MIN_AUTOMATIC_DELAY_S, _MAX_POOL_DELAY_S)
-    ends_in_first_half = expires is None or now + delay <= (created + expires) / 2
-    return delay if ends_in_first_half else None
+    if expires is None:
+        return delay
+    # A replay renews only the expiry, and leaves no other trace in the row. Without this limit, the time that a message
+    # has spent as a dead letter would use up the first half of its lifetime.
+    lifetime = min(expires - created, REPLAY_LIFETIME_S)
+    return delay if now + delay <= expires - lifetime / 2 else None
 
 
-def _was_rejected_by_pool(error: BaseException) -> bool:
-    is_breaker_open = _is_instance(error, "peercore.pool.refusals", "CircuitBreakerOpenError")
-    return is_breaker_open or _is_instance(error, "peercore.pool.errors", "PoolSaturated")
+def is_postponed_automatically(message: QueuedMessage, error: BaseException) -> bool:
+    """Return whether `error` postpones the message without a `RetryLater`, as long as the message is young enough."""
+    is_outage = isinstance(error, PeerUnavailable) or _retry_after(error) is not None or was_rejected_by_pool(error)
+    return is_outage and not (isinstance(message.max_retries, int | float) and message.max_retries <= 1)
 
 
-def _retry_after_of_429(error: Any) -> str | None:
-    """Return the Retry-After header if `error` is a 429 for a request that the peer has not handled."""
-    is_from_pool = _is_instance(error, "peercore.pool.errors", "StatusError")
-    if not (is_from_pool or _is_instance(error, "aiohttp", "ClientResponseError")):
+def retry_after_delay(header: str, now: float) -> float:
+    """Return the seconds that a worker waits for a Retry-After header."""
+    return _clamp(parse_retry_after(header, now), _MIN_AUTOMATIC_DELAY_S, MAX_DELAY_S)
+
+
+def was_rejected_by_pool(error: BaseException) -> bool:
+    """Return whether one of the pools refused to send, without contacting the peer."""
+    if is_instance(error, "peercore.ratelimit.errors", "RateLimitExceeded"):
+        # The rate limiter raises this class too, perhaps after `send` has had an effect. Only its origin tells.
+        modules = [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
+        return bool(modules) and modules[-1].startswith("peercore.pool.")
+    is_breaker_open = is_instance(error, "peercore.pool.refusals", "CircuitBreakerOpenError")
+    return is_breaker_open or is_instance(error, "peercore.pool.errors", "PoolSaturated")
+
+
+def _retry_after(error: Any) -> str | None:
+    """Return the Retry-After header of a `PeerUnavailable`, or of a 429 for a request that the peer has not handled."""
+    if isinstance(error, PeerUnavailable):
+        return error.retry_after
+    is_from_pool = is_instance(error, "peercore.pool.errors", "StatusError")
+    if not (is_from_pool or is_instance(error, "aiohttp", "ClientResponseError")):
         return None
     if error.status != _TOO_MANY_REQUESTS or not error.headers:
         return None
@@ -72,7 +99,7 @@ def _retry_after_of_429(error: Any) -> str | None:
     return next((str(value) for name, value in error.headers.items() if name.lower() == "retry-after"), None)
 
 
-def _is_instance(error: BaseException, module: str, class_name: str) -> bool:
+def is_instance(error: BaseException, module: str, class_name: str) -> bool:
     """Check a type without importing its module. aiohttp is slow to import, and an unloaded module raised nothing."""
     return isinstance(error, getattr(sys.modules.get(module), class_name, ()))
 

@@ -65,6 +65,24 @@ TEST_F(Delivery, ClaimsInOrderAndLeasesWhatItGives) {
   EXPECT_EQ(store_.leases[1].until, to_text(kNow + 60s));
 }
 
+TEST_F(Delivery, AScanSkipsExcludedRecipients) {
+  put("held");
+  put("other", "carol");
+  ClaimRequest scan = request("me");
+  scan.excluded = {"bob"};
+  EXPECT_THAT(ids(claim(scan)), ElementsAre("other"));
+}
+
+TEST_F(Delivery, WithoutOrderLeavesOutRetriesThatBecameDueAfterTheGivenTime) {
+  put("retry");
+  put("new");
+  ASSERT_EQ(fail("retry", "", kNow), Failure::retry);
+  ClaimRequest round = request("me");
+  round.in_order = false;
+  round.due_by = {{"bob", kNow}};
+  EXPECT_THAT(ids(claim(round, kNow + 10s)), ElementsAre("new"));
+}
+
 TEST_F(Delivery, ClaimsAtMostWhatIsAskedFor) {
   for (const char* recipient : {"a", "b", "c"}) {
     for (const char* number : {"1", "2", "3"}) {

@@ -273,6 +273,39 @@ class FakeStore final : public QueueStore, public FakeTable {
   }
 
   // -- housekeeping
+  Result<std::vector<ExpiredMessage>> expired(const ExpiryPosition& after, std::string_view now,
+                                              std::size_t limit) override {
+    if (fails()) {
+      return Errc::store_io;
+    }
+    expired_since = after.expires_at;
+    std::vector<ExpiredMessage> found;
+    for (const Row& row : rows) {
+      if (row.status == Status::pending && row.expires_at && *row.expires_at <= now &&
+          std::tie(*row.expires_at, row.row) > std::tie(after.expires_at, after.row)) {
+        found.push_back({state_of(row, true), row.message_id, *row.expires_at});
+      }
+    }
+    std::stable_sort(found.begin(), found.end(),
+                     [](const auto& left, const auto& right) { return left.expires_at < right.expires_at; });
+    found.resize(std::min(found.size(), limit));
+    return found;
+  }
+
+  Result<AddedRows> added_after(std::int64_t after) override {
+    if (fails()) {
+      return Errc::store_io;
+    }
+    AddedRows added;
+    for (const Row& row : rows) {
+      added.last_row = row.row;
+      if (row.row > after && row.status == Status::pending && row.expires_at) {
+        added.earliest_expiry = std::min(added.earliest_expiry.value_or(*row.expires_at), *row.expires_at);
+      }
+    }
+    return added;
+  }
+
   Result<Deleted> delete_outdated(const Cutoffs& cutoffs, RowSlice slice) override {
     return erase_if(slice, [&](const Row& row) {
       if (row.status == Status::pending) {

@@ -8,7 +8,8 @@ from typing import NamedTuple
 
 import pytest
 
-from peercore.outbox.schedule import ClaimPlan, Outcome, Phase, Schedule, by_owner
+from peercore.outbox.lease import Outcome, Phase
+from peercore.outbox.schedule import ClaimPlan, Schedule, by_owner
 from peercore.outbox.store import Claim
 
 NOW = 1000.0

@@ -6,11 +6,14 @@ from types import SimpleNamespace
 
 import aiohttp
 import pytest
+from aiohttp import test_utils, web
+from queue_files import HOUR
 
-from peercore.errors import RetryLater
+from peercore.errors import RateLimitExceeded, RetryLater
 from peercore.pool.errors import PeerConnectError, PeerConnectTimeout, PoolSaturated, StatusError
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
 from peercore.queue.postponement import postponement
+from peercore.services.connection_pool import WebSocketConnectionPool
 
 CREATED = 1_800_000_000
 LIFETIME_S = 1000
@@ -72,3 +75,31 @@ def test_a_message_with_one_attempt_is_not_postponed_automatically():
 def test_retry_later_applies_until_the_message_expires():
     assert delay_after(RetryLater(60), age=LIFETIME_S - 1, max_retries=1) == 60
     assert delay_after(RetryLater(60), age=LIFETIME_S) is None
+
+
+def test_a_replayed_old_message_is_postponed_like_a_new_one():
+    replayed_at = 30 * 24 * HOUR
+    expires_at = datetime.fromtimestamp(CREATED + replayed_at + 72 * HOUR, timezone.utc)
+    assert delay_after(rate_limited("100"), age=replayed_at + 35 * HOUR, expires_at=expires_at) == 100
+    assert delay_after(rate_limited("100"), age=replayed_at + 36 * HOUR, expires_at=expires_at) is None
+
+
+async def test_only_the_websocket_pools_own_rate_limit_postpones():
+    async def receive(request):
+        websocket = web.WebSocketResponse()
+        await websocket.prepare(request)
+        async for _ in websocket:
+            pass
+        return websocket
+
+    application = web.Application()
+    application.router.add_get("/", receive)
+    async with test_utils.TestServer(application) as server, WebSocketConnectionPool(max_messages_per_minute=1) as pool:
+        pool.register_peer("bob", f"ws://127.0.0.1:{server.port}/")
+        await pool.connect("bob")
+        assert await pool.send_message("bob", {})
+        with pytest.raises(RateLimitExceeded) as from_pool:
+            await pool.send_message("bob", {})
+    with pytest.raises(RateLimitExceeded) as from_elsewhere:
+        raise RateLimitExceeded
+    assert (delay_after(from_pool.value), delay_after(from_elsewhere.value)) == (1, None)

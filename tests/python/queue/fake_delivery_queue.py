@@ -107,7 +107,7 @@ class FakeDeliveryQueue:
         return 1
 
     async def claim(self, owner, request):
-        lease_s, recipients, per_recipient, after, named, in_order = request
+        lease_s, recipients, per_recipient, after, named, in_order, *_ = request
         await self._turn("claim")
         claim = Claim([], "", None, [])
         served = 0

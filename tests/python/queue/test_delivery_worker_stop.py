@@ -14,7 +14,7 @@ from delivery_waiting import TIMEOUT_S, Gate, assert_nothing_left
 from fake_delivery_queue import FakeDeliveryQueue, locked
 from waiting import until
 
-from peercore.outbox.schedule import Lease
+from peercore.outbox.lease import Lease
 from peercore.queue.delivery import DeliveryWorker
 
 

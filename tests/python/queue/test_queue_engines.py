@@ -39,7 +39,8 @@ class Recorded:
 class Program:
     """Random calls of one engine. Each step returns its results without row ids, which the engines choose freely."""
 
-    def __init__(self, engine, seed):
+    def __init__(self, engine, seed, options):
+        self.watch = options.expiry_watch
         self.engine, self.dice, self.at = Recorded(engine), random.Random(seed), 1_800_000_000 * SECOND
 
     async def step(self):
@@ -49,7 +50,7 @@ class Program:
         self.flag, self.limit = pick([False, True]), pick([1, 2, 100])
         frequent = [self.enqueue, self.enqueue, self.fail, self.claim]
         rare = [self.deliver, self.set_peer, self.peer_online, self.take_due, self.renew, self.release, self.postpone]
-        rare += [self.delete, self.replay, self.import_record, self.list_messages, self.inspect]
+        rare += [self.delete, self.replay, self.import_record, self.list_messages, self.inspect, self.expire]
         step = pick(3 * frequent + rare)
         try:
             result = await step()
@@ -92,6 +93,8 @@ class Program:
         """Follow a scan to its end, since the engines may pause it at different recipients."""
         named = self.dice.choice([{}, {self.peer: False}, {self.peer: True}])
         request = ClaimRequest(30, self.dice.choice([1, 10]), self.limit, "", named, self.flag)
+        if self.dice.random() < 0.3:
+            request = request._replace(excluded=[self.peer], due_by={self.peer: self.at / SECOND - 30})
         messages, corrupt, suspects = [], [], []
         while True:
             claim = Claim(*await self.engine.claim(self.owner, request, self.at)[0])
@@ -115,6 +118,14 @@ class Program:
             return await self.engine.cleanup(60 * SECOND, self.at, BEFORE_ALL_ROWS, 1000)[0]
         filter_ = ALL_ROWS | {"status": self.dice.choice(["pending", "failed"]), "recipient_id": self.peer}
         return await self.engine.purge(filter_, BEFORE_ALL_ROWS, 1000)[0]
+
+    async def expire(self):
+        """Watch only during this step, because the two engines share the watch."""
+        self.watch.add(recipient := self.peer if self.flag else None)
+        while await self.engine.expire(self.limit, self.at)[0]:
+            pass
+        self.watch.remove(recipient)
+        return sorted(iter(self.watch.take, None))
 
     async def replay(self):
         return await self.engine.replay(ALL_ROWS | {"status": "failed"}, self.at + 1000 * SECOND, self.at)[0]
@@ -170,8 +181,8 @@ class Program:
     ],
 )
 async def test_every_operation_gives_the_same_result_on_both_engines(seed, options, tmp_path, queue_url):
-    file = Program(FileEngine(str(tmp_path / "queue.db"), options), seed)
-    server = Program(PostgresEngine(parse_url(queue_url), options, lambda _: None, owner=file), seed)
+    file = Program(FileEngine(str(tmp_path / "queue.db"), options), seed, options)
+    server = Program(PostgresEngine(parse_url(queue_url), options, lambda _: None, owner=file), seed, options)
     try:
         for program in (file, server):
             await program.engine.open()[0]

@@ -1,12 +1,15 @@
 #pragma once
 
+#include <memory>
+
 #include "peercore/base/result.hpp"
+#include "peercore/queue/expiry.hpp"
 #include "peercore/queue/quota.hpp"
 #include "peercore/queue/retry_policy.hpp"
 
 namespace peercore::queue {
 
-/// The queue's rules, each with v1.2's behaviour. Plain values; `validate` once.
+/// The queue's rules, each with v1.2's behaviour. `validate` once.
 struct Config {
   RetryPolicy retry{};
   Quota quota{};
@@ -22,6 +25,8 @@ struct Config {
   bool return_unreadable = false;
   /// Whether `created_at` gets microseconds. v1.2: false.
   bool precise_created_at = false;
+  /// Whose expired messages become dead letters instead of being deleted. Null, as in v1.2: nobody's.
+  std::shared_ptr<ExpiryWatch> expiry_watch{};
 
   [[nodiscard]] Result<void> validate() const;
 };

@@ -1,8 +1,10 @@
 #pragma once
 
 #include <cstdint>
+#include <limits>
 #include <map>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <unordered_map>
@@ -53,6 +55,9 @@ struct ClaimRequest {
   std::string after;                  ///< the last claim's cursor; empty: from the first recipient
   std::map<std::string, bool> named;  ///< look at these recipients alone; true: whatever back-off and mark say
   bool in_order = true;               ///< stop at a recipient's first message that is not due
+  std::set<std::string> excluded{};   ///< a scan skips these recipients
+  /// Without order: leave out these recipients' retries that became due after the given time.
+  std::map<std::string, Instant> due_by{};
 };
 
 /// What a worker gets. The messages are leased to it.
@@ -64,7 +69,7 @@ struct Claim {
   /// Ids of those of `messages` that a worker may have been sending when it died. The caller marks each lease with
   /// `renew` before it sends the message. True: crashes have used up its attempts, and it is to be given up unsent.
   std::vector<std::pair<std::string, bool>> suspects;
-  /// Without order: ids of the suspects whose expired lease had a mark, so that this was not their first crash.
+  /// Ids of the suspects whose expired lease had a mark, so that this was not their first crash.
   std::vector<std::string> repeat_suspects;
 };
 
@@ -85,6 +90,8 @@ class Queue {
   static constexpr std::ptrdiff_t kMaxWorkerDeaths = 5;
   /// The error of such an attempt.
   static constexpr const char* kWorkerDied = "the worker died or hung while sending this message";
+  /// The error of a message that `expire` has made a dead letter.
+  static constexpr const char* kExpired = "the message expired before it was delivered";
 
   Queue(QueueStore& store, const Config& config) : store_(store), config_(config) {}
 
@@ -93,8 +100,9 @@ class Queue {
   /// Errc::message_id_conflict. Errc::queue_full and payload_too_large as the quota says. `waited`: for how long its
   /// sender has been waiting for room since `now`.
   [[nodiscard]] Result<void> enqueue(const NewMessage& message, Instant now, std::chrono::microseconds waited = {});
-  /// After `enqueue` had no room: deletes messages that were past their expiry then, as cleanup would. Whether there
-  /// were any, so that it is worth another try. Apart from `enqueue`, which changes nothing when it fails.
+  /// After `enqueue` had no room: deletes the messages that had expired then, or makes dead letters of the watched
+  /// ones. Whether there were any, so that it is worth another try. Apart from `enqueue`, which changes nothing when it
+  /// fails.
   [[nodiscard]] Result<bool> drop_expired();
   [[nodiscard]] Result<void> set_peer(const std::string& peer_id, bool online, Instant now);
   /// Marks the peer online and returns its first pending messages, leased if `lease` is given.
@@ -118,7 +126,11 @@ class Queue {
   /// Messages whose retry is due, leased when a lease is given.
   [[nodiscard]] Result<std::vector<Message>> take_due(std::size_t limit, bool include_offline,
                                                       const std::optional<Lease>& lease, Instant now);
-  /// Deletes a slice of what is past its time; call again after its last row while the slice is full.
+  /// Makes dead letters of the expired messages of watched recipients (see ExpiryWatch), unless they are leased. Looks
+  /// at `limit` messages; call again while it returns true.
+  [[nodiscard]] Result<bool> expire(std::size_t limit, Instant now);
+  /// Deletes a slice of what is past its time; call again after its last row while the slice is full. It deletes no
+  /// pending message of a watched recipient. While any is watched, call `expire` first, or it may spare others too.
   [[nodiscard]] Result<Deleted> cleanup(std::chrono::microseconds max_age, RowSlice slice, Instant now);
   [[nodiscard]] Result<std::int64_t> replay(const Filter& filter, Instant expires_at, Instant now);
   [[nodiscard]] Result<Deleted> purge(const Filter& filter, RowSlice slice);
@@ -171,11 +183,29 @@ class Queue {
     MessageState message;
     Lease lease;
   };
+  /// How far `expire` has come. The index of expiry times also holds all delivered messages, so a worker cannot afford
+  /// to go through it from the start at each poll.
+  struct ExpiryScan {
+    ExpiryPosition position;
+    bool has_more = false;  ///< the last slice was full
+    /// The earliest expiry of each recipient's messages before `position` that were leased or not watched.
+    std::map<std::string, std::string> skipped;
+    /// Later rows were stored after the scan began, and may lie before `position`.
+    std::int64_t last_row = std::numeric_limits<std::int64_t>::max();
+  };
 
   [[nodiscard]] Result<std::string> creation_time(const std::string& recipient, Instant now);
   [[nodiscard]] Result<void> same_content(const NewMessage& message);
   [[nodiscard]] Result<void> make_room(const NewMessage& message, const std::string& now);
   [[nodiscard]] Result<bool> drop_expired_before(const std::string& now);
+  [[nodiscard]] bool is_expiry_watched() const;
+  /// Runs `expire` to its end, and returns whether it made any dead letter.
+  [[nodiscard]] Result<bool> expire_all(Instant now);
+  /// The messages that expired before the returned time may be deleted, since none of them is watched.
+  [[nodiscard]] Result<std::string> deletable_before(const std::string& now);
+  [[nodiscard]] Result<void> rewind_expiry_scan();
+  /// Returns `expiry_scan_`, after saving it for a rollback.
+  [[nodiscard]] ExpiryScan& change_expiry_scan();
   [[nodiscard]] Result<Room> room_for(const NewMessage& message);
   [[nodiscard]] Result<std::optional<MessageState>> state_of(const std::string& message_id,
                                                              const std::optional<Generation>& generation,
@@ -187,7 +217,7 @@ class Queue {
   [[nodiscard]] Result<void> claim_next(const ClaimRequest& request, const Lease& lease, Instant now, Claim& claim);
   [[nodiscard]] Result<bool> claim_recipient(const std::string& recipient, bool at_once, const ClaimRequest& request,
                                              const Lease& lease, Instant now, Claim& claim);
-  [[nodiscard]] Result<void> note_suspect(Message& message, bool in_order, Instant now, Claim& claim);
+  [[nodiscard]] Result<void> note_suspect(Message& message, Instant now, Claim& claim);
   [[nodiscard]] Result<std::optional<HeldLease>> held_by(const std::string& owner, const std::string& message_id);
   [[nodiscard]] Selection selection(std::string_view recipient, std::size_t limit, std::string_view now,
                                     bool with_leased = false) const noexcept;
@@ -203,6 +233,10 @@ class Queue {
   std::string refused_at_;     ///< when `enqueue` had no room; empty: it had
   std::string expired_until_;  ///< nothing pending is known to have expired before
   std::int64_t swept_ = 0;     ///< the last attempt that a sweep has come to; 0: none is in progress
+
+  ExpiryScan expiry_scan_;
+  std::optional<ExpiryScan> committed_expiry_scan_;  ///< set if the open transaction has changed `expiry_scan_`
+  std::vector<std::string> unsettled_expired_;       ///< ids for the ExpiryWatch, once the transaction is committed
 };
 
 }  // namespace peercore::queue

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <limits>
 #include <optional>
 #include <span>
 #include <string>
@@ -48,6 +49,24 @@ struct Cutoffs {
 struct RowSlice {
   std::size_t limit = 0;
   std::int64_t after_row = 0;
+};
+
+/// A place in the order of expiry. Messages that expire at the same time are in the order of their rows.
+struct ExpiryPosition {
+  std::string expires_at;
+  std::int64_t row = std::numeric_limits<std::int64_t>::min();
+};
+
+struct ExpiredMessage {
+  MessageState state;
+  std::string message_id;
+  std::string expires_at;
+};
+
+/// Describes the rows after a given one.
+struct AddedRows {
+  std::int64_t last_row = 0;                   ///< of the whole table; 0 if it is empty
+  std::optional<std::string> earliest_expiry;  ///< of the pending messages among them
 };
 
 struct Lease {
@@ -133,6 +152,10 @@ class QueueStore {
   virtual Result<std::optional<std::string>> next_due(std::string_view now) = 0;
 
   // -- housekeeping
+  /// The first `limit` pending messages after a position that expire at `now` or before, in the order of expiry.
+  virtual Result<std::vector<ExpiredMessage>> expired(const ExpiryPosition& after, std::string_view now,
+                                                      std::size_t limit) = 0;
+  virtual Result<AddedRows> added_after(std::int64_t row) = 0;
   virtual Result<Deleted> delete_outdated(const Cutoffs& cutoffs, RowSlice slice) = 0;
   /// Deletes attempts and leases of messages that are gone. Looks at the next `limit` attempts after row `after`, 0 for
   /// the first; the last row looked at, 0 when there are no more.

@@ -69,6 +69,9 @@ class SqliteQueueStore final : public queue::QueueStore {
   Result<void> pull_retries(std::string_view latest, std::string_view now) override;
   Result<std::optional<std::string>> next_due(std::string_view now) override;
 
+  Result<std::vector<queue::ExpiredMessage>> expired(const queue::ExpiryPosition& after, std::string_view now,
+                                                     std::size_t limit) override;
+  Result<queue::AddedRows> added_after(std::int64_t row) override;
   Result<queue::Deleted> delete_outdated(const queue::Cutoffs& cutoffs, queue::RowSlice slice) override;
   Result<std::int64_t> delete_orphans(std::int64_t after, std::size_t limit) override;
   Result<queue::Stats> stats() override;

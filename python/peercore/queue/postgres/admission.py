@@ -18,7 +18,7 @@ from typing import Any
 from peercore.queue.engine import NewMessage
 from peercore.queue.errors import MessageIdConflict, PayloadTooLarge, QueueFull
 from peercore.queue.options import QueueOptions
-from peercore.queue.postgres import rows
+from peercore.queue.postgres import rows, writes
 from peercore.queue.postgres.rows import MAX_EXACT, MAX_KEY
 from peercore.queue.postgres.session import QueueSession
 
@@ -245,12 +245,11 @@ class _Quota:
         return "queue" if self._total.is_full(limits.max_messages, limits.max_bytes, size) else ""
 
     async def make_room(self, recipient: str, size: int) -> str:
-        """Delete expired messages, and the oldest if that is the policy. Return the limit still `exceeded`, or ""."""
+        """Remove expired messages, and the oldest if that is the policy. Return the limit still `exceeded`, or ""."""
         unleased = "(lease_until IS NULL OR lease_until <= $1)"
         while full := self.exceeded(recipient, size):
             if self._may_have_expired:
-                deleted = await self._delete("cleaned_expired", f"expires_at < $1 LIMIT {_MAX_EXPIRED}")
-                self._may_have_expired = deleted == _MAX_EXPIRED
+                self._may_have_expired = await self._remove_expired()
                 continue
             condition, values = (
                 (f"{unleased} AND recipient_id = $2", [recipient]) if full == "recipient" else (unleased, [])
@@ -263,6 +262,15 @@ class _Quota:
             if not await self._delete("dropped_oldest", f"{condition} ORDER BY id LIMIT 1", *values):
                 break
         return full
+
+    async def _remove_expired(self) -> bool:
+        """Delete some expired messages, or make dead letters of the watched ones. Return whether more may be left."""
+        dead = await writes.give_up_expired(self._db, _MAX_EXPIRED, self._now)
+        for row in dead:
+            self.add(row["recipient_id"], -1, -row["size"])
+        is_expired, watched = writes.deletable_expired(self._db)
+        deleted = await self._delete("cleaned_expired", f"{is_expired} LIMIT {_MAX_EXPIRED}", watched)
+        return _MAX_EXPIRED in (len(dead), deleted)
 
     async def _count_leased(self) -> _Quota:
         """Return what would be pending if all messages without a lease were dropped."""

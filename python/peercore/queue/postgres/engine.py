@@ -141,6 +141,7 @@ class PostgresEngine:
     open = _method(_Kind.CHECK, writes.check)
     sweep_orphans = _method(_Kind.CHECK, writes.sweep_orphans)
     set_peer = _method(_Kind.WRITE, writes.set_peer)
+    expire = _method(_Kind.WRITE, writes.expire)
     cleanup = _method(_Kind.WRITE, writes.cleanup)
     purge = _method(_Kind.WRITE, writes.purge)
     replay = _method(_Kind.WRITE, writes.replay)
@@ -367,6 +368,7 @@ class PostgresEngine:
         operation = calls[0].operation
         session = lane.session
         session.counted.clear()
+        session.expired.clear()
         try:
             if kind is _Kind.BATCH:
                 batch = operation(session, [_arguments(call) for call in calls])
@@ -385,6 +387,8 @@ class PostgresEngine:
             half = len(calls) // 2  # so that a message which the server refuses fails alone
             return await self._run_batch(lane, calls[:half]) + await self._run_batch(lane, calls[half:])
         self._update_counters(session, len(calls) if kind in (_Kind.WRITE, _Kind.BATCH) else 0)
+        if session.expired:
+            self._options.expiry_watch.report(session.expired)
         if operation is not admission.enqueue:
             if lane.blocked:
                 lane.wakeup.set()  # the write may have made room

@@ -38,7 +38,8 @@ _LOCK_NAMED = """SELECT name, CASE WHEN at_once THEN pg_advisory_xact_lock($3, h
     ELSE pg_try_advisory_xact_lock($3, hashtext(name)) END AS is_locked
     FROM unnest($1::text[], $2::bool[]) each(name, at_once) ORDER BY NOT at_once, hashtext(name)"""
 # Walks through the recipients after the cursor $6, until it has locked $7 that have a due message. $5 is the queue's
-# id. `is_locked` is NULL if a recipient has nothing to claim, and false if another worker holds its lock.
+# id, and $8 the excluded recipients. `is_locked` is NULL if a recipient has nothing to claim, and false if another
+# worker holds its lock.
 _SCAN = f"""
 WITH RECURSIVE scan(recipient, looked_at, served, is_locked) AS (
     SELECT $6::text COLLATE "C", 0, 0, NULL::bool
@@ -46,7 +47,7 @@ WITH RECURSIVE scan(recipient, looked_at, served, is_locked) AS (
     SELECT name, looked_at + 1, served + (got IS TRUE)::int, got
     FROM scan, LATERAL (SELECT recipient_id FROM peercore_messages
         WHERE status = 'pending' AND recipient_id > recipient ORDER BY recipient_id LIMIT 1) next(name),
-    LATERAL (SELECT CASE WHEN {_IS_ONLINE} AND {_IS_FREE}
+    LATERAL (SELECT CASE WHEN name <> ALL($8::text[]) AND {_IS_ONLINE} AND {_IS_FREE}
         AND (SELECT {_IS_DUE} {_WAITING} AND ($4 OR {_IS_DUE}) ORDER BY {ORDER} LIMIT 1)
         THEN pg_try_advisory_xact_lock($5, hashtext(name)) END) tried(got)
     WHERE looked_at < {_MAX_LOOKED_AT} AND served < $7)
@@ -54,8 +55,10 @@ SELECT * FROM scan"""
 # Run once the recipients are locked, so that it sees the leases of whoever had them before. A row that another
 # transaction is changing comes as NULLs: it is not waited for, and not overtaken either.
 _FIRST_MESSAGES = f"""
-SELECT name, at_once, locked.* FROM unnest($5::text[], $6::bool[]) WITH ORDINALITY wanted(name, at_once, place)
-CROSS JOIN LATERAL (SELECT ARRAY(SELECT id {_WAITING} AND ($4 OR at_once OR {_IS_DUE}) ORDER BY {ORDER} LIMIT $7)
+SELECT name, at_once, locked.*
+FROM unnest($5::text[], $6::bool[], $8::timestamptz[]) WITH ORDINALITY wanted(name, at_once, due_by, place)
+CROSS JOIN LATERAL (SELECT ARRAY(SELECT id {_WAITING}
+        AND ($4 OR at_once OR next_retry_at IS NULL OR next_retry_at <= least($3, due_by)) ORDER BY {ORDER} LIMIT $7)
     WHERE (at_once OR {_IS_ONLINE}) AND {_IS_FREE}) first(ids)
 CROSS JOIN unnest(ids) WITH ORDINALITY each(row_id, rank)
 LEFT JOIN LATERAL (SELECT * FROM peercore_messages
@@ -91,7 +94,8 @@ async def take_due(
 
 
 async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | None) -> Claim:
-    lease_s, recipients, per_recipient, after, named, in_order = request
+    lease_s, recipients, per_recipient, after, named, in_order, excluded, due_by_s = request
+    due_by = {rows.key(name): rows.shifted(rows.EPOCH, seconds) for name, seconds in due_by_s.items()}
     now = await db.now(at)
     cursor = ""
     common = (*reads.available(db, now), now, in_order)
@@ -103,16 +107,18 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
             named = {rows.key(name): at_once for name, at_once in named.items()}
             steps = await db.connection.fetch(_LOCK_NAMED, list(named), list(named.values()), db.queue_id)
         else:
-            steps = await db.connection.fetch(_SCAN, *common, db.queue_id, after[1:], recipients)
+            skipped = [*map(rows.key, excluded)]
+            steps = await db.connection.fetch(_SCAN, *common, db.queue_id, after[1:], recipients, skipped)
             if steps[-1]["served"] >= recipients or steps[-1]["looked_at"] >= _MAX_LOOKED_AT:
                 cursor = ">" + steps[-1]["recipient"]  # the format of the SQLite engine and `full_disk`
         wanted = {step[0]: named.get(step[0], False) for step in steps if step["is_locked"]}
-        arguments = (*common, list(wanted), list(wanted.values()), per_recipient)
+        arguments = (*common, list(wanted), list(wanted.values()), per_recipient, [*map(due_by.get, wanted)])
         found = await db.connection.fetch(_FIRST_MESSAGES, *arguments) if wanted else []
         sendable, corrupt, suspects = await _select_sendable(db, found, in_order, now)
         await _lease(db, sendable, owner, lease_s, now)
         # A repeat suspect keeps a mark, in case another message crashes the worker before this one is sent.
-        marked = [row for row in sendable if _has_mark(row)] if suspects and not in_order else []
+        suspect_ids = {rows.key(message_id) for message_id, _ in suspects}
+        marked = [row for row in sendable if row["message_id"] in suspect_ids and _has_mark(row)]
         await _lease(db, marked, owner + SUSPECT, lease_s, now)
         sql = "SELECT min(next_retry_at) FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $1"
         next_due = await db.connection.fetchval(sql, now)

@@ -48,6 +48,7 @@ class QueueSession(Session):
         self._writes = writes
         self.queue_id = 0  # the OID of `peercore_queue`, which identifies the queue's locks and channel
         self.counted: Counter[str] = Counter()  # the current operation's events, which the engine adds up
+        self.expired: list[str] = []  # the ids that the engine reports to the `ExpiryWatch` after the current operation
         self.unreadable: dict[int, str] = {}  # message ids by row id
         self.last_free_id = 0  # `admission` may insert up to this row id without checking limits; 0 if unknown
         self.recount_at = 0.0  # the monotonic time before which `admission` does not count all rows again

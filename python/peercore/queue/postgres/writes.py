@@ -11,6 +11,7 @@ import json
 from datetime import datetime
 from typing import Any
 
+from peercore import _core
 from peercore.base.backoff import backoff_delay
 from peercore.outbox.store import ALONE, SUSPECT, Generation, Verdict
 from peercore.queue.engine import Attempts, Deleted, Filter
@@ -24,6 +25,7 @@ _ADD_ATTEMPT = "INSERT INTO peercore_attempts (message, attempted_at, error_mess
 _FAILED = f"WITH noted AS ({_ADD_ATTEMPT}) UPDATE peercore_messages SET {{}}, {_UNLEASED} WHERE id = $1"
 _RETRY = _FAILED.format("retry_count = retry_count + 1, next_retry_at = $4")
 _GIVE_UP = _FAILED.format("status = 'failed', failed_at = $2, error_message = $3")
+_IS_WATCHED = "($2::text[] IS NULL OR recipient_id = ANY($2))"  # $2 is what `_watched` returns
 
 
 async def check(db: QueueSession) -> None:
@@ -165,20 +167,50 @@ async def set_peer(db: QueueSession, peer: str, online: bool, at: int | None) ->
     await db.connection.execute(sql, rows.key(peer), "online" if online else "offline", rows.instant(at))
 
 
+async def expire(db: QueueSession, limit: int, at: int | None) -> bool:
+    async with db.transaction():
+        return len(await give_up_expired(db, limit, await db.now(at))) == limit
+
+
+async def give_up_expired(db: QueueSession, limit: int, now: datetime) -> list[Any]:
+    """Make dead letters of up to `limit` expired messages that are watched and not leased. Return their rows."""
+    sql = f"""SELECT id, message_id, originals, recipient_id, octet_length(payload) AS size FROM peercore_messages
+        WHERE status = 'pending' AND expires_at <= $1 AND (lease_until IS NULL OR lease_until <= $1) AND {_IS_WATCHED}
+        ORDER BY expires_at LIMIT $3 FOR UPDATE SKIP LOCKED"""
+    if not db.options.expiry_watch.is_active():
+        return []
+    found = await db.connection.fetch(sql, now, _watched(db), limit)
+    await give_up(db, [(row, _core.MESSAGE_EXPIRED) for row in found], now)
+    db.expired += [rows.text_of(row, "message_id") for row in found]
+    return list(found)
+
+
+def deletable_expired(db: QueueSession) -> tuple[str, list[str] | None]:
+    """Return the condition for messages that expired before $1 and are not watched, and its parameter $2."""
+    return f"expires_at < $1 AND NOT {_IS_WATCHED}", _watched(db)
+
+
+def _watched(db: QueueSession) -> list[str] | None:
+    """Return the keys of the recipients whose expired messages become dead letters, or None for all."""
+    recipients = db.options.expiry_watch.recipients()
+    return None if recipients is None else [*map(rows.key, recipients)]
+
+
 async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: int, limit: int) -> Deleted:
     """Delete up to `limit` expired or old messages. Indexes lead straight to them, so the cursor does not advance."""
     now = await db.now(at)
     cutoff = rows.shifted(now, -max_age_us / 1e6)
     is_old = "coalesce(delivered_at, failed_at, created_at) < $1"
-    kinds = [
-        ("cleaned_expired", "status = 'pending' AND expires_at < $1", now),
-        ("cleaned_delivered", f"status IN ('delivered', 'failed') AND delivered_at IS NOT NULL AND {is_old}", cutoff),
+    is_expired, watched = deletable_expired(db)
+    kinds: list[tuple[str, str, list[Any]]] = [
+        ("cleaned_expired", f"status = 'pending' AND {is_expired}", [now, watched]),
+        ("cleaned_delivered", f"status IN ('delivered', 'failed') AND delivered_at IS NOT NULL AND {is_old}", [cutoff]),
     ]
     if not db.options.keep_failed:
-        kinds.append(("cleaned_failed", f"status = 'failed' AND delivered_at IS NULL AND {is_old}", cutoff))
+        kinds.append(("cleaned_failed", f"status = 'failed' AND delivered_at IS NULL AND {is_old}", [cutoff]))
     async with db.transaction():
-        for counter, condition, time in kinds:
-            db.counted[counter] += (await _delete(db, condition, [time], limit - db.counted.total()))[0]
+        for counter, condition, values in kinds:
+            db.counted[counter] += (await _delete(db, condition, values, limit - db.counted.total()))[0]
     count = db.counted.total()
     return count, db.counted["cleaned_expired"], None if count < limit else after_row
 
