@@ -17,7 +17,7 @@ from pydantic import BaseModel, Field
 from peercore.pool.errors import ClientError
 from peercore.pool.response import PooledResponse
 from peercore.services.connection_pool import CircuitBreakerOpenError, PooledConnectionManager
-from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue, QueuedMessage
+from peercore.services.persistent_offline_queue import HttpDeliveryWorker, PersistentOfflineQueue
 from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
 
 MODEL_ERRORS = (ClientError, asyncio.TimeoutError, CircuitBreakerOpenError)
@@ -47,14 +47,9 @@ pool.register_peer(
 )
 
 
-async def send_webhook(message: QueuedMessage) -> bool:
-    await pool.post("billing", "/usage", json=message.payload, raise_for_status=True)
-    return True
-
-
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    worker = DeliveryWorker(outbox, send_webhook, order="none", cleanup_interval=3600)
+    worker = HttpDeliveryWorker(outbox, pool, path="/usage", order="none", cleanup_interval=3600)
     async with request_quota, token_budget, pool, outbox, worker:
         yield
 
@@ -125,6 +120,6 @@ async def relay(response: PooledResponse, request_id: str, user: str, reserved: 
 async def record_usage(request_id: str, user: str, used: int, reserved: int) -> None:
     # Delivery is at least once, so the receiver uses the id to drop duplicates.
     payload = {"id": request_id, "user": user, "tokens": used}
-    await outbox.enqueue("backend", "billing", "usage", payload, max_retries=100)
+    await outbox.enqueue("backend", "billing", "usage", payload)
     if used < reserved:
         await token_budget.refund("all users", reserved - used)

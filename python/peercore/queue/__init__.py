@@ -8,9 +8,11 @@ original Python services, whose processes may use the same SQLite file at the sa
    in `engine`. `location` decides between `file_engine`, which is SQLite in the C++ core, and `postgres`.
 3. The engine commits concurrent writes together, on its own thread. The queue then wakes its delivery workers.
 4. A `DeliveryWorker` (`delivery`) claims the message and calls the application's send function. `peercore.outbox` runs
-   that loop, and reaches the engine through `QueueStore` in `offline_queue`.
+   that loop, and reaches the engine through `QueueStore` in `offline_queue`. `http_delivery` has a worker whose
+   send function posts webhooks.
 5. The result is recorded. A failed send is retried with exponential backoff, and `postponement` decides which failures
-   do not count as attempts. While the queue cannot be written, `full_disk` keeps leases and results in memory.
+   do not count as attempts. While the queue cannot be written, `full_disk` keeps leases and results in memory. A
+   worker's `expiry` can make dead letters of the messages that expire instead.
 
 `inspection` and `records` let operators list, replay and export messages. `engines` looks after the open engines at
 exit and around a fork. `internals` is what peercore's other packages use beyond the public methods. `retry_queue`,

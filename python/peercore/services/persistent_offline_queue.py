@@ -15,9 +15,11 @@ from peercore.queue.offline_queue import PersistentOfflineQueue, create_offline_
 
 if TYPE_CHECKING:
     from peercore.queue.delivery import DeliveryWorker
+    from peercore.queue.http_delivery import HttpDeliveryWorker
 
 __all__ = [
     "DeliveryWorker",
+    "HttpDeliveryWorker",
     "MessageIdConflict",
     "MessageStatus",
     "PayloadTooLarge",
@@ -49,11 +51,15 @@ del _public, _base, _member
 
 
 def __getattr__(name: str) -> Any:
-    # v1.2 has no DeliveryWorker, so it is imported lazily to keep the startup of existing applications fast.
+    # v1.2 has no workers, so they are imported lazily to keep the startup of existing applications fast.
     if name == "DeliveryWorker":
         from peercore.queue.delivery import DeliveryWorker
 
         return DeliveryWorker
+    if name == "HttpDeliveryWorker":
+        from peercore.queue.http_delivery import HttpDeliveryWorker
+
+        return HttpDeliveryWorker
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 

@@ -1,0 +1,140 @@
+"""No accepted webhook is lost, while receivers misbehave in every way at once and the sender is killed repeatedly."""
+
+import asyncio
+import contextlib
+import json
+import sys
+from collections import defaultdict
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from aiohttp import web
+from waiting import SAFETY_S
+from webhook_receivers import Receiver, accept, responding, stall
+
+from peercore._core import WORKER_DIED
+from peercore.services.persistent_offline_queue import PersistentOfflineQueue
+
+SENDER = Path(__file__).with_name("webhook_sender.py")
+DRAIN_S = 100  # a safety net
+
+
+async def redirect_to_maintenance_page(request):
+    if request.path == "/maintenance":
+        return web.Response(text="We will be back soon")
+    return web.Response(status=302, headers={"Location": "/maintenance"})
+
+
+# How each customer responds during the outage. "refusing" and "restarting" are stopped by the test.
+HANDLERS = {
+    "healthy": accept,
+    "odd-body": responding(200, b"\xffOK", Content_Type="application/json", Content_Encoding="gzip"),
+    "redirecting": redirect_to_maintenance_page,
+    "stalling": stall,
+    "restarting": accept,
+    "refusing": accept,
+    "429": responding(429),
+    "429-retry-after": responding(429, Retry_After="2"),
+    "503": responding(503),
+    "503-retry-after": responding(503, Retry_After="2"),
+}
+MAY_USE_ATTEMPTS = {"redirecting", "stalling", "restarting"}
+
+
+class Scale(NamedTuple):
+    kills: int
+    life_s: float  # of each sender that is killed; the outage lasts for all of them
+    interval_s: float
+    peer_options: dict
+    worker_options: dict
+
+
+SHORT = Scale(3, 1.2, 0.1, {"total_timeout": 1, "recovery_timeout": 1}, {"lease_seconds": 1})
+THREE_MINUTES = Scale(4, 45, 0.5, {}, {})
+
+
+@pytest.fixture(params=["file", "postgres"])
+def location(request, queue_path):
+    return request.getfixturevalue("queue_url") if request.param == "postgres" else str(queue_path)
+
+
+@contextlib.asynccontextmanager
+async def sender(location, receivers, scale, order, accepted=None):
+    """Run the program, and kill it at the end. With `accepted`, it takes orders, and their ids are added to that."""
+    arguments = {
+        "location": location,
+        "urls": {customer: f"{receiver.url}/hooks/" for customer, receiver in receivers.items()},
+        "interval_s": None if accepted is None else scale.interval_s,
+        "peer_options": scale.peer_options,
+        "worker_options": scale.worker_options | {"order": order},
+    }
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, SENDER, json.dumps(arguments), stdout=asyncio.subprocess.PIPE
+    )
+
+    has_begun = asyncio.Event()
+
+    async def record_accepted():
+        async for line in process.stdout:
+            if line.endswith(b"\n"):
+                customer, message_id = line.decode().split()
+                accepted[customer].add(message_id)
+                has_begun.set()
+
+    recording = asyncio.create_task(record_accepted())
+    try:
+        if accepted is not None:
+            await asyncio.wait_for(has_begun.wait(), SAFETY_S)
+        yield
+        assert process.returncode is None
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        await recording
+        await process.wait()
+
+
+async def wait_until_empty(queue):
+    while (await queue.get_stats()).pending:  # another process empties it
+        await asyncio.sleep(0.2)
+
+
+@pytest.mark.parametrize(
+    ("scale", "order"),
+    [
+        pytest.param(SHORT, "recipient", marks=pytest.mark.slow, id="short"),
+        pytest.param(THREE_MINUTES, "recipient", marks=pytest.mark.soak, id="three minutes"),
+        pytest.param(THREE_MINUTES, "none", marks=pytest.mark.soak, id="three minutes unordered"),
+    ],
+)
+async def test_every_accepted_message_arrives_or_is_a_dead_letter(location, scale, order):
+    accepted = defaultdict(set)
+    async with contextlib.AsyncExitStack() as stack:
+        queue = await stack.enter_async_context(PersistentOfflineQueue(location))
+        receivers = {name: await stack.enter_async_context(Receiver(handler)) for name, handler in HANDLERS.items()}
+
+        await receivers["refusing"].stop()
+        for _ in range(scale.kills):
+            async with sender(location, receivers, scale, order, accepted):
+                for change in (receivers["restarting"].stop, receivers["restarting"].start):
+                    await asyncio.sleep(scale.life_s / 3)
+                    await change()
+                await asyncio.sleep(scale.life_s / 3)
+        assert receivers["healthy"].accepted
+        assert all(receiver.requests for name, receiver in receivers.items() if name != "refusing")
+
+        await receivers["refusing"].start()
+        for name in HANDLERS.keys() - {"odd-body"}:
+            receivers[name].handler = accept
+        async with sender(location, receivers, scale, order):
+            await asyncio.wait_for(wait_until_empty(queue), DRAIN_S)
+
+        dead = {message.message_id for message in await queue.dead_letters(limit=10**6)}
+        for name, receiver in receivers.items():
+            assert accepted[name] <= set(receiver.accepted) | dead, name
+            if name not in MAY_USE_ATTEMPTS:
+                assert not accepted[name] & dead, name
+                errors = {each["error_message"] for key in accepted[name] for each in await queue.attempts(key)}
+                assert errors <= {WORKER_DIED}, name
+    print(f"{sum(map(len, accepted.values()))} messages were accepted, and {len(dead)} are dead letters")

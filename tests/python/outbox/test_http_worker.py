@@ -1,0 +1,239 @@
+"""HttpDeliveryWorker against real HTTP servers, on a queue whose clock the test moves."""
+
+import asyncio
+import hmac
+import json
+
+import pytest
+import pytest_asyncio
+from queue_files import HOUR, put
+from waiting import until
+from webhook_receivers import Receiver, accept, responding, stall
+
+from peercore.errors import DoNotRetry
+from peercore.services.connection_pool import PooledConnectionManager
+from peercore.services.persistent_offline_queue import HttpDeliveryWorker
+
+both_orders = pytest.mark.parametrize("order", ["recipient", "none"])
+both_engines = pytest.mark.parametrize(
+    "queue_path", ["file", pytest.param("postgres", marks=pytest.mark.integration)], indirect=True
+)
+
+
+@pytest.fixture
+def queue_path(request, queue_path):
+    return request.getfixturevalue("queue_url") if getattr(request, "param", "file") == "postgres" else queue_path
+
+
+@pytest_asyncio.fixture
+async def bob():
+    async with Receiver() as receiver:
+        yield receiver
+
+
+@pytest_asyncio.fixture
+async def pool(request, bob):
+    async with PooledConnectionManager(compat=getattr(request, "param", None)) as pool:
+        pool.register_peer("bob", bob.url, failure_threshold=1000)
+        yield pool
+
+
+both_pools = pytest.mark.parametrize("pool", [None, "v1.2"], indirect=True)
+
+
+async def send_due(queue, pool, **options):
+    """Run a worker until nothing is due, and return its counters."""
+    async with HttpDeliveryWorker(queue, pool, **options) as worker:
+        await worker.idle()
+    return worker.stats()
+
+
+async def errors_of(queue, message_id):
+    return [attempt["error_message"] for attempt in await queue.attempts(message_id)]
+
+
+# -- the request
+
+
+@both_pools
+@pytest.mark.parametrize(("path", "target"), [("", "/hooks/?key=1"), ("/inbox", "/hooks/inbox?key=1")])
+async def test_posts_the_payload_to_the_registered_url(queue, pool, bob, path, target):
+    pool.register_peer("carol", f"{bob.url}/hooks/?key=1")
+    payload = {"name": "Zoë", "numbers": [1.5, None]}
+    message_id = await put(queue, "carol", payload)
+    assert (await send_due(queue, pool, path=path))["delivered"] == 1
+    (request,) = bob.requests
+    assert (request.method, request.target, json.loads(request.body)) == ("POST", target, payload)
+    assert (request.headers["Content-Type"], request.headers["Idempotency-Key"]) == ("application/json", message_id)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_headers_can_sign_the_body_and_override_the_workers(queue, pool, bob, is_async):
+    def sign(message, body):
+        return {"Signature": hmac.new(b"key", body, "sha256").hexdigest(), "content-type": message.message_type}
+
+    async def sign_later(message, body):
+        return sign(message, body)
+
+    await put(queue, payload={"name": "Zoë"})
+    await send_due(queue, pool, headers=sign_later if is_async else sign)
+    (request,) = bob.requests
+    assert request.headers["Signature"] == hmac.new(b"key", request.body, "sha256").hexdigest()
+    assert request.headers.getall("Content-Type") == ["note"]
+
+
+async def test_nothing_is_sent_if_the_headers_function_fails(queue, pool, bob):
+    def sign(message, body):
+        if message.priority == 1:
+            raise DoNotRetry("no key")
+
+    rejected, unsigned = await put(queue, priority=1), await put(queue)
+    assert (await send_due(queue, pool, headers=sign))["dead"] == 1
+    assert await errors_of(queue, rejected) == ["DoNotRetry: no key"]
+    assert "must return a dict, not NoneType" in (await errors_of(queue, unsigned))[0]
+    assert bob.requests == []
+
+
+@pytest.mark.parametrize("wrong", [{"pool": "http://bob"}, {"headers": {"A": "b"}}, {"path": 1}, {"paht": ""}], ids=str)
+async def test_a_wrong_argument_is_named(queue, pool, wrong):
+    with pytest.raises(TypeError, match=next(iter(wrong))):
+        HttpDeliveryWorker(queue, **{"pool": pool} | wrong)
+
+
+# -- the response
+
+
+@both_pools
+@pytest.mark.parametrize(
+    "handler",
+    [
+        responding(200, b"OK", Content_Type="application/json"),
+        responding(202, b"not gzip", Content_Encoding="gzip"),
+        responding(204),
+    ],
+    ids=["not JSON", "not gzip", "empty"],
+)
+async def test_any_2xx_is_a_delivery(queue, pool, bob, handler):
+    bob.handler = handler
+    await put(queue)
+    assert ((await send_due(queue, pool))["delivered"], len(bob.requests)) == (1, 1)
+
+
+@both_pools
+@pytest.mark.parametrize("status", [301, 302, 307, 400, 404, 500])
+async def test_another_status_is_one_failed_attempt(queue, pool, bob, status):
+    bob.handler = responding(status, Location="/login", Retry_After="60")
+    message_id = await put(queue)
+    assert ((await send_due(queue, pool))["retried"], len(bob.requests)) == (1, 1)
+    (error,) = await errors_of(queue, message_id)
+    assert str(status) in error
+    assert ("/login" in error) == (status < 400)
+
+
+async def test_a_timeout_is_one_failed_attempt(queue, pool, bob):
+    bob.handler = stall
+    pool.register_peer("carol", bob.url, total_timeout=0.2)
+    await put(queue, "carol")
+    assert (await send_due(queue, pool))["retried"] == 1
+    await until(lambda: bob.requests)
+    assert len(bob.requests) == 1
+
+
+@both_pools
+@pytest.mark.parametrize("status", [429, 502, 503, 504, "refused"])
+async def test_an_outage_uses_no_attempt_in_the_first_half_of_the_lifetime(queue, pool, bob, wall_clock, status):
+    if status == "refused":
+        await bob.stop()
+    else:
+        bob.handler = responding(status)
+    await put(queue, ttl_hours=1)
+    for counter in ("postponed", "postponed", "retried"):
+        assert (await send_due(queue, pool))[counter] == 1
+        wall_clock.advance(HOUR / 4)
+
+
+async def test_an_expired_message_becomes_a_dead_letter(queue, pool, wall_clock):
+    await put(queue, ttl_hours=1)
+    wall_clock.advance(HOUR)
+    assert (await send_due(queue, pool))["dead"] == 1
+
+
+# -- recipients that ask for a pause, or stall
+
+
+@both_engines
+@both_orders
+@pytest.mark.parametrize("ended_by", ["time", "mark_peer_online"])
+async def test_retry_after_pauses_the_whole_recipient(queue, pool, bob, wall_clock, order, ended_by):
+    bob.handler = responding(503, Retry_After="60")
+    ids = await asyncio.gather(*(put(queue) for _ in range(40)))
+    async with Receiver() as carol, HttpDeliveryWorker(queue, pool, order=order, lease_seconds=HOUR) as worker:
+        pool.register_peer("carol", carol.url)
+        await worker.idle()
+        assert len(bob.requests) <= 8
+        bob.handler = accept
+        claimed = worker.stats()["claimed"]
+        wall_clock.advance(50)
+        ids.append(await put(queue, priority=0))
+        await put(queue, "carol")
+        await worker.idle()
+        assert (bob.accepted, len(carol.accepted), worker.stats()["claimed"]) == ([], 1, claimed + 1)
+        if ended_by == "time":
+            wall_clock.advance(12)
+        else:
+            await queue.mark_peer_online("bob")
+        await worker.idle()
+    assert sorted(bob.accepted) == sorted(ids)
+
+
+@pytest.mark.integration
+async def test_a_pause_ends_without_a_poll(open_queue, pool, bob):
+    bob.handler = responding(429, Retry_After="1")
+    queue = open_queue(clock=None)
+    await put(queue, max_retries=1)  # it is given up, so no retry is scheduled
+    later = await put(queue)
+    async with HttpDeliveryWorker(queue, pool, poll_interval=HOUR) as worker:
+        await until(lambda: worker.stats()["dead"])
+        bob.handler = accept
+        await until(lambda: bob.accepted == [later])
+
+
+@both_orders
+async def test_by_default_twenty_stalled_recipients_do_not_stop_a_healthy_one(queue, pool, bob, order):
+    async with Receiver(stall) as stalled, HttpDeliveryWorker(queue, pool, order=order, drain_timeout=0) as worker:
+        for number in range(20):
+            pool.register_peer(f"a{number}", stalled.url, total_timeout=HOUR)
+        await asyncio.gather(*(put(queue, f"a{number % 20}") for number in range(400)))
+        await until(lambda: worker.stats()["in_flight"] == (20 if order == "recipient" else 160))
+        await put(queue)
+        await until(lambda: bob.accepted)
+
+
+@both_engines
+@both_orders
+async def test_recipients_that_timed_out_take_turns_in_half_of_the_slots(queue, pool, bob, wall_clock, order):
+    names = [f"a{number}" for number in range(6)]
+    is_back = asyncio.Event()
+
+    async def respond_when_back(request):
+        await is_back.wait()
+        return await accept(request)
+
+    async with Receiver(respond_when_back) as slow:
+        for name in names:
+            pool.register_peer(name, slow.url, total_timeout=0.05)
+            await put(queue, name)
+        async with HttpDeliveryWorker(queue, pool, order=order, concurrency=4) as worker:
+            await worker.idle()
+            assert worker.stats()["retried"] == 6
+            for name in names:
+                pool.unregister_peer(name)
+                pool.register_peer(name, slow.url, total_timeout=HOUR)
+            wall_clock.advance(2)
+            await until(lambda: worker.stats()["released"] >= 4)
+            await put(queue)
+            await until(lambda: worker.stats()["delivered"])
+            await until(lambda: worker.stats()["in_flight"] == 2)
+            is_back.set()
+            await worker.idle()
+    assert worker.stats()["delivered"] == 7

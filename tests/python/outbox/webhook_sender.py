@@ -1,0 +1,28 @@
+"""The obvious program that sends webhooks, for the ledger test. It prints the id of each message that it has accepted.
+
+Its only argument is JSON: the queue's location, the customers' URLs, the seconds between orders (null for no orders),
+and the options for peers and the worker, with which a short test shortens their timeouts.
+"""
+
+import asyncio
+import json
+import sys
+
+from peercore.services.connection_pool import PooledConnectionManager
+from peercore.services.persistent_offline_queue import HttpDeliveryWorker, PersistentOfflineQueue
+
+
+async def main(location, urls, interval_s, peer_options, worker_options):
+    async with PersistentOfflineQueue(location) as queue, PooledConnectionManager() as pool:
+        for customer, url in urls.items():
+            pool.register_peer(customer, url, **peer_options)
+        async with HttpDeliveryWorker(queue, pool, **worker_options):
+            while interval_s is not None:
+                for customer in urls:
+                    print(customer, await queue.enqueue("shop", customer, "order", {"for": customer}), flush=True)
+                await asyncio.sleep(interval_s)
+            await asyncio.Event().wait()
+
+
+if __name__ == "__main__":
+    asyncio.run(main(**json.loads(sys.argv[1])))
