@@ -20,6 +20,7 @@ from peercore.base.options import check_choice, check_int, check_seconds, read_f
 from peercore.outbox.errors import RetryLater
 from peercore.outbox.lease import Phase
 from peercore.outbox.outbox import Outbox, Settings
+from peercore.outbox.schedule import Schedule
 from peercore.outbox.sender import Sender, call_hook
 from peercore.outbox.store import SendResult, Verdict
 from peercore.queue.expiry import WorkerExpiry
@@ -286,8 +287,7 @@ class DeliveryWorker:
         - ``recipients_active`` is the number of recipients that have claimed messages.
         """
         outbox = self._live()
-        gauges = ("in_flight", "waiting", "recipients_active")
-        return {**self._counters, **{name: getattr(outbox.schedule, name) if outbox else 0 for name in gauges}}
+        return {**self._counters, **_gauges(outbox.schedule if outbox else None)}
 
     def __repr__(self) -> str:
         state = "running" if self.running else "stopped" if self._live() is None else "stopping"
@@ -352,6 +352,11 @@ class DeliveryWorker:
             f" ({omitted} more postponements since the last report)" if omitted else "",
             extra={"worker": self.name, "message_id": message.message_id, "peer_id": message.recipient_id},
         )
+
+
+def _gauges(schedule: Schedule | None) -> dict[str, int]:
+    names = ("in_flight", "waiting", "recipients_active")
+    return {name: 0 if schedule is None else getattr(schedule, name) for name in names}
 
 
 def _optional_seconds(name: str, value: float | None, *, allow_zero: bool = False) -> float | None:
