@@ -18,7 +18,7 @@ import typer
 from peercore.cli.commands import path_in, wrong_usage
 from peercore.postgres.libpq import ServerUrl
 from peercore.queue.errors import NoQueue
-from peercore.queue.location import DEFAULT_PATH, server_url
+from peercore.queue.location import DEFAULT_PATH, ExplicitPath, server_url
 from peercore.queue.offline_queue import PersistentOfflineQueue
 from peercore.queue.records import STATUSES, Record, pages
 
@@ -59,9 +59,7 @@ class Filter(NamedTuple):
 
 def located(word: str | None) -> Location:
     """Return the file or URL that an argument names; without one, the default. Raises typer.BadParameter."""
-    if word == DEFAULT_PATH:  # an explicit path takes precedence over PEERCORE_QUEUE_URL
-        return Path(word)
-    word = DEFAULT_PATH if word is None else word
+    word = DEFAULT_PATH if word is None else ExplicitPath(word)
     with wrong_usage():
         return server_url(word) or path_in(word)
 
@@ -79,9 +77,7 @@ def queue_at(location: Location, *, read_only: bool = False) -> PersistentOfflin
     """Return the queue there, which is made if there is none."""
     if isinstance(location, ServerUrl):
         return PersistentOfflineQueue(location.secret, read_only=read_only)
-    # The queue would replace its default path with PEERCORE_QUEUE_URL, unless it is spelled differently.
-    is_default = str(location) == DEFAULT_PATH
-    return PersistentOfflineQueue(f"./{location}" if is_default else str(location), read_only=read_only)
+    return PersistentOfflineQueue(ExplicitPath(location), read_only=read_only)
 
 
 async def exists(location: Location) -> bool:

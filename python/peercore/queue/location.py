@@ -27,6 +27,10 @@ _MISTYPED = re.compile(r"\s*(?:postgres(?:ql)?(?:;|:|//)|\$\{?\w+}?\s*$)", re.IG
 """A URL without its colon or slashes, or a variable that no shell has replaced."""
 
 
+class ExplicitPath(str):
+    """A path that the user named on the command line. The environment variable does not apply to it."""
+
+
 def server_url(db_path: Any) -> ServerUrl | None:
     """Return the URL that `db_path` is, or that the environment gives for the default path; None for a file.
 
@@ -36,7 +40,7 @@ def server_url(db_path: Any) -> ServerUrl | None:
         For any other address than a URL of PostgreSQL, and for one that `parse_url` refuses.
     """
     text = os.fspath(db_path)
-    configured = unquoted(os.environ.get(URL_VARIABLE, ""))
+    configured = "" if isinstance(db_path, ExplicitPath) else unquoted(os.environ.get(URL_VARIABLE, ""))
     if text == DEFAULT_PATH and configured:
         if not _URL.match(text := configured):  # the error omits the value, which may contain a password
             raise ValueError(f"{URL_VARIABLE} is not a URL; write {EXAMPLE}")

@@ -4,6 +4,7 @@ import asyncio
 import re
 import sqlite3
 import subprocess
+from pathlib import Path
 
 import pytest
 from queue_files import put
@@ -11,6 +12,7 @@ from queue_servers import sql, tool
 
 from benchmarks.servers import free_port
 from peercore.bench.child_environment import without_preload
+from peercore.cli import queue_file
 from peercore.postgres.libpq import Host, read_url
 from peercore.queue import location
 from peercore.queue.location import DEFAULT_PATH, URL_VARIABLE, server_url
@@ -143,6 +145,8 @@ def test_another_spelling_of_the_default_file_stays_a_file_and_is_reported_once(
 def test_no_warning_for_the_default_path_for_other_files_or_without_the_variable(monkeypatch, caplog):
     assert server_url(DEFAULT_PATH) is not None
     assert [server_url(path) for path in ("data/other.db", "other/offline_queue.db", ":memory:", "a\0b")] == [None] * 4
+    for word in (DEFAULT_PATH, f"./{DEFAULT_PATH}"):
+        assert queue_file.queue_at(queue_file.located(word)).db_path == Path(DEFAULT_PATH)
     monkeypatch.delenv(URL_VARIABLE)
     assert server_url(f"./{DEFAULT_PATH}") is None
     assert caplog.messages == []
