@@ -121,7 +121,11 @@ def _form(fields: list[tuple[Any, Any]]) -> Body:
             from aiohttp import FormData
         except ImportError:
             raise TypeError("form fields that are files need aiohttp, which is not installed") from None
-        return _payload(FormData(fields)())
+        # aiohttp reads a StringIO at once, which would leave nothing for another upload.
+        cursors = {id(value): FileCursor(value) for _, value in fields if isinstance(value, io.StringIO)}
+        copies = {key: io.StringIO(cursor.read(), newline="") for key, cursor in cursors.items()}
+        body = _payload(FormData([(name, copies.get(id(value), value)) for name, value in fields])())
+        return body._replace(files=(*body.files, *cursors.values()))
     from urllib.parse import urlencode  # slow to import, and agents send JSON
 
     return _whole(urlencode(fields, doseq=True).encode(), "application/x-www-form-urlencoded")

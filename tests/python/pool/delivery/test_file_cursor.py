@@ -70,6 +70,12 @@ async def test_each_form_has_the_whole_file(file: Any, shares_the_form: bool, op
     assert [b"\r\n\r\n" + CONTENT + b"\r\n--" in body for body in bodies] == [True] * 4
 
 
+async def test_each_form_has_the_whole_text_of_a_stringio() -> None:
+    form = {"report": io.StringIO("first\r\nsecond\n")}
+    bodies = await post_together_and_later(lambda: form, {})
+    assert [b"\r\n\r\nfirst\r\nsecond\n\r\n--" in body for body in bodies] == [True] * 4
+
+
 async def test_reads_of_different_uploads_do_not_interleave() -> None:
     another_read = threading.Barrier(2)
 
