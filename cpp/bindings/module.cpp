@@ -18,6 +18,7 @@ PYBIND11_MODULE(_core, module) {
   pc::register_certificates(module);
   pc::register_queue_messages(module);
   pc::register_queue_engine(module);
+  pc::register_database_guard(module);
   pc::register_identity(module);
   pc::register_sealing(module);
   pc::register_entry_table(module);

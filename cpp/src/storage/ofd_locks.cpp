@@ -3,6 +3,8 @@
 //
 // This file replaces `open`, `close` and `fcntl` in our copy, so that our databases use Linux's open file description
 // (OFD) locks. These belong to one `open` of a file, and conflict with POSIX locks even within a process.
+//
+// `OfdLocks` is for the files on which SQLite keeps its POSIX locks. It shares the care for descriptors and forks.
 
 #include "peercore/storage/ofd_locks.hpp"
 
@@ -14,16 +16,19 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <chrono>
 #include <cstdarg>
 #include <map>
 #include <new>
 #include <optional>
 #include <string>
 #include <string_view>
+#include <thread>
 #include <utility>
 #include <vector>
 
 #include "peercore/base/mutex.hpp"
+#include "peercore/storage/sqlite.hpp"
 
 namespace peercore::storage {
 namespace {
@@ -61,6 +66,13 @@ struct flock whole_file(decltype(flock::l_type) type) {
   return range;
 }
 
+struct flock part_of_file(off_t start, off_t length, decltype(flock::l_type) type) {
+  struct flock range = whole_file(type);
+  range.l_start = start;
+  range.l_len = length;
+  return range;
+}
+
 // Our descriptors of one database file or WAL index. Not thread-safe.
 //
 // SQLite arbitrates between its own connections, and may release a lock through another descriptor than the one that
@@ -80,7 +92,38 @@ class LockedFile {
     return !lock_fds_.empty() && (access_mode == O_RDONLY || access_mode_of(lock_fds_.back()) == O_RDWR);
   }
 
+  // Whether SQLite has one of the descriptors, and so takes OFD locks on the file.
   [[nodiscard]] bool in_use() const { return std::ranges::any_of(descriptors_, &Descriptor::in_use); }
+
+  // Keeps the lock descriptor open for one more `OfdLocks`, and returns it.
+  int add_user() {
+    ++users_;
+    return lock_fds_.back();
+  }
+
+  void remove_user() { --users_; }
+
+  // Takes the long-lived lock for one more `OfdLocks`. Sets errno if it fails.
+  bool add_holder(OfdLocks::Range range) {
+    if (range.is_write) {
+      set_posix_lock(part_of_file(range.start, range.length, F_UNLCK));
+    }
+    if (set_lock(part_of_file(range.start, range.length, range.is_write ? F_WRLCK : F_RDLCK)) != 0) {
+      return false;
+    }
+    ++holders_;
+    return true;
+  }
+
+  void remove_holder(OfdLocks::Range range, bool restores_posix_lock) {
+    if (--holders_ > 0) {
+      return;
+    }
+    if (restores_posix_lock) {
+      set_posix_lock(part_of_file(range.start, range.length, F_RDLCK));
+    }
+    set_lock(part_of_file(range.start, range.length, F_UNLCK));
+  }
 
   // Returns an idle descriptor for SQLite to use, or -1.
   int acquire(int access_mode) {
@@ -130,12 +173,12 @@ class LockedFile {
   // allocated. A read-only lock descriptor cannot take a write lock, so such a file stays open for reuse until it is
   // deleted or opened for writing.
   bool try_close() {
-    if (in_use()) {
+    if (in_use() || users_ > 0) {
       return false;
     }
     // Merely testing for locks would let another thread take one just before we close.
     const bool is_exclusive = !lock_fds_.empty() && set_lock(whole_file(F_WRLCK)) == 0;
-    if (!is_exclusive && !descriptors_.empty() && !is_deleted(descriptors_.front().fd)) {
+    if (!is_exclusive && !is_deleted(lock_fds_.empty() ? descriptors_.front().fd : lock_fds_.front())) {
       return false;
     }
     close_unused();
@@ -160,8 +203,13 @@ class LockedFile {
     bool in_use;
   };
 
+  void set_posix_lock(struct flock range) const { ::fcntl(lock_fds_.back(), F_SETLK, &range); }
+
+  // At least one of the two has a descriptor.
   std::vector<Descriptor> descriptors_;
   std::vector<int> lock_fds_;
+  int users_ = 0;    // the file's `OfdLocks` objects
+  int holders_ = 0;  // those of them that hold the long-lived lock
 };
 
 // Replaces three system calls of SQLite, and passes them through for files that are not ours. Thread-safe.
@@ -202,6 +250,45 @@ class LockedFiles {
       }
     }
     return ::fcntl(fd, command, argument);
+  }
+
+  // Returns the lock descriptor for an `OfdLocks`, and sets `inode`. Otherwise returns -1 and sets errno, to 0 if the
+  // file needs no such locks.
+  static int add_user(const char* path, Inode& inode) {
+    const MutexLock lock(mutex_);
+    close_idle_files();
+    const auto found = inode_of(path);
+    const LockedFile* known = find(found);
+    if (!found || (known != nullptr && known->in_use())) {
+      errno = 0;
+      return -1;
+    }
+    inode = *found;
+    if ((known == nullptr || !known->can_lock(O_RDONLY)) && !open_lock_descriptor(path, inode, O_RDONLY)) {
+      return -1;
+    }
+    return files().at(inode).add_user();
+  }
+
+  static void remove_user(const Inode& inode) {
+    const MutexLock lock(mutex_);
+    find(inode)->remove_user();
+    close_idle_files();
+  }
+
+  static bool add_holder(const Inode& inode, OfdLocks::Range range) {
+    const MutexLock lock(mutex_);
+    return find(inode)->add_holder(range);
+  }
+
+  static void remove_holder(const Inode& inode, OfdLocks::Range range, bool restores_posix_lock) {
+    const MutexLock lock(mutex_);
+    find(inode)->remove_holder(range, restores_posix_lock);
+  }
+
+  static void watch_forks() {
+    [[maybe_unused]] static const int registered =
+        pthread_atfork(before_fork, after_fork_in_parent, after_fork_in_child);
   }
 
   static void before_fork() PEERCORE_THREAD_ATTRIBUTE(acquire_capability(mutex_)) { mutex_.lock(); }
@@ -341,8 +428,7 @@ bool enable_ofd_locks() {
   if (vfs == nullptr || !system_has_ofd_locks()) {
     return false;
   }
-  [[maybe_unused]] static const int registered =
-      pthread_atfork(&LockedFiles::before_fork, &LockedFiles::after_fork_in_parent, &LockedFiles::after_fork_in_child);
+  LockedFiles::watch_forks();
   const auto replace = [vfs](const char* name, auto* function) {
     return vfs->xSetSystemCall(vfs, name, reinterpret_cast<sqlite3_syscall_ptr>(function)) == SQLITE_OK;
   };
@@ -353,5 +439,86 @@ bool enable_ofd_locks() {
 
 OpeningDatabase::OpeningDatabase() noexcept { is_opening_database = true; }
 OpeningDatabase::~OpeningDatabase() { is_opening_database = false; }
+
+// ---- OfdLocks
+
+OfdLocks& OfdLocks::operator=(OfdLocks&& other) noexcept {
+  std::swap(path_, other.path_);
+  std::swap(file_, other.file_);
+  std::swap(fd_, other.fd_);
+  std::swap(process_, other.process_);
+  std::swap(held_, other.held_);
+  std::swap(pinned_, other.pinned_);
+  return *this;
+}
+
+OfdLocks::~OfdLocks() {
+  if (is_open()) {
+    unpin();
+    if (held_) {
+      LockedFiles::remove_holder(file_, *held_, false);
+    }
+    LockedFiles::remove_user(file_);
+  }
+}
+
+bool OfdLocks::is_open() const noexcept { return fd_ >= 0 && process_ == ::getpid(); }
+
+Result<void> OfdLocks::open(const std::string& path) {
+  if (!system_has_ofd_locks()) {
+    return {};
+  }
+  LockedFiles::watch_forks();
+  path_ = path;
+  process_ = ::getpid();
+  fd_ = LockedFiles::add_user(path.c_str(), file_);
+  return fd_ < 0 && is_out_of_descriptors(errno) ? out_of_descriptors(errno, path) : Result<void>();
+}
+
+Result<void> OfdLocks::hold(Range range) {
+  // A connection that tries to read holds a conflicting lock for a moment, even if it is then refused.
+  constexpr int kMaxAttempts = 1000;
+  constexpr std::chrono::milliseconds kRetryDelay{1};
+  if (!is_open()) {
+    return {};
+  }
+  for (int attempt = 0; attempt < kMaxAttempts; ++attempt) {
+    if (LockedFiles::add_holder(file_, range)) {
+      held_ = range;
+      return {};
+    }
+    if (errno != EAGAIN) {
+      return {};  // the file system has no OFD locks
+    }
+    std::this_thread::sleep_for(kRetryDelay);
+  }
+  return Error{Errc::store_busy, "database is locked: " + path_};
+}
+
+void OfdLocks::hand_back() noexcept {
+  if (const auto range = std::exchange(held_, std::nullopt); range && is_open()) {
+    LockedFiles::remove_holder(file_, *range, true);
+  }
+}
+
+// This needs no mutex although the descriptor is shared: no other connection gets its write lock before `unpin`.
+bool OfdLocks::pin(off_t byte) noexcept {
+  if (fd_ < 0) {
+    return true;
+  }
+  struct flock range = part_of_file(byte, 1, F_RDLCK);
+  if (::fcntl(fd_, F_SETLK, &range) != 0 || ::fcntl(fd_, F_OFD_SETLK, &range) != 0) {
+    return errno != EAGAIN && errno != EACCES;
+  }
+  pinned_ = byte;
+  return true;
+}
+
+void OfdLocks::unpin() noexcept {
+  if (const auto byte = std::exchange(pinned_, std::nullopt)) {
+    struct flock range = part_of_file(*byte, 1, F_UNLCK);
+    ::fcntl(fd_, F_OFD_SETLK, &range);
+  }
+}
 
 }  // namespace peercore::storage

@@ -68,14 +68,13 @@ Result<void> QueueConnection::set_up(Open& open) {
   if (role_ == Role::writer && !options_.read_only) {
     PEERCORE_RETURN_IF_ERROR(set_journal(database));
   }
-  const auto mode = database.query_text("PRAGMA journal_mode");
-  if (!mode) {
-    return mode.error();
-  }
-  open.wal = mode.value() == "wal";
+  PEERCORE_RETURN_IF_ERROR(notice_wal(open));
   if (!open.wal && role_ == Role::writer && !options_.read_only) {
     PEERCORE_RETURN_IF_ERROR(database.execute(kDurableJournal));
     PEERCORE_RETURN_IF_ERROR(database.execute(kSpillLate));
+    if (options_.vfs.empty()) {
+      PEERCORE_RETURN_IF_ERROR(database.guard(/*is_wal=*/false));
+    }
   }
   const auto complete = schema_is_complete(database);
   if (!complete || complete.value()) {
@@ -84,9 +83,11 @@ Result<void> QueueConnection::set_up(Open& open) {
   if (role_ == Role::reader || options_.read_only) {
     return Error{Errc::store_schema, "not the schema of an offline queue: tables are missing: " + options_.path};
   }
-  PEERCORE_RETURN_IF_ERROR(database.execute("BEGIN IMMEDIATE"));
-  auto made = create_schema(database);
-  return made ? database.execute("COMMIT") : made;
+  PEERCORE_RETURN_IF_ERROR(database.begin_write());
+  PEERCORE_RETURN_IF_ERROR(create_schema(database));
+  PEERCORE_RETURN_IF_ERROR(database.execute("COMMIT"));
+  database.end_write();
+  return {};
 }
 
 Result<void> QueueConnection::set_journal(Database& database) const {
@@ -107,6 +108,22 @@ Result<void> QueueConnection::set_journal(Database& database) const {
     return Error{Errc::store_failed,
                  "the journal mode stays " + set.value().value_or("as it is") + ": " + options_.path};
   }
+  return {};
+}
+
+// Any process can switch the file to WAL mode, and SQLite then follows. None can switch it back while we have it open.
+Result<void> QueueConnection::notice_wal(Open& open) const {
+  if (open.wal) {
+    return {};
+  }
+  const auto mode = open.database.query_text("PRAGMA journal_mode");
+  if (!mode || mode.value() != "wal") {
+    return mode ? Result<void>() : mode.error();
+  }
+  if (options_.vfs.empty()) {
+    PEERCORE_RETURN_IF_ERROR(open.database.guard(/*is_wal=*/true));
+  }
+  open.wal = true;
   return {};
 }
 
@@ -134,7 +151,7 @@ Result<void> QueueConnection::begin() {
   }
   const bool exclusive = role_ == Role::writer && !options_.read_only;
   const std::uint64_t waits = busy_waits_;
-  if (auto begun = open_->database.execute(exclusive ? "BEGIN IMMEDIATE" : "BEGIN"); !begun) {
+  if (auto begun = exclusive ? open_->database.begin_write() : open_->database.execute("BEGIN"); !begun) {
     roll_back(begun.error());
     return begun;
   }
@@ -153,6 +170,9 @@ Result<void> QueueConnection::begin() {
 Result<void> QueueConnection::notice_others() {
   std::int64_t version = 0;
   PEERCORE_RETURN_IF_ERROR(open_->data_version.for_each([&](Statement& row) { version = row.integer(0); }));
+  if (version != open_->seen_version) {
+    PEERCORE_RETURN_IF_ERROR(notice_wal(*open_));
+  }
   const auto now = std::chrono::steady_clock::now();
   const std::int64_t seen = std::exchange(open_->seen_version, version);
   if (version != seen) {
@@ -234,6 +254,7 @@ void QueueConnection::roll_back(const Error& because) noexcept {
 
 // The transaction is over, and with it the lock.
 void QueueConnection::let_go() noexcept {
+  open_->database.end_write();
   if (const auto since = std::exchange(held_since_, std::nullopt)) {
     const auto now = std::chrono::steady_clock::now();
     free_until_ = now + fairness_.held(*since, now, others_wrote_);
@@ -243,7 +264,10 @@ void QueueConnection::let_go() noexcept {
 Result<void> QueueConnection::compact() {
   PEERCORE_RETURN_IF_ERROR(ensure_open());
   // Has the file to itself, and goes through all of it. VACUUM's copy of the file must not be made in memory.
-  auto done = open_->database.execute("PRAGMA temp_store = FILE; PRAGMA cache_spill = 1; VACUUM");
+  auto done = open_->database.execute("PRAGMA temp_store = FILE; PRAGMA cache_spill = 1");
+  if (done) {
+    done = open_->database.vacuum();
+  }
   auto set = open_->database.execute("PRAGMA temp_store = MEMORY");
   if (set && !open_->wal) {
     set = open_->database.execute(kSpillLate);

@@ -16,6 +16,9 @@
 
 #include "peercore/storage/ofd_locks.hpp"
 
+// The module must load on an older SQLite in order to report that it is too old.
+#pragma weak sqlite3_txn_state
+
 namespace peercore::storage {
 namespace {
 
@@ -67,6 +70,14 @@ void create_private_file(const std::string& path) {
   }
 }
 
+bool is_out_of_descriptors(int number) noexcept { return number == EMFILE || number == ENFILE; }
+
+Error out_of_descriptors(int number, const std::string& path) {
+  const std::string cause = number == EMFILE ? "the process has run out of file descriptors, see ulimit -n"
+                                             : "the system has run out of file descriptors, see fs.file-max";
+  return {Errc::store_cannot_open, "unable to open database file: too many open files (" + cause + "): " + path};
+}
+
 // ---- waiting for locks
 
 struct Database::Busy {
@@ -102,17 +113,22 @@ Database::Database(sqlite3* handle, std::string path)
     : handle_(handle), path_(std::move(path)), busy_(std::make_unique<Busy>()) {}
 
 Database::Database(Database&& other) noexcept
-    : handle_(std::exchange(other.handle_, nullptr)), path_(std::move(other.path_)), busy_(std::move(other.busy_)) {}
+    : handle_(std::exchange(other.handle_, nullptr)),
+      path_(std::move(other.path_)),
+      busy_(std::move(other.busy_)),
+      guard_(std::move(other.guard_)) {}
 
 Database& Database::operator=(Database&& other) noexcept {
   std::swap(handle_, other.handle_);
   std::swap(path_, other.path_);
   std::swap(busy_, other.busy_);
+  std::swap(guard_, other.guard_);
   return *this;
 }
 
 Database::~Database() {
   if (handle_ != nullptr) {
+    guard_.before_close();
     sqlite3_close_v2(handle_);
   }
 }
@@ -123,7 +139,9 @@ Result<Database> Database::open(const std::string& path, OpenMode mode, const st
   flags |= mode == OpenMode::create ? SQLITE_OPEN_CREATE : 0;
   sqlite3* handle = nullptr;
   const OpeningDatabase opening;
+  errno = 0;
   const int status = sqlite3_open_v2(path.c_str(), &handle, flags, vfs.empty() ? nullptr : vfs.c_str());
+  const int cause = errno;
   if (handle == nullptr) {
     return Errc::out_of_memory;
   }
@@ -132,7 +150,60 @@ Result<Database> Database::open(const std::string& path, OpenMode mode, const st
   if (status != SQLITE_OK) {
     return database.error();
   }
+  // SQLite falls back to reading. If a descriptor became free just then, the connection could never write.
+  if (mode != OpenMode::read && is_out_of_descriptors(cause) && sqlite3_db_readonly(handle, "main") == 1) {
+    return out_of_descriptors(cause, path);
+  }
   return database;
+}
+
+Result<void> Database::guard(bool is_wal) {
+  if (is_wal) {
+    // After a change of the mode, only the next read opens the WAL and its index.
+    PEERCORE_RETURN_IF_ERROR(execute("PRAGMA schema_version"));
+  }
+  const std::string path = sqlite3_db_filename(handle_, "main");  // empty in memory
+  auto made = is_wal ? DatabaseGuard::for_shared_wal(path) : DatabaseGuard::for_rollback_journal(path);
+  if (!made) {
+    return made.error();
+  }
+  guard_ = std::move(made).value();
+  return {};
+}
+
+Result<void> Database::begin_write() {
+  for (int attempt = 0;; ++attempt) {
+    PEERCORE_RETURN_IF_ERROR(execute("BEGIN IMMEDIATE"));
+    if (guard_.begin_write()) {
+      return {};
+    }
+    PEERCORE_RETURN_IF_ERROR(execute("ROLLBACK"));
+    if (!wait_busy(attempt)) {
+      return Error{Errc::store_busy, "database is locked: " + path_};
+    }
+  }
+}
+
+// VACUUM begins its own transaction, so only a callback can back up its lock.
+Result<void> Database::vacuum() {
+  constexpr int kStepsBetweenCalls = 16;
+  struct Progress {
+    Database& database;
+    bool is_guarded = false;
+  } progress{*this};
+  const auto on_progress = [](void* context) -> int {
+    auto& [database, is_guarded] = *static_cast<Progress*>(context);
+    if (is_guarded || sqlite3_txn_state(database.handle_, "main") != SQLITE_TXN_WRITE) {
+      return 0;
+    }
+    is_guarded = database.guard_.begin_write();
+    return is_guarded ? 0 : 1;  // 1 interrupts it
+  };
+  sqlite3_progress_handler(handle_, kStepsBetweenCalls, on_progress, &progress);
+  auto done = execute("VACUUM");
+  sqlite3_progress_handler(handle_, 0, nullptr, nullptr);
+  end_write();
+  return done;
 }
 
 void Database::set_busy_timeout(std::chrono::milliseconds timeout, std::atomic<std::uint64_t>& waits) noexcept {
@@ -203,6 +274,13 @@ void Database::reserve_journal(std::int64_t bytes) const noexcept {
 
 Error Database::error() const {
   const int status = sqlite3_extended_errcode(handle_);
+  // A reader that cannot open a journal takes it for the remains of a crash. SQLite records no errno for that.
+  const int cause = status == SQLITE_READONLY_ROLLBACK           ? errno
+                    : code_of(status) == Errc::store_cannot_open ? sqlite3_system_errno(handle_)
+                                                                 : 0;
+  if (is_out_of_descriptors(cause)) {
+    return out_of_descriptors(cause, path_);
+  }
   if (status == SQLITE_READONLY_ROLLBACK || status == SQLITE_READONLY_RECOVERY) {
     return {Errc::store_read_only, "a writer did not finish; open the file for writing once, to undo that: " + path_};
   }

@@ -2,12 +2,14 @@
 
 A commit waits for the disk, so all work runs in order on one background thread. Callers pass a function to
 `Database.transact`. Functions that queue up meanwhile share the next transaction and its sync (group commit). "The log"
-is SQLite's write-ahead log, which `log_mark.py` protects against a mismatched restore.
+is SQLite's write-ahead log, which `log_mark.py` protects against a mismatched restore. A `DatabaseGuard` keeps
+other processes from damaging the files after this process has dropped SQLite's POSIX locks, as it does by copying them.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import sqlite3
 import sys
 import warnings
@@ -17,6 +19,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
+from peercore import _core
+from peercore.base.fork import reset_after_fork
 from peercore.base.log_mark import RENEW_COMMITS, check_log, mark_log, renew_mark, unmark_log
 from peercore.base.owners import make_file_for_owner
 from peercore.base.serial_thread import SerialThread
@@ -59,7 +63,9 @@ class Database:
         self._has_log = has_log
         self._waiting: deque[tuple[_Work, asyncio.Future[Any]]] = deque()
         self._thread: SerialThread | None = None
+        self._guard = _core.DatabaseGuard()
         self._commits = 0
+        reset_after_fork(self, Database._abandon)
 
     async def open(self, *, is_exclusive: bool = False) -> None:
         """Open the file, or make it. `is_exclusive` keeps other processes out. Raises OSError."""
@@ -80,10 +86,9 @@ class Database:
         self._connect(is_exclusive=True, timeout=0.0)
         try:
             prepare(self._db)
-            if self.path is not None:
-                mark_log(self.path, self._db)
+            self._protect(self._db)
         except BaseException as error:
-            self._db.close()
+            self._disconnect()
             if isinstance(error, sqlite3.Error):
                 raise self.unusable(error) from error
             raise
@@ -95,7 +100,7 @@ class Database:
         self._thread = None
         if thread is not None:
             thread.shutdown()
-            self._db.close()
+            self._disconnect()
             if self.path is not None:
                 unmark_log(self.path)
 
@@ -153,14 +158,37 @@ class Database:
         except sqlite3.Error as error:
             raise self.unusable(error) from error
 
+    def _protect(self, db: sqlite3.Connection) -> None:
+        """Guard the file's locks and mark its log, once the journal mode is final."""
+        if self.path is None:
+            return
+        is_wal = db.execute("PRAGMA journal_mode").fetchone() == ("wal",)
+        is_exclusive = db.execute("PRAGMA locking_mode").fetchone() == ("exclusive",)
+        db.execute("PRAGMA schema_version").fetchall()  # after a change of the mode, only a read opens the log
+        self._guard = _core.DatabaseGuard(os.fsencode(self.path.resolve()), is_wal, is_exclusive)
+        mark_log(self.path, db)
+
+    def _disconnect(self) -> None:
+        self._guard.before_close()
+        self._db.close()
+        self._guard.release()
+
+    def _abandon(self) -> None:
+        """Make the database count as closed in a forked child, without ever closing the parent's connection.
+
+        SQLite would believe that it has the parent's locks, and delete the parent's log or roll back its transaction.
+        """
+        if self._thread is not None:
+            self._thread = None
+            _core.leak(self._db)
+
     def _drain(self) -> None:
         """Run the waiting work in batches of one transaction each. This runs on the database's thread."""
         while self._waiting:
             works, futures = zip(*[self._waiting.popleft() for _ in range(len(self._waiting))], strict=True)
             changes = self._db.total_changes
             try:
-                with self._db:
-                    outcomes: list[_Outcome] = [(work(self._db), None) for work in works]
+                outcomes: list[_Outcome] = [(result, None) for result in self._run_together(works)]
             except Exception:
                 outcomes = [self._run_alone(work) for work in works]
             # Count the commits that wrote something, and renew the log's mark at intervals.
@@ -171,6 +199,19 @@ class Database:
             with suppress(RuntimeError):  # the loop is closed
                 futures[0].get_loop().call_soon_threadsafe(_settle, futures, outcomes)
 
+    def _run_together(self, works: Sequence[_Work]) -> list[Any]:
+        """Run functions in one transaction, and return their results."""
+        changes = self._db.total_changes
+        try:
+            with self._db:
+                results = [work(self._db) for work in works]
+                has_write_lock = self._db.in_transaction and self._db.total_changes != changes
+                if has_write_lock and not self._guard.begin_write():
+                    raise sqlite3.OperationalError("database is locked")
+                return results
+        finally:
+            self._guard.end_write()
+
     def _run_alone(self, work: _Work) -> _Outcome:
         """Repeat one function of a failed batch in its own transaction, so that it cannot fail the others."""
         with suppress(sqlite3.Error):
@@ -178,8 +219,7 @@ class Database:
             # On a full disk the log cannot grow. Once it is copied to the database, its room is used again.
             self._db.execute("PRAGMA wal_checkpoint")
         try:
-            with self._db:
-                return work(self._db), None
+            return self._run_together([work])[0], None
         except (sqlite3.Error, ValueError) as error:
             self._release_log()
             return None, self.unusable(error)
@@ -210,8 +250,7 @@ class Database:
             db.commit()
         for setting in _LOG_SETTINGS if self._has_log else ():
             db.execute(f"PRAGMA {setting}")
-        if self.path is not None:
-            mark_log(self.path, db)
+        self._protect(db)
 
 
 def _settle(futures: Sequence[asyncio.Future[Any]], outcomes: list[_Outcome]) -> None:

@@ -36,5 +36,5 @@ def is_disk_full(error: BaseException) -> bool:
 
 
 def is_write_failure(error: BaseException) -> bool:
-    """Whether a queue's file could not be written. This includes an exhausted quota, and a lack of inodes."""
+    """Whether a queue's file could not be written. This includes a lack of quota, inodes or file descriptors."""
     return getattr(error, "sqlite_errorname", None) in ("SQLITE_FULL", "SQLITE_IOERR", "SQLITE_CANTOPEN")

@@ -152,9 +152,8 @@ class FullDiskStore:
         self._counters["queue_errors"] += 1
         if not self.is_failing:
             self.is_failing = True
-            self._warn(
-                f"the queue cannot be written ({error}); delivery continues, and is recorded once there is free space"
-            )
+            # Only the error knows the cause, which may also be a lack of file descriptors.
+            self._warn(f"the queue cannot be written ({error}); delivery continues, and is recorded later")
 
     def _defer_release(self, owner: str, message: Message) -> None:
         if message.message_id not in self._unleased:

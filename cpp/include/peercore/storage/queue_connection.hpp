@@ -76,6 +76,7 @@ class QueueConnection {
   [[nodiscard]] Result<void> ensure_open();
   [[nodiscard]] Result<void> set_up(Open& open);
   [[nodiscard]] Result<void> set_journal(Database& database) const;
+  [[nodiscard]] Result<void> notice_wal(Open& open) const;
   [[nodiscard]] Result<void> notice_others();
   [[nodiscard]] Result<Response> try_once(const Work& work, bool& dirty);
   void keep_reserve() noexcept;

@@ -12,6 +12,7 @@
 
 #include "peercore/base/result.hpp"
 #include "peercore/queue/message.hpp"
+#include "peercore/storage/database_guard.hpp"
 
 struct sqlite3;
 struct sqlite3_stmt;
@@ -38,6 +39,11 @@ enum class OpenMode : std::uint8_t {
 /// SQLite gives a journal the mode of its database. A failure is left for `Database::open` to report.
 void create_private_file(const std::string& path);
 
+/// Whether an `errno` says that the process or the system has no file descriptor left.
+[[nodiscard]] bool is_out_of_descriptors(int number) noexcept;
+/// The error for such an `errno`. SQLite's own text would send the reader to the path or to the disk.
+[[nodiscard]] Error out_of_descriptors(int number, const std::string& path);
+
 /// One SQLite connection. Closes itself. Not thread-safe: one thread at a time.
 class Database {
  public:
@@ -53,6 +59,16 @@ class Database {
   /// The same wait for what SQLite does not wait for by itself. `attempts` is 0 when the wait begins and grows by one.
   /// False when the time is over.
   [[nodiscard]] bool wait_busy(int attempts) noexcept;
+
+  /// Holds a `DatabaseGuard` until the connection closes. Only for the default VFS. With `is_wal`, the connection must
+  /// stay in WAL mode. Otherwise call it again if the mode becomes WAL.
+  [[nodiscard]] Result<void> guard(bool is_wal);
+  /// Begins a transaction with the write lock, which the guard backs up until `end_write`.
+  [[nodiscard]] Result<void> begin_write();
+  /// Call it after the commit or rollback. It may be repeated.
+  void end_write() noexcept { guard_.end_write(); }
+  /// Runs VACUUM, with the same protection.
+  [[nodiscard]] Result<void> vacuum();
 
   /// Runs statements that return nothing of interest.
   [[nodiscard]] Result<void> execute(const char* sql);
@@ -80,6 +96,7 @@ class Database {
   sqlite3* handle_ = nullptr;
   std::string path_;
   std::unique_ptr<Busy> busy_;
+  DatabaseGuard guard_;
 };
 
 /// A prepared statement that is kept and used again. Prepared on first use. Text that is bound has to outlive the use.
