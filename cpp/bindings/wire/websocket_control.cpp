@@ -31,6 +31,10 @@ void with_exception(py::handle self, py::handle exception) {
   def_method<StreamObject>("_has_message", [](py::handle self) { return checked_stream(self).has_message(); });
   def_method<StreamObject>(
       "_set_callback", [](py::handle self, py::handle callback) { checked_stream(self).set_callback(callback.ptr()); });
+  def_method<StreamObject>("_set_read_ahead",
+                           [](py::handle self, std::size_t bytes) { checked_stream(self).set_read_ahead(bytes); });
+  def_method<StreamObject>("_drop_messages", [](py::handle self) { return checked_stream(self).drop_messages(); });
+  def_method<StreamObject>("_unread_bytes", [](py::handle self) { return checked_stream(self).unread_bytes(); });
   def_method<StreamObject>("_set_write_paused", [](py::handle self, bool paused) {
     throw_unless(checked_stream(self).set_write_paused(paused));
   });

@@ -20,6 +20,8 @@ using Event = WebSocketCodec::Event;
 // Unread messages and bytes at which reading pauses.
 constexpr std::size_t kQueuedMessages = 256;
 constexpr std::size_t kQueuedBytes = std::size_t{1} << 20U;
+// What an unread message counts for at least, so that a limit on bytes also bounds the number of empty messages.
+constexpr std::size_t kMinMessageBytes = 16;
 // While closing, reading goes on to reach the server's close frame. The limits above are multiplied by this.
 constexpr std::size_t kClosingFactor = 8;
 // Memory kept for the next frame; a larger buffer gives its memory back.
@@ -27,7 +29,7 @@ constexpr std::size_t kMaxRetainedBytes = std::size_t{64} << 10U;
 
 struct Names {
   PyObject *create_future, *set_result, *set_exception, *write, *buffered, *pause_reading, *resume_reading, *on_pong,
-      *on_close, *on_error, *on_callback_error, *dumps;
+      *on_close, *on_error, *on_callback_error, *on_read_ahead_full, *dumps;
 };
 Names names_{};
 
@@ -141,11 +143,16 @@ bool WebSocketStream::deliver(Ref message) {
   }
   queued_bytes_ += size_of(message.get());
   messages_.push_back(std::move(message));
-  if (!wake_next() && reading_ == Reading::open && transport_ && is_full(1)) {
+  if (!wake_next() && reading_ == Reading::open && transport_ && is_full(1) && unread_bytes() >= read_ahead_) {
     reading_ = Reading::paused;
-    return static_cast<bool>(Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.pause_reading)));
+    return Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.pause_reading)) &&
+           (read_ahead_ == 0 || Ref::steal(PyObject_CallMethodNoArgs(owner_, names_.on_read_ahead_full)));
   }
   return true;
+}
+
+std::size_t WebSocketStream::unread_bytes() const noexcept {
+  return std::max(queued_bytes_, messages_.size() * kMinMessageBytes);
 }
 
 bool WebSocketStream::wake_next() noexcept {
@@ -180,13 +187,33 @@ PyObject* WebSocketStream::pop_message() {
   Ref message = std::move(messages_.front());
   messages_.pop_front();
   queued_bytes_ -= size_of(message.get());
-  if (reading_ == Reading::paused && messages_.empty()) {
+  if (messages_.empty()) {
+    resume_reading();
+  }
+  return message.release();
+}
+
+std::size_t WebSocketStream::drop_messages() {
+  const std::size_t count = std::exchange(messages_, {}).size();
+  queued_bytes_ = 0;
+  resume_reading();
+  return count;
+}
+
+void WebSocketStream::set_read_ahead(std::size_t bytes) {
+  read_ahead_ = bytes;
+  if (unread_bytes() < bytes) {
+    resume_reading();
+  }
+}
+
+void WebSocketStream::resume_reading() {
+  if (reading_ == Reading::paused) {
     reading_ = Reading::open;
     if (!Ref::steal(PyObject_CallMethodNoArgs(transport_.get(), names_.resume_reading))) {
       PyErr_Clear();  // the transport is closed: nothing more comes anyway
     }
   }
-  return message.release();
 }
 
 PyObject* WebSocketStream::wait() {
@@ -320,6 +347,7 @@ bool intern_stream_names() {
             .on_close = intern("_on_close"),
             .on_error = intern("_on_error"),
             .on_callback_error = intern("_on_callback_error"),
+            .on_read_ahead_full = intern("_on_read_ahead_full"),
             .dumps = intern("_dumps")};
   return PyErr_Occurred() == nullptr;
 }

@@ -22,7 +22,8 @@ namespace peercore::bindings {
 ///
 ///   Reading     Meaning                                                    Next state
 ///   open        Messages are queued.                                       paused (queue full), closing
-///   paused      The transport is paused, and the queue is not empty.       open (queue empty), closing
+///   paused      The transport is paused, and the queue is not empty.       open (queue empty, or a larger
+///                                                                          read-ahead), closing
 ///   closing     `begin_closing` was called. Reading does not pause, so     discarding (queue far beyond full)
 ///               that the peer's close frame can arrive.
 ///   discarding  All further messages are dropped, which leaves no gap.
@@ -53,6 +54,9 @@ class WebSocketStream {
   /// Ends direct writes to the socket. Call it before the transport closes, after which the descriptor may be reused.
   void detach() noexcept { fd_ = -1; }
   void set_callback(PyObject* callback) noexcept { callback_ = Ref::share(callback == Py_None ? nullptr : callback); }
+  /// Lets the queue hold this many bytes before reading pauses, if that is more than usual. The owner's
+  /// `_on_read_ahead_full` is called when it does pause. 0 restores the usual limits.
+  void set_read_ahead(std::size_t bytes);
   /// When the pause ends, the latest ping that came during it gets its pong. False with a Python error set.
   [[nodiscard]] bool set_write_paused(bool paused);
   [[nodiscard]] bool write_paused() const noexcept { return write_paused_; }
@@ -69,8 +73,11 @@ class WebSocketStream {
   // ---- for waiters
 
   [[nodiscard]] bool has_message() const noexcept { return !messages_.empty(); }
+  [[nodiscard]] std::size_t unread_bytes() const noexcept;
   /// A new reference to the oldest message.
   [[nodiscard]] PyObject* pop_message();
+  /// Empties the queue, and returns how many messages it had.
+  std::size_t drop_messages();
   /// A future (new reference) that is done when a message has come, which another waiter may pop first. Null
   /// with the error set that ended the connection.
   [[nodiscard]] PyObject* wait();
@@ -93,6 +100,7 @@ class WebSocketStream {
   [[nodiscard]] bool handle(wire::websocket::WebSocketCodec::Event event);
   [[nodiscard]] bool send_pong();
   [[nodiscard]] bool deliver(Ref message);
+  void resume_reading();
   /// Wakes the oldest waiter; false if there is none.
   bool wake_next() noexcept;
   [[nodiscard]] bool report_callback_error();
@@ -112,6 +120,7 @@ class WebSocketStream {
   Ref end_error_;
   std::deque<Ref> messages_;
   std::size_t queued_bytes_ = 0;
+  std::size_t read_ahead_ = 0;
   std::optional<std::string> pending_ping_;
   std::string out_;
   std::string json_;

@@ -248,6 +248,7 @@ COMPONENTS = {
                 "direction",
             ),
             Metric("queued_messages", "Messages queued for the peer.", "queued"),
+            Metric("dropped_total", "Queued messages that were dropped or expired.", "dropped"),
             Metric("heartbeat_seconds", "Mean heartbeat round-trip time.", "heartbeat_seconds", summed=False),
             *_BREAKER,
         ),

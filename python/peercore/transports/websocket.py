@@ -187,7 +187,6 @@ async def open_websocket(make: Callable[[], _WebSocket], address: str, timeout: 
     If a proxy is configured, two attempts race, the loser is aborted, and `timeout` applies.
     """
     url, headers = websocket_client.split_user(address)
-    headers.append(("User-Agent", f"peercore/{_core.__version__}"))  # web firewalls refuse a request without one
     made: list[_WebSocket] = []
 
     async def connect(open_socket: OpenSocket | None) -> _WebSocket:

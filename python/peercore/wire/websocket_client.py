@@ -42,7 +42,8 @@ async def connect(
 
     Redirects are followed, but never from wss to ws. After one to another scheme, host or port, the headers
     Authorization, Cookie, Proxy-Authorization and Host are left out. Without `ssl`, wss verifies with the system's
-    certificate authorities. `open_socket` takes the place of a direct TCP connection to each URL.
+    certificate authorities. `open_socket` takes the place of a direct TCP connection to each URL. Unless `headers`
+    has a User-Agent, peercore's is sent, because web application firewalls reject a request without one.
 
     Raises
     ------
@@ -51,6 +52,8 @@ async def connect(
     OSError
         Connecting, TLS or the handshake (HandshakeError) failed.
     """
+    if not any(name.lower() == "user-agent" for name, _ in headers):
+        headers = [*headers, ("User-Agent", f"peercore/{_core.__version__}")]
     handshake = _core.WebSocketHandshake(ascii_url(url), os.urandom(16))
     for _ in range(MAX_HANDSHAKES):
         opening = _Opening(handshake, handshake.request(list(headers), list(subprotocols)), connection)

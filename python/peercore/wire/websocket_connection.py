@@ -86,6 +86,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         self._drains = 0  # how often the write buffer has drained, as a sign of progress
         self._cut_off: asyncio.TimerHandle | None = None  # aborts a close that takes too long
         self._error: Exception | None = None
+        self._on_full: Callable[[], object] | None = None
         self.subprotocol = ""
         if on_message is not None:
             self._set_callback(on_message)
@@ -109,6 +110,11 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         return self._has_message()
 
     @property
+    def unread_bytes(self) -> int:
+        """The size of the messages that wait to be read. Text counts by its characters."""
+        return self._unread_bytes()
+
+    @property
     def reading_paused(self) -> bool:
         """Whether reading is paused because too many messages are unread. Pongs are behind those."""
         transport = self._transport
@@ -129,6 +135,26 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         """Send without backpressure, for a subclass that applies its own in `pause_writing`."""
         drained: Any = self.send(message)
         drained.close()  # the message is queued already, so discard the awaitable
+
+    def read_ahead(self, size: int, on_full: Callable[[], object] | None = None) -> None:
+        """Keep reading until `size` bytes are unread, then pause and call `on_full`.
+
+        Reading never pauses before the usual limit of 256 messages or 1 MiB, which a size of 0 restores.
+        """
+        self._on_full = on_full
+        self._set_read_ahead(size)
+        if self.reading_paused:
+            self._on_read_ahead_full()
+
+    def discard_messages(self, on_discarded: Callable[[], object]) -> None:
+        """Drop the unread messages and all later ones, and call `on_discarded` for each. This replaces `on_message`."""
+        self._set_callback(lambda _message: on_discarded())
+        for _ in range(self._drop_messages()):
+            on_discarded()
+
+    def keep_messages(self) -> None:
+        """Undo `discard_messages` for the messages that arrive from now on."""
+        self._set_callback(None)
 
     async def ping(self) -> float:
         """Send a ping, and return the seconds until its pong. Raises WebSocketClosed if the connection closes first."""
@@ -264,6 +290,10 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
             if self._transport.can_write_eof():
                 with suppress(OSError):
                     self._transport.write_eof()
+
+    def _on_read_ahead_full(self) -> None:
+        if self._on_full is not None:
+            self._on_full()
 
     def _on_callback_error(self, error: Exception) -> None:
         context = {"message": "Callback of a WebSocket failed", "exception": error, "protocol": self}

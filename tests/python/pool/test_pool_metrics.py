@@ -127,7 +127,9 @@ async def test_a_real_websocket_pool_tells_its_figures():
     await pool.send_message("a", {"n": 1})
     await pool._circuit_breakers["a"].record_failure()
     figures = pool.snapshot()["a"]
-    assert figures == (await pool.get_metrics("a")) | {"queued": 1, "circuit_state": "open", "circuit_trips": 1}
+    more = {"queued": 1, "dropped": 0, "circuit_state": "open", "circuit_trips": 1}
+    assert figures == (await pool.get_metrics("a")) | more
+    assert registry_of(ws=pool).get_sample_value("peercore_websocket_dropped_total", {"pool": "ws", "peer": "a"}) == 0
     registry = registry_of(ws=pool)
     labels = {"pool": "ws", "peer": "a"}
     assert registry.get_sample_value("peercore_websocket_queued_messages", labels) == 1

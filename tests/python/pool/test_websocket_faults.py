@@ -149,6 +149,25 @@ async def test_the_queue_is_bounded_expires_and_keeps_copies():
     await pool.stop()
 
 
+async def test_every_message_that_the_queue_loses_is_counted_and_logged(caplog):
+    def logged():
+        return [each.args[0] for each in caplog.records if each.msg.startswith("Dropped")]
+
+    clock = ManualClock()
+    pool = make_pool(clock=clock, max_queued_per_peer=10, queue_ttl=30.0)
+    for number in range(15):
+        await pool.send_message("p", {"n": number})
+    assert (pool.snapshot()["p"]["dropped"], logged()) == (5, [1])
+    clock.advance(30)
+    assert pool.snapshot()["p"]["dropped"] == 15
+    await connected(pool)
+    await pool.disconnect("p")
+    await pool.send_message("p", {})
+    assert pool.snapshot()["p"]["dropped"] == 15
+    await pool.stop()
+    assert logged() == [1, 4, 10, 1]
+
+
 async def test_a_socket_that_dies_amid_the_flush_keeps_the_rest_for_the_next():
     pool, sent = make_pool(), []
     for number in range(5):

@@ -12,6 +12,8 @@ A message takes these steps:
 4. A connection is made. Either `connect` dials through `opening`, or the application's server passes a socket to
    `accept_connection`. The pool then flushes the queue, and new messages wait for that so that the order is kept.
 
+`replies` decides what happens to received messages that nobody reads.
+
 `options` validates the settings. `table` holds the peers. It also presents their fields as the private dicts of v1.2,
 the original Python implementation, because applications read and write those dicts.
 

@@ -51,6 +51,8 @@ class Link:
     received: int  # `Peer.received` at the last check for idleness
     redial: Redial | None  # None for an accepted socket
     dropped_by_pool: bool = False  # the pool itself calls `disconnect`, so a `connect` in progress continues
+    discards_replies: bool = False
+    is_abandoned: bool = False  # the pool has warned that the receiver stopped reading
     stable_timer: asyncio.TimerHandle | None = None  # set until an outgoing connection counts as stable
     flush_task: asyncio.Task[None] | None = None  # sends the queued messages
     pings: dict[str, float] = field(default_factory=dict)  # the send time of each unanswered ping, by its timestamp

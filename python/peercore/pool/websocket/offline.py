@@ -9,34 +9,38 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Coroutine, MutableSequence
 from typing import Any
 
 from peercore.base.wait_queue import WaitQueue
+from peercore.pool.failure_log import logger
 from peercore.pool.websocket.link import running_loop
 
 Message = dict[str, Any]
 
 QUEUED, FAILED, LIVE = range(3)
 """The order of sending: queued messages, then live messages whose connection failed, then other live messages."""
+_LOG_INTERVAL_S = 60.0
 
 
 class OfflineMessages(MutableSequence[Message]):
     """The messages that wait for one peer, oldest first; for callers a list of dicts, as in v1.2.
 
-    `limit` is the maximum length, and `ttl` the seconds until a message expires. None sets no limit.
+    `limit` is the maximum length, and `ttl` the seconds until a message expires. None sets no limit. The first
+    message that is lost to either is logged at once, and later ones are summed up in one line a minute.
     """
 
-    __slots__ = ("_clock", "_items", "_limit", "_ttl", "dropped", "expired", "_loop", "_waiters")
-
-    def __init__(self, limit: int | None, ttl: float | None, clock: Callable[[], float]) -> None:
+    def __init__(self, peer_id: str, limit: int | None, ttl: float | None, clock: Callable[[], float]) -> None:
+        self._peer_id = peer_id
         self._items: deque[tuple[float, Message]] = deque()  # each message with the time at which it was queued
         self._limit = limit
         self._ttl = ttl
         self._clock = clock
         self.dropped = 0
         self.expired = 0
+        self._unlogged: Counter[str] = Counter()  # lost messages by their cause
+        self._next_log_at = -math.inf
         self._waiters: WaitQueue | None = None  # the flush, and the live messages that wait for its end
         self._loop: asyncio.AbstractEventLoop | None = None  # the loop of the waiters
 
@@ -75,16 +79,47 @@ class OfflineMessages(MutableSequence[Message]):
         if self._items and self._items[0] is item:
             self._items.popleft()
 
+    def log_losses(self) -> None:
+        """Log the lost messages that have not been logged yet, including those that have just expired."""
+        self._expire()
+        self._log()
+
     def _trim(self) -> None:
         while self._limit is not None and len(self._items) > self._limit:
             self._items.popleft()
             self.dropped += 1
+            if self._limit:  # with a limit of 0, the application has chosen to handle unsent messages itself
+                self._note_loss(f"more than {self._limit} were waiting (max_queued_per_peer)")
 
     def _expire(self) -> None:
         oldest = self._clock() - self._ttl if self._ttl is not None else None
+        count = 0
         while oldest is not None and self._items and self._items[0][0] <= oldest:
             self._items.popleft()
-            self.expired += 1
+            count += 1
+        if count:
+            self.expired += count
+            self._note_loss(f"they expired after {self._ttl} s (queue_ttl)", count)
+
+    def _note_loss(self, cause: str, count: int = 1) -> None:
+        self._unlogged[cause] += count
+        if self._clock() >= self._next_log_at:
+            self._log()
+
+    def _log(self) -> None:
+        for cause, count in self._unlogged.items():
+            log_dropped(self._peer_id, count, cause)
+            self._next_log_at = self._clock() + _LOG_INTERVAL_S
+        self._unlogged.clear()
+
+    @property
+    def lost(self) -> int:
+        """The number of messages that were dropped or have expired. Removes none, so that any thread may ask."""
+        removed = (
+            self.dropped + self.expired
+        )  # read first, so that a message that expires meanwhile is not counted twice
+        oldest = -math.inf if self._ttl is None else self._clock() - self._ttl
+        return removed + sum(put_at <= oldest for put_at, _ in list(self._items))
 
     @property
     def waiting(self) -> int:
@@ -129,3 +164,9 @@ class OfflineMessages(MutableSequence[Message]):
 
     def __repr__(self) -> str:
         return repr(list(self))
+
+
+def log_dropped(peer_id: str, count: int, cause: str) -> None:
+    """Warn that queued messages will never be sent."""
+    text = "Dropped %d of the messages queued for the WebSocket of %s, because %s"
+    logger.warning(text, count, peer_id, cause, extra={"peer_id": peer_id})

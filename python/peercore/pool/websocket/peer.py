@@ -23,6 +23,7 @@ from typing import Any
 
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
+from peercore.pool.failure_log import logger
 from peercore.pool.websocket.link import Heartbeat, Link, Redial, cancel, running_loop
 from peercore.pool.websocket.offline import Message, OfflineMessages
 from peercore.pool.websocket.options import WebSocketPoolOptions
@@ -58,6 +59,7 @@ class Peer:
     queue: OfflineMessages | None = None
     rate: RateWindow | None = None
     unread_links: tuple[Link, ...] = ()  # closed connections that still have messages, oldest first
+    has_receiver: bool = False  # `receive_message` has been called, by the application or for the handler
 
     heartbeat_task: asyncio.Task[None] | None = None
     reconnect_task: asyncio.Task[None] | None = None
@@ -76,6 +78,7 @@ class Peer:
         """Drop the registration. A reader stays until its handler returns, so that no second reader overtakes it."""
         self.config = self.breaker = self.metrics = self.handler = self.rate = None
         self.unread_links = ()
+        self.has_receiver = False
         self.stop_dialing()
         if self.reader_task is not None and self.reader_task.get_loop().is_closed():
             self.reader_task = None
@@ -139,7 +142,8 @@ class Peer:
     def ensure_queue(self) -> OfflineMessages:
         """Return the queue, which is created at its first use."""
         if self.queue is None:
-            self.queue = OfflineMessages(self.options.max_queued_per_peer, self.options.queue_ttl, self.options.clock)
+            options = self.options
+            self.queue = OfflineMessages(self.id, options.max_queued_per_peer, options.queue_ttl, options.clock)
         return self.queue
 
     def ensure_rate(self) -> RateWindow:
@@ -166,8 +170,14 @@ class Peer:
 
     def keep_unread(self, link: Link) -> None:
         """Keep a closed connection if it has unread messages."""
-        if link.has_unread:
-            self.unread_links = (*self.unread_links, link)[-MAX_UNREAD_CONNECTIONS:]
+        if not link.has_unread:
+            return
+        self.unread_links = (*self.unread_links, link)
+        if len(self.unread_links) > MAX_UNREAD_CONNECTIONS:
+            if self.unread_links[0].has_unread:
+                text = "Dropped the unread messages of the oldest of %d closed WebSockets of %s"
+                logger.warning(text, len(self.unread_links), self.id, extra={"peer_id": self.id})
+            self.unread_links = self.unread_links[1:]
 
     def link_to_read(self) -> Link | None:
         """Return the connection that the next message comes from."""
@@ -177,7 +187,9 @@ class Peer:
 
     def needs_reader(self) -> bool:
         """Return whether the pool receives for the handler, which it does only on outgoing connections."""
-        return self.handler is not None and (link := self.link_to_read()) is not None and link.redial is not None
+        if self.handler is None or (link := self.link_to_read()) is None:
+            return False
+        return link.redial is not None and not link.discards_replies
 
     def record_received(self, link: Link, message: Any) -> None:
         """Count a received message, and measure the round trip if it is a pong."""

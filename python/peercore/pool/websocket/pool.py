@@ -39,7 +39,7 @@ from peercore.pool.pool_metrics import breaker_figures, websocket_metrics
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
 from peercore.pool.websocket.broadcast import Broadcast, is_method_from
 from peercore.pool.websocket.link import Heartbeat, Link, Redial, cancel, is_running, running_loop, wait_for_tasks
-from peercore.pool.websocket.offline import FAILED, LIVE, Message
+from peercore.pool.websocket.offline import FAILED, LIVE, Message, log_dropped
 from peercore.pool.websocket.opening import Headers, open_websocket
 from peercore.pool.websocket.options import (
     DEFAULT_MESSAGES_PER_MINUTE,
@@ -48,6 +48,7 @@ from peercore.pool.websocket.options import (
     apply_options,
 )
 from peercore.pool.websocket.peer import CONNECTED, DISCONNECTED, MessageHandler, Peer
+from peercore.pool.websocket.replies import apply_reply_policy, warn_if_abandoned
 from peercore.pool.websocket.table import FieldView, PeerTable, QueuesView
 
 _MAX_UNREADABLE_IN_A_ROW = 16
@@ -89,7 +90,8 @@ class WebSocketConnectionPool:
     flush_on_accept
         Send a peer's queued messages as soon as it connects. They do not count towards `max_messages_per_minute`.
     max_queued_per_peer
-        How many messages may wait for one peer. Beyond that, the oldest is dropped. None sets no limit.
+        How many messages may wait for one peer. Beyond that, the oldest is dropped with a warning. None sets no
+        limit. Use 0 if you retry unsent messages yourself, as a `DeliveryWorker` does, or they are sent twice.
     queue_ttl
         The seconds after which a queued message expires. None sets no limit.
     queue_unknown_peers
@@ -239,12 +241,15 @@ class WebSocketConnectionPool:
         message_handler
             An async function that is called with each received message.
         **kwargs
-            Any field of `WebSocketConnectionConfig`.
+            Any field of `WebSocketConnectionConfig`. Pass ``discard_replies=True`` if you never receive from the peer.
+            Otherwise the pool keeps up to 16 MiB of its messages, and then stops reading, so that it misses pings.
 
         Raises
         ------
         TypeError
             A keyword is unknown, and the pool does not have `ignore_unknown_options`.
+        ValueError
+            The peer would have both a handler and `discard_replies`.
         """
         config = WebSocketConnectionConfig(
             peer_id,
@@ -256,6 +261,8 @@ class WebSocketConnectionPool:
         )
         if kwargs:
             apply_options(config, kwargs, self._options.ignore_unknown_options)
+            if config.discard_replies and (message_handler is not None or peer_id in self._message_handlers):
+                raise ValueError(f"Peer {peer_id} has a message handler, so it cannot have discard_replies=True")
         clock = None if self._options.clock is time.monotonic else self._options.clock
         breaker = breaker_for(config, self._options.compat, clock)  # first, because it may reject a setting
         peer = self._peer_table.register(peer_id)
@@ -267,6 +274,8 @@ class WebSocketConnectionPool:
         peer.metrics = metrics
         if message_handler is not None:
             peer.handler = message_handler
+        if peer.link is not None:
+            apply_reply_policy(peer)
         if logger.isEnabledFor(logging.INFO):
             logger.info(
                 "Registered WebSocket peer %s at %s", peer_id, url_for_log(endpoint_url), extra={"peer_id": peer_id}
@@ -286,7 +295,8 @@ class WebSocketConnectionPool:
         self._detach(peer)
         peer.unregister()
         self._peer_table.with_config.pop(peer.id, None)
-        self._peer_table.evict(peer)
+        if count := self._peer_table.evict(peer):
+            log_dropped(peer.id, count, "the peer was unregistered or the pool was stopped")
 
     # -- state and metrics
 
@@ -322,14 +332,15 @@ class WebSocketConnectionPool:
     def snapshot(self) -> dict[str, dict[str, Any]]:
         """Return a dict from each registered peer's id to all of its metrics.
 
-        A peer's dict has the keys of `get_metrics` and three more. ``queued`` is the number of messages that wait for
-        the peer. ``circuit_state`` is the state of its circuit breaker as text. ``circuit_trips`` is the number of
-        times that the breaker has opened.
+        A peer's dict has the keys of `get_metrics` and four more. ``queued`` is the number of messages that wait for
+        the peer, and ``dropped`` counts those that were dropped from its queue or expired there. ``circuit_state`` is
+        the state of its circuit breaker as text. ``circuit_trips`` is the number of times that the breaker has opened.
         """
         return {
             peer.id: {
                 **websocket_metrics(peer.id, metrics, peer.state),
                 "queued": 0 if (queue := peer.queue) is None else queue.waiting,
+                "dropped": 0 if queue is None else queue.lost,
                 **breaker_figures(breaker),
             }
             for peer in list(self._peers_by_id.values())
@@ -466,10 +477,14 @@ class WebSocketConnectionPool:
         self._peer_table.set_state(peer, CONNECTED)
         if peer.metrics is not None:
             peer.metrics.record_connection(True)
+        if link.redial is not None:
+            apply_reply_policy(peer)
         if peer.heartbeat_interval > 0:
             peer.heartbeat_task = asyncio.create_task(self._heartbeat_loop(peer.id))
         if peer.needs_reader() and not is_running(peer.reader_task):
             peer.reader_task = self._background_tasks.spawn(self._read_loop(peer))
+        if peer.queue is not None:
+            peer.queue.log_losses()
         old_flush = None if old is None else old.flush_task
         if self._options.flush_on_accept and (old_flush is not None or peer.queue):
             link.flush_task = peer.ensure_queue().start_flush(self._flush(peer, link, cancel(old_flush)))
@@ -742,10 +757,20 @@ class WebSocketConnectionPool:
         -------
         dict or None
             The message. The result is None if the peer is not connected, or if its socket has closed or failed.
+
+        Raises
+        ------
+        RuntimeError
+            The connection has `discard_replies`, so no message would ever be received.
         """
         peer = self._peers_by_id.get(peer_id)
         if peer is None or (link := peer.link_to_read() if peer.unread_links else peer.live_link()) is None:
             return None
+        if link.discards_replies:
+            raise RuntimeError(f"Cannot receive from peer {peer_id}, which has discard_replies=True")
+        if not peer.has_receiver:
+            peer.has_receiver = True
+            apply_reply_policy(peer)
         websocket = link.websocket
         failure: Exception
         for _ in range(_MAX_UNREADABLE_IN_A_ROW):
@@ -774,9 +799,11 @@ class WebSocketConnectionPool:
     # -- heartbeats and idle connections
 
     async def _cleanup_loop(self) -> None:
-        """Every 60 s, disconnect the peers without traffic for `idle_timeout`."""
+        """Every 60 s, log the losses of the queues, and disconnect the peers without traffic for `idle_timeout`."""
         while True:
             await asyncio.sleep(CLEANUP_INTERVAL_S)
+            for queue in self._message_queues.copy().values():
+                queue.log_losses()
             idle = {peer.id: link for peer in list(self._peer_table.with_socket.values()) if (link := peer.idle_link())}
             for peer_id, link in idle.items():
                 logger.warning("No traffic on the WebSocket of %s: disconnecting", peer_id, extra={"peer_id": peer_id})
@@ -814,7 +841,11 @@ class WebSocketConnectionPool:
             seconds = await wait_for(link.websocket.ping(), peer.timeout)
         except Exception as error:
             # The pong may be behind messages that a slow handler has not read, or the ping behind a backlog of ours.
-            if not link.websocket.reading_paused and peer.received == received and not still_reads():
+            if peer.received != received:
+                return
+            if link.websocket.reading_paused:
+                warn_if_abandoned(peer, link)
+            elif not still_reads():
                 await self._on_lost(peer, link, error)
             return
         link.last_traffic = self._options.clock()

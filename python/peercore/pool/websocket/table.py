@@ -10,12 +10,15 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from typing import Any
 
+from peercore.base.log_throttle import LogThrottle
 from peercore.pool.config import WebSocketState
+from peercore.pool.websocket.offline import log_dropped
 from peercore.pool.websocket.options import WebSocketPoolOptions
 from peercore.pool.websocket.peer import Peer
 
 # Clients choose ids that were never registered, so only the latest of them keep a state or queued messages.
 MAX_UNKNOWN_PEERS = 10_000
+_evictions_log = LogThrottle(10, 60.0)
 
 
 class PeerTable:
@@ -60,17 +63,23 @@ class PeerTable:
             self.unregistered[peer.id] = peer
             self.unregistered.move_to_end(peer.id)
             if len(self.unregistered) > MAX_UNKNOWN_PEERS:
-                self.evict(self.unregistered.popitem(last=False)[1])
+                _, oldest = self.unregistered.popitem(last=False)
+                if (count := self.evict(oldest)) and _evictions_log.admit() is not None:
+                    log_dropped(oldest.id, count, f"the pool keeps only {MAX_UNKNOWN_PEERS} unregistered peers")
 
-    def evict(self, peer: Peer) -> None:
-        """Drop a peer's queued messages, and also its state unless it has a socket."""
+    def evict(self, peer: Peer) -> int:
+        """Drop a peer's queued messages, and also its state unless it has a socket. Return how many were queued."""
+        count = 0
         if peer.queue is not None:
-            self.dropped_messages += peer.queue.dropped + len(peer.queue)
+            peer.queue.log_losses()
+            count = len(peer.queue)
+            self.dropped_messages += peer.queue.dropped + count
             peer.queue = None
         if peer.websocket is None:
             peer.state = None
             self.with_state.pop(peer.id, None)
         self.remove_if_empty(peer)
+        return count
 
     def remove_if_empty(self, peer: Peer) -> None:
         """Remove a peer whose last field has been cleared."""
