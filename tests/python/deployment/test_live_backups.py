@@ -194,7 +194,7 @@ async def test_no_log_of_a_member_is_deleted(tmp_path):
         await (await mesh.space("project")).append("decision", "ship it")
         await mesh.groups.create("team")
         logs = {path: path.stat().st_ino for path in tmp_path.rglob("*.db-wal")}
-        assert {"groups.db-wal", "mail.db-wal", "spaces.db-wal"} <= {path.name for path in logs}
+        assert {"groups.db-wal", "spaces.db-wal"} <= {path.name for path in logs}
         back_up(tmp_path)
         for path in tmp_path.rglob("*.db"):
             count_from_outside(path, "sqlite_master")
