@@ -14,7 +14,7 @@ from websockets.asyncio.server import serve
 
 from peercore.pool.websocket import replies
 from peercore.services.connection_pool import WebSocketConnectionPool
-from peercore.services.persistent_offline_queue import DeliveryWorker
+from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 
 
 @contextlib.asynccontextmanager
@@ -153,10 +153,17 @@ async def test_the_handshake_has_one_user_agent(headers, expected):
     assert [each.partition("/")[0] for each in seen[1]] == [expected]
 
 
+@pytest.fixture
+async def queue(tmp_path):
+    """A queue on the real clock, so that retries become due."""
+    async with PersistentOfflineQueue(tmp_path / "queue.db") as opened:
+        yield opened
+
+
 @pytest.mark.integration
 async def test_the_guides_recipe_loses_nothing_and_repeats_only_what_was_not_acknowledged(queue):
     page = (Path(__file__).parents[3] / "docs/services/connection_pool.md").read_text()
-    (source,) = [block.partition("```")[0] for block in page.split("```py\n") if "receive_message" in block]
+    (source,) = [block.partition("```")[0] for block in page.split("```py\n") if '"ack"' in block]
     source = source.replace("await worker.idle()", "await finished.wait()").replace("send_timeout=30", "send_timeout=1")
     faults = {3: "crash", 6: "stall", 9: "restart"}
     arrived = []
