@@ -7,7 +7,7 @@ from datetime import datetime
 from types import CodeType, CoroutineType, FrameType, FunctionType, TracebackType
 from typing import Any, Generic, Literal, TypeAlias, TypeVar, final, overload
 
-from typing_extensions import Buffer, disjoint_base, overload
+from typing_extensions import Buffer, disjoint_base
 
 __version__: str
 ASSERTIONS_ENABLED: bool
