@@ -186,8 +186,7 @@ async def test_the_guides_recipe_loses_nothing_and_repeats_only_what_was_not_ack
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))  # connections are refused until the server starts
         source = source.replace("8001", str(listener.getsockname()[1]))
-        names = {"queue": queue, "finished": asyncio.Event()}
-        names |= {"DeliveryWorker": DeliveryWorker, "WebSocketConnectionPool": WebSocketConnectionPool}
+        names = {"queue": queue, "DeliveryWorker": DeliveryWorker, "finished": asyncio.Event()}
         recipe = asyncio.create_task(eval(compile(source, "<guide>", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names))
         await until(lambda: "worker" in names and names["sockets"].snapshot()["bob"]["connections_failed"])
         async with serve(receive, sock=listener):
