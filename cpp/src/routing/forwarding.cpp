@@ -99,7 +99,7 @@ void Forwarding::copied(std::string_view id, Moment now) {
     return;
   }
   held->copied = true;
-  if (held->lane == &uncopied_) {
+  if (stage_of(*held) == Stage::uncopied) {
     place(*held, now);
   }
 }
@@ -129,7 +129,7 @@ Arrival Forwarding::receive(HopMessage& message, std::string_view sender, Moment
     const HashedId id = key(local ? split_id(message.id).base : message.id);
     held_.expect(id);
     if (passed_.contains(id)) {
-      if (const Held* const first = held_.find(id); first != nullptr && first->lane == &uncopied_) {
+      if (const Held* const first = held_.find(id); first != nullptr && stage_of(*first) == Stage::uncopied) {
         return Arrival::queue_full;  // the sender must keep it until it is on disk here
       }
       if (local && split_id(message.id).confirmed) {
@@ -314,6 +314,22 @@ void Forwarding::append_message(std::string_view id, std::string& out) const {
 }
 
 // ---- internals
+
+Forwarding::Stage Forwarding::stage_of(const Held& held) const noexcept {
+  if (held.lane == &uncopied_) {
+    return Stage::uncopied;
+  }
+  if (held.lane == &stranded_) {
+    return Stage::stranded;
+  }
+  if (held.lane == &unconfirmed_) {
+    return Stage::unconfirmed;
+  }
+  if (held.lane == &listed_) {
+    return Stage::listed;
+  }
+  return held.message.status == HopStatus::pending ? Stage::queued : Stage::in_flight;
+}
 
 std::string Forwarding::wire_id(const Held& held) {
   constexpr std::uint32_t kNumbers = 10'000;  // those that `split_id` knows

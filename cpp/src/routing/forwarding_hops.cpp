@@ -88,7 +88,7 @@ void Forwarding::make_due(HopLane& lane, Seconds when) noexcept {
 
 void Forwarding::place_again(const std::set<std::string_view>& destinations, Moment now) {
   for (Held* held : in_order(&destinations)) {
-    if (held->message.status == HopStatus::pending && held->lane != &uncopied_) {
+    if (const Stage stage = stage_of(*held); stage == Stage::queued || stage == Stage::stranded) {
       place(*held, now);
     }
   }
@@ -97,7 +97,7 @@ void Forwarding::place_again(const std::set<std::string_view>& destinations, Mom
 void Forwarding::place_again(const HopLane& lane, Moment now) {
   for (Held *held = lane.first(), *next = nullptr; held != nullptr; held = next) {
     next = held->next;
-    if (held->message.status == HopStatus::pending) {
+    if (stage_of(*held) == Stage::queued) {
       place(*held, now);
     }
   }
@@ -160,7 +160,7 @@ std::vector<Forwarding::Taken> Forwarding::take(std::string_view hop, std::size_
       due = now.steady;
       break;
     }
-    if (held->message.status != HopStatus::pending) {
+    if (stage_of(*held) != Stage::queued) {
       continue;
     }
     if (held->deadline <= now.steady) {
@@ -181,7 +181,7 @@ std::optional<std::string> Forwarding::first_waiting(std::string_view hop, Momen
   HopLane& lane = this->lane(hop);
   Seconds due = kNever;
   for (const Held* held = lane.first(); held != nullptr; held = held->next) {
-    if (held->message.status == HopStatus::pending) {
+    if (stage_of(*held) == Stage::queued) {
       const Seconds when = std::max(held->due, lane.rests_until());
       if (when <= now.steady) {
         return std::string(held->message.id);
@@ -196,7 +196,7 @@ std::optional<std::string> Forwarding::first_waiting(std::string_view hop, Momen
 
 std::optional<Forwarding::Taken> Forwarding::take_one(std::string_view id, std::string& hop, Moment now) {
   Held* const found = this->held(id);
-  if (found == nullptr || found->lane == &uncopied_) {
+  if (found == nullptr || stage_of(*found) == Stage::uncopied) {
     return std::nullopt;
   }
   Held& held = *found;
@@ -206,7 +206,7 @@ std::optional<Forwarding::Taken> Forwarding::take_one(std::string_view id, std::
   }
   hop = next_hop(held.message, {}, now);
   if (hop.empty()) {
-    if (held.message.status == HopStatus::pending) {  // a sent one is resent when it is due
+    if (stage_of(held) == Stage::queued) {  // a sent one is resent when it is due
       stranded_.join(held);
     }
     return std::nullopt;
@@ -297,7 +297,7 @@ void Forwarding::put_back(Held& held) noexcept {
 void Forwarding::release(std::string_view hop, Moment now) {
   HopLane& lane = this->lane(hop);
   for (Held* held = lane.first(); held != nullptr; held = held->next) {
-    if (held->message.status == HopStatus::forwarding) {
+    if (stage_of(*held) == Stage::in_flight) {
       put_back(*held);
     }
   }
@@ -354,8 +354,8 @@ void Forwarding::tick(Moment now) {
   std::vector<Held*> over;
   tick_due_ = now.steady + kUpkeep;
   held_.each([&](Held& held) {
-    const bool sent = held.lane == &unconfirmed_ || held.lane == &listed_;
-    const Seconds next = sent ? held.due : held.deadline;
+    const Stage stage = stage_of(held);
+    const Seconds next = stage == Stage::unconfirmed || stage == Stage::listed ? held.due : held.deadline;
     if (next <= now.steady) {
       over.push_back(&held);
     } else {
@@ -363,7 +363,7 @@ void Forwarding::tick(Moment now) {
     }
   });
   for (Held* held : over) {
-    if (held->lane == &listed_) {
+    if (stage_of(*held) == Stage::listed) {
       drop(*held);
     } else if (held->deadline <= now.steady) {
       expire(*held, now);

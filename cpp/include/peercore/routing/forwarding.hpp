@@ -202,6 +202,21 @@ class Forwarding {
   [[nodiscard]] std::uint64_t version() const noexcept { return version_; }
 
  private:
+  /// Where a held message is on its way. `stage_of` derives it from the message's lane and status.
+  // Stage        Lane            Status      `Held::due`            Next
+  // uncopied     `uncopied_`     pending     unused                 queued or stranded, once it is `copied`
+  // stranded     `stranded_`     pending     end of its back-off    queued, once there is a route
+  // queued       its next hop's  pending     end of its back-off    in_flight at `take`; stranded without a route
+  // in_flight    its next hop's  forwarding  unused                 accepted: unconfirmed, listed or ended;
+  //                                                                 otherwise queued or stranded for a retry, or ended
+  // unconfirmed  `unconfirmed_`  forwarding  when it is resent      queued or stranded when due, or ended
+  // listed       `listed_`       not pending when it is dropped     dropped when due
+  //
+  // In any stage but listed, a message also ends at its deadline or by a confirmation. `finish` then drops it, or lists
+  // it with `keep_forwarded`. With `v1_2`, a failed send leads to unconfirmed or listed instead of a retry. `take_one`
+  // moves a message from any stage but uncopied to in_flight.
+  enum class Stage : std::uint8_t { uncopied, stranded, queued, in_flight, unconfirmed, listed };
+
   struct ConfirmTo {  // a message whose sender wants to know that it has arrived
     std::string original_sender;
     std::vector<std::string> via;  // the way back
@@ -214,6 +229,7 @@ class Forwarding {
     return {id, static_cast<std::uint32_t>(crypto::siphash13(table_key_, id))};
   }
   [[nodiscard]] Held* held(std::string_view id) const noexcept { return held_.find(key(id)); }
+  [[nodiscard]] Stage stage_of(const Held& held) const noexcept;
   /// What stands as `message_id` on the wire.
   [[nodiscard]] static std::string wire_id(const Held& held);
   /// Messages in order of arrival. `destinations`: only what is for these.
@@ -254,11 +270,11 @@ class Forwarding {
   ForwardedIds passed_;
   HeldMessages held_;
   std::map<std::string, HopLane, std::less<>> lanes_;
-  // Messages that are in no next hop's lane.
-  HopLane uncopied_;     // not to be sent before they are `copied`
+  // Messages that are in no next hop's lane; see `Stage`.
+  HopLane uncopied_;     // not on disk yet
   HopLane stranded_;     // no route at present
-  HopLane unconfirmed_;  // sent; when `due`, they are sent again unless a confirmation has come
-  HopLane listed_;       // over; `keep_forwarded` has them listed until they are `due`
+  HopLane unconfirmed_;  // accepted by the next hop, but not confirmed by the destination
+  HopLane listed_;       // over, but still shown in the queue, as in v1.2
   std::map<std::string, ConfirmTo, std::less<>> handling_;  // local ones whose handlers run
   std::vector<Confirmation> confirmations_;
   std::vector<std::pair<std::string, HopStatus>> gone_;

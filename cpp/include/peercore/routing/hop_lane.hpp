@@ -21,7 +21,7 @@ struct Held {
 
   HopMessage message;
   Seconds deadline{0.0};               ///< when it expires
-  Seconds due{0.0};                    ///< when it may be sent, is resent or is dropped, depending on its lane
+  Seconds due{0.0};                    ///< its meaning in each stage is listed at `Forwarding::Stage`
   std::optional<Seconds> retry_until;  ///< the end of its retry window, from its first send on
   std::uint64_t sequence = 0;          ///< order of arrival
   std::uint32_t begun = 0;             ///< counts resends; part of its id on the wire
