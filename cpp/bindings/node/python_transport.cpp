@@ -259,7 +259,8 @@ void PythonTransport::finish_dial(std::uint64_t number, Result<std::unique_ptr<n
                 (link->link().peer().features & link::kPunchFeature) == 0) {
               return py::none();
             }
-            return py::make_tuple(link->dialled ? link->relay : link->source, link->dialled);
+            const node::Connection::Origin& origin = link->origin();
+            return py::make_tuple(origin.dialled ? origin.relay : origin.source, origin.dialled);
           },
           py::arg("peer_id"),
           "Return the relay of a link and whether this node dialled; None for other links, or if the peer cannot "

@@ -12,9 +12,10 @@ namespace peercore::node {
 using Kind = net::ByteStream::Io::Kind;
 
 Connection::Connection(Shared& shared, std::uint64_t number, std::unique_ptr<net::ByteStream> stream,
-                       link::Link::Options options)
+                       link::Link::Options options, Origin origin)
     : shared_(shared),
       number_(number),
+      origin_(std::move(origin)),
       stream_(std::move(stream)),
       link_(shared.context, *this, std::move(options), shared.scheduler.now()) {}
 
@@ -49,14 +50,14 @@ bool Connection::defer_flush() {
 }
 
 void Connection::on_ready(bool /*hung_up*/) {
-  if (shows_first_byte) [[unlikely]] {
+  if (awaits_first_byte_) [[unlikely]] {
     char byte = 0;
     const Kind kind = stream_->read(&byte, 1).kind;
     if (kind == Kind::would_block) {
       flush();
       return;
     }
-    shows_first_byte = false;
+    awaits_first_byte_ = false;
     if (kind == Kind::done && shared_.owner.on_first_byte(*this, byte)) {
       return;
     }
@@ -69,7 +70,7 @@ void Connection::on_ready(bool /*hung_up*/) {
 void Connection::on_timer(net::Timer /*timer*/, std::uint64_t /*tag*/) {
   const Seconds now = shared_.scheduler.now();
   timer_at_ = Seconds::max();
-  if (shows_first_byte && stream_->has_buffered()) {
+  if (awaits_first_byte_ && stream_->has_buffered()) {
     on_ready(false);
     return;
   }
@@ -158,7 +159,7 @@ std::optional<std::size_t> Connection::write_in_place() {
 
 // Updates the watch and the timer. Must be the last step of any entry point, since the owner may destroy this.
 void Connection::rearm_or_close() {
-  PEERCORE_ASSERT(!link_.open() || (peer != nullptr && link_.session() == peer->session.get()));
+  PEERCORE_ASSERT(!link_.open() || (peer_ != nullptr && link_.session() == peer_->session.get()));
   count_use(has_work());
   if (link_.ended() && close_at_ == Seconds::max()) {
     close_at_ = shared_.scheduler.now() + kCloseTimeout;
@@ -181,7 +182,7 @@ void Connection::rearm_or_close() {
     return;
   }
   if (assess_at_ == Seconds::max() && link_.open() &&
-      (link_.session()->waiting_bytes() > 0 || peer->congestion.level() != bandwidth::Congestion::none)) {
+      (link_.session()->waiting_bytes() > 0 || peer_->congestion.level() != bandwidth::Congestion::none)) {
     assess_at_ = shared_.scheduler.now() + kAssessInterval;
   }
   wake_by(std::min(next_time(), assess_at_));
@@ -189,16 +190,16 @@ void Connection::rearm_or_close() {
 
 void Connection::assess_congestion(Seconds now) {
   assess_at_ = Seconds::max();
-  if (link_.open() && peer->congestion.update(link_.shaper().wait(*link_.session(), now), now)) {
-    shared_.owner.on_congestion(*peer);
+  if (link_.open() && peer_->congestion.update(link_.shaper().wait(*link_.session(), now), now)) {
+    shared_.owner.on_congestion(*peer_);
   }
 }
 
 // Unless another link has taken over.
 void Connection::end_congestion() {
-  const bool last = peer != nullptr && (peer->session->link() == nullptr || peer->session->link() == &link_);
-  if (last && std::exchange(peer->congestion, {}).level() != bandwidth::Congestion::none) {
-    shared_.owner.on_congestion(*peer);
+  const bool last = peer_ != nullptr && (peer_->session->link() == nullptr || peer_->session->link() == &link_);
+  if (last && std::exchange(peer_->congestion, {}).level() != bandwidth::Congestion::none) {
+    shared_.owner.on_congestion(*peer_);
   }
 }
 
@@ -223,14 +224,15 @@ void Connection::count_use(bool in_use) noexcept {
   Counters& counters = shared_.counters;
   if (in_use) {
     ++counters.acquired;
-    counters.reused += std::exchange(was_used_, true) ? 1U : 0U;
+    counters.reused += was_used_ ? 1U : 0U;
+    was_used_ = true;
   } else {
     ++counters.released;
   }
 }
 
 bool Connection::has_work() const noexcept {
-  return link_.open() && (peer->requests + peer->unanswered > 0 || link_.session()->waiting_bytes() > 0);
+  return link_.open() && (peer_->requests + peer_->unanswered > 0 || link_.session()->waiting_bytes() > 0);
 }
 
 Seconds Connection::next_time() const noexcept {
@@ -250,10 +252,10 @@ Error Connection::error() const {
   if (link_.error()) {
     return *link_.error();
   }
-  if (refusal.empty() && !relay.empty()) {
-    return {Errc::link_handshake, "the relay at " + relay + " does not know the peer, or cannot reach it"};
+  if (!is_refused() && !origin_.relay.empty()) {
+    return {Errc::link_handshake, "the relay at " + origin_.relay + " does not know the peer, or cannot reach it"};
   }
-  const std::string& known = refusal.empty() ? reason_ : refusal;
+  const std::string& known = is_refused() ? refusal_ : reason_;
   return {Errc::link_handshake, known.empty() ? "the connection closed during the handshake" : known};
 }
 
@@ -262,7 +264,7 @@ link::Session* Connection::on_peer(link::Link& /*link*/, const crypto::LinkPeer&
 }
 
 void Connection::on_open(link::Link& /*link*/, bool restarted) {
-  shared_.shaping.apply_limit(*peer);
+  shared_.shaping.apply_limit(*peer_);
   shared_.owner.on_open(*this, restarted);
 }
 

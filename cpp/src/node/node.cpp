@@ -28,13 +28,14 @@ std::string_view likely_cause(Connection& connection, bool has_network_key) {
   if (connection.link().reason() == link::Reason::refused) {
     return "; its `allow` may exclude this node, or it has too many links";
   }
-  if (connection.peer != nullptr || connection.error().code != Errc::link_handshake) {
+  if (connection.peer() != nullptr || connection.error().code != Errc::link_handshake) {
     return "";
   }
   if (has_network_key) {
     return "; the other node may have another network_key, or none";
   }
-  const bool was_silent = connection.dialled && connection.relay.empty() && !connection.link().error();
+  const bool was_silent =
+      connection.origin().dialled && connection.origin().relay.empty() && !connection.link().error();
   return was_silent ? "; the other node may require a network_key" : "";
 }
 
@@ -47,10 +48,10 @@ DialFailure failure_of(const Route& route, const Error& error) {
 }
 
 DialFailure failure_of(const Connection& connection) {
-  if (connection.link().reason() == link::Reason::refused && connection.refusal.empty()) {
+  if (connection.link().reason() == link::Reason::refused && !connection.is_refused()) {
     return DialFailure::refused;
   }
-  const bool is_gone = connection.peer_is_gone || connection.error().code == Errc::link_wrong_peer;
+  const bool is_gone = connection.peer_is_gone() || connection.error().code == Errc::link_wrong_peer;
   return is_gone ? DialFailure::gone : DialFailure::other;
 }
 
@@ -301,11 +302,11 @@ void Node::flush(bool acted) {
         continue;
       }
       Connection& connection = *found->second;
-      if (connection.flush_due == Connection::Flush::after_handlers && !acted) {
+      if (connection.awaits_handlers() && !acted) {
         left.push_back(number);
         continue;
       }
-      const Connection::Flush due = std::exchange(connection.flush_due, Connection::Flush::none);
+      const Connection::Flush due = connection.take_flush_request();
       if (due > Connection::Flush::soon || !connection.defer_flush()) {
         connection.flush();
       }
@@ -354,24 +355,25 @@ void Node::accept(std::unique_ptr<net::ByteStream> stream, const std::string& sc
     ++counters_.handshakes_cut;
     on_closed(*connections_.at(*too_many));
   }
-  Connection& connection =
-      begin(number, std::move(stream), {crypto::LinkHandshake::Role::responder, {}}, {scheme, std::nullopt});
-  connection.source = source;
-  connection.shows_first_byte = knocks_.has_handler() || relay_ != nullptr;
+  const bool may_be_no_link = knocks_.has_handler() || relay_ != nullptr;
+  Connection& connection = begin(number, std::move(stream), {crypto::LinkHandshake::Role::responder, {}},
+                                 {scheme, std::nullopt}, {.source = source, .shows_first_byte = may_be_no_link});
   connection.flush();
 }
 
 bool Node::on_first_byte(Connection& connection, char byte) {
   const std::string& scheme = routes_.at(connection.number()).scheme;
-  if (connection.dialled) {
-    connection.peer_is_gone = byte == Relay::kGoneByte;
+  if (connection.origin().dialled) {
+    if (byte == Relay::kGoneByte) {
+      connection.record_peer_gone();
+    }
     return false;
   }
   const bool is_web = scheme == "ws" || scheme == "wss";
   if (byte == Knocks::kFirstByte && knocks_.has_handler()) {
-    knocks_.accept(connection.take_stream(), connection.source);
+    knocks_.accept(connection.take_stream(), connection.origin().source);
   } else if (byte == Relay::kFirstByte && relay_ != nullptr && (scheme == "tcp" || scheme == "unix" || is_web)) {
-    relay_->accept(connection.take_stream(), connection.source, {&byte, 1}, is_web);
+    relay_->accept(connection.take_stream(), connection.origin().source, {&byte, 1}, is_web);
   } else {
     return false;
   }
@@ -397,20 +399,21 @@ void Node::connected(std::uint64_t number, Result<std::unique_ptr<net::ByteStrea
     finish(number, stream.error(), failure_of(attempt.route, stream.error()));
     return;
   }
-  Connection& connection = begin(number, std::move(stream).value(),
-                                 {crypto::LinkHandshake::Role::initiator, attempt.peer_id}, attempt.route);
-  connection.dialled = true;
   const std::optional<Endpoint>& to = attempt.route.endpoint;
-  connection.relay = to && to->relay ? to->text() : "";
-  connection.shows_first_byte = !connection.relay.empty();
+  const std::string relay = to && to->relay ? to->text() : "";
+  Connection& connection =
+      begin(number, std::move(stream).value(), {crypto::LinkHandshake::Role::initiator, attempt.peer_id}, attempt.route,
+            {.dialled = true, .relay = relay, .shows_first_byte = !relay.empty()});
   connection.flush();
 }
 
 Connection& Node::begin(std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options,
-                        Route route) {
+                        Route route, Connection::Origin origin) {
   PEERCORE_ASSERT(!connections_.contains(number));
   routes_[number] = std::move(route);
-  return *(connections_[number] = std::make_unique<Connection>(shared_, number, std::move(stream), std::move(options)));
+  std::unique_ptr<Connection>& connection = connections_[number];
+  connection = std::make_unique<Connection>(shared_, number, std::move(stream), std::move(options), std::move(origin));
+  return *connection;
 }
 
 // Ends a dial attempt. Its waiters are called last.
@@ -475,35 +478,35 @@ void Node::abandon_attempt(Peer& peer) {
 }
 
 link::Session* Node::on_peer(Connection& connection, const crypto::LinkPeer& remote) {
-  PEERCORE_ASSERT(connection.peer == nullptr);
-  const auto others = links_from_.find(connection.source);
+  PEERCORE_ASSERT(connection.peer() == nullptr);
+  const auto others = links_from_.find(connection.origin().source);
   if (!observer_.allows(remote.peer_id)) {
-    connection.refusal = not_allowed(remote.peer_id).message();
+    connection.refuse(not_allowed(remote.peer_id).message());
   } else if (others != links_from_.end() && others->second >= config_.max_links_per_source) {
-    connection.refusal = "too many links from that address (max_links_per_source is " +
-                         std::to_string(config_.max_links_per_source) + ")";
-  } else if (const auto peer = find_or_add(remote.peer_id, connection.dialled); !peer) {
-    connection.refusal = peer.error().message();
+    connection.refuse("too many links from that address (max_links_per_source is " +
+                      std::to_string(config_.max_links_per_source) + ")");
+  } else if (const auto peer = find_or_add(remote.peer_id, connection.origin().dialled); !peer) {
+    connection.refuse(peer.error().message());
   } else if (peer.value()->connections >= config_.max_connections_per_peer) {
-    connection.refusal = "too many links with the peer (max_connections_per_peer is " +
-                         std::to_string(config_.max_connections_per_peer) + ")";
+    connection.refuse("too many links with the peer (max_connections_per_peer is " +
+                      std::to_string(config_.max_connections_per_peer) + ")");
   } else {
-    connection.peer = peer.value();
-    ++connection.peer->connections;
-    if (connection.peer->connection == nullptr && connection.peer->needs_link()) {
-      start_give_up_timer(*connection.peer);  // `on_closed` does not while handshakes overlap
+    connection.admit(*peer.value());
+    ++connection.peer()->connections;
+    if (connection.peer()->connection == nullptr && connection.peer()->needs_link()) {
+      start_give_up_timer(*connection.peer());  // `on_closed` does not while handshakes overlap
     }
-    if (!connection.source.empty()) {
-      ++links_from_[connection.source];
+    if (!connection.origin().source.empty()) {
+      ++links_from_[connection.origin().source];
     }
-    return connection.peer->session.get();
+    return connection.peer()->session.get();
   }
   ++counters_.refused;
   return nullptr;
 }
 
 void Node::on_open(Connection& connection, bool restarted) {
-  Peer& peer = *connection.peer;
+  Peer& peer = *connection.peer();
   PEERCORE_ASSERT(peer.connections > 0 && peer.session->link() == &connection.link());
   ++counters_.opened;
   handshakes_.end(connection.number());
@@ -548,26 +551,26 @@ void Node::on_open(Connection& connection, bool restarted) {
 void Node::on_message(Connection& connection, const link::Message& message) {
   connection.ping_once();
   if (config_.max_message_rate > 0) {
-    count_message(*connection.peer);
+    count_message(*connection.peer());
   }
   if (message.kind == link::MessageKind::one_way || message.kind == link::MessageKind::request) {
     if (config_.defers_acks) {
       flush_later(connection, Connection::Flush::after_handlers);
     }
-    connection.peer->unanswered += message.kind == link::MessageKind::request ? 1U : 0U;
-    observer_.on_message(*connection.peer, message);
+    connection.peer()->unanswered += message.kind == link::MessageKind::request ? 1U : 0U;
+    observer_.on_message(*connection.peer(), message);
     return;
   }
   // Only the peer that got the request may respond.
   const auto found = requests_.find(message.request_id);
-  if (found != requests_.end() && found->second.peer == connection.peer) {
-    observer_.on_answer(*connection.peer, forget(message.request_id), message);
+  if (found != requests_.end() && found->second.peer == connection.peer()) {
+    observer_.on_answer(*connection.peer(), forget(message.request_id), message);
   }
 }
 
 void Node::on_acknowledged(Connection& connection, link::Place up_to) {
   connection.ping_once();
-  Peer& peer = *connection.peer;
+  Peer& peer = *connection.peer();
   clear_full(peer);
   peer.deliveries.acknowledge(up_to, [this](Ticket ticket) {
     shaping().forget_deadline(ticket);
@@ -577,7 +580,7 @@ void Node::on_acknowledged(Connection& connection, link::Place up_to) {
 }
 
 void Node::on_leaving(Connection& connection, link::Reason reason) {
-  Peer* const peer = connection.peer;
+  Peer* const peer = connection.peer();
   if (peer != nullptr && peer->connection == &connection) {
     peer->connection = nullptr;
     if (reason == link::Reason::released) {
@@ -595,15 +598,14 @@ void Node::on_leaving(Connection& connection, link::Reason reason) {
 }
 
 void Node::flush_later(Connection& connection, Connection::Flush when) {
-  if (connection.flush_due == Connection::Flush::none) {
+  if (connection.request_flush(when)) {
     unflushed_.push_back(connection.number());
   }
-  connection.flush_due = std::max(connection.flush_due, when);
 }
 
 void Node::uncount_source(const Connection& connection) {
-  if (const auto others = links_from_.find(connection.source);
-      connection.peer != nullptr && others != links_from_.end() && --others->second == 0) {
+  if (const auto others = links_from_.find(connection.origin().source);
+      connection.peer() != nullptr && others != links_from_.end() && --others->second == 0) {
     links_from_.erase(others);
   }
 }
@@ -613,8 +615,8 @@ void Node::on_closed(Connection& connection) {
   const link::Reason reason = connection.link().reason();
   Error error = connection.error();
   const DialFailure cause = failure_of(connection);
-  Peer* const peer = connection.peer;
-  if (connection.refusal.empty()) {
+  Peer* const peer = connection.peer();
+  if (!connection.is_refused()) {
     error.detail += likely_cause(connection, config_.network_key.has_value());
   }
   const std::string peer_id = peer != nullptr ? peer->id : std::string();
@@ -890,11 +892,10 @@ void Node::disconnect(Peer& peer, link::Reason reason, const Error& error) {
     return;
   }
   for (const auto& [number, connection] : connections_) {
-    if (connection->peer == &peer) {
+    if (connection->peer() == &peer) {
       connection->leave(reason);
       uncount_source(*connection);
-      connection->peer = nullptr;
-      connection->refusal = error.message();
+      connection->refuse(error.message());
       flush_later(*connection, Connection::Flush::now);
     }
   }
@@ -917,7 +918,9 @@ void Node::on_give_up(std::uint64_t tag) {
   const Error error =
       replaced ? *peer.last_error : Error{Errc::link_lost, with_last_error("the peer could not be reached", peer)};
   peer.last_chance = peer.last_chance != 0 ? peer.last_chance : last_number_;
-  const auto may_open = [&](const auto& each) { return each.second->peer == &peer && each.first <= peer.last_chance; };
+  const auto may_open = [&](const auto& each) {
+    return each.second->peer() == &peer && each.first <= peer.last_chance;
+  };
   if (peer.connections > 0 && std::none_of(connections_.begin(), connections_.end(), may_open)) {
     disconnect(peer, link::Reason::silent, error);
   }

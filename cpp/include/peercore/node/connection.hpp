@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <array>
 #include <cstddef>
 #include <cstdint>
@@ -37,7 +38,7 @@ class Connection final : private net::ByteStream::Watcher,
     virtual void on_leaving(Connection& connection, link::Reason reason) = 0;
     /// `Peer::congestion` has a new level.
     virtual void on_congestion(Peer& peer) = 0;
-    /// See `shows_first_byte`. True if the stream is no link, and the owner has destroyed the connection.
+    /// See `Origin::shows_first_byte`. True if the stream is no link, and the owner has destroyed the connection.
     virtual bool on_first_byte(Connection& connection, char byte) = 0;
     /// Destroy the connection now. Called once.
     virtual void on_closed(Connection& connection) = 0;
@@ -68,8 +69,16 @@ class Connection final : private net::ByteStream::Watcher,
     std::array<char, std::size_t{64} << 10U> received{};
   };
 
-  Connection(Shared& shared, std::uint64_t number, std::unique_ptr<net::ByteStream> stream,
-             link::Link::Options options);
+  /// How the connection came about. It is fixed when the connection is dialled or accepted.
+  struct Origin {
+    bool dialled = false;           ///< by this node
+    std::string relay{};            ///< the relay that it was dialled through, or empty
+    std::string source{};           ///< of an accepted connection; empty: no per-source limit
+    bool shows_first_byte = false;  ///< to the owner, before the link gets it
+  };
+
+  Connection(Shared& shared, std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options,
+             Origin origin);
   Connection(const Connection&) = delete;
   Connection& operator=(const Connection&) = delete;
   ~Connection() override;
@@ -94,16 +103,38 @@ class Connection final : private net::ByteStream::Watcher,
   [[nodiscard]] const link::Link& link() const noexcept { return link_; }
   /// Why it failed to open.
   [[nodiscard]] Error error() const;
+  [[nodiscard]] const Origin& origin() const noexcept { return origin_; }
 
-  // The owner's state.
-  Peer* peer = nullptr;           ///< as soon as it is known
-  Flush flush_due = Flush::none;  ///< the strongest request since the last flush
-  std::string refusal;            ///< why `on_peer` gave no session
-  bool dialled = false;           ///< by this node
-  std::string relay;              ///< the relay that it was dialled through, or empty
-  std::string source;             ///< of an accepted connection; empty: no per-source limit
-  bool shows_first_byte = false;  ///< to the owner, before the link gets it
-  bool peer_is_gone = false;      ///< according to `relay`
+  // -- Whose connection it is
+  //
+  // State         `peer()`  `is_refused()`  Next
+  // unidentified  null      false           `admit` or `refuse`, in `Owner::on_peer`
+  // admitted      set       false           `refuse`, if the owner disconnects the peer
+  // refused       null      true            none
+
+  [[nodiscard]] Peer* peer() const noexcept { return peer_; }
+  [[nodiscard]] bool is_refused() const noexcept { return !refusal_.empty(); }
+  void admit(Peer& peer) noexcept { peer_ = &peer; }
+  /// `reason` becomes part of `error`, and must not be empty.
+  void refuse(std::string reason) noexcept {
+    peer_ = nullptr;
+    refusal_ = std::move(reason);
+  }
+  /// Whether the relay that it was dialled through has reported that the peer is gone.
+  [[nodiscard]] bool peer_is_gone() const noexcept { return peer_is_gone_; }
+  void record_peer_gone() noexcept { peer_is_gone_ = true; }
+
+  // -- Flushes that the owner postpones
+
+  /// Keeps the strongest request. True for the first since `take_flush_request`.
+  [[nodiscard]] bool request_flush(Flush when) noexcept {
+    const bool is_first = flush_due_ == Flush::none;
+    flush_due_ = std::max(flush_due_, when);
+    return is_first;
+  }
+  [[nodiscard]] Flush take_flush_request() noexcept { return std::exchange(flush_due_, Flush::none); }
+  /// While true, `flush` writes nothing.
+  [[nodiscard]] bool awaits_handlers() const noexcept { return flush_due_ == Flush::after_handlers; }
 
  private:
   enum class StreamState : std::uint8_t {
@@ -131,7 +162,6 @@ class Connection final : private net::ByteStream::Watcher,
   void on_leaving(link::Link& link, link::Reason reason) override;
   void on_turn(link::Link& /*link*/) override { flush(); }
 
-  [[nodiscard]] bool awaits_handlers() const noexcept { return flush_due == Flush::after_handlers; }
   void read();
   void write();
   [[nodiscard]] std::optional<std::size_t> write_in_place();
@@ -147,6 +177,12 @@ class Connection final : private net::ByteStream::Watcher,
 
   Shared& shared_;
   const std::uint64_t number_;
+  const Origin origin_;
+  Peer* peer_ = nullptr;
+  std::string refusal_;
+  Flush flush_due_ = Flush::none;
+  bool awaits_first_byte_ = origin_.shows_first_byte;
+  bool peer_is_gone_ = false;
   std::unique_ptr<net::ByteStream> stream_;
   link::Link link_;
   net::Timer timer_;

@@ -229,7 +229,7 @@ class Node final : private Connection::Owner {
   void stop_connecting(const Error& error);
   void connected(std::uint64_t number, Result<std::unique_ptr<net::ByteStream>> stream);
   Connection& begin(std::uint64_t number, std::unique_ptr<net::ByteStream> stream, link::Link::Options options,
-                    Route route);
+                    Route route, Connection::Origin origin);
   void finish(std::uint64_t attempt, Result<Peer*> result, DialFailure cause = DialFailure::other);
   void on_dial_failed(Peer& peer, const Route& route, const Error& error);
   void abandon_attempt(Peer& peer);
