@@ -32,9 +32,7 @@ class MeshTopics(Topics):
     def _on_mesh_member(self, member: Member) -> None:
         is_own_removal = member.is_removed and member.peer_id == self.node.peer_id
         if is_own_removal and self._overlay is not None:  # there is no overlay while topics are stopped
-            # `_room` is the free bytes in the batch, and `publish` skips its checks for a message that fits. At -1
-            # nothing fits. Only `Topics._admit` raises it again, which is not called while this member is removed.
-            self._room = -1
+            self._pause_publishers()
             self._schedule_step()
 
     def _running(self) -> Overlay:

@@ -154,7 +154,7 @@ class Topics(Protocol):
         _check_size(len(message), wire.MAX_MESSAGE_BYTES)
         self.node._runtime.check_loop()
         self._running()
-        self._room = -1
+        self._pause_publishers()
         self._waiting.append((message, admitted := self._loop.create_future()))
         self._schedule_step()
         position = await admitted
@@ -279,7 +279,7 @@ class Topics(Protocol):
         if (overlay := self._overlay) is None:
             return
         self._overlay = None
-        self._room = -1
+        self._pause_publishers()
         self._publish_batch(overlay, clock.uptime())
         self._farewells = overlay.leave(clock.uptime())
         self._send(overlay)
@@ -338,10 +338,14 @@ class Topics(Protocol):
             self._counts["published"] += len(batch)
             overlay.publish(batch, now)
 
+    def _pause_publishers(self) -> None:
+        """Send every `publish` down the slow path, which checks `_running` and waits, until `_admit` begins a batch."""
+        self._room = -1  # not even an empty message fits
+
     def _admit(self, overlay: Overlay, now: float) -> None:
         """Begin the next batch with waiting messages, unless there is backpressure."""
         if overlay.has_backpressure(now):
-            self._room = -1
+            self._pause_publishers()
             self._waiting_until = min(self._waiting_until, now + MAX_WAIT_S) if self._waiting else math.inf
             if now < self._waiting_until:
                 return
@@ -396,7 +400,7 @@ class Topics(Protocol):
                 future.set_exception(error())
         for state in (self._waiting, self._unconfirmed, self._joins):
             state.clear()
-        self._room = -1
+        self._pause_publishers()
         self._waiting_until = math.inf
 
     async def _join(self) -> None:
