@@ -41,6 +41,9 @@ _LOST_AFTER_S = 3.0
 """The silence after which a line is replaced. It doubles each time, since a large message may just take that long."""
 _MAX_LOST_AFTER_S = 60.0
 _REOPEN_AFTER_S = 0.1
+"""The pause after a line has broken."""
+_FIND_RELAYS_AFTER_S = 1.0
+"""The pause after no line could be opened."""
 
 
 class _Request(NamedTuple):
@@ -83,8 +86,9 @@ class Circuit:
         self._room = asyncio.Event()  # only the first of them waits on this; the others wait for their turn
         self._expires = math.inf  # when the `_expiry` timer fires
         self._expiry: asyncio.TimerHandle | None = None
-        # The timer for the next `_check_alive`. While there is no line, it is also the pause before opening one.
-        self._watch: asyncio.TimerHandle | None = None
+        # At most one of these two timers is set, and one is while messages are pending.
+        self._ping_timer: asyncio.TimerHandle | None = None  # calls `_check_alive`; set only while there is a line
+        self._reopen_timer: asyncio.TimerHandle | None = None  # calls `_reopen`; set only while there is none
         self._busy_since = 0.0  # when `_pending` last stopped being empty; silence before that does not count
         self._silent_lines = 0  # consecutive lines on which nothing arrived
         self._closed = False
@@ -122,9 +126,9 @@ class Circuit:
         if self._closed:
             return
         self._closed = True
-        # Only `_check_alive` and a new message reopen a line. Once the line is dropped, nothing calls `ended`, so the
-        # timer is not set again.
-        for timer in (self._watch, self._expiry):
+        # Only a timer or a new message reopens a line. Once the line is dropped, nothing calls `ended`, so no timer is
+        # set again.
+        for timer in (self._reopen_timer, self._expiry):
             if timer is not None:
                 timer.cancel()
         self._drop_line()
@@ -166,10 +170,10 @@ class Circuit:
                     self._line.request(number, body, response)
                 except NodeError:
                     self.ended()
-            elif self._watch is None:  # otherwise `_check_alive` opens a line after the pause, and sends this
+                else:
+                    self._watch_line()
+            elif self._reopen_timer is None:  # otherwise `_reopen` sends this after the pause
                 self._renew()
-            if self._watch is None:
-                self._watch = self._loop.call_later(_PING_AFTER_S, self._check_alive)
             result: bytes = await response
             return result
         except BaseException:
@@ -227,34 +231,50 @@ class Circuit:
 
     # -- detecting and replacing a broken line
 
+    def _watch_line(self) -> None:
+        if self._ping_timer is None:
+            self._ping_timer = self._loop.call_later(_PING_AFTER_S, self._check_alive)
+
     def _check_alive(self) -> None:
         """Check that the line is alive while messages are pending."""
-        self._watch = None
+        assert self._line is not None
+        self._ping_timer = None
         if not self._pending:
             return
-        heard = self._line.heard if self._line is not None else 0.0
+        heard = self._line.heard
         silent = self._loop.time() - max(self._busy_since, heard)
         if heard > self._opened:  # something has come over this line
             self._silent_lines = 0
-        if self._line is None:
-            self._renew()
-        elif silent > backoff_delay(self._silent_lines, _LOST_AFTER_S, _MAX_LOST_AFTER_S):
+        if silent > backoff_delay(self._silent_lines, _LOST_AFTER_S, _MAX_LOST_AFTER_S):
             self._silent_lines += 1
             self._renew()
-        elif silent > _PING_AFTER_S / 2:
+            return
+        if silent > _PING_AFTER_S / 2:
             with contextlib.suppress(NodeError):  # the queue is full, and what is in it serves as a ping
                 self._line.write(_PING, b"")
-        if self._watch is None:
-            self._watch = self._loop.call_later(_PING_AFTER_S, self._check_alive)
+        self._watch_line()
+
+    def _reopen_after(self, pause: float) -> None:
+        if self._reopen_timer is not None:
+            self._reopen_timer.cancel()
+        self._reopen_timer = self._loop.call_later(pause, self._reopen)
+
+    def _reopen(self) -> None:
+        """End the pause. If no message is pending, the next one opens the line."""
+        self._reopen_timer = None
+        if self._pending:
+            self._renew()
 
     def _renew(self) -> None:
-        """Open a new line and resend the pending messages. If that fails, `_check_alive` tries again."""
+        """Open a new line and resend the pending messages. If that fails, `_reopen` tries again."""
         self._drop_line()
         try:
             self._line = self._open_line(self, self._session)
             self._opened = self._line.heard
         except NodeError:
-            return  # too few relays at the moment
+            self._reopen_after(_FIND_RELAYS_AFTER_S)  # too few relays at the moment
+            return
+        self._watch_line()
         try:
             for number, request in self._pending.items():
                 if not request.response.done():
@@ -263,6 +283,9 @@ class Circuit:
             self.ended()
 
     def _drop_line(self) -> None:
+        if self._ping_timer is not None:
+            self._ping_timer.cancel()
+            self._ping_timer = None
         if self._line is not None:
             line = self._line
             self._line = None
@@ -277,9 +300,7 @@ class Circuit:
         :meta private:
         """
         self._drop_line()
-        if self._watch is not None:
-            self._watch.cancel()
-        self._watch = self._loop.call_later(_REOPEN_AFTER_S, self._check_alive)
+        self._reopen_after(_REOPEN_AFTER_S)
 
 
 class InboundCircuit:
