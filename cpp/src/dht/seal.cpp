@@ -45,7 +45,11 @@ std::optional<std::string> Seal::open(std::string_view sealed) {
   }
   Token nonce;
   std::memcpy(nonce.data(), message.data(), nonce.size());
-  return std::exchange(opened_.put(nonce), true) ? std::nullopt : std::optional(std::move(datagram));
+  const bool is_replay = std::exchange(opened_.put(nonce), true);
+  if (is_replay) {
+    return std::nullopt;
+  }
+  return datagram;
 }
 
 }  // namespace peercore::dht

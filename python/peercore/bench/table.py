@@ -112,7 +112,9 @@ def place(curve: Curve, at: float) -> str:
 
 def not_measured(curve: Curve) -> str:
     """Return a line that names the sides missing from a curve and the reasons, or "" if there are none."""
-    return "Not measured: " * bool(curve.absent) + "; ".join(f"{name} ({why})" for name, why in curve.absent.items())
+    if not curve.absent:
+        return ""
+    return "Not measured: " + "; ".join(f"{name} ({why})" for name, why in curve.absent.items())
 
 
 def times(value: float) -> str:

@@ -194,8 +194,9 @@ async def test_a_call_ends_if_its_stream_is_not_replayed(meshes, monkeypatch, re
 async def test_a_slow_tool_outlasts_the_limit_if_the_server_replays_or_is_polled(meshes, monkeypatch, is_polled):
     monkeypatch.setattr(http_mcp, "_SILENCE_S", 0.5)
     result = 'data: {"jsonrpc": "2.0", "id": "x", "result": {}}\n\n'
-    first = stream_of("retry: 1\n" * is_polled + "id: 1\ndata:\n\n")
-    resumed = [stream_of()] * 15 * is_polled + [stream_of("" if is_polled else "id: 2\ndata:\n\n", 0.7, result)]
+    first = stream_of("retry: 1\nid: 1\ndata:\n\n" if is_polled else "id: 1\ndata:\n\n")
+    empty_polls = [stream_of()] * 15 if is_polled else []
+    resumed = [*empty_polls, stream_of("" if is_polled else "id: 2\ndata:\n\n", 0.7, result)]
     async with behind_proxy(meshes) as (mesh, proxy):
         proxy.faults = {"tools/call": [first], "resume": resumed}
         session = await mesh.agents.open_session("a")

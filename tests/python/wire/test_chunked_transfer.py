@@ -153,7 +153,13 @@ async def test_slices_of_both_forms_are_joined_for_each_sender():
         for sender, slices in forms.items()
     ]
     assert results == [(False, None)] * 6 + [(True, MESSAGE)] * 2
-    assert list(manager.get_stats().values()) == [2, 2, 0, 2, 6]
+    assert manager.get_stats() == {
+        "total_messages": 2,
+        "completed_messages": 2,
+        "expired_messages": 0,
+        "duplicate_chunks": 2,
+        "total_chunks_received": 6,
+    }
 
 
 @pytest.mark.parametrize(

@@ -53,6 +53,20 @@ class Login:
     """The query of a Redis address, which may hold passwords and TLS keys."""
 
 
+def _problem_with_options(scheme: str, query: str, form: str) -> str | None:
+    """Return why the scheme rejects the options in `query`, or None. `form` describes the server part."""
+    if not query:
+        return None
+    if scheme in REDIS_SCHEMES:
+        names_server = re.search("(^|&)(host|port|path)=", query)  # options are removed from advertised addresses
+        return f"expected the server as {form}, not in an option" if names_server else None
+    is_amqp = scheme in ("amqp", "amqps")
+    if is_amqp and re.fullmatch("vhost=[^&]*", query):
+        return None
+    allowed = "no option but ?vhost=" if is_amqp else "no option"
+    return f'{scheme}:// takes {allowed}; write %3F for "?" in a name'
+
+
 def parse(address: str) -> tuple[Broker, Login, str]:
     """Return an address's broker, its login and the subject of its name. Raises ValueError."""
     scheme = scheme_of(address)
@@ -68,13 +82,10 @@ def parse(address: str) -> tuple[Broker, Login, str]:
             f'expected {scheme}://[user:password@]{form}/NAME, with %2F for "/" in a password and %40 for "@" in a name'
         )
     userinfo, place, name, query = parts.groups("")
-    is_amqp = scheme in ("amqp", "amqps")
-    if query and not is_redis and not (is_amqp and re.fullmatch("vhost=[^&]*", query)):
-        raise refusal(f'{scheme}:// takes no option{" but ?vhost=" * is_amqp}; write %3F for "?" in a name')
+    if problem := _problem_with_options(scheme, query, form):
+        raise refusal(problem)
     if without_credentials(name) != name:
         raise refusal('its name seems to hold a password, which belongs before the host as ":password@"')
-    if is_redis and re.search("(^|&)(host|port|path)=", query):  # options are removed from advertised addresses
-        raise refusal(f"expected the server as {form}, not in an option")
     if kind == "sentinel" and re.search("@.*,", userinfo):
         raise refusal("expected one login, before the first sentinel; the sentinels' own is ?sentinel_password=")
     if len(subject := name_subject(name)) > _MAX_SUBJECT_LENGTH:
