@@ -49,6 +49,20 @@ class Use(NamedTuple):
         return f"{self.name} ({self.file}:{self.line})"
 
 
+class DefinedClass(NamedTuple):
+    """One of the application's classes.
+
+    `service` and `owner` name the service's class that it extends, or are "" if this file does not show that. `bases`
+    has the last part of each base's name, and `methods` has the private methods that the class defines.
+    """
+
+    name: str
+    bases: list[str]
+    service: str
+    owner: str
+    methods: list[Use]
+
+
 @dataclass(frozen=True)
 class _Imported:
     """A module, or a name in a module that is not a service."""
@@ -80,7 +94,7 @@ def importing_functions(tree: ast.Module) -> dict[str, Function]:
 
 
 class SourceReader(ast.NodeVisitor):
-    """Collects `uses` by service, `private` attributes, and the lines of `unknown` imports.
+    """Collects `uses` by service, `private` attributes, `defined` classes, and the lines of `unknown` imports.
 
     Visiting an expression returns its value as far as it is known: a str, list, dict, `_Imported`, `_Object`, or None.
 
@@ -102,6 +116,7 @@ class SourceReader(ast.NodeVisitor):
     ) -> None:
         self.uses: dict[str, list[Use]] = {host_of: []} if host_of else {}
         self.private: list[Use] = []
+        self.defined: list[DefinedClass] = []
         self.unknown: list[int] = []
         self._file = file
         self._package = package
@@ -149,6 +164,13 @@ class SourceReader(ast.NodeVisitor):
             return  # it is what gets replaced
         bases = [self.visit(base) for base in node.bases]
         kind = next((base for base in bases if isinstance(base, _Object) and base.service), _Object(""))
+        base_names = [
+            base.name.rpartition(".")[2] if isinstance(base, _Imported) else _last_name(written)
+            for base, written in zip(bases, node.bases, strict=True)
+        ]
+        private = [each for each in node.body if isinstance(each, Function) and is_private(each.name)]
+        methods = [Use(each.name, self._file, each.lineno) for each in private]
+        self.defined.append(DefinedClass(node.name, base_names, kind.service, kind.name, methods))
         outer = self._members
         self._members = {"self": kind, "cls": kind}
         scope = self._values

@@ -32,6 +32,8 @@ IN_TESTS = "in tests: "
 
 _TEST_FILE = re.compile(r"(^|/)(tests?(/|$)|(test_[^/]*|[^/]*_test|tests|conftest)\.py$)")
 _NOT_ON_IMPORT = re.compile(r"__name__ == '__main__'|(\w+\.)?TYPE_CHECKING")
+_V1_2_HOOKS = {"message_router": ("_route_direct", "_route_broadcast", "_route_multicast", "_route_anycast")}
+"""Private methods of v1.2 that are known without its source file."""
 _NOT_ITS_OWN = frozenset({"__pycache__", "node_modules", "site-packages", "build", "dist"})
 
 
@@ -97,6 +99,10 @@ def examine(folder: Path, services: dict[str, str]) -> tuple[dict[str, Fit], lis
             notes.append(
                 f"{CANNOT_TELL} whether the application calls these methods; peercore's {name} lacks them: {added}"
             )
+    for name, module in SERVICES.items():
+        ignored = _ignored_overrides(name, module, replaced[name], readers)
+        template = f"peercore's {name} never calls these methods, which a subclass overrides: {{}}"
+        notes += warnings_at(template, [(use.file, str(use)) for use in ignored])
     for name, fit in fits.items():
         doubtful = f"{CANNOT_TELL} whether these belong to v1.2's {name}; peercore's lacks them: {{}}"
         nowhere = f"neither the application's own {name} nor peercore's has {{}}"
@@ -191,6 +197,23 @@ def _fit(service: str, module_name: str, own: _Original | None, readers: list[So
             # A class that v1.2's module lacks is the stack's substitute, or never reached.
             (fit.missing if use.service and use.owner in own.names else fit.doubtful).append(use)
     return fit
+
+
+def _ignored_overrides(service: str, module_name: str, own: _Original | None, readers: list[SourceReader]) -> list[Use]:
+    """Return the methods of subclasses that override a private method which only v1.2's class has."""
+    classes = [each for reader in readers for each in reader.defined]
+    subclasses = [(each, each.owner) for each in classes if each.service == service]
+    for parent, owner in subclasses:  # the loop appends the subclasses in other files, which we match by name
+        children = [each for each in classes if parent.name in each.bases and not each.service]
+        subclasses += [(each, owner) for each in children if (each, owner) not in subclasses]
+    ignored = []
+    for subclass, owner in subclasses:
+        mixins = [each for each in classes if each.name in subclass.bases]
+        in_v1_2 = own.private_names(owner) if own is not None else set()
+        in_v1_2.update(_V1_2_HOOKS.get(service, ()))
+        only_in_v1_2 = in_v1_2 - _attributes_of(importlib.import_module(module_name))
+        ignored += [use for each in (subclass, *mixins) for use in each.methods if use.name in only_in_v1_2]
+    return ignored
 
 
 class _Original:

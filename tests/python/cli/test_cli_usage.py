@@ -375,6 +375,27 @@ def test_services_in_a_package_of_another_name_are_told_of(stack: Path, file: st
     assert not any("this import bypasses peercore" in warning for warning in doctor.examine(stack)["warnings"])
 
 
+@pytest.mark.parametrize("has_source", [True, False])
+def test_overrides_that_peercore_never_calls_are_warned_of(stack: Path, has_source: bool) -> None:
+    own = stack / "services/message_router.py"
+    own.write_text((BASELINE / "message_router.py").read_text() if has_source else "")
+    (stack / "base.py").write_text(
+        "from services import message_router\n"
+        "class Nearby:\n"
+        "    async def _route_anycast(self): ...\n"
+        "class Base(Nearby, message_router.MessageRouter):\n"
+        "    async def _route_direct(self): ...\n"
+        "    async def _route_by_region(self): ...\n"
+        "class Unrelated:\n"
+        "    async def _route_broadcast(self): ...\n"
+    )
+    (stack / "shop.py").write_text("from base import Base as B\nclass Shop(B):\n    def _route_multicast(self): ...\n")
+    report = doctor.examine(stack)
+    assert report["ok"]
+    (warning,) = (text for text in report["warnings"] if "never calls" in text)
+    assert warning.endswith(": _route_direct (base.py:5), _route_anycast (base.py:3), _route_multicast (shop.py:3)")
+
+
 def test_relative_imports_among_the_services_need_no_warning(stack: Path) -> None:
     (stack / "services/more.py").write_text("from . import registry\nfrom .rate_limiter import RateLimitConfig\n")
     assert not any("other-names" in told for told in doctor.examine(stack)["warnings"])
