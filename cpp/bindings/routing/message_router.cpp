@@ -1,5 +1,5 @@
-// peercore._core.MessageRouter. The duplicate check around a message and the send to one peer are only here; choosing
-// the recipients is only in peercore.routing.router.
+// peercore._core.MessageRouter. The duplicate check around a message and the send to one peer are only here. The
+// recipients are chosen in peercore.routing.router, apart from the usual cases in capability_routes.cpp.
 
 #include <array>
 #include <cstddef>
@@ -10,6 +10,7 @@
 #include "peercore/crypto/random.hpp"
 #include "queue/queue_messages.hpp"
 #include "routing/await_then.hpp"
+#include "routing/capability_routes.hpp"
 #include "routing/router_state.hpp"
 #include "routing/routing_result.hpp"
 
@@ -25,8 +26,10 @@ struct RouterObject {
   PyObject* routes;          // dict: destination -> route
   PyObject* registry_peers;  // dict: peers whose address came from the registry
   RouterState* state;
-  bool raise_errors;  // whether exceptions of the peer service reach the caller
-  bool v1_2;          // results are v1.2's, which only `_deliver` makes
+  bool raise_errors;      // whether exceptions of the peer service reach the caller
+  bool v1_2;              // results are v1.2's, which only `_deliver` makes
+  bool begins_multicast;  // the options allow `begin_multicast`
+  bool begins_anycast;    // the options allow `begin_anycast`
 
   auto references() noexcept { return std::array{&peer_service, &agents, &routes, &registry_peers}; }
   bool init() {
@@ -48,9 +51,14 @@ struct RouterObject {
   void destroy() const { delete state; }
 };
 
-PyObject* direct_ = nullptr;  // RoutingStrategy.DIRECT
+// Members of RoutingStrategy.
+PyObject* direct_ = nullptr;
+PyObject* multicast_ = nullptr;
+PyObject* anycast_ = nullptr;
+
 struct Names {
   PyObject *get, *msg_id, *nonce, *msg_type, *message, *send_message, *deliver;
+  PyObject* address_keyword;  // the tuple ("address",)
 } names_{};
 
 RouterObject& as_router(PyObject* object) noexcept { return *reinterpret_cast<RouterObject*>(object); }
@@ -82,14 +90,20 @@ Ref handler_of(const RouterObject& router, PyObject* id) {
 }
 
 // Calls the agent's handler or the peer service. Returns what that returns, or null with a Python error set.
-Ref start_send(const RouterObject& router, PyObject* message, PyObject* next_hop, SendState& send) {
+// `address`: null, or a keyword argument for the peer service.
+Ref start_send(const RouterObject& router, PyObject* message, PyObject* next_hop, PyObject* address, SendState& send) {
   if (const Ref handler = handler_of(router, send.peer)) {
     send.to_agent = true;
     return Ref::steal(PyObject_CallOneArg(handler.get(), message));
   }
   const Ref service = Ref::share(router.peer_service);
   const Ref type = PyErr_Occurred() == nullptr ? field_of(message, names_.msg_type, names_.message) : Ref();
-  return type ? call_method(names_.send_message, std::array{service.get(), next_hop, type.get(), message}) : Ref();
+  if (!type) {
+    return {};
+  }
+  const std::array arguments{service.get(), next_hop, type.get(), message, address};
+  PyObject* const keywords = address != nullptr ? names_.address_keyword : nullptr;
+  return Ref::steal(PyObject_VectorcallMethod(names_.send_message, arguments.data(), arguments.size() - 1, keywords));
 }
 
 // Returns True, False, or the exception that the send raised; null if that goes on to the caller. `value`: the send's
@@ -119,13 +133,13 @@ Step resume_send(NativeCall& call, PyObject* value, PyObject** result) {
 }
 
 Step run_send(NativeCall& call, PyObject** result) {
-  const auto [peer, message, next_hop] = call.first<3>();
+  const auto [peer, message, next_hop, on_wait, address] = call.first<5>();
   call.state = new_result(Ref::share(Py_None), peer).release();
   if (call.state == nullptr) {
     return Step::raised;
   }
   SendState& send = as_result(call.state)->send;
-  return await_then<resume_send>(start_send(as_router(call.self), message, next_hop, send), call, result);
+  return await_then<resume_send>(start_send(as_router(call.self), message, next_hop, address, send), call, result);
 }
 
 void send_suspended(NativeCall& call) {
@@ -139,9 +153,9 @@ void send_suspended(NativeCall& call) {
 constexpr NativeOperation kSend{
     .name = "message_router.send",
     .run = Guarded<run_send, Step::raised>::call,
-    .parameters = {"peer", "message", "next_hop", "on_wait"},
+    .parameters = {"peer", "message", "next_hop", "on_wait", "address"},
     .required = 4,
-    .positional = 4,
+    .positional = 5,
     .resume = Guarded<resume_send, Step::raised>::call,
     .suspended = send_suspended,
 };
@@ -172,6 +186,27 @@ bool goes_straight_to_target(const RouterObject& router, PyObject* strategy, PyO
          (router.peer_service != Py_None || lists_target(router.agents));
 }
 
+// Chooses the recipients and starts to send. Returns what `_deliver` does, or null with a Python error set.
+Ref start_delivery(NativeCall& call) {
+  const RouterObject& router = as_router(call.self);
+  const auto [message, strategy, target, capability] = call.first<4>();
+  const bool has_capability =
+      capability != nullptr && PyUnicode_CheckExact(capability) && PyUnicode_GET_LENGTH(capability) != 0;
+  if (has_capability && router.peer_service != Py_None && PyDict_GET_SIZE(router.agents) == 0) {
+    const Ref service = Ref::share(router.peer_service);
+    const CapabilityRoute route{call.self, *router.state, service.get(), message, capability};
+    if (strategy == multicast_ && router.begins_multicast) {
+      return begin_multicast(route);
+    }
+    if (strategy == anycast_ && router.begins_anycast && (target == nullptr || target == Py_None)) {
+      return begin_anycast(route);
+    }
+  }
+  const std::array arguments{call.self, message, strategy != nullptr ? strategy : direct_,
+                             target != nullptr ? target : Py_None, capability != nullptr ? capability : Py_None};
+  return call_method(names_.deliver, arguments);
+}
+
 // `value`: what the send or `_deliver` has returned, or null with its exception set.
 Step resume_route(NativeCall& call, PyObject* value, PyObject** result) {
   const RouterObject& router = as_router(call.self);
@@ -191,7 +226,7 @@ Step resume_route(NativeCall& call, PyObject* value, PyObject** result) {
 
 Step run_route(NativeCall& call, PyObject** result) {
   const RouterObject& router = as_router(call.self);
-  const auto [message, strategy, target, capability] = call.first<4>();
+  const auto [message, strategy, target] = call.first<3>();
   const Ref id = id_of(message);
   if (!id) {
     return Step::raised;
@@ -210,11 +245,10 @@ Step run_route(NativeCall& call, PyObject** result) {
       break;
   }
   if (direct) [[likely]] {
-    return await_then<resume_route>(start_send(router, message, target, as_result(pending)->send), call, result);
+    return await_then<resume_route>(start_send(router, message, target, nullptr, as_result(pending)->send), call,
+                                    result);
   }
-  const std::array arguments{call.self, message, strategy != nullptr ? strategy : direct_,
-                             target != nullptr ? target : Py_None, capability != nullptr ? capability : Py_None};
-  return await_then<resume_route>(call_method(names_.deliver, arguments), call, result);
+  return await_then<resume_route>(start_delivery(call), call, result);
 }
 
 constexpr NativeOperation kRoute{
@@ -251,14 +285,17 @@ constexpr NativeOperation kRequest{
 // ---- the type
 
 PyObject* configure(PyObject* object, PyObject* args) {
-  int v1_2 = 0, raise_errors = 0, keep_failed = 0;
+  int v1_2 = 0, raise_errors = 0, keep_failed = 0, skips_self = 0, ranks = 0;
   double keep_for = 0.0;
   Py_ssize_t max_ids = 0;
-  if (PyArg_ParseTuple(args, "ppdnp:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed) == 0) {
+  if (PyArg_ParseTuple(args, "ppdnppp:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed, &skips_self,
+                       &ranks) == 0) {
     return nullptr;
   }
   as_router(object).v1_2 = v1_2 != 0;
   as_router(object).raise_errors = raise_errors != 0;
+  as_router(object).begins_multicast = v1_2 == 0 && skips_self != 0;
+  as_router(object).begins_anycast = v1_2 == 0 && ranks != 0;
   as_router(object).state->configure({Seconds{keep_for}, static_cast<std::size_t>(max_ids), keep_failed != 0});
   Py_RETURN_NONE;
 }
@@ -275,17 +312,24 @@ PyObject* rank(PyObject* object, PyObject* args) {
   return parsed ? as_router(object).state->rank(peers, reachable) : nullptr;
 }
 
-PyObject* bind(PyObject* /*type*/, PyObject* direct) {
+PyObject* bind(PyObject* /*type*/, PyObject* args) {
+  PyObject *direct = nullptr, *multicast = nullptr, *anycast = nullptr;
+  if (PyArg_ParseTuple(args, "OOO:_bind", &direct, &multicast, &anycast) == 0) {
+    return nullptr;
+  }
   direct_ = Py_NewRef(direct);
+  multicast_ = Py_NewRef(multicast);
+  anycast_ = Py_NewRef(anycast);
   Py_RETURN_NONE;
 }
 
 PyMethodDef methods[] = {
-    {"_configure", configure, METH_VARARGS, "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed)."},
+    {"_configure", configure, METH_VARARGS,
+     "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed, skips_self, ranks)."},
     {"_sent_ages", Guarded<sent_ages>::call, METH_NOARGS, "Return a dict: id -> seconds since the message was begun."},
     {"_sent_count", sent_count, METH_NOARGS, "Return the number of known ids."},
     {"_rank", Guarded<rank>::call, METH_VARARGS, "_rank(peers, reachable): a list of the peers, best first."},
-    {"_bind", bind, METH_O | METH_CLASS, "Called once, with RoutingStrategy.DIRECT."}};
+    {"_bind", bind, METH_VARARGS | METH_CLASS, "Called once, with the strategies DIRECT, MULTICAST and ANYCAST."}};
 
 PyMemberDef members[] = {
     {"_peer_service", T_OBJECT_EX, offsetof(RouterObject, peer_service), 0, "The peer service, or None."},
@@ -298,8 +342,9 @@ PyMemberDef members[] = {
 
 bool register_message_router(PyObject* module) {
   const auto intern = PyUnicode_InternFromString;
-  names_ = {intern("get"),     intern("msg_id"),       intern("nonce"),   intern("msg_type"),
-            intern("message"), intern("send_message"), intern("_deliver")};
+  names_ = {intern("get"),     intern("msg_id"),       intern("nonce"),    intern("msg_type"),
+            intern("message"), intern("send_message"), intern("_deliver"), Py_BuildValue("(N)", intern("address"))};
+  init_capability_routes();
   add_operations<RouterObject>({&kRoute, &kSend, &kRequest});
   return add_type<RouterObject>(module, {.name = "peercore._core.MessageRouter",
                                          .create = Guarded<new_object<RouterObject>>::call,

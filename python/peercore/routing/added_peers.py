@@ -6,6 +6,7 @@ application cannot remove these peers itself, because it never added them.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 
 logger = get_logger("services.message_router")
 
+UNREGISTERED_TIMEOUT_S = 2.0
+"""How long a broadcast waits for a link to a peer that has left the registry. It allows for one lost TCP SYN."""
 MAX_DEPARTED = 256
 """How many removed peers are watched for a return. Each costs a broadcast one lookup in the registry."""
 
@@ -47,11 +50,48 @@ class AddedPeers:
         self.present.add(peer)
         self.departed.pop(peer, None)
 
-    def remove_unregistered(self, node: Node, registry: Any) -> None:
-        """Remove the added peers that have neither an open link nor an entry in the registry."""
-        for peer, agent in _look_up(registry, self.present.difference(node.links)).items():
-            if agent is None:
+    async def broadcast(self, node: Node, registry: Any, message_type: str, payload: Any) -> dict[str, bool]:
+        """Broadcast through the node, and remove the added peers that have left the registry and are not reached.
+
+        A peer without an entry and without a link is probably gone, but may also be running with its idle link closed.
+        It gets the message by a send of its own, which waits only briefly. The result omits the removed peers.
+        """
+        unregistered = self._unregistered(node, registry, self.present)
+        if not unregistered:
+            return await node.broadcast_message(message_type, payload)
+        # These sends outlive a cancelled broadcast, which says nothing about whether the peer is running.
+        sends = [
+            asyncio.shield(self._send_briefly(node, registry, peer, message_type, payload)) for peer in unregistered
+        ]
+        to_others = node.broadcast_message(message_type, payload, unregistered)
+        ended: list[Any] = await asyncio.gather(to_others, *sends, return_exceptions=True)
+        results: dict[str, bool] | BaseException = ended[0]
+        if isinstance(results, BaseException):
+            raise results
+        for peer, outcome in zip(unregistered, ended[1:], strict=True):
+            if isinstance(outcome, BaseException) and not results:  # such as a payload that cannot be encoded
+                raise outcome
+            if outcome is True or peer not in self.departed:
+                results[peer] = outcome is True
+        return results
+
+    async def _send_briefly(self, node: Node, registry: Any, peer: str, message_type: str, payload: Any) -> bool:
+        """Send to an unregistered peer, and remove the peer if that fails or no link opens in time."""
+        sending = asyncio.ensure_future(node.send_message(peer, message_type, payload))
+        try:
+            await asyncio.wait([sending], timeout=UNREGISTERED_TIMEOUT_S)
+            if sending.done() and sending.result():
+                return True
+            if self._unregistered(node, registry, self.present & {peer}):
                 self._remove(node, peer, None)
+            # The send goes on if a link has opened, the agent has returned, or the application has added the peer.
+            return peer not in self.departed and await sending
+        finally:
+            sending.cancel()
+
+    def _unregistered(self, node: Node, registry: Any, peers: set[str]) -> list[str]:
+        """Return those of `peers` that have neither an open link nor an entry in the registry."""
+        return [peer for peer, agent in _look_up(registry, peers.difference(node.links)).items() if agent is None]
 
     def remove_crashed(self, node: Node, registry: Any) -> None:
         """After a broadcast, remove the added peers that have neither an open link nor recent heartbeats.

@@ -1,11 +1,11 @@
 """Copies addresses from the registry to a peer service, and keeps the copies up to date.
 
 A peer service can send only to the ids in its ``peers``, but the registry may name other agents, or newer addresses.
-The router calls `sync` before sending to find those agents, wraps a send to an unknown one in `introduced`, and calls
-`remember` afterwards. Before later sends, `refresh` checks whether a remembered agent has moved.
+The router calls `sync` before sending to find those agents, `resend` for those that it did not reach, and `remember`
+afterwards. Before later sends, `refresh` checks whether a remembered agent has moved.
 
-If ``peers`` is a mutable mapping, a missing address is added only for the duration of the send. Other services, such as
-a `Node`, get it through ``add_peer`` and keep it.
+If ``peers`` is a mutable mapping, its keys never change: `lending` supplies a missing address for one send. Other
+services, such as a `Node`, get the address through `add` and keep it.
 
 An *endpoint* is an agent's address according to the registry. `copied` is the router's record of the endpoints that the
 peer service has kept, by peer id. `local` has the ids of the agents in this process, which need no address.
@@ -13,19 +13,17 @@ peer service has kept, by peer id. `local` has the ids of the agents in this pro
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping, MutableMapping
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, MutableMapping
+from contextlib import suppress
 from typing import Any
 
 from peercore.registry import moves
-from peercore.routing import stack
+from peercore.routing import lending, stack
 from peercore.routing.added_peers import AddedPeers
+from peercore.routing.delivery import Outcome
 
-
-class _Temporary(str):
-    """An address that is in `peers` only during sends. The type distinguishes it from one that the user has set."""
-
-    senders = 0  # the number of sends in flight that use this address
+Send = Callable[[Collection[str], Mapping[str, str]], Awaitable[dict[str, Outcome]]]
+"""Sends the message to some peers, given the addresses that the peer service lacks."""
 
 
 def _is_node(service: Any) -> bool:
@@ -35,12 +33,17 @@ def _is_node(service: Any) -> bool:
 
 def known_to(service: Any) -> Mapping[str, Any]:
     """Return the addresses of a peer service."""
-    peers = getattr(service, "peers", {})
+    peers = lending.without_loans(getattr(service, "peers", {}))
     return peers if type(peers) is dict or isinstance(peers, Mapping) else {}
 
 
+def has_mutable_peers(service: Any) -> bool:
+    """Return whether the service's ``peers`` can be changed directly."""
+    return isinstance(getattr(service, "peers", None), MutableMapping)
+
+
 def configured(service: Any, peers: Iterable[str]) -> dict[str, str] | None:
-    """Return the addresses of `peers`, if the peer service has a permanent one for each of them in a plain dict.
+    """Return the addresses of `peers`, if the peer service has one for each of them in a plain dict.
 
     In that usual case, the registry's addresses matter only after a send has failed.
     """
@@ -57,14 +60,14 @@ def configured(service: Any, peers: Iterable[str]) -> dict[str, str] | None:
 
 
 def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str], added: AddedPeers) -> dict[str, str]:
-    """Return the `endpoints` that the peer service lacks or has only temporarily. Tell a Node which peers moved."""
+    """Return the `endpoints` that the peer service lacks, or has another address for. Tell a Node which peers moved."""
     known = known_to(service)
     is_node = type(known) is not dict and _is_node(service)  # the first test is much cheaper
     unconfirmed = {}
     for peer, endpoint in endpoints.items():
         if endpoint and peer not in local:
             address = known.get(peer)
-            if address != endpoint or type(address) is _Temporary:
+            if address != endpoint:
                 unconfirmed[peer] = endpoint
             if is_node and address is not None and isinstance(endpoint, str):
                 had_no_address = moves.follow(service, peer, endpoint)
@@ -73,37 +76,47 @@ def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str], adde
     return unconfirmed
 
 
-@contextmanager
-def introduced(service: Any, peer: str, endpoint: str, added: AddedPeers) -> Iterator[None]:
-    """Give the peer service an address for `peer` during the block. An address added by `add_peer` stays afterwards."""
-    peers = service.peers
-    own = None
-    if isinstance(peers, MutableMapping):
-        own = peers.setdefault(peer, _Temporary(endpoint))
-        if isinstance(own, _Temporary) and own != endpoint:  # the peer moved while sends were in flight
-            own = peers[peer] = _Temporary(endpoint)
-    elif peer not in peers and hasattr(service, "add_peer"):
+def add(service: Any, peer: str, endpoint: str, added: AddedPeers) -> None:
+    """Make an agent a peer of a service whose ``peers`` is read-only, if the service has ``add_peer``."""
+    if peer not in service.peers and hasattr(service, "add_peer"):
         if _is_node(service):
             added.add(service, peer, endpoint)
         else:
             service.add_peer(peer, endpoint)
-    if not isinstance(own, _Temporary):
-        yield
-        return
-    own.senders += 1
-    try:
-        yield
-    finally:
-        own.senders -= 1
-        if not own.senders and peers.get(peer) is own:
-            del peers[peer]
+
+
+async def resend(service: Any, failed: Mapping[str, str], tried: Mapping[str, Any], send: Send) -> set[str]:
+    """Send again to the peers whose endpoint in `failed` is not the address `tried`. Return those that were reached.
+
+    A peer that was reached keeps the endpoint, unless the application has changed or removed the peer meanwhile.
+    """
+    if not has_mutable_peers(service):
+
+        async def send_to_peers(peers: list[str]) -> list[bool]:
+            return [outcome is True for outcome in (await send(peers, {})).values()]
+
+        return await moves.resend(service, failed, send_to_peers, tried)
+    known = known_to(service)
+    moved = {peer: endpoint for peer, endpoint in failed.items() if peer in known and _differs(tried[peer], endpoint)}
+    reached = {peer for peer, outcome in (await send(moved, moved)).items() if outcome is True}
+    for peer in reached:
+        if known_to(service).get(peer) == tried[peer]:
+            service.peers[peer] = moved[peer]
+    return reached
+
+
+def _differs(address: Any, endpoint: Any) -> bool:
+    """Return whether both are URLs, and differ in more than a trailing slash."""
+    if not (address and isinstance(address, str) and isinstance(endpoint, str)):
+        return False
+    return address.rstrip("/") != endpoint.rstrip("/")
 
 
 def remember(service: Any, endpoints: Mapping[str, str], copied: dict[str, str], added: AddedPeers) -> None:
     """Add to `copied` those of the registry's `endpoints` that the peer service has kept."""
     known = known_to(service)
     for peer, endpoint in endpoints.items():
-        if known.get(peer) == endpoint and type(known[peer]) is not _Temporary:
+        if known.get(peer) == endpoint:
             copied[peer] = endpoint
     # Bound `copied` by dropping the peers that the application has removed from the service.
     if len(copied) > len(known) + len(added.departed):
@@ -123,7 +136,7 @@ def refresh(service: Any, registry: Any, copied: dict[str, str], peer: str) -> N
     if isinstance(listed, str) and listed and known_to(service).get(peer) == before:
         if _is_node(service):
             moves.follow(service, peer, listed)
-        elif isinstance(service.peers, MutableMapping):
+        elif has_mutable_peers(service):
             service.peers[peer] = listed
         else:
             with suppress(ValueError):  # a registry can hold anything

@@ -6,7 +6,7 @@ Applications may compare error strings, so we keep both of v1.2's formats: "Send
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 Delivery = tuple[list[str], list[str], list[str]]
 """The ids of the peers that got the message, the ids of those that did not, and the error messages."""
@@ -36,6 +36,12 @@ def summarize(outcomes: Mapping[str, Outcome]) -> Delivery:
             reason = f": {describe(outcome)}" if isinstance(outcome, Exception) else ""
             errors.append(f"Failed to send to {peer}{reason}")
     return recipients, failed, errors
+
+
+def summarize_anycast(outcomes: Mapping[str, Outcome], notes: Iterable[str] = ()) -> Delivery:
+    """Return what the caller is told about the attempts of an anycast. `notes` come before the attempts' errors."""
+    recipients, failed, errors = summarize(outcomes)
+    return recipients, failed, [*notes, *errors] if recipients else ["Send failed", *notes, *errors]
 
 
 def describe(error: Exception) -> str:

@@ -3,39 +3,43 @@
 A direct message to a known peer is the common case, so the C++ base class sends it by itself. For any other message,
 the base class checks for a duplicate, calls `_deliver`, and builds the `RoutingResult` from the returned lists.
 
+With the default options, the base class also begins a multicast or anycast, in ``capability_routes.cpp``. If a
+recipient is not a known peer, it calls `_deliver_multicast` or `_deliver_anycast` with the agents that it has found. If
+a send fails or has to wait, it calls `_continue_multicast` or `_continue_anycast`.
+
 The base class is in ``cpp/bindings/routing/message_router.cpp``. It implements the methods marked ``@native``, and
 provides `_configure`, `_rank`, `_sent_count` and `_sent_ages`. It also holds `_peer_service`, `_routing_table`,
 `_agents` (the local handlers by id) and `_registry_peers` (the addresses that were copied from the registry).
 
 Several methods take `unconfirmed`, which has the registry's address for each peer whose address in the peer service is
-missing, temporary or different.
+missing or different.
 """
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import math
 import sys
-import time
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping
 from datetime import datetime, timedelta, timezone
+from functools import partial
 from itertools import islice
-from operator import length_hint
 from typing import Any, Optional
+from weakref import WeakSet
 
 from peercore import _core
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.waiting import wait_for
-from peercore.registry import moves
-from peercore.routing import addresses, stack
+from peercore.routing import addresses, lending, stack
 from peercore.routing.added_peers import AddedPeers
-from peercore.routing.delivery import Delivery, Outcome, describe, failed_direct, summarize
-from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
+from peercore.routing.delivery import Delivery, Outcome, describe, failed_direct, summarize, summarize_anycast
+from peercore.routing.fan_out import OnWait, fan_out
+from peercore.routing.options import FIRST, RANKED, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
+from peercore.routing.steps import Begun, finish
 
 logger = get_logger("services.message_router")
 
@@ -44,8 +48,8 @@ Message = dict[str, Any]
 _NO_SERVICE = "PeerService not available"
 _MAX_ANYCAST_ATTEMPTS = 3
 _MAX_ROUND_ROBINS = 10_000
-_MAX_BUSY_S = 0.005
-"""How long sends that never wait may block the event loop."""
+_V1_2_STRATEGY_METHODS = ("_route_direct", "_route_broadcast", "_route_multicast", "_route_anycast")
+_checked_classes: WeakSet[type] = WeakSet()
 # Looking up an enum member is slow.
 _BROADCAST = RoutingStrategy.BROADCAST
 _MULTICAST = RoutingStrategy.MULTICAST
@@ -64,7 +68,8 @@ class MessageRouter(_core.MessageRouter):
     peer_service
         The object that sends the messages. It needs the dict ``peers``, from peer ids to URLs. It also needs the
         methods ``send_message(peer, type, payload)`` and ``broadcast_message(type, payload)``, which may be plain or
-        async. By default, the router uses the process's peer service as soon as there is one.
+        async. If ``send_message`` also has a parameter ``address``, it gets the URL of an agent that the router has
+        found in the registry. By default, the router uses the process's peer service as soon as there is one.
     dedup_failed
         Also remember the id of a message that reached no peer. A retry of that message is then refused.
     dedup_ttl
@@ -149,13 +154,18 @@ class MessageRouter(_core.MessageRouter):
         if ttl is None:
             ttl = math.inf
             max_ids = sys.maxsize
-        self._configure(options.v1_2, options.raise_transport_errors, ttl, max_ids, options.dedup_failed)
+        skips_self = not options.multicast_self
+        ranks = options.anycast == RANKED
+        self._configure(
+            options.v1_2, options.raise_transport_errors, ttl, max_ids, options.dedup_failed, skips_self, ranks
+        )
         self._options = options
         self._registry: Any = None
         self._round_robins: dict[str | None, RoundRobin] = {}
         self._message_handlers: dict[str, Any] = {}
         self._added_peers = AddedPeers(self._registry_peers)
         self.peer_service = peer_service
+        _warn_of_overrides(type(self))
 
     @property
     def peer_service(self) -> Any:
@@ -299,21 +309,25 @@ class MessageRouter(_core.MessageRouter):
 
     # -- the strategies
 
-    async def _deliver(self, message: Any, strategy: Any, target: Any, capability: Any) -> tuple[Any, ...]:
-        """Choose the recipients and send. `route_message` calls this unless the message goes straight to its target."""
-        known = as_strategy(strategy)
-        if known is None:
-            return [], [], [f"Unknown routing strategy: {strategy}"]
-        if known is _BROADCAST:
-            outcome = await self._deliver_broadcast(message)
-        elif known is _MULTICAST:
-            outcome = await self._deliver_multicast(message, capability)
+    def _deliver(self, message: Any, strategy: Any, target: Any, capability: Any) -> Delivery | Awaitable[Any]:
+        """Choose the recipients and send. `route_message` calls this unless the message goes straight to its target.
+
+        It returns the strategy's coroutine for `route_message` to await, which is cheaper than a coroutine of its own.
+        """
+        known = strategy if type(strategy) is RoutingStrategy else as_strategy(strategy)
+        if known is _MULTICAST:
+            delivering = self._deliver_multicast(message, capability)
+        elif known is _ANYCAST and target:
+            delivering = self._deliver_anycast_to(message, target, capability)
         elif known is _ANYCAST:
-            outcome = await self._deliver_anycast(message, target, capability)
+            delivering = self._deliver_anycast(message, capability)
+        elif known is _BROADCAST:
+            delivering = self._deliver_broadcast(message)
+        elif known is None:
+            return [], [], [f"Unknown routing strategy: {strategy}"]
         else:
-            outcome = await self._deliver_direct(message, target)
-        # An optional fourth item replaces the result's `message_id`.
-        return (*outcome, message.get("msg_id", "unknown")) if self._options.v1_2 else outcome
+            delivering = self._deliver_direct(message, target)
+        return _with_v1_2_id(delivering, message) if self._options.compat else delivering
 
     _failed = staticmethod(failed_direct)  # called by `route_message`
 
@@ -341,7 +355,10 @@ class MessageRouter(_core.MessageRouter):
             self._update_registry_peers(service)
         if hasattr(service, "broadcast_message"):
             try:
-                sent = service.broadcast_message(message.get("msg_type", "message"), message)
+                broadcast = service.broadcast_message
+                if self._added_peers.present:
+                    broadcast = partial(self._added_peers.broadcast, service, self.registry)
+                sent = broadcast(message.get("msg_type", "message"), message)
                 responses = await sent if inspect.isawaitable(sent) else sent
                 if type(responses) is dict and responses and all(responses.values()):
                     return list(responses), [], []
@@ -354,56 +371,75 @@ class MessageRouter(_core.MessageRouter):
                 if self._added_peers.present:
                     self._added_peers.remove_crashed(self._peer_service, self.registry)
         else:
-            peers = dict.fromkeys(service.peers)
-            outcomes = dict(zip(peers, await self._send_to_each(message, peers), strict=True))
+            outcomes = await self._sync_and_send(message, dict.fromkeys(service.peers))
         recipients, failed, errors = summarize(outcomes)
         return recipients, failed, ([] if recipients else ["All sends failed"]) + ([] if self._options.v1_2 else errors)
 
-    async def _deliver_multicast(self, message: Message, capability: str | None) -> Delivery:
-        """Send to every agent that has the capability in the registry, except this node."""
+    async def _deliver_multicast(
+        self, message: Message, capability: str | None, endpoints: dict[str, Any] | None = None
+    ) -> Delivery:
+        """Send to every agent that has the capability, except this node. `endpoints` has them if they are known."""
         if not capability:
             return [], [], ["Capability required for multicast routing"]
         service = self.peer_service
-        endpoints = stack.agents_with(self.registry, capability)
+        if endpoints is None:
+            endpoints = stack.agents_with(self.registry, capability)
         if not self._options.multicast_self:
             endpoints.pop(getattr(service, "entity_id", ""), None)
         if not endpoints:
             return [], [], [f"No agents found with capability: {capability}"]
         if not service and endpoints.keys().isdisjoint(self._agents):
             return [], list(endpoints), []
-        if len(endpoints) == 1:
-            (peer,) = endpoints
-            outcomes = [await self._send_to_one(message, peer, endpoints[peer])]
-        else:
-            outcomes = await self._send_to_each(message, endpoints)
-        if outcomes.count(True) == len(outcomes):
-            return list(endpoints), [], []
-        return summarize(dict(zip(endpoints, outcomes, strict=True)))
+        tried = addresses.configured(service, endpoints)
+        if tried is None:
+            return summarize(await self._sync_and_send(message, endpoints))
+        outcomes = await fan_out(self._send, message, endpoints, self._options.multicast_concurrency)
+        return summarize(await self._resend_to_moved(message, outcomes, endpoints, tried))
 
-    async def _deliver_anycast(self, message: Message, target: str | None, capability: str | None) -> Delivery:
+    async def _continue_multicast(
+        self, message: Message, endpoints: dict[str, Any], tried: dict[str, str], reached: list[str], begun: Begun
+    ) -> Delivery:
+        """Finish a multicast of the base class, which has `reached` the first peers and `begun` the next send."""
+        remaining = list(endpoints)[len(reached) :]
+
+        def send(peer: str, message: Message, next_hop: str, on_wait: OnWait) -> Awaitable[Outcome]:
+            return finish(begun, on_wait) if peer is remaining[0] else self._send(peer, message, next_hop, on_wait)
+
+        outcomes: dict[str, Outcome] = dict.fromkeys(reached, True)
+        outcomes |= await fan_out(send, message, remaining, self._options.multicast_concurrency)
+        return summarize(await self._resend_to_moved(message, outcomes, endpoints, tried))
+
+    async def _deliver_anycast_to(self, message: Message, target: str, capability: str | None) -> Delivery:
         """Send to the target if it is reachable, or else to one agent with the capability."""
         options = self._options
         service = self.peer_service
-        peers = getattr(service, "peers", ())
-        notes = []
-        if target:
-            if target in self._added_peers.departed:
-                self._added_peers.add_if_listed(service, self.registry, target)
-            if target in peers or (not options.v1_2 and (target in self._agents or self._route_to(target))):
-                return await self._deliver_direct(message, target)
-            if not options.v1_2:
-                notes = [f"Target not reachable: {target}"]
-        candidates = {}
-        if capability and not (target and options.anycast_strict_target):
+        if target in self._added_peers.departed:
+            self._added_peers.add_if_listed(service, self.registry, target)
+        is_peer = target in getattr(service, "peers", ())
+        if is_peer or (not options.v1_2 and (target in self._agents or self._route_to(target))):
+            return await self._deliver_direct(message, target)
+        notes = [] if options.v1_2 else [f"Target not reachable: {target}"]
+        return await self._deliver_anycast(message, None if options.anycast_strict_target else capability, notes=notes)
+
+    async def _deliver_anycast(
+        self,
+        message: Message,
+        capability: str | None,
+        candidates: dict[str, Any] | None = None,
+        notes: Iterable[str] = (),
+    ) -> Delivery:
+        """Send to one agent with the capability. `candidates` has them if they are known. `notes` join the errors."""
+        service = self.peer_service
+        if candidates is None and capability:
             candidates = stack.agents_with(self.registry, capability)
         if not candidates:
             return [], [], ["No suitable peer found for anycast", *notes]
-        if options.anycast == FIRST:
+        if self._options.anycast == FIRST:
             recipients, failed, errors = await self._deliver_direct(message, *next(iter(candidates.items())))
-            return recipients, failed, errors + notes
+            return recipients, failed, [*errors, *notes]
         if not service and candidates.keys().isdisjoint(self._agents):
             return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
-        round_robin = self._round_robin(capability) if options.anycast == ROUND_ROBIN else None
+        round_robin = self._round_robin(capability) if self._options.anycast == ROUND_ROBIN else None
         order: Iterable[str]
         if round_robin:
             order = islice(round_robin.attempts(list(candidates)), _MAX_ANYCAST_ATTEMPTS)
@@ -411,6 +447,7 @@ class MessageRouter(_core.MessageRouter):
             order = candidates
         else:
             local = self._agents
+            peers = getattr(service, "peers", ())
             reachable = {peer for peer in candidates if peer in local or peer in peers} if local else peers
             order = _ranked_attempts(self._rank(tuple(candidates), reachable), reachable)
         outcomes: dict[str, Outcome] = {}
@@ -421,19 +458,28 @@ class MessageRouter(_core.MessageRouter):
                 if round_robin:
                     round_robin.record(peer, outcomes.get(peer) is True)
             if outcomes[peer] is True:
-                if len(outcomes) == 1:
-                    return [peer], [], notes
                 break
-        recipients, failed, errors = summarize(outcomes)
-        return recipients, failed, ([] if recipients else ["Send failed"]) + notes + errors
+        return summarize_anycast(outcomes, notes)
+
+    async def _continue_anycast(
+        self, message: Message, candidates: dict[str, Any], ranked: list[str], tried: str, begun: Begun
+    ) -> Delivery:
+        """Finish an anycast of the base class, which has `begun` a send to the best candidate's address `tried`."""
+        best = ranked[0]
+        outcomes = {best: await finish(begun)}
+        if outcomes[best] is not True:
+            outcomes = await self._resend_to_moved(message, outcomes, {best: candidates[best]}, {best: tried})
+        for peer in ranked[1:_MAX_ANYCAST_ATTEMPTS]:
+            if True in outcomes.values():
+                break
+            outcomes[peer] = await self._send_to_one(message, peer, candidates[peer])
+        return summarize_anycast(outcomes)
 
     def _update_registry_peers(self, service: Any) -> None:
         """Follow the departures, returns and moves of the peers whose addresses came from the registry."""
         added = self._added_peers
         if added.departed:
             added.add_returned(service, self.registry)
-        if added.present:
-            added.remove_unregistered(service, self.registry)
         for peer in self._registry_peers.keys() - added.departed.keys():
             addresses.refresh(service, self.registry, self._registry_peers, peer)
 
@@ -451,130 +497,81 @@ class MessageRouter(_core.MessageRouter):
     # -- sending
 
     @native("message_router.send")
-    async def _send(
-        self, peer: str, message: dict[str, Any], next_hop: str, on_wait: Callable[[], None] | None
-    ) -> Outcome:
-        """Send to a local agent, or to a peer through `next_hop`. Calls `on_wait` if the send has to wait."""
+    async def _send(self, peer: str, message: Message, next_hop: str, on_wait: OnWait, address: str = "") -> Outcome:
+        """Send to a local agent, or to a peer through `next_hop`. Calls `on_wait` if the send has to wait.
+
+        If an `address` is given, it is passed on to the peer service's ``send_message``.
+        """
         raise _not_a_router(self)
 
     async def _send_to_one(self, message: Message, peer: str, endpoint: str | None) -> Outcome:
-        """Like `_send_to_each` for one peer, but without the cost of a fan-out if the peer service has its address."""
+        """Send to one peer, and follow it if it has moved. `endpoint` is its address in the registry."""
         configured = addresses.configured(self._peer_service, (peer,))
         if configured is None:
-            (outcome,) = await self._sync_and_send(message, {peer: endpoint})
-        elif (outcome := await self._send(peer, message, peer, None)) is not True:
-            (outcome,) = await self._resend_to_moved(message, [outcome], {peer: endpoint}, configured)
-        return outcome
+            return (await self._sync_and_send(message, {peer: endpoint}))[peer]
+        outcome = await self._send(peer, message, peer, None)
+        if outcome is True:
+            return True
+        return (await self._resend_to_moved(message, {peer: outcome}, {peer: endpoint}, configured))[peer]
 
-    async def _send_to_each(self, message: Message, endpoints: Mapping[str, Any]) -> list[Outcome]:
-        """Send to each peer, and follow those that moved. `endpoints` has their addresses in the registry, or None."""
-        configured = addresses.configured(self._peer_service, endpoints)
-        if configured is None:
-            return await self._sync_and_send(message, endpoints)
-        outcomes = await self._fan_out(message, list(endpoints), {})
-        if outcomes.count(True) < len(outcomes):
-            return await self._resend_to_moved(message, outcomes, endpoints, configured)
-        return outcomes
-
-    async def _sync_and_send(self, message: Message, endpoints: Mapping[str, Any]) -> list[Outcome]:
-        """Send through a peer service that may first need the registry's addresses."""
+    async def _sync_and_send(self, message: Message, endpoints: Mapping[str, Any]) -> dict[str, Outcome]:
+        """Send through a peer service that may first need `endpoints`, the peers' addresses in the registry or None."""
         service = self._peer_service
         unconfirmed = {} if self._options.v1_2 else addresses.sync(service, endpoints, self._agents, self._added_peers)
-        if not unconfirmed:
-            return await self._fan_out(message, list(endpoints), unconfirmed)
         known = addresses.known_to(service)
         tried = {peer: known.get(peer) for peer in unconfirmed}
-        outcomes = await self._fan_out(message, list(endpoints), unconfirmed)
-        if outcomes.count(True) < len(outcomes):
-            return await self._resend(message, dict(zip(endpoints, outcomes, strict=True)), unconfirmed, tried)
-        addresses.remember(service, unconfirmed, self._registry_peers, self._added_peers)
-        return outcomes
+        missing = {peer: address for peer, address in unconfirmed.items() if tried[peer] is None}
+        outcomes = await self._fan_out(message, endpoints, missing)
+        return await self._resend_to_moved(message, outcomes, unconfirmed, tried)
 
     async def _resend_to_moved(
-        self, message: Message, outcomes: list[Outcome], endpoints: Mapping[str, Any], tried: Mapping[str, str]
-    ) -> list[Outcome]:
-        """After a failed send, `_resend` if the registry has other addresses than those that were `tried`."""
-        moved = {
+        self, message: Message, outcomes: dict[str, Outcome], endpoints: Mapping[str, Any], tried: Mapping[str, Any]
+    ) -> dict[str, Outcome]:
+        """Try the registry's address of each peer that was not reached at the one `tried`. Return all outcomes."""
+        if self._options.v1_2:
+            return outcomes
+        unconfirmed = {
             peer: endpoint
             for peer, endpoint in endpoints.items()
             if endpoint and endpoint != tried[peer] and peer not in self._agents
         }
-        if self._options.v1_2 or not moved:
+        if not unconfirmed:
             return outcomes
-        return await self._resend(message, dict(zip(endpoints, outcomes, strict=True)), moved, tried)
-
-    async def _resend(
-        self, message: Message, outcomes: dict[str, Outcome], unconfirmed: Mapping[str, str], tried: Mapping[str, Any]
-    ) -> list[Outcome]:
-        """Try the registry's address of the peers that were not reached, and return all outcomes."""
-
-        async def send(peers: list[str]) -> list[bool]:
-            return [outcome is True for outcome in await self._fan_out(message, peers, unconfirmed)]
-
-        failed = {peer: address for peer, address in unconfirmed.items() if outcomes[peer] is not True}
-        outcomes |= dict.fromkeys(await moves.resend(self._peer_service, failed, send, tried), True)
+        if failed := {peer: address for peer, address in unconfirmed.items() if outcomes[peer] is not True}:
+            reached = await addresses.resend(self._peer_service, failed, tried, partial(self._fan_out, message))
+            outcomes |= dict.fromkeys(reached, True)
         addresses.remember(self._peer_service, unconfirmed, self._registry_peers, self._added_peers)
-        return list(outcomes.values())
-
-    async def _fan_out(self, message: Message, peers: list[str], unconfirmed: Mapping[str, str]) -> list[Outcome]:
-        """Send to `peers` and return the outcomes in their order.
-
-        The caller's own task sends for as long as no send has to wait; from then on, tasks share the rest. An
-        exception that is meant for the caller cancels them all.
-        """
-        outcomes: list[Outcome] = [False] * len(peers)
-        pending = iter(range(len(peers)))
-        tasks: list[asyncio.Task[None]] = []
-        known = addresses.known_to(self._peer_service) if unconfirmed else {}
-        yield_at = time.monotonic() + _MAX_BUSY_S
-
-        async def work(on_wait: Callable[[], None] | None) -> None:
-            nonlocal yield_at
-            send = self._send
-            routes = self._routing_table
-            for index in pending:
-                peer = peers[index]
-                sending = send(peer, message, self._next_hop(peer) if peer in routes else peer, on_wait)
-                if peer in unconfirmed and type(known.get(peer)) is not str:  # the address is missing or temporary
-                    sending = self._send_introduced(peer, unconfirmed[peer], sending)
-                outcomes[index] = await sending
-                if on_wait and tasks:  # this is the caller's task, and the worker tasks have taken over
-                    return
-                if time.monotonic() > yield_at and asyncio._get_running_loop() is not None:
-                    await asyncio.sleep(0)
-                    yield_at = time.monotonic() + _MAX_BUSY_S
-
-        def add_tasks() -> None:
-            if loop := asyncio._get_running_loop():  # under another async library the sends stay sequential
-                count = min(self._options.multicast_concurrency - 1, length_hint(pending))
-                tasks.extend(loop.create_task(work(None)) for _ in range(count))
-
-        try:
-            await work(add_tasks)
-            if tasks:
-                tasks.append(asyncio.create_task(work(None)))  # the caller's task now only watches for exceptions
-                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
-                for task in done:
-                    task.result()
-        except BaseException as error:
-            for task in tasks:
-                task.cancel()
-            if tasks and not isinstance(error, GeneratorExit):
-                await asyncio.gather(*tasks, return_exceptions=True)
-            raise
         return outcomes
 
-    async def _send_introduced(self, peer: str, address: str, sending: Any) -> Outcome:
-        """Await the coroutine `sending` while the peer service knows the peer."""
+    async def _fan_out(self, message: Message, peers: Collection[str], given: Mapping[str, str]) -> dict[str, Outcome]:
+        """Send to `peers`, by their routes if they have any. `given` has the addresses that the peer service needs."""
+
+        def send(peer: str, message: Message, next_hop: str, on_wait: OnWait) -> Awaitable[Outcome]:
+            if peer in self._routing_table:
+                next_hop = self._next_hop(peer)
+            if peer in given:
+                return self._send_to_address(peer, message, next_hop, on_wait, given[peer])
+            return self._send(peer, message, next_hop, on_wait)
+
+        return await fan_out(send, message, peers, self._options.multicast_concurrency)
+
+    async def _send_to_address(
+        self, peer: str, message: Message, next_hop: str, on_wait: OnWait, address: str
+    ) -> Outcome:
+        """Like `_send`, for a peer whose `address` the peer service does not have."""
+        service = self._peer_service
+        send = partial(self._send, peer, message, next_hop, on_wait)
         try:
-            with addresses.introduced(self._peer_service, peer, address, self._added_peers):
-                outcome: Outcome = await sending
+            if next_hop == peer and lending.accepts_address(service):
+                return await send(address)
+            if addresses.has_mutable_peers(service):
+                return await lending.lend(service, peer, address, send)
+            addresses.add(service, peer, address, self._added_peers)
         except Exception as error:
-            sending.close()
             if self._options.raise_transport_errors:
                 raise
             return error
-        return outcome
+        return await send()
 
     def _next_hop(self, target: str) -> str:
         """Return the peer to send to: the next hop if `target` has a route and is not a peer, or else `target`."""
@@ -585,6 +582,11 @@ class MessageRouter(_core.MessageRouter):
         if next_hop in self._added_peers.departed:
             self._added_peers.add_if_listed(self._peer_service, self.registry, next_hop)
         return next_hop
+
+
+async def _with_v1_2_id(delivering: Awaitable[Delivery], message: Message) -> tuple[Any, ...]:
+    """Append v1.2's id to a delivery. That fourth item replaces the result's `message_id`."""
+    return (*await delivering, message.get("msg_id", "unknown"))
 
 
 def _ranked_attempts(ranked: list[str], known: Container[str]) -> list[str]:
@@ -602,9 +604,22 @@ def _ranked_attempts(ranked: list[str], known: Container[str]) -> list[str]:
     return attempts
 
 
+def _warn_of_overrides(router_class: type) -> None:
+    """Warn, once for each subclass, if it overrides methods that only v1.2's `route_message` calls."""
+    if router_class in _checked_classes:
+        return
+    _checked_classes.add(router_class)
+    if overridden := [name for name in _V1_2_STRATEGY_METHODS if hasattr(router_class, name)]:
+        logger.warning(
+            "%s overrides %s, which peercore's MessageRouter never calls; override route_message instead",
+            router_class.__qualname__,
+            ", ".join(overridden),
+        )
+
+
 def _not_a_router(value: object) -> TypeError:
     return TypeError(f"self must be a MessageRouter, got {type(value).__name__}")
 
 
-# Register the class with the C++ core, along with the strategy that the core handles by itself.
-MessageRouter._bind(RoutingStrategy.DIRECT)
+# Register the class with the C++ core, along with the strategies whose usual cases the core handles.
+MessageRouter._bind(RoutingStrategy.DIRECT, _MULTICAST, _ANYCAST)

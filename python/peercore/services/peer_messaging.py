@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from peercore.base.backoff import backoff_delay
@@ -26,6 +27,8 @@ _FINAL = (400, 401, 403, 404, 422)  # the HTTP statuses that are not retried
 _NEVER = 2**31 - 1  # a failure threshold at which the circuit breaker never opens
 _pools: dict[str, PooledConnectionManager] = {}
 """The pool of each service, by entity id. A pool works on any event loop and needs neither start nor stop."""
+_in_flight: dict[str, list[str]] = {}
+"""The pool entries of each service's running requests, by entity id. They need not be among the service's peers."""
 
 
 async def send_message(
@@ -37,6 +40,8 @@ async def send_message(
     base_delay: float = 1.0,
     auto_chunk: bool = True,
     encrypt: bool = False,
+    *,
+    address: str | None = None,
 ) -> bool:
     """Post a message to ``/message`` at the address that the service's ``peers`` has for `target_id`.
 
@@ -53,6 +58,8 @@ async def send_message(
     encrypt
         With True, the function sends nothing and returns False, because no v1.2 server can decrypt. For encryption, use
         an ``https://`` address or a `Node`.
+    address
+        The URL to use instead of the one in ``peers``. The target need not be a peer then.
 
     Returns
     -------
@@ -66,14 +73,17 @@ async def send_message(
     """
     # With `encrypt`, the loop makes no attempt, and this cause is logged.
     cause: object = "encrypt=True, but no v1.2 server can decrypt; use an https:// address or a peercore.Node"
+    # A given address gets its own entry in the pool, so that requests to the peer's usual address do not close it.
+    name = target_id if address is None else f"{target_id} (discovered)"
     for attempt in range(0 if encrypt else max(max_retries, 1)):
         if attempt:
             await asyncio.sleep(backoff_delay(attempt - 1, base_delay, math.inf))
-        if target_id not in self.peers:
+        if address is None and target_id not in self.peers:
             cause = "it is not among the peers; call add_peer first"
             break
         try:
-            await post(_pool(self, target_id), target_id, envelope(self.entity_id, target_id, message_type, payload))
+            with _pool(self, name, address or self.peers[target_id]) as pool:
+                await post(pool, name, envelope(self.entity_id, target_id, message_type, payload))
         except LinkLost as error:
             cause = error
         except MessageRefused as refusal:
@@ -109,20 +119,26 @@ async def broadcast_message(
     return dict(zip(targets, await asyncio.gather(*map(send, targets)), strict=True))
 
 
-def _pool(service: Any, peer_id: str) -> PooledConnectionManager:
-    """Return the service's pool, with the peer registered at the address that it has now."""
+@contextmanager
+def _pool(service: Any, peer_id: str, address: str) -> Iterator[PooledConnectionManager]:
+    """Yield the service's pool for one request, with the peer registered at `address`."""
+    in_flight = _in_flight.setdefault(service.entity_id, [])
     pool = _pools.get(service.entity_id)
     if pool is None:
         pool = _pools.setdefault(service.entity_id, PooledConnectionManager(compat="native"))
-    url = service.peers[peer_id].rstrip("/")
+    url = address.rstrip("/")
     known = pool._pools.get(peer_id)
     if known is None or known.base_url != url:
         # The service does not tell us when it removes a peer, so clean up once most registrations are stale.
         if len(pool._pools) > 2 * len(service.peers):
-            for removed in pool._pools.keys() - service.peers.keys():
+            for removed in pool._pools.keys() - service.peers.keys() - set(in_flight):
                 pool.unregister_peer(removed)
         # No retries and no circuit breaker here: the caller says how often to try.
         pool.register_peer(
             peer_id, url, max_retries=1, failure_threshold=_NEVER, connect_timeout=_TIMEOUT_S, total_timeout=_TIMEOUT_S
         )
-    return pool
+    in_flight.append(peer_id)
+    try:
+        yield pool
+    finally:
+        in_flight.remove(peer_id)

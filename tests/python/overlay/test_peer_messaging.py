@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from node_pairs import identity, serving
+from router_peers import router_for
 from v12_servers import SERVERS, v12_server
 
 from peercore import Node
@@ -83,6 +84,22 @@ async def test_it_follows_changes_of_peers():
             assert await service.send_message(name, "note", {})
     assert (len(first.got), len(second.got)) == (5, 1)
     assert len(peer_messaging._pools["me"].snapshot()) <= 3
+
+
+@pytest.mark.parametrize("is_first_configured", [False, True])
+async def test_a_router_passes_it_the_addresses_of_agents(is_first_configured):
+    agents = [f"agent-{number}" for number in range(6)]
+    service = PeerService()
+    service.entity_id = f"router-{is_first_configured}"  # a pool of its own
+    router = router_for(service, *agents)
+    async with v12_server("peer") as old, serving(Scripted(404, "moved away")) as outdated:
+        if is_first_configured:
+            service.peers[agents[0]] = outdated
+        for agent in router.registry.agents:
+            agent.endpoint = old.url
+        assert (await router.route_message({"msg_type": "note"}, "multicast", capability="cap")).recipients == agents
+    assert sorted(each["recipient_id"] for each in old.got) == agents
+    assert service.peers == ({agents[0]: old.url} if is_first_configured else {})
 
 
 async def test_a_broadcast_tells_of_each_peer():

@@ -135,3 +135,19 @@ async def test_decision_routing_table() -> None:
 def test_decision_options_out_of_range(option: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=next(iter(option))):
         MessageRouter(None, **option)
+
+
+def test_a_subclass_that_overrides_a_strategy_method_is_warned_of_once(caplog: pytest.LogCaptureFixture) -> None:
+    class Nearest:
+        async def _route_anycast(self, message: Any, target: Any, capability: Any) -> None: ...
+
+    class Custom(Nearest, MessageRouter):
+        async def _route_direct(self, message: Any, target: Any) -> None: ...
+
+    class Harmless(MessageRouter):
+        async def _route_by_region(self, message: Any) -> None: ...
+
+    for router_class in (MessageRouter, Harmless, Custom, Custom):
+        router_class(Peers(), compat="v1.2")
+    (warning,) = caplog.messages
+    assert "Custom overrides _route_direct, _route_anycast" in warning

@@ -9,6 +9,7 @@ import pytest
 from manual_clock import ManualClock
 from node_pairs import identity
 from router_peers import Peers, hang, refuse, router_for
+from v12_servers import v12_server
 from waiting import until
 
 from peercore import Node
@@ -117,6 +118,16 @@ async def peers_after_broadcast_began(caller):
     return list(caller.node.peers)
 
 
+async def broadcast(caller):
+    return await asyncio.wait_for(caller.router.route_message({}, "broadcast"), 10)
+
+
+@pytest.fixture
+def short_timeout(monkeypatch):
+    monkeypatch.setattr(added_peers, "UNREGISTERED_TIMEOUT_S", 0.01)
+
+
+@pytest.mark.usefixtures("short_timeout")
 @pytest.mark.parametrize("how", ["unregistered", "crashed"])
 @pytest.mark.parametrize(
     ("strategy", "target"), [("broadcast", AGENT), ("direct", AGENT), ("anycast", AGENT), ("direct", "behind it")]
@@ -130,20 +141,22 @@ async def test_an_agent_that_has_left_is_forgotten_until_it_returns(caller, how,
     else:
         caller.clock.advance(61)
         assert await peers_after_broadcast_began(caller) == []
-    result = await asyncio.wait_for(caller.router.route_message({}, "broadcast"), 5)
+    result = await broadcast(caller)
     assert (result.failed_recipients, list(caller.node.peers)) == ([], [])
     async with running_agent(caller):
         caller.clock.advance(61)  # it sends no heartbeats
         assert (await caller.router.route_message({}, strategy, target)).recipients == [target]
 
 
+@pytest.mark.usefixtures("short_timeout")
 async def test_an_agent_that_dialled_first_is_forgotten_too(caller):
     async with running_agent(caller) as agent:
         await agent.dial(caller.node.addresses[0])
         await until(lambda: caller.node.links)
         assert (await anycast(caller.router)).success
     caller.registry.unregister(AGENT)
-    assert await peers_after_broadcast_began(caller) == []
+    await broadcast(caller)
+    assert list(caller.node.peers) == []
 
 
 async def test_a_running_agent_without_heartbeats_gets_broadcasts_after_its_link_has_closed(caller):
@@ -157,6 +170,7 @@ async def test_a_running_agent_without_heartbeats_gets_broadcasts_after_its_link
             assert (await caller.router.route_message({}, "broadcast")).recipients == [AGENT]
 
 
+@pytest.mark.usefixtures("short_timeout")
 async def test_agents_that_were_never_reached_are_forgotten_and_few_are_watched(caller, monkeypatch):
     monkeypatch.setattr(added_peers, "MAX_DEPARTED", 2)
     registry = caller.router.registry = DistributedRegistry("here")
@@ -166,7 +180,8 @@ async def test_agents_that_were_never_reached_are_forgotten_and_few_are_watched(
         await cancelled_anycast(caller.router)
         assert await peers_after_broadcast_began(caller) == [agent]
         registry.unregister_local(agent)
-        assert await peers_after_broadcast_began(caller) == []
+        await broadcast(caller)
+        assert list(caller.node.peers) == []
     assert len(caller.router._registry_peers) == 2
 
 
@@ -175,6 +190,68 @@ async def test_an_unregistered_agent_gets_broadcasts_while_its_link_is_open(call
         await anycast(caller.router)
         caller.registry.unregister(AGENT)
         assert (await caller.router.route_message({}, "broadcast")).recipients == [AGENT]
+
+
+async def unregistered_agent(caller):
+    """Leave the node with a peer from the registry that has neither an entry nor a link. Return its address."""
+    async with running_agent(caller) as agent:
+        assert (await anycast(caller.router)).success
+        address = agent.addresses[0]
+    caller.registry.unregister(AGENT)
+    return address
+
+
+@pytest.mark.parametrize("is_first_cancelled", [False, True])
+async def test_an_unregistered_agent_that_runs_gets_broadcasts_after_its_link_has_closed(caller, is_first_cancelled):
+    async with Node(identity(2), await unregistered_agent(caller)) as agent, Node(identity(3)) as other:
+        got = []
+        agent.on("message", got.append)
+        other.on("message", lambda _: None)
+        caller.node.add_peer(other.peer_id, other.addresses[0])
+        if is_first_cancelled:
+            assert AGENT in await peers_after_broadcast_began(caller)
+        assert set((await broadcast(caller)).recipients) == {AGENT, other.peer_id}
+        assert len(got) == 1 + is_first_cancelled
+
+
+@pytest.mark.usefixtures("short_timeout")
+async def test_an_unregistered_agent_is_forgotten_although_every_broadcast_is_cancelled(caller):
+    await unregistered_agent(caller)
+    await peers_after_broadcast_began(caller)
+    await until(lambda: not caller.node.peers)
+
+
+@pytest.mark.usefixtures("short_timeout")
+@pytest.mark.parametrize("kept_by", ["the registry", "the application"])
+async def test_an_agent_that_is_wanted_again_during_a_broadcast_gets_the_usual_time(caller, kept_by):
+    address = await unregistered_agent(caller)
+    sending = asyncio.ensure_future(caller.router.route_message({}, "broadcast"))
+    await asyncio.sleep(0)
+    if kept_by == "the registry":
+        caller.registry.register(AGENT, "Agent", address, ["cap"])
+    else:
+        caller.node.add_peer(AGENT, address)
+    await asyncio.sleep(0.05)  # longer than the short timeout
+    async with Node(identity(2), address) as agent:
+        agent.on("message", lambda _: None)
+        assert (await asyncio.wait_for(sending, 10)).recipients == [AGENT]
+
+
+async def test_a_payload_that_cannot_be_encoded_removes_no_unregistered_agent(caller):
+    await unregistered_agent(caller)
+    result = await caller.router.route_message({"value": object()}, "broadcast")
+    assert result.errors[-1].startswith("TypeError")
+    assert list(caller.node.peers) == [AGENT]
+
+
+async def test_an_unregistered_v1_2_service_gets_broadcasts_until_it_stops(caller):
+    async with v12_server("peer") as old:
+        caller.registry.register("old", "Old", old.url, ["cap"])
+        assert (await anycast(caller.router)).success
+        caller.registry.unregister("old")
+        assert (await broadcast(caller)).recipients == ["old"]
+    await broadcast(caller)
+    assert list(caller.node.peers) == []
 
 
 @pytest.mark.parametrize("added", ["before", "at an old address", "afterwards"])

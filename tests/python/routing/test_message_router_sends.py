@@ -10,11 +10,13 @@ from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta, timezone
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from router_peers import Agents, Peers, PlainPeers, hang, refuse, router_for
 
 from peercore.services.message_router import MessageRouter, RoutingStrategy
+from peercore.services.registry import ServiceRegistry
 
 MULTICAST, BROADCAST = RoutingStrategy.MULTICAST, RoutingStrategy.BROADCAST
 
@@ -428,3 +430,45 @@ async def test_a_send_message_with_other_parameters_is_a_failed_send() -> None:
         result = await router.route_message({"msg_id": "m"}, target="b")
         assert (result.success, result.errors[0]) == (False, "Send failed")
         assert result.errors[1].startswith("TypeError")
+
+
+@pytest.mark.parametrize("strategy", [MULTICAST, RoutingStrategy.ANYCAST])
+@pytest.mark.parametrize("known", ["abc", "ab", "bc", ""])
+@pytest.mark.parametrize("down", ["", "a", "b", "ab", "abc"])
+@pytest.mark.parametrize("waiting", ["", "a", "b", "abc"])
+async def test_the_native_start_of_a_delivery_gives_the_results_of_python(
+    strategy: RoutingStrategy, known: str, down: str, waiting: str
+) -> None:
+    async def act(peer: str) -> None:
+        if peer in waiting:
+            await asyncio.sleep(0)
+
+    seen = []
+    for given in (strategy, strategy.value):  # only Python handles a strategy's name
+        service = Peers(*known, down=tuple(down), act=act)
+        router = router_for(service, *"abc")
+        lookup = router.registry.find_by_capability = Mock(wraps=router.registry.find_by_capability)
+        result = await router.route_message({}, given, capability="cap")
+        seen.append((result.recipients, result.failed_recipients, result.errors, service.targets, lookup.call_count))
+    assert seen[0] == seen[1]
+
+
+@pytest.mark.parametrize("strategy", [MULTICAST, RoutingStrategy.ANYCAST])
+@pytest.mark.parametrize("copy_on_read", [False, True])
+async def test_a_delivery_keeps_no_reference(strategy: RoutingStrategy, copy_on_read: bool, tmp_path: Any) -> None:
+    peer, message = "".join(["pe", "er"]), {"text": "hello"}
+    service = Peers(peer)
+    router = MessageRouter(service)
+    router.registry = ServiceRegistry(tmp_path, auto_save=False, copy_on_read=copy_on_read)
+    router.registry.register(peer, "Peer", "http://peer", ["cap"])
+
+    async def references() -> list[int]:
+        for service.act in (None, refuse, lambda _: asyncio.sleep(0)):
+            result = await router.route_message(message, strategy, capability="cap")
+            assert result.success is (service.act is not refuse)
+        service.sent.clear()
+        service.reached.clear()
+        gc.collect()
+        return [sys.getrefcount(each) for each in (peer, message, service, service.peers, router, router.registry)]
+
+    assert await references() == await references()

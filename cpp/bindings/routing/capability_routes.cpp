@@ -1,0 +1,186 @@
+#include "routing/capability_routes.hpp"
+
+#include <array>
+
+#include "peercore/base/clock.hpp"
+
+namespace peercore::bindings {
+namespace {
+
+// How long sends that never wait may run here. Python's `fan_out` then lets the event loop run between the others.
+constexpr Seconds kMaxBusy{0.001};
+
+struct CapabilityNames {
+  PyObject *registry, *copy_on_read, *find_by_capability, *entity_id, *endpoint, *peers, *send;
+  PyObject *deliver_multicast, *deliver_anycast, *continue_multicast, *continue_anycast;
+} capability_names_{};
+
+template <class... Arguments>
+Ref call_by_name(PyObject* object, PyObject* method_name, Arguments... arguments) {
+  const std::array<PyObject*, 1 + sizeof...(arguments)> all{object, arguments...};
+  return Ref::steal(PyObject_VectorcallMethod(method_name, all.data(), all.size(), nullptr));
+}
+
+// `getattr(object, name, None)`, without the cost of an AttributeError. Null with a Python error set.
+Ref attribute_or_none(PyObject* object, PyObject* name) {
+  PyObject* value = nullptr;
+#if PY_VERSION_HEX >= 0x030D0000
+  const int found = PyObject_GetOptionalAttr(object, name, &value);
+#else
+  const int found = _PyObject_LookupAttr(object, name, &value);
+#endif
+  return found == 0 ? Ref::share(Py_None) : Ref::steal(value);
+}
+
+// A dict from the id of each agent with the capability to its endpoint. None if the registry would copy each agent,
+// which Python avoids. Null with a Python error set.
+Ref find_endpoints(const CapabilityRoute& route) {
+  const Ref registry = Ref::steal(PyObject_GetAttr(route.router, capability_names_.registry));
+  const Ref copies = registry ? attribute_or_none(registry.get(), capability_names_.copy_on_read) : Ref();
+  if (!copies || copies.get() == Py_True) {
+    return copies ? Ref::share(Py_None) : Ref();
+  }
+  const Ref found = call_by_name(registry.get(), capability_names_.find_by_capability, route.capability);
+  const Ref agents = Ref::steal(found ? PySequence_Tuple(found.get()) : nullptr);
+  Ref endpoints = Ref::steal(agents ? PyDict_New() : nullptr);
+  for (Py_ssize_t i = 0; endpoints && i < PyTuple_GET_SIZE(agents.get()); ++i) {
+    PyObject* const agent = PyTuple_GET_ITEM(agents.get(), i);
+    const Ref id = Ref::steal(PyObject_GetAttr(agent, capability_names_.entity_id));
+    const Ref endpoint = id ? attribute_or_none(agent, capability_names_.endpoint) : Ref();
+    if (!endpoint || PyDict_SetItem(endpoints.get(), id.get(), endpoint.get()) < 0) {
+      return {};
+    }
+  }
+  return endpoints;
+}
+
+// Removes the peer service's own id from a dict. False with a Python error set.
+bool remove_own_id(const CapabilityRoute& route, PyObject* endpoints) {
+  const Ref own_id = attribute_or_none(route.peer_service, capability_names_.entity_id);
+  const int is_listed = own_id ? PyDict_Contains(endpoints, own_id.get()) : -1;
+  return is_listed == 0 || (is_listed == 1 && PyDict_DelItem(endpoints, own_id.get()) == 0);
+}
+
+// The address of `peer`, if `peers` is a plain dict with a string for it. Otherwise null, with no error set.
+Ref configured_address(PyObject* peers, PyObject* peer) {
+  PyObject* const address = PyDict_CheckExact(peers) ? PyDict_GetItem(peers, peer) : nullptr;
+  return Ref::share(address != nullptr && PyUnicode_CheckExact(address) ? address : nullptr);
+}
+
+// A dict with the `configured_address` of each of the list `recipients`, or None if one has none or the list is empty.
+// Null with a Python error set.
+Ref configured_addresses(const CapabilityRoute& route, PyObject* recipients) {
+  const Ref peers = attribute_or_none(route.peer_service, capability_names_.peers);
+  Ref addresses = Ref::steal(peers ? PyDict_New() : nullptr);
+  for (Py_ssize_t i = 0; addresses && i < PyList_GET_SIZE(recipients); ++i) {
+    PyObject* const peer = PyList_GET_ITEM(recipients, i);
+    const Ref address = configured_address(peers.get(), peer);
+    if (!address) {
+      return Ref::share(Py_None);
+    }
+    if (PyDict_SetItem(addresses.get(), peer, address.get()) < 0) {
+      return {};
+    }
+  }
+  return addresses && PyList_GET_SIZE(recipients) == 0 ? Ref::share(Py_None) : std::move(addresses);
+}
+
+// Runs a send until it ends or suspends. Returns its outcome, or a tuple of its coroutine and what that has yielded.
+// Null with a Python error set.
+Ref begin_send(const CapabilityRoute& route, PyObject* peer) {
+  const Ref sending = call_by_name(route.router, capability_names_.send, peer, route.message, peer, Py_None);
+  PyObject* value = nullptr;
+  const PySendResult step = sending ? PyIter_Send(sending.get(), Py_None, &value) : PYGEN_ERROR;
+  return Ref::steal(step == PYGEN_NEXT ? Py_BuildValue("(ON)", sending.get(), value) : value);
+}
+
+Ref delivered_to(PyObject* recipients) { return Ref::steal(Py_BuildValue("(O[][])", recipients)); }
+
+}  // namespace
+
+Ref begin_multicast(const CapabilityRoute& route) {
+  const Ref endpoints = find_endpoints(route);
+  if (!endpoints || endpoints.get() == Py_None) {
+    return endpoints ? call_by_name(route.router, capability_names_.deliver_multicast, route.message, route.capability)
+                     : Ref();
+  }
+  const Ref recipients = Ref::steal(remove_own_id(route, endpoints.get()) ? PyDict_Keys(endpoints.get()) : nullptr);
+  const Ref tried = recipients ? configured_addresses(route, recipients.get()) : Ref();
+  if (!tried) {
+    return {};
+  }
+  if (tried.get() == Py_None) {
+    return call_by_name(route.router, capability_names_.deliver_multicast, route.message, route.capability,
+                        endpoints.get());
+  }
+  const Seconds busy_until = SystemClock().monotonic() + kMaxBusy;
+  for (Py_ssize_t i = 0; i < PyList_GET_SIZE(recipients.get()); ++i) {
+    const Ref begun = begin_send(route, PyList_GET_ITEM(recipients.get(), i));
+    if (!begun) {
+      return {};
+    }
+    if (begun.get() != Py_True || SystemClock().monotonic() > busy_until) {
+      const Ref reached = Ref::steal(PyList_GetSlice(recipients.get(), 0, i));
+      return reached ? call_by_name(route.router, capability_names_.continue_multicast, route.message, endpoints.get(),
+                                    tried.get(), reached.get(), begun.get())
+                     : Ref();
+    }
+  }
+  return delivered_to(recipients.get());
+}
+
+Ref begin_anycast(const CapabilityRoute& route) {
+  const Ref candidates = find_endpoints(route);
+  if (!candidates || candidates.get() == Py_None) {
+    return candidates ? call_by_name(route.router, capability_names_.deliver_anycast, route.message, route.capability)
+                      : Ref();
+  }
+  const Ref peers = attribute_or_none(route.peer_service, capability_names_.peers);
+  if (!peers) {
+    return {};
+  }
+  const auto in_python = [&] {
+    return call_by_name(route.router, capability_names_.deliver_anycast, route.message, route.capability,
+                        candidates.get());
+  };
+  if (!PyDict_CheckExact(peers.get()) || PyDict_GET_SIZE(candidates.get()) == 0) {
+    return in_python();
+  }
+  const Ref ids = Ref::steal(PySequence_Tuple(candidates.get()));
+  const Ref ranked = Ref::steal(ids ? route.state.rank(ids.get(), peers.get()) : nullptr);
+  if (!ranked) {
+    return {};
+  }
+  PyObject* const best = PyList_GET_ITEM(ranked.get(), 0);
+  const Ref tried = configured_address(peers.get(), best);
+  if (!tried) {
+    return in_python();
+  }
+  const Ref begun = begin_send(route, best);
+  if (!begun) {
+    return {};
+  }
+  if (begun.get() != Py_True) {
+    return call_by_name(route.router, capability_names_.continue_anycast, route.message, candidates.get(), ranked.get(),
+                        tried.get(), begun.get());
+  }
+  const Ref recipients = Ref::steal(PyList_GetSlice(ranked.get(), 0, 1));
+  return recipients ? delivered_to(recipients.get()) : Ref();
+}
+
+void init_capability_routes() {
+  const auto intern = PyUnicode_InternFromString;
+  capability_names_ = {.registry = intern("registry"),
+                       .copy_on_read = intern("copy_on_read"),
+                       .find_by_capability = intern("find_by_capability"),
+                       .entity_id = intern("entity_id"),
+                       .endpoint = intern("endpoint"),
+                       .peers = intern("peers"),
+                       .send = intern("_send"),
+                       .deliver_multicast = intern("_deliver_multicast"),
+                       .deliver_anycast = intern("_deliver_anycast"),
+                       .continue_multicast = intern("_continue_multicast"),
+                       .continue_anycast = intern("_continue_anycast")};
+}
+
+}  // namespace peercore::bindings

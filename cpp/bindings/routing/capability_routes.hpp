@@ -1,0 +1,28 @@
+#pragma once
+
+#include "base/python_api.hpp"
+#include "routing/router_state.hpp"
+
+namespace peercore::bindings {
+
+/// A multicast or anycast by a router without local agents, whose options are the defaults for that strategy. All
+/// objects are borrowed.
+struct CapabilityRoute {
+  PyObject* router;
+  RouterState& state;
+  PyObject* peer_service;
+  PyObject* message;
+  PyObject* capability;
+};
+
+/// These do the usual case, in which the recipients are in the peer service's dict and every send succeeds at once. In
+/// any other case, they pass the work so far to a method of peercore.routing.router.MessageRouter.
+///
+/// The result is what `_deliver` would return: a delivery, or a coroutine for one. Null with a Python error set.
+[[nodiscard]] Ref begin_multicast(const CapabilityRoute& route);
+[[nodiscard]] Ref begin_anycast(const CapabilityRoute& route);
+
+/// Called once, before the others.
+void init_capability_routes();
+
+}  // namespace peercore::bindings
