@@ -7,6 +7,7 @@ Applications may compare error strings, so we keep both of v1.2's formats: "Send
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from operator import countOf
 
 Delivery = tuple[list[str], list[str], list[str]]
 """The ids of the peers that got the message, the ids of those that did not, and the error messages."""
@@ -21,6 +22,11 @@ Test for success with ``is True``, because an exception is truthy too.
 def failed_direct(target: str, outcome: Outcome) -> Delivery:
     """Return what the caller is told when the only recipient was not reached."""
     return [], [target], ["Send failed", *([describe(outcome)] if isinstance(outcome, Exception) else [])]
+
+
+def all_arrived(outcomes: Mapping[str, Outcome]) -> bool:
+    """Return whether every send has succeeded."""
+    return countOf(outcomes.values(), True) == len(outcomes)
 
 
 def summarize(outcomes: Mapping[str, Outcome]) -> Delivery:

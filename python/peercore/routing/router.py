@@ -34,7 +34,15 @@ from peercore.base.native import native
 from peercore.base.waiting import wait_for
 from peercore.routing import addresses, lending, stack
 from peercore.routing.added_peers import AddedPeers
-from peercore.routing.delivery import Delivery, Outcome, describe, failed_direct, summarize, summarize_anycast
+from peercore.routing.delivery import (
+    Delivery,
+    Outcome,
+    all_arrived,
+    describe,
+    failed_direct,
+    summarize,
+    summarize_anycast,
+)
 from peercore.routing.fan_out import OnWait, fan_out
 from peercore.routing.options import FIRST, RANKED, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
@@ -394,6 +402,8 @@ class MessageRouter(_core.MessageRouter):
         if tried is None:
             return summarize(await self._sync_and_send(message, endpoints))
         outcomes = await fan_out(self._send, message, endpoints, self._options.multicast_concurrency)
+        if all_arrived(outcomes):
+            return list(outcomes), [], []
         return summarize(await self._resend_to_moved(message, outcomes, endpoints, tried))
 
     async def _continue_multicast(
@@ -407,6 +417,8 @@ class MessageRouter(_core.MessageRouter):
 
         outcomes: dict[str, Outcome] = dict.fromkeys(reached, True)
         outcomes |= await fan_out(send, message, remaining, self._options.multicast_concurrency)
+        if all_arrived(outcomes):
+            return list(outcomes), [], []
         return summarize(await self._resend_to_moved(message, outcomes, endpoints, tried))
 
     async def _deliver_anycast_to(self, message: Message, target: str, capability: str | None) -> Delivery:
