@@ -175,7 +175,6 @@ class DistributedRegistry(_core.DistributedRegistry):
             max_entries=max_entries,
             max_bytes=max_bytes,
             max_message_entries=max_message_entries,
-            can_broadcast=transport is None,
             bootstrap=[getattr(peer, "node_id", peer) for peer in peers],
         )
         self.node_id = node_id
@@ -188,7 +187,11 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._clock = clock
         self._direct = validator is None and clock is time.time
         self._to_self = options["digest_target"] == "self" and transport is None  # links lead to other nodes only
-        self._table = _core.EntryTable(options)
+        # Rounds that are not broadcasts reach only known nodes, so anti-entropy has to find the others. A callback that
+        # was written for `bootstrap` may be unable to broadcast, and the seeds stand in for the nodes that it reaches.
+        seeks_nodes = transport is None and not self._to_self
+        self._anti_entropy_seeds = [each for each in options["bootstrap"] if seeks_nodes and each not in ("", node_id)]
+        self._table = _core.EntryTable({**options, "can_broadcast": seeks_nodes and not peers})
         self._table_heartbeat = self._table.heartbeat  # binding the method at each call costs a tenth of a heartbeat
         self._scanning = ScanningQueries(self._table, node_id, options["keep_own_expired"], options["show_tombstones"])
         self._peers: Dict[str, Any] = {}  # noqa: UP006
@@ -482,9 +485,11 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._send(messages)
 
     async def _do_anti_entropy(self) -> None:
-        """Send a full digest to one known node. Without `transport`, also broadcast it to find unknown nodes."""
+        """Send a full digest to one known node. Without `transport`, also send it to all seeds, or broadcast it."""
         self._signatures.renew()
-        self._send(self._table.anti_entropy(self._clock(), _seed()))
+        messages = self._table.anti_entropy(self._clock(), _seed())
+        chosen, digest = messages[0]
+        self._send([*messages, *((seed, dict(digest)) for seed in self._anti_entropy_seeds if seed != chosen)])
 
     def _request_updates(self, from_node: str, their_digest: Dict[str, int]) -> None:  # noqa: UP006
         """Send a node the entries that its digest lacks. Despite v1.2's name, this requests nothing."""

@@ -37,10 +37,28 @@ async def test_the_first_argument_is_the_destination_of_every_message():
 
 
 async def test_anti_entropy_goes_to_one_node_and_to_whoever_listens():
-    registry = make(bootstrap=["there"])
+    registry = make()
+    registry._known_nodes.add("there")
     sent = Recorder(registry)
     await registry._do_anti_entropy()
     assert destinations(sent.sent) == ["there", "here"]
+
+
+@pytest.mark.parametrize("seeds", [["here"], ["there"], ["here", "there", "third"]])
+async def test_with_seeds_anti_entropy_goes_to_each_of_them_and_is_never_a_broadcast(seeds):
+    registry = make(bootstrap=seeds)
+    registry._known_nodes.add("there")
+    sent = Recorder(registry)
+    await registry._do_anti_entropy()
+    assert sorted(destinations(sent.sent)) == sorted({"there", *seeds} - {"here"})
+
+
+async def test_anti_entropy_adds_no_broadcast_if_every_round_is_one():
+    registry = make(compat="v1.2")
+    registry._known_nodes.add("there")
+    sent = Recorder(registry)
+    await registry._do_anti_entropy()
+    assert destinations(sent.sent) == ["there"]
 
 
 @pytest.mark.parametrize("compat", [None, "v1.2"])
@@ -61,6 +79,7 @@ async def test_sites_that_started_apart_find_each_other(compat):
     assert [len(each.get_all_entries()) for each in nodes.values()] == [2] * 4
     sites_are_linked = True
     for each in nodes.values():
+        await each._do_gossip_round()
         await each._do_anti_entropy()
     assert [len(each.get_all_entries()) for each in nodes.values()] == [4] * 4
 
