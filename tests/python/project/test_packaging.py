@@ -26,6 +26,7 @@ VERSION = re.search(r'^version = "(.+)"$', (ROOT / "pyproject.toml").read_text(e
 ALLOWED = """
 peercore._core.NativeCoroutine.__class__
 peercore._core.NativeMethod.__class__
+peercore._core.DatabaseGuard
 peercore._core.MessageFactory
 peercore._core.QueueBurst
 peercore._core.QueueEngine
