@@ -64,11 +64,11 @@ async def perform(
     """
     ends = None if call.deadline is None else time.monotonic() + call.deadline
     metrics = peer.metrics  # with compat="v1.2", registering the peer again replaces them
-    if admission is None:
-        admission = await peer.admit()
     for file in call.body.files:
         file.begin_upload()
     try:
+        if admission is None:
+            admission = await peer.admit()
         for retries in itertools.count():
             error: Exception
             try:
@@ -101,8 +101,9 @@ async def perform(
             metrics.record_retry()
     finally:
         for file in call.body.files:
-            file.end_upload()
-        await _settle(admission, "neutral")  # does nothing if it is settled already
+            file.end_upload(sent=call.sent)
+        if admission is not None:
+            await _settle(admission, "neutral")  # does nothing if it is settled already
 
 
 def perform_maybe_traced(peer: Peer, call: Call) -> Coroutine[Any, Any, Any]:

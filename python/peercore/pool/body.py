@@ -54,6 +54,11 @@ class Body(NamedTuple):
         return isinstance(self.pieces, _FilePieces) and not self.pieces.consumed
 
     @property
+    def aiohttp_payload(self) -> Any:
+        """The aiohttp `Payload` that `pieces` come from, or None. It reads seekable files through `files`."""
+        return self.pieces.payload if isinstance(self.pieces, _PayloadPieces) else None
+
+    @property
     def is_multipart(self) -> bool:
         """Whether it has several parts, like a form with files."""
         return any(name.lower() == "content-type" and value.startswith("multipart/") for name, value in self.headers)
@@ -95,7 +100,7 @@ def body_of(data: Any, json_value: Any) -> Body:
         stream = data.iter_any() if hasattr(data, "iter_any") else data  # another response's, which would give lines
         return Body(pieces=stream, length=None, content_type="application/octet-stream")
     if _is_aiohttps(data, "FormData"):
-        return _payload(data())
+        return _form_data(data)
     if isinstance(data, Mapping):
         return _form(list(data.items()))
     if isinstance(data, (list, tuple)) and all(isinstance(item, (tuple, list)) and len(item) == 2 for item in data):
@@ -116,19 +121,26 @@ def _whole(data: bytes, content_type: str) -> Body:
 
 def _form(fields: list[tuple[Any, Any]]) -> Body:
     """An HTML form. Fields that are files make it a multipart one, which aiohttp writes."""
-    if any(isinstance(value, (io.IOBase, bytes, bytearray)) for _, value in fields):
+    if any(isinstance(value, (io.IOBase, bytes, bytearray, memoryview)) for _, value in fields):
         try:
             from aiohttp import FormData
         except ImportError:
             raise TypeError("form fields that are files need aiohttp, which is not installed") from None
-        # aiohttp reads a StringIO at once, which would leave nothing for another upload.
-        cursors = {id(value): FileCursor(value) for _, value in fields if isinstance(value, io.StringIO)}
-        copies = {key: io.StringIO(cursor.read(), newline="") for key, cursor in cursors.items()}
-        body = _payload(FormData([(name, copies.get(id(value), value)) for name, value in fields])())
-        return body._replace(files=(*body.files, *cursors.values()))
+        return _form_data(FormData(fields))
     from urllib.parse import urlencode  # slow to import, and agents send JSON
 
     return _whole(urlencode(fields, doseq=True).encode(), "application/x-www-form-urlencoded")
+
+
+def _form_data(form: Any) -> Body:
+    """Return the body for an aiohttp `FormData`."""
+    cursors = []
+    for index, (options, headers, value) in enumerate(form._fields):
+        if isinstance(value, io.StringIO):  # aiohttp would read it at once, and leave nothing for another upload
+            cursors.append(cursor := FileCursor(value))
+            form._fields[index] = options, headers, io.StringIO(cursor.read(), newline="")
+    body = _payload(form())
+    return body._replace(files=(*body.files, *cursors))
 
 
 def _file(file: io.IOBase) -> Body:
@@ -257,19 +269,19 @@ class _PayloadPieces:
 
     def __init__(self, payload: Any) -> None:
         self.rewindable = _is_rewindable(payload)
-        self._payload = payload
+        self.payload = payload
         self._abandoned_write: asyncio.Future[Any] | None = None
 
     @property
     def consumed(self) -> bool:
-        return bool(getattr(self._payload, "consumed", not self.rewindable))
+        return bool(getattr(self.payload, "consumed", not self.rewindable))
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         if self._abandoned_write is not None:
             await asyncio.wait([self._abandoned_write])
         pieces: asyncio.Queue[bytes | None] = asyncio.Queue(maxsize=4)
         writer = _Writer(pieces)
-        writing = asyncio.ensure_future(_write(self._payload, writer, pieces))
+        writing = asyncio.ensure_future(_write(self.payload, writer, pieces))
         try:
             while (piece := await pieces.get()) is not None:
                 await self._check_rewound()

@@ -12,6 +12,7 @@ from __future__ import annotations
 import io
 import threading
 import weakref
+from contextlib import suppress
 from typing import Any
 
 
@@ -45,6 +46,7 @@ class FileCursor:
 
     def __init__(self, file: Any) -> None:
         self._file = file
+        self._is_abandoned = False
         self._shared = shared = _shared_files.setdefault(id(file), _SharedFile(file))
         if shared.uploads and not shared.is_seekable:
             raise ValueError("another request is uploading this file, which cannot seek: read it into bytes first")
@@ -59,9 +61,20 @@ class FileCursor:
         """Count the upload as in progress. Call it before the first read, and call `end_upload` afterwards."""
         self._shared.uploads.add(id(self))
 
-    def end_upload(self) -> None:
-        """Let a later upload begin at the file's own position."""
-        self._shared.uploads.discard(id(self))
+    def end_upload(self, *, sent: bool) -> None:
+        """Let a later upload begin at the file's own position, and undo the reads of a request that was not `sent`.
+
+        A request reads ahead while it connects. If it then fails, the next peer must still get the whole file.
+        """
+        shared = self._shared
+        shared.uploads.discard(id(self))
+        if sent or not self.seekable():
+            return
+        with shared.lock, suppress(OSError, ValueError):  # the application may have closed the file
+            self._is_abandoned = True
+            if not shared.uploads and self._file.tell() == shared.left_at != shared.start:
+                self._file.seek(shared.start)
+                shared.left_at = shared.start
 
     def bytes_left(self) -> int | None:
         """Return the number of bytes up to the end of a binary file, or None if that is unknown."""
@@ -84,6 +97,8 @@ class FileCursor:
         if not self.seekable():
             return self._file.read(size), 0
         with self._shared.lock:
+            if self._is_abandoned:  # the read had been waiting for a thread, and must not move the file
+                raise ConnectionResetError("the request has ended")
             if self._file.tell() != position:  # any seek may make a compressed text file decompress from its start
                 self._move_file(position)
             data = self._file.read(size)
@@ -102,6 +117,10 @@ class FileCursor:
         """Read from the cursor's position, and advance it."""
         data, self._position = self.read_at(self._position, size)
         return data
+
+    def readlines(self) -> list[Any]:
+        """Return the rest of the file as one item. aiohttp only joins the lines."""
+        return [self.read()]
 
     def tell(self) -> int:
         """Return the cursor's position."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import os
+import socket
 import tempfile
 import threading
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ import aiohttp
 import pytest
 from pool_managers import PEER, manager_for
 
+from peercore.services.connection_pool import CircuitBreakerOpenError
 from tests.servers.scripted import ScriptedServer, answer, forever, request, send, wait_for
 
 CONTENT = b"".join(b"%d," % number for number in range(100_000))
@@ -70,10 +72,36 @@ async def test_each_form_has_the_whole_file(file: Any, shares_the_form: bool, op
     assert [b"\r\n\r\n" + CONTENT + b"\r\n--" in body for body in bodies] == [True] * 4
 
 
-async def test_each_form_has_the_whole_text_of_a_stringio() -> None:
-    form = {"report": io.StringIO("first\r\nsecond\n")}
-    bodies = await post_together_and_later(lambda: form, {})
+@pytest.mark.parametrize("make_form", [dict, aiohttp.FormData])
+async def test_each_form_has_the_whole_text_of_a_stringio(make_form: Any) -> None:
+    fields = {"report": io.StringIO("first\r\nsecond\n")}
+    bodies = await post_together_and_later(lambda: make_form(fields), {})
     assert [b"\r\n\r\nfirst\r\nsecond\n\r\n--" in body for body in bodies] == [True] * 4
+
+
+async def test_a_request_that_fails_at_once_leaves_the_file_to_the_others(file: Any) -> None:
+    with ScriptedServer(ACCEPTING) as server:
+        async with manager_for(server.url) as manager:
+            manager.register_peer("invalid", "ftp://127.0.0.1")
+            manager.register_peer("down", server.url)
+            for _ in range(5):
+                await manager._circuit_breakers["down"].record_failure()
+            posts = [manager.post(peer, "/", data=file) for peer in ("down", "invalid", PEER)]
+            down, invalid, _ = await asyncio.gather(*posts, return_exceptions=True)
+    assert isinstance(down, CircuitBreakerOpenError)
+    assert isinstance(invalid, ValueError)
+    assert [each.body == CONTENT for each in server.requests] == [True]
+
+
+@both_clients
+async def test_the_next_peer_gets_the_whole_file_after_a_failure_to_connect(file: Any, options: Any) -> None:
+    with ScriptedServer(ACCEPTING) as server, socket.create_server(("127.0.0.1", 0)) as silent:
+        async with manager_for(server.url) as manager:
+            manager.register_peer("stalled", f"https://127.0.0.1:{silent.getsockname()[1]}", max_retries=1)
+            with pytest.raises(asyncio.TimeoutError):
+                await manager.post("stalled", "/", data=file, timeout=0.05, **options)
+            await manager.post(PEER, "/", data=file, **options)
+    assert [each.body == CONTENT for each in server.requests] == [True]
 
 
 async def test_reads_of_different_uploads_do_not_interleave() -> None:
