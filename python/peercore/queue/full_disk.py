@@ -14,7 +14,6 @@ import asyncio
 import functools
 import itertools
 import sqlite3
-import time
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Collection
 
@@ -55,15 +54,12 @@ class FullDiskStore:
         self._deferred: dict[str, Callable[[], Awaitable[object]]] = {}  # by message id
         self._ended: set[str] = set()  # delivered or dead, though the file may not say so
         self._retries: dict[str, tuple[int, float]] = {}  # message id -> failures, and when it is due
-        # The monotonic time at which the last backoff in `_retries` ends. The file does not know these backoffs, so
-        # claims stay in memory until then.
-        self._backoff_end = 0.0
         self._rows: dict[str, deque[int]] = {}  # the pending row ids of each recipient, in delivery order
         self._ids: dict[int, str] = {}  # the message ids of the rows that were read
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
         # Claim from the file only if it is up to date. `flush` returns the number of writes that are still deferred.
-        if not (self._deferred and await self.flush()) and self._backoff_end <= time.monotonic():
+        if not (self._deferred and await self.flush()):
             try:
                 claim = await self._store.claim(owner, request)
             except sqlite3.Error as error:
@@ -115,14 +111,18 @@ class FullDiskStore:
                 else:
                     delay = backoff_delay(failures, 1.0, MAX_DELAY_S)
                     failures += 1
-                self._retries[message_id] = failures, self.now() + delay
-                self._backoff_end = max(self._backoff_end, time.monotonic() + delay)
-                self._defer_release(owner, message)
+                due = self.now() + delay
+                self._retries[message_id] = failures, due
+                self._deferred[message_id] = functools.partial(self._write_due, message_id, sent_generation, due)
             else:
                 # A deferred write must not keep the payload alive, as the exception's traceback would.
                 outcome = result._replace(exception=None)
                 record = self._store.record_unleased
                 self._deferred[message_id] = functools.partial(record, message_id, sent_generation, outcome)
+        else:
+            if verdict in ("retry", "postponed"):  # a deferred retry time would overwrite this later one
+                self._deferred.pop(message_id, None)
+                self._retries.pop(message_id, None)
         if self.is_failing and verdict in ("delivered", "dead"):
             self._ended.add(message_id)
         self._unleased.pop(message_id, None)
@@ -140,6 +140,11 @@ class FullDiskStore:
                 break
             size = min(2 * size, _MAX_BATCH)
         return len(self._deferred)
+
+    async def _write_due(self, message_id: str, sent: Generation, due: float) -> None:
+        """Store a retry time that was kept in memory, and end the lease. All workers can then go by the file again."""
+        result = SendResult("the queue could not be written", postpone_s=min(max(0.0, due - self.now()), MAX_DELAY_S))
+        await self._store.record_unleased(message_id, sent, result)
 
     def _forget_unleased(self, messages: list[Message]) -> None:
         for message in messages:
@@ -183,7 +188,7 @@ class FullDiskStore:
         cursor = ""
         waiting = named or sorted(each for each in (await self._queue.get_stats()).by_recipient if f">{each}" > after)
         claimed = {each.message_id: each.recipient_id for each in self._claimed()}
-        busy = set(claimed.values()) if request.in_order else set()
+        busy = {*request.excluded, *(claimed.values() if request.in_order else ())}
         messages: list[Message] = []
         due_times: list[float] = []
         for recipient in waiting:

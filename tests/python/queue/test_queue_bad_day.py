@@ -236,3 +236,29 @@ async def test_a_new_file_and_its_journals_are_for_their_owner(tmp_path, options
         os.umask(umask)
     assert len(modes) > 1
     assert set(modes) == {mode}
+
+
+async def test_a_postponement_on_a_full_disk_is_stored_later_and_leases_are_used_again(disk):
+    leases = []
+
+    async def send(message):
+        if message.recipient_id == "busy":
+            raise RetryLater(120)
+        (row,) = await queue.records(message_ids=[message.message_id])
+        leases.append(row["lease_owner"])
+        return True
+
+    async with PersistentOfflineQueue(str(disk.folder / "q.db")) as queue:
+        postponed = await queue.enqueue("s", "busy", "t", {})
+        await queue.close()  # gives up the space that is reserved for the journal
+        disk.fill()
+        async with DeliveryWorker(queue, send) as worker:
+            await worker.idle()
+            assert (await queue.find(postponed)).next_retry_at is None
+            disk.free()
+            await worker.idle()
+            await store(queue, 1, "a")
+            await worker.idle()
+        assert (await queue.find(postponed)).next_retry_at is not None
+    assert worker.stats()["postponed"] == 1
+    assert [owner is not None for owner in leases] == [True]
