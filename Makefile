@@ -87,8 +87,6 @@ WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder --max-work
 SIM_ARGS = $(SEED) $(SIM_S:%=--seconds %) --jobs $(JOBS)
 # The files that have tests with a marker. Collecting the others takes longer than some of these run.
 marked = $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
-# The files that have no quick test, which `make test` does not even import.
-NOT_QUICK = $(shell grep -rlE --include='test_*.py' '^pytestmark = .*mark\.(integration|slow|released|outside)' tests)
 export ON_EVERY_CHANGE := not (released or outside or soak)
 export QUICK := not (integration or slow) and $(ON_EVERY_CHANGE)
 HELP = grep -hE '^[a-z-]+:.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*\#\# */\1\t/' | expand -t 18
@@ -112,10 +110,10 @@ clean:  ## remove what was built
 
 # --- testing ----------------------------------------------------------------------------------------------------------
 
-# pip has work for one core only: it installs what pytest needs while the C++ tests run.
+# pip and pytest leave cores idle, so the C++ tests are built meanwhile.
 test:  ## the quick tests of every component, which need no server and no root
-	@$(MAKE) -s -j 2 dev-package $(STAMPS)/extra-test test-cpp
-	@$(MAKE) test-python
+	@$(MAKE) -s -j 2 test-python unit-tests-in-background
+	@$(MAKE) -s test-cpp
 	$(call step,All quick tests have passed. Other targets run what they leave out)
 	@$(HELP) | grep -E '^(test-(integration|releases|lowest|outside|long)|sanitize) '
 
@@ -132,7 +130,7 @@ test-cpp: unit-tests  ## the C++ half of test
 
 test-python: test-package  ## the Python half of test
 	$(call step,Python tests)
-	@$(VENV_PYTHON) -m pytest $(WORKERS) -p tests.plugins.brief_progress $(NOT_QUICK:%=--ignore=%) \
+	@$(VENV_PYTHON) -m pytest $(WORKERS) -p tests.plugins.brief_progress -p tests.plugins.quick_files \
 	  -m "$(QUICK)" $(PYTEST_ARGS)
 
 test-integration:  ## the tests that need servers, namespaces, many processes or real seconds
@@ -411,10 +409,14 @@ test-package: dev-package $(STAMPS)/extra-test
 optimized-test-package: package $(STAMPS)/extra-test
 
 # After the extension, if both are asked for: each build fills all cores, and two at once need twice the memory.
-unit-tests: | deps-build $(filter package dev-package,$(MAKECMDGOALS))
+unit-tests: | deps-build $(filter package,$(MAKECMDGOALS))
 	$(call step,Building the C++ unit tests)
 	$(call configure,build/unit,-DCMAKE_BUILD_TYPE=Development)
 	$(call build,build/unit,--target $(COMPONENTS:%=%_tests))
+
+# Silent, also if it fails: `unit-tests` runs again afterwards, and shows the error.
+unit-tests-in-background: | dev-package
+	@nice -n 19 $(MAKE) unit-tests >/dev/null 2>&1 || true
 
 cpp-tests: unit-tests
 	$(call step,Building the C++ simulations and fuzz regressions)

@@ -12,6 +12,7 @@ import pytest
 from privileges import run_privileged
 
 from peercore import _core
+from tests.plugins import quick_files
 
 ROOT = Path(__file__).parents[3]
 TESTS = [path for path in (ROOT / "tests").rglob("*.py") if not path.is_relative_to(ROOT / "tests/data")]
@@ -31,7 +32,7 @@ def last_value(words, option):
 
 def is_chosen(words, file, markers):
     files = [word for word in words if word.startswith("tests/")]
-    if f"--ignore={file}" in words or (files and file not in files):
+    if (quick_files.__name__ in words and quick_files.has_no_quick_test(ROOT / file)) or (files and file not in files):
         return False
     expression = last_value(words, "-m")
     return eval(expression, {name: name in markers for name in re.findall(r"\w+", expression)})
