@@ -21,7 +21,7 @@ if(PEERCORE_TESTS)
   foreach(component IN LISTS components)
     file(GLOB_RECURSE sources RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" CONFIGURE_DEPENDS cpp/${component}/*.cpp)
     add_executable(${component}_tests ${sources})
-    unity_batches(${component}_tests 6)
+    unity_batches(${component}_tests 12)
     target_include_directories(${component}_tests PRIVATE cpp)
     target_link_libraries(
       ${component}_tests PRIVATE peercore_${component} peercore_flags peercore_test_flags GTest::gmock

@@ -33,7 +33,7 @@ Claim claim(const KeyPair& pair, std::string_view message, const Signature& sign
   return {view_of(pair.public_key()), message, view_of(signature)};
 }
 
-struct Vector {
+struct SignatureVector {
   const char* seed;
   const char* public_key;
   const char* message;
@@ -41,7 +41,7 @@ struct Vector {
 };
 
 // RFC 8032, section 7.1, tests 1 to 3.
-constexpr Vector kVectors[] = {
+constexpr SignatureVector kVectors[] = {
     {"9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60",
      "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a", "",
      "e5564300c360ac729086e2cc806e828a84877f1eb8e5d974d873e06522490155"
@@ -57,7 +57,7 @@ constexpr Vector kVectors[] = {
 };
 
 TEST(Ed25519, gives_the_published_signatures) {
-  for (const Vector& vector : kVectors) {
+  for (const SignatureVector& vector : kVectors) {
     const KeyPair pair = KeyPair(seed_of(from_hex(vector.seed)));
     EXPECT_EQ(view_of(pair.public_key()), from_hex(vector.public_key));
     const Signature signature = pair.sign(from_hex(vector.message));

@@ -12,13 +12,11 @@
 #include "crdt/entry_values.hpp"
 #include "gtest/gtest.h"
 #include "registry/gossip_node.hpp"
+#include "registry/test_time.hpp"
 
 namespace peercore::registry::testing {
 
 using crdt::testing::Values;
-
-inline constexpr std::int64_t kSecond = 1'000'000;
-inline constexpr std::int64_t kNow = 1'767'323'045 * kSecond;
 
 inline Values values(const std::string& id, std::int64_t version = 1, const std::string& node = "other") {
   Values values;

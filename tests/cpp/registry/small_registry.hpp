@@ -8,6 +8,7 @@
 #include "base/test_keys.hpp"
 #include "crdt/entry_values.hpp"
 #include "peercore/registry/registry.hpp"
+#include "registry/test_time.hpp"
 
 namespace peercore::registry::testing {
 
@@ -17,10 +18,6 @@ using crdt::testing::Counts;
 using crdt::testing::Values;
 using crdt::testing::values_of;
 
-constexpr std::int64_t kSecond = 1'000'000;
-constexpr std::int64_t kMinute = 60 * kSecond;
-constexpr std::int64_t kNow = 1'800'000'000 * kSecond;
-constexpr std::int64_t kNowMs = kNow / 1000;
 constexpr std::int64_t kMost = std::numeric_limits<std::int64_t>::max();
 
 inline Config config_of(const std::string& node) {
