@@ -27,6 +27,8 @@ ALLOWED = """
 peercore._core.NativeCoroutine.__class__
 peercore._core.NativeMethod.__class__
 peercore._core.DatabaseGuard
+peercore._core.ExpiryWatch
+peercore._core.IdleConnection
 peercore._core.MessageFactory
 peercore._core.QueueBurst
 peercore._core.QueueEngine
