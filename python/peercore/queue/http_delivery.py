@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 from peercore.base.options import check_text
+from peercore.base.url import url_for_log
 from peercore.outbox.holds import Health
 from peercore.outbox.store import SendResult
 from peercore.queue import codec
@@ -44,14 +45,15 @@ class UnexpectedStatus(Exception):
 class HttpDeliveryWorker(DeliveryWorker):
     """A `DeliveryWorker` that POSTs each payload as JSON to the pool's peer that ``recipient_id`` names.
 
-    The message's id is sent as ``Idempotency-Key``. An attempt is one request, whatever the pool's settings for retries
-    and redirects are.
+    The message's id is sent as ``Idempotency-Key``. It is percent-encoded unless it is printable ASCII without a space
+    at either end. An attempt is one request, whatever the pool's settings for retries and redirects are.
 
     - A 2xx response is a delivery, whatever its body.
     - 429, 502, 503, 504 and a failure to connect postpone the message, under `DeliveryWorker`'s rule for an open
       circuit breaker. A ``Retry-After`` in such a response pauses this worker's sends to the whole recipient, for 1 to
       300 s. ``queue.mark_peer_online`` ends the pause.
-    - Everything else is a failed attempt. That includes a redirect, whose ``Location`` the error names.
+    - Everything else is a failed attempt. That includes an unregistered recipient, and a redirect. The error names the
+      redirect's ``Location`` without its query.
 
     The recipients whose last request timed out share at most half of `concurrency`.
 
@@ -61,7 +63,7 @@ class HttpDeliveryWorker(DeliveryWorker):
         The `PersistentOfflineQueue` to deliver from.
     pool
         The `PooledConnectionManager` with which the recipients are registered. Their timeouts, default headers and
-        circuit breakers apply. The worker does not close the pool.
+        circuit breakers apply, but only `headers` can change the ``Content-Type``. The worker does not close the pool.
     path
         A path to append to each peer's URL. By default, requests go to exactly the registered URL, with its trailing
         slash and its query.
@@ -128,20 +130,38 @@ class HttpDeliveryWorker(DeliveryWorker):
         if response.status in _UNAVAILABLE:
             raise PeerUnavailable(text, response.headers.get("Retry-After"))
         if 300 <= response.status < 400 and (location := response.headers.get("Location")):
-            text += f"; the redirect to {location} was not followed"
+            # A redirect often repeats the registered URL's query, which may hold a token.
+            text += f"; the redirect to {url_for_log(location)} was not followed"
         raise UnexpectedStatus(text)
 
     async def _headers_for(self, message: QueuedMessage, body: bytes) -> dict[str, str]:
-        own = {"Content-Type": "application/json", "Idempotency-Key": message.message_id}
+        own = {"Content-Type": "application/json", "Idempotency-Key": _idempotency_key(message.message_id)}
         if self._headers is None:
             return own
-        added = self._headers(message, body)
+        added: Any = self._headers(message, body)
         if inspect.isawaitable(added):
             added = await added
         if not isinstance(added, Mapping):
             raise TypeError(f"the headers function must return a dict, not {type(added).__name__}")
+        for name, value in added.items():
+            if not (isinstance(name, str) and isinstance(value, str)):
+                found = f"{name!r} with a value of type {type(value).__name__}"
+                raise TypeError(f"the headers function must return names and values of type str, not {found}")
         overridden = {name.lower() for name in added}
         return {name: value for name, value in own.items() if name.lower() not in overridden} | dict(added)
+
+
+def _idempotency_key(message_id: str) -> str:
+    """Return the id as a header value that reaches any server unchanged.
+
+    A header cannot hold control characters, and many servers reject non-ASCII bytes. All of them strip outer spaces,
+    so that two ids would look like duplicates.
+    """
+    if message_id.isascii() and message_id.isprintable() and message_id == message_id.strip():
+        return message_id
+    from urllib.parse import quote  # slow to import
+
+    return quote(message_id, safe="")
 
 
 def _health(result: SendResult, now: float) -> Health:

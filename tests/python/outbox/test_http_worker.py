@@ -67,6 +67,15 @@ async def test_posts_the_payload_to_the_registered_url(queue, pool, bob, path, t
     assert (request.headers["Content-Type"], request.headers["Idempotency-Key"]) == ("application/json", message_id)
 
 
+@pytest.mark.parametrize(
+    ("message_id", "key"), [("a/b 5%", "a/b 5%"), ("a\n", "a%0A"), ("a ", "a%20"), ("Zoë", "Zo%C3%AB")]
+)
+async def test_an_id_that_a_header_cannot_hold_is_escaped(queue, pool, bob, message_id, key):
+    await queue.enqueue("alice", "bob", "note", {}, message_id=message_id)
+    await send_due(queue, pool)
+    assert bob.accepted == [key]
+
+
 @pytest.mark.parametrize("is_async", [False, True])
 async def test_headers_can_sign_the_body_and_override_the_workers(queue, pool, bob, is_async):
     def sign(message, body):
@@ -92,6 +101,12 @@ async def test_nothing_is_sent_if_the_headers_function_fails(queue, pool, bob):
     assert await errors_of(queue, rejected) == ["DoNotRetry: no key"]
     assert "must return a dict, not NoneType" in (await errors_of(queue, unsigned))[0]
     assert bob.requests == []
+
+
+async def test_a_header_of_the_wrong_type_is_named(queue, pool):
+    message_id = await put(queue)
+    await send_due(queue, pool, headers=lambda message, body: {"Signature": "abc", "Timestamp": 1})
+    assert "'Timestamp' with a value of type int" in (await errors_of(queue, message_id))[0]
 
 
 @pytest.mark.parametrize("wrong", [{"pool": "http://bob"}, {"headers": {"A": "b"}}, {"path": 1}, {"paht": ""}], ids=str)
@@ -122,12 +137,13 @@ async def test_any_2xx_is_a_delivery(queue, pool, bob, handler):
 @both_pools
 @pytest.mark.parametrize("status", [301, 302, 307, 400, 404, 500])
 async def test_another_status_is_one_failed_attempt(queue, pool, bob, status):
-    bob.handler = responding(status, Location="/login", Retry_After="60")
+    bob.handler = responding(status, Location="/login?token=secret", Retry_After="60")
     message_id = await put(queue)
     assert ((await send_due(queue, pool))["retried"], len(bob.requests)) == (1, 1)
     (error,) = await errors_of(queue, message_id)
     assert str(status) in error
     assert ("/login" in error) == (status < 400)
+    assert "secret" not in error
 
 
 async def test_a_timeout_is_one_failed_attempt(queue, pool, bob):
