@@ -47,6 +47,11 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 MAKEFLAGS += --no-builtin-rules --no-print-directory
+# Two targets on one command line may need different builds of the extension, and only one can be installed. Recipes
+# that gain from parallel work start a second make with -j.
+ifeq ($(MAKELEVEL),0)
+.NOTPARALLEL:
+endif
 
 # Builds that differ only in their folder share what the compiler cache has, if their folders are equally deep.
 export CCACHE_NOHASHDIR := 1
@@ -182,6 +187,9 @@ sim-flat: test-package  ## that nothing grows over 100,000 simulated operations
 
 sim-fleet: test-package  ## 250 simulated members that start at once, work, and lose a hub
 	$(VENV_PYTHON) -m tests.sim.mesh.fleet
+
+sim-long:  ## sim-fleet, sim-flat and sim-breaks, two at a time
+	@$(MAKE) -j 2 --output-sync=target sim-fleet sim-flat sim-breaks
 
 sim-lines: test-package $(STAMPS)/extra-coverage  ## the lines of the protocols that the simulator does not reach
 	@.ci/sim-lines $(SIM_ARGS)
@@ -377,13 +385,13 @@ $(STAMPS)/native-files: FORCE
 
 # One build of the extension is installed at a time. The stamp `package` says that the optimized build is installed and
 # current, and `any-package` that either build is. A stamp has the time at which its build began, so that a source which
-# is edited meanwhile counts as newer.
+# is edited meanwhile counts as newer. Each build first removes the other's stamp, since it may be interrupted.
 $(STAMPS)/package $(STAMPS)/any-package: $(if $(wildcard python/peercore/_core.*.so),,FORCE) $(NATIVE_SOURCES) \
   .ci/install-package .ci/use-sources $(STAMPS)/native-files $(STAMPS)/venv
 
 $(STAMPS)/package:
 	$(call step,Building the extension (a few minutes the first time))
-	@touch $@.begun
+	@touch $@.begun && rm -f $(STAMPS)/any-package
 	@.ci/install-package $(VENV) build/wheel
 	@.ci/use-sources
 	@touch -r $@.begun $(STAMPS)/any-package && mv $@.begun $@
@@ -399,7 +407,9 @@ package: $(STAMPS)/package  ## the optimized extension, as pip builds it
 	@$(VENV_PYTHON) -m compileall -q python/peercore
 
 # In a second make, which sees the stamps and the extension as a `package` on the same command line has left them.
-dev-package: | $(filter package,$(MAKECMDGOALS))  ## an extension that builds quickly, unless the optimized one is current
+# The environment comes first, or both makes would create it at once.
+dev-package: | $(STAMPS)/venv $(filter package,$(MAKECMDGOALS))
+dev-package:  ## an extension that builds quickly, unless the optimized one is current
 	@$(MAKE) -s $(STAMPS)/any-package
 	@$(VENV_PYTHON) -m compileall -q python/peercore
 
