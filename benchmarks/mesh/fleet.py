@@ -135,9 +135,9 @@ async def _measure(row: Callable[[_Fleet], Awaitable[float]], size: int, scale: 
 def main(words: Sequence[str]) -> str | None:
     """Print the rows, and return a complaint or None."""
     names = [word for word in words if word != "--quick"]
-    scale = run_scale(is_quick="--quick" in words)
     if not set(names) <= set(ROWS):
         return f"usage: python -m benchmarks.mesh.fleet [--quick] [{' | '.join(ROWS)}]..."
+    scale = run_scale(is_quick="--quick" in words)
     sizes, too_high = scale.pick((6, 30), (2, 3)), []
     print(f"| Bytes sent | Among {sizes[0]} | Among {sizes[1]} | Ratio | At most |\n|---|---|---|---|---|")
     for title, row, limit in (ROWS[name] for name in names or ROWS):

@@ -16,6 +16,7 @@ import pytest
 
 import peercore
 from benchmarks.figures import ALTERNATIVES, BARS
+from peercore import _core
 from peercore.bench import baseline, child_environment, environment, queue_disk
 from peercore.bench.components import COMPONENTS, SERVICES, chosen, run
 from peercore.bench.queue_disk import file_system_of
@@ -119,6 +120,8 @@ def test_a_service_is_loaded_with_its_neighbours(tmp_path: Path) -> None:
 def test_wrong_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(environment, "version_of", lambda name: None)
     monkeypatch.setattr(queue_disk, "file_system_of", lambda path: "tmpfs")
+    optimized = _core.build_info() | {"build_type": "Release"}  # a development build is refused before some of these
+    monkeypatch.setattr(_core, "build_info", lambda: optimized)
     for options, text in (
         (["no_such_service"], "no benchmark for"),
         (["cbor", "no_such_service"], "no benchmark for 'no_such_service'"),
