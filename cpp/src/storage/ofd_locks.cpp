@@ -73,6 +73,25 @@ struct flock part_of_file(off_t start, off_t length, decltype(flock::l_type) typ
   return range;
 }
 
+// Only an OFD query reports the process's own POSIX locks.
+bool shows_our_write_lock(int fd, off_t byte) {
+  struct flock range = part_of_file(byte, 1, F_RDLCK);
+  return ::fcntl(fd, F_OFD_GETLK, &range) == 0 && range.l_type == F_WRLCK && range.l_pid == ::getpid();
+}
+
+// Whether the process has dropped its POSIX write lock on a byte. False if the file system cannot tell, which shows
+// when it does not report a new lock either. SQLite's rollback releases that one.
+bool has_lost_write_lock(int fd, off_t byte) {
+  if (shows_our_write_lock(fd, byte)) {
+    return false;
+  }
+  struct flock range = part_of_file(byte, 1, F_WRLCK);
+  if (::fcntl(fd, F_SETLK, &range) != 0) {
+    return errno == EAGAIN || errno == EACCES;
+  }
+  return shows_our_write_lock(fd, byte);
+}
+
 // Our descriptors of one database file or WAL index. Not thread-safe.
 //
 // SQLite arbitrates between its own connections, and may release a lock through another descriptor than the one that
@@ -264,7 +283,8 @@ class LockedFiles {
       return -1;
     }
     inode = *found;
-    if ((known == nullptr || !known->can_lock(O_RDONLY)) && !open_lock_descriptor(path, inode, O_RDONLY)) {
+    // A process that may not write has no commits to protect, and `try_close` could never close its descriptor.
+    if ((known == nullptr || !known->can_lock(O_RDWR)) && !open_lock_descriptor(path, inode, O_RDWR)) {
       return -1;
     }
     return files().at(inode).add_user();
@@ -503,8 +523,11 @@ void OfdLocks::hand_back() noexcept {
 
 // This needs no mutex although the descriptor is shared: no other connection gets its write lock before `unpin`.
 bool OfdLocks::pin(off_t byte) noexcept {
-  if (fd_ < 0) {
+  if (fd_ < 0 || pinned_) {
     return true;
+  }
+  if (has_lost_write_lock(fd_, byte)) {
+    return false;
   }
   struct flock range = part_of_file(byte, 1, F_RDLCK);
   if (::fcntl(fd_, F_SETLK, &range) != 0 || ::fcntl(fd_, F_OFD_SETLK, &range) != 0) {

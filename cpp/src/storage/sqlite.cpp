@@ -184,23 +184,28 @@ Result<void> Database::begin_write() {
   }
 }
 
-// VACUUM begins its own transaction, so only a callback can back up its lock.
+// VACUUM begins its own transaction, so only a callback can back up its lock. If that is too late, it starts again.
 Result<void> Database::vacuum() {
   constexpr int kStepsBetweenCalls = 16;
   struct Progress {
     Database& database;
     bool is_guarded = false;
+    bool has_lost_lock = false;
   } progress{*this};
   const auto on_progress = [](void* context) -> int {
-    auto& [database, is_guarded] = *static_cast<Progress*>(context);
+    auto& [database, is_guarded, has_lost_lock] = *static_cast<Progress*>(context);
     if (is_guarded || sqlite3_txn_state(database.handle_, "main") != SQLITE_TXN_WRITE) {
       return 0;
     }
     is_guarded = database.guard_.begin_write();
-    return is_guarded ? 0 : 1;  // 1 interrupts it
+    has_lost_lock = !is_guarded;
+    return has_lost_lock ? 1 : 0;  // 1 interrupts it
   };
   sqlite3_progress_handler(handle_, kStepsBetweenCalls, on_progress, &progress);
   auto done = execute("VACUUM");
+  for (int attempt = 0; std::exchange(progress.has_lost_lock, false) && wait_busy(attempt); ++attempt) {
+    done = execute("VACUUM");
+  }
   sqlite3_progress_handler(handle_, 0, nullptr, nullptr);
   end_write();
   return done;

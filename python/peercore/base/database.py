@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import sqlite3
 import sys
 import warnings
@@ -30,6 +31,7 @@ _Work = Callable[[sqlite3.Connection], Any]
 _Outcome = tuple[Any, Exception | None]
 
 _BUSY_TIMEOUT_S = 30.0
+_MAX_LOCK_ATTEMPTS = 100
 _LOG_PAGES = 64  # SQLite's 1,000 would make the log many times larger than a small database
 _LOG_BYTES = 2 * _LOG_PAGES * 4096
 _LOG_SETTINGS = (
@@ -39,6 +41,35 @@ _LOG_SETTINGS = (
     f"wal_autocheckpoint = {_LOG_PAGES}",
     f"journal_size_limit = {_LOG_BYTES}",
 )
+_WRITE_STATEMENT = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
+
+
+class _SharedConnection(sqlite3.Connection):
+    """A connection to a file that other processes may write, which backs up its write lock before it writes.
+
+    It begins a transaction before the same statements as the sqlite3 module, which has no hook for that moment.
+    """
+
+    guard = _core.DatabaseGuard()
+
+    def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
+        if not self.in_transaction and _WRITE_STATEMENT.match(sql):
+            self._begin_write()
+        return super().execute(sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> sqlite3.Cursor:
+        if not self.in_transaction and _WRITE_STATEMENT.match(sql):
+            self._begin_write()
+        return super().executemany(sql, parameters)
+
+    def _begin_write(self) -> None:
+        """Take the write lock, and repeat that if a copy of the file drops it before the guard has it."""
+        for _ in range(_MAX_LOCK_ATTEMPTS):
+            super().execute("BEGIN IMMEDIATE")
+            if self.guard.begin_write():
+                return
+            self.rollback()
+        raise sqlite3.OperationalError("database is locked")
 
 
 class Database:
@@ -151,8 +182,11 @@ class Database:
             with suppress(FileExistsError):  # closing a descriptor of a database in use would drop SQLite's locks
                 self.path.touch(0o600, exist_ok=False)
             self.path.chmod(0o600)
+        factory = sqlite3.Connection if is_exclusive or self.path is None else _SharedConnection
         try:
-            self._db = sqlite3.connect(self.path or ":memory:", timeout=timeout, check_same_thread=False)
+            self._db = sqlite3.connect(
+                self.path or ":memory:", timeout=timeout, check_same_thread=False, factory=factory
+            )
             if is_exclusive:
                 self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
         except sqlite3.Error as error:
@@ -166,6 +200,8 @@ class Database:
         is_exclusive = db.execute("PRAGMA locking_mode").fetchone() == ("exclusive",)
         db.execute("PRAGMA schema_version").fetchall()  # after a change of the mode, only a read opens the log
         self._guard = _core.DatabaseGuard(os.fsencode(self.path.resolve()), is_wal, is_exclusive)
+        if isinstance(db, _SharedConnection):
+            db.guard = self._guard
         mark_log(self.path, db)
 
     def _disconnect(self) -> None:
@@ -201,14 +237,9 @@ class Database:
 
     def _run_together(self, works: Sequence[_Work]) -> list[Any]:
         """Run functions in one transaction, and return their results."""
-        changes = self._db.total_changes
         try:
             with self._db:
-                results = [work(self._db) for work in works]
-                has_write_lock = self._db.in_transaction and self._db.total_changes != changes
-                if has_write_lock and not self._guard.begin_write():
-                    raise sqlite3.OperationalError("database is locked")
-                return results
+                return [work(self._db) for work in works]
         finally:
             self._guard.end_write()
 

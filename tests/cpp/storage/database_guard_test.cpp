@@ -5,10 +5,14 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include <atomic>
+#include <chrono>
+#include <cstdint>
 #include <filesystem>
 #include <iterator>
 #include <optional>
 #include <string>
+#include <string_view>
 
 #include "gtest/gtest.h"
 #include "peercore/storage/sqlite.hpp"
@@ -129,22 +133,40 @@ TEST_F(DatabaseGuardTest, AWriterNoticesThatItsLockWasTaken) {
   ::close(other_owner);
 }
 
+TEST_F(DatabaseGuardTest, AWriterNoticesThatItsLockWasFreeForAWhile) {
+  testing::RawDatabase database(path_);
+  DatabaseGuard guard = DatabaseGuard::for_rollback_journal(path_).value();
+  database.rows("BEGIN IMMEDIATE");
+  read_the_files();
+  EXPECT_FALSE(guard.begin_write());
+  database.rows("ROLLBACK");
+  EXPECT_FALSE(is_locked(path_, kReserved));
+}
+
 TEST_F(DatabaseGuardTest, TheWritersLockLastsThroughAVacuum) {
   Database database = Database::open(path_, OpenMode::create, {}).value();
   ASSERT_TRUE(database.execute("CREATE TABLE t (x); CREATE TABLE u AS SELECT 1 AS x").ok());
   ASSERT_TRUE(database.guard(/*is_wal=*/false).ok());
+  std::atomic<std::uint64_t> waits = 0;
+  database.set_busy_timeout(std::chrono::seconds(5), waits);
+  int attempts = 0;
   bool was_locked = false;
-  auto check = [&] {
-    read_the_files();
-    was_locked = is_locked(path_, kReserved);
+  // The first attempt loses its lock before the guard has it, and the second while it copies the last table.
+  auto check = [&](int action, std::string_view table) {
+    attempts += action == SQLITE_ATTACH ? 1 : 0;
+    if (attempts == 1 || (action == SQLITE_INSERT && table == "u")) {
+      read_the_files();
+      was_locked = is_locked(path_, kReserved);
+    }
   };
-  // VACUUM prepares statements as it goes, so the last call comes when it copies the last table.
-  const auto authorize = [](void* context, int, const char*, const char*, const char*, const char*) {
-    (*static_cast<decltype(check)*>(context))();
+  // VACUUM prepares statements as it goes.
+  const auto authorize = [](void* context, int action, const char* table, const char*, const char*, const char*) {
+    (*static_cast<decltype(check)*>(context))(action, table == nullptr ? "" : table);
     return SQLITE_OK;
   };
   sqlite3_set_authorizer(database.handle(), authorize, &check);
   EXPECT_TRUE(database.vacuum().ok());
+  EXPECT_EQ(attempts, 2);
   EXPECT_TRUE(was_locked);
   EXPECT_FALSE(is_locked(path_, kReserved));
 }

@@ -6,6 +6,8 @@ import os
 import sqlite3
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 import pytest
 from queue_files import execute, files_of, open_files, pending, put
@@ -18,6 +20,7 @@ from tests.python.queue.queue_process import BASELINE, QueueProcess
 
 pytestmark = pytest.mark.integration
 
+NOBODY = 65534
 TABLES = ["numbers (value)"]
 
 
@@ -138,6 +141,23 @@ async def test_the_journal_mode_can_be_changed_back_and_forth(tmp_path):
     assert count_from_outside(path) == "4"
 
 
+async def test_a_reader_that_may_not_write_keeps_no_descriptor():
+    with tempfile.TemporaryDirectory() as name:  # another user cannot reach tmp_path
+        path = Path(name, "queue.db")
+        async with PersistentOfflineQueue(path, journal_mode="wal") as queue:
+            await put(queue)
+        path.chmod(0o444)  # noqa: ASYNC240
+        path.parent.chmod(0o777)
+        user = os.geteuid()
+        os.seteuid(user or NOBODY)
+        try:
+            async with PersistentOfflineQueue(path, read_only=True) as reader:
+                assert (await reader.get_stats()).pending == 1
+        finally:
+            os.seteuid(user)
+        assert open_files(path.parent) == []
+
+
 # -- the databases of the mesh and of groups
 
 
@@ -171,6 +191,23 @@ async def test_a_backup_during_a_commit_lets_no_second_writer_in(tmp_path, has_l
     assert responses == ["database is locked"]
     assert from_outside(database.path, "PRAGMA journal_mode") == ("wal" if has_log else "delete")
     database.close()
+
+
+@pytest.mark.parametrize("has_log", [True, False])
+async def test_a_backup_before_the_commit_lets_no_second_writer_in(tmp_path, has_log):
+    database = Database(tmp_path / "a.db", 1, TABLES, has_log=has_log)
+    await database.open()
+    responses = []
+
+    def work(db):
+        db.executemany("INSERT INTO numbers VALUES (?)", [(1,)])
+        back_up(tmp_path)
+        responses.append(from_outside(database.path, "BEGIN IMMEDIATE"))
+
+    await database.transact(work)
+    assert responses == ["database is locked"]
+    database.close()
+    assert count_from_outside(database.path, "numbers") == "1"
 
 
 @pytest.mark.parametrize("is_new", [True, False])

@@ -30,8 +30,8 @@ class DatabaseGuard {
   /// For `locking_mode = EXCLUSIVE`, whose write lock leaves no room for the read locks of a shared WAL.
   [[nodiscard]] static Result<DatabaseGuard> for_exclusive_wal(const std::string& path);
 
-  /// Call it as soon as SQLite has begun a write transaction. False if the lock has already been lost to another
-  /// writer, in which case the transaction must be rolled back.
+  /// Call it as soon as SQLite has begun a write transaction. False if the lock has already been lost. Another
+  /// process may then have written, so the transaction must be rolled back.
   [[nodiscard]] bool begin_write() noexcept;
   /// Call it after the commit or rollback. It may be repeated.
   void end_write() noexcept;

@@ -52,7 +52,7 @@ class OfdLocks {
   OfdLocks& operator=(OfdLocks&& other) noexcept;
   ~OfdLocks();
 
-  /// Call it once. Fails only if descriptors have run out. The other methods do nothing if the file cannot be opened,
+  /// Call it once. Fails only if descriptors have run out. The other methods do nothing if the file is not writable,
   /// if the system has no OFD locks, or if SQLite already uses them for this file.
   [[nodiscard]] Result<void> open(const std::string& path);
 
@@ -64,7 +64,7 @@ class OfdLocks {
   void hand_back() noexcept;
 
   /// Turns SQLite's write lock on one byte into a read lock, and backs that up until `unpin`. That still keeps others
-  /// from getting a write lock. False if another owner has one.
+  /// from getting a write lock. False if the process has dropped SQLite's lock. It may be repeated.
   [[nodiscard]] bool pin(off_t byte) noexcept;
   void unpin() noexcept;
 
