@@ -2,7 +2,7 @@
 
 An agent may restart at another address, but the registry must not simply overwrite an address that the application
 chose. This module therefore remembers which addresses came from a registry. `follow` and `unfollow` work on a `Node`.
-`resend` works on any *peer service*, which is an object that sends messages and has a ``peers`` mapping of addresses.
+`resend` works on any *peer service* that, like a `Node`, has a read-only mapping ``peers`` and a method ``add_peer``.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import weakref
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeGuard
 
 from peercore.base.url import without_credentials
@@ -93,16 +93,18 @@ async def resend(
     These keep the new address, the others get theirs back. `send` says for each peer whether the message arrived.
     `tried` has the peers' addresses from before the failed sends. Another failed send may have replaced them since.
     """
+    if not (isinstance(getattr(service, "peers", None), Mapping) and hasattr(service, "add_peer")):
+        return set()
     previous = {}
     moved = []
     for peer_id, address in listed.items():
-        known = service.peers.get(peer_id) if _can_set_addresses(service) else None
-        if _differs(known, address):
+        known = service.peers.get(peer_id)
+        if differs(known, address):
             with contextlib.suppress(ValueError):
-                _set_address(service, peer_id, address)
+                service.add_peer(peer_id, address)
                 previous[peer_id] = known
                 moved.append(peer_id)
-        elif known and tried and _differs(tried.get(peer_id), address):
+        elif known and tried and differs(tried.get(peer_id), address):
             moved.append(peer_id)
     reached: set[str] = set()
     try:
@@ -112,21 +114,12 @@ async def resend(
     finally:
         for peer_id in previous.keys() - reached:
             if service.peers.get(peer_id) == listed[peer_id]:
-                _set_address(service, peer_id, previous[peer_id])
+                service.add_peer(peer_id, previous[peer_id])
     return reached
 
 
-def _differs(known: Any, listed: Any) -> TypeGuard[str]:
-    return isinstance(known, str) and isinstance(listed, str) and "" != known.rstrip("/") != listed.rstrip("/")
-
-
-def _can_set_addresses(service: Any) -> bool:
-    peers = getattr(service, "peers", None)
-    return isinstance(peers, MutableMapping) or (isinstance(peers, Mapping) and hasattr(service, "add_peer"))
-
-
-def _set_address(service: Any, peer_id: str, address: str) -> None:
-    if isinstance(service.peers, MutableMapping):
-        service.peers[peer_id] = address
-    else:
-        service.add_peer(peer_id, address)
+def differs(known: Any, listed: Any) -> TypeGuard[str]:
+    """Return whether both are addresses, and differ in more than a trailing slash."""
+    if not (known and isinstance(known, str) and isinstance(listed, str)):
+        return False
+    return known.rstrip("/") != listed.rstrip("/")

@@ -97,19 +97,12 @@ async def resend(service: Any, failed: Mapping[str, str], tried: Mapping[str, An
 
         return await moves.resend(service, failed, send_to_peers, tried)
     known = known_to(service)
-    moved = {peer: endpoint for peer, endpoint in failed.items() if peer in known and _differs(tried[peer], endpoint)}
+    moved = {peer: listed for peer, listed in failed.items() if peer in known and moves.differs(tried[peer], listed)}
     reached = {peer for peer, outcome in (await send(moved, moved)).items() if outcome is True}
     for peer in reached:
         if known_to(service).get(peer) == tried[peer]:
             service.peers[peer] = moved[peer]
     return reached
-
-
-def _differs(address: Any, endpoint: Any) -> bool:
-    """Return whether both are URLs, and differ in more than a trailing slash."""
-    if not (address and isinstance(address, str) and isinstance(endpoint, str)):
-        return False
-    return address.rstrip("/") != endpoint.rstrip("/")
 
 
 def remember(service: Any, endpoints: Mapping[str, str], copied: dict[str, str], added: AddedPeers) -> None:
