@@ -58,7 +58,7 @@ PyObject* anycast_ = nullptr;
 
 struct Names {
   PyObject *get, *msg_id, *nonce, *msg_type, *message, *send_message, *deliver;
-  PyObject* address_keyword;  // the tuple ("address",)
+  PyObject* address_keyword;  // the tuple ("registry_address",)
 } names_{};
 
 RouterObject& as_router(PyObject* object) noexcept { return *reinterpret_cast<RouterObject*>(object); }
@@ -342,8 +342,9 @@ PyMemberDef members[] = {
 
 bool register_message_router(PyObject* module) {
   const auto intern = PyUnicode_InternFromString;
-  names_ = {intern("get"),     intern("msg_id"),       intern("nonce"),    intern("msg_type"),
-            intern("message"), intern("send_message"), intern("_deliver"), Py_BuildValue("(N)", intern("address"))};
+  names_ = {
+      intern("get"),     intern("msg_id"),       intern("nonce"),    intern("msg_type"),
+      intern("message"), intern("send_message"), intern("_deliver"), Py_BuildValue("(N)", intern("registry_address"))};
   init_capability_routes();
   add_operations<RouterObject>({&kRoute, &kSend, &kRequest});
   return add_type<RouterObject>(module, {.name = "peercore._core.MessageRouter",

@@ -35,7 +35,7 @@ async def fan_out(send: Send, message: Any, peers: Collection[str], concurrency:
             outcomes[peer] = await send(peer, message, peer, add_workers)
             if workers:
                 # One more takes the place of the caller's task, which only watches for exceptions from here on.
-                _add_workers(workers, send, message, peers, pending, outcomes, 1)
+                _add_workers(workers, send, message, peers, pending, outcomes, concurrency)
                 done, _ = await asyncio.wait(workers, return_when=asyncio.FIRST_EXCEPTION)
                 for worker in done:
                     worker.result()
@@ -59,6 +59,7 @@ def _add_workers(
     outcomes: dict[str, Outcome],
     max_count: int,
 ) -> None:
+    """Start workers for the pending peers, until there are `max_count` workers."""
     yield_at = monotonic() + _MAX_BUSY_S
 
     async def work() -> None:
@@ -68,7 +69,7 @@ def _add_workers(
             if monotonic() > yield_at:
                 yield_at = await _yield_to_loop()
 
-    count = min(max_count, length_hint(pending))
+    count = min(max_count - len(workers), length_hint(pending))
     if count and (loop := asyncio._get_running_loop()):  # under another async library the sends stay sequential
         for peer in peers:  # fix the order of the outcomes, since the sends may end in any order
             outcomes.setdefault(peer, False)

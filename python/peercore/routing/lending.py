@@ -4,29 +4,31 @@ The registry may name an agent that is not in ``peers``, but most services send 
 key would fail every loop over the dict that is suspended at an ``await``, such as v1.2's health check. Replacing the
 dict with a copy would lose the changes that the application makes to the other one.
 
-A service whose ``send_message`` has a parameter ``address`` simply gets the address; see `accepts_address`. For any
-other, `lend` replaces the service's ``peers`` attribute with an `_Overlay` while the send runs. The overlay answers
-lookups of the lent address, and passes everything else, including loops and changes, to the original dict.
+A service whose ``send_message`` has a parameter ``registry_address`` simply gets the address. For any other, a `Lender`
+replaces the service's ``peers`` attribute with an `_Overlay` while the send runs. The overlay shows the lent address to
+the send, and passes everything else, including the application's loops and changes, to the original dict.
 
-A ``send_message`` might also reach the dict by a reference that we cannot replace, such as a global variable. Unless it
-evidently reads the attribute, the address is therefore also in the original dict, but only while the send's own code
-runs. It is taken out at each suspension, so no other task sees it there.
+A ``send_message`` might also reach the dict by a reference that we cannot replace, such as a closure. Until the service
+has read an address from the overlay, the address is therefore also in the original dict, but only while the send's own
+code runs. It is taken out at each suspension, so no other task sees it there.
 """
 
 from __future__ import annotations
 
 import functools
 import inspect
-import types
+import sys
 from collections.abc import Callable, Coroutine, Iterator, MutableMapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore.routing import steps
+from peercore.routing.delivery import Outcome
 
-_Result = TypeVar("_Result")
+_Send = Callable[[], Coroutine[Any, Any, Outcome]]
+_Attributes = list[tuple[Any, str]]  # the owner and name of each
 _Peers = MutableMapping[str, Any]
 
 
@@ -42,8 +44,23 @@ class _Loan:
     peer: str
     address: str
     replaces: Any  # the peer's address in the dict, or None; once the application changes that, the loan is void
+    is_public: bool  # every lookup finds the loan, because the service's worker repeats those of the send
     was_tested: bool = False  # the send has used ``in``, or has read the address
-    was_read: bool = False
+    was_read: bool = False  # the send has read the address
+    was_found: bool = False  # the send or anybody else has read the address
+    was_hidden: bool = False  # a lookup from outside the send has missed the loan
+
+    @property
+    def was_used(self) -> bool:
+        """Whether the service has evidently got the address from the overlay."""
+        return self.was_tested and self.was_found
+
+    def is_valid_in(self, peers: _Peers) -> bool:
+        current = peers.get(self.peer)
+        return type(current) is _Inserted or bool(current == self.replaces)
+
+    def is_visible_outside(self, *, reads: bool) -> bool:
+        return self.is_public or not (self.was_read if reads else self.was_tested)
 
 
 _own_loan: ContextVar[_Loan | None] = ContextVar("peercore_own_loan", default=None)
@@ -51,7 +68,7 @@ _own_loan: ContextVar[_Loan | None] = ContextVar("peercore_own_loan", default=No
 
 
 class _Overlay(dict[str, Any]):
-    """Stands in for a service's ``peers`` while there are loans. Only lookups by key see them.
+    """Stands in for a service's ``peers`` while there are loans. Outside a send, only lookups by key see them.
 
     It is a dict with a copy of the entries, because serializers check for that type and read its storage directly.
     """
@@ -60,7 +77,7 @@ class _Overlay(dict[str, Any]):
         super().__init__(original)
         self.original = original
         self.loans: dict[str, list[_Loan]] = {}
-        self.attributes: list[tuple[Any, str]] = []  # the owner and name of each attribute that it has replaced
+        self.attributes: _Attributes = []  # those that it replaces
 
     def _find_loan(self, peer: Any, *, reads: bool) -> _Loan | None:
         loans = self.loans.get(peer, ())
@@ -70,8 +87,14 @@ class _Overlay(dict[str, Any]):
             own.was_read |= reads
             visible = [own]
         else:
-            visible = [loan for loan in loans if not (loan.was_read if reads else loan.was_tested)]
-        return next((loan for loan in visible if loan.replaces == self.original.get(peer)), None)
+            visible = [loan for loan in loans if loan.is_visible_outside(reads=reads)]
+        found = next((loan for loan in visible if loan.is_valid_in(self.original)), None)
+        if found is not None:
+            found.was_found |= reads
+        elif not visible:
+            for loan in loans:
+                loan.was_hidden = True
+        return found
 
     def __contains__(self, peer: object) -> bool:
         return self._find_loan(peer, reads=False) is not None or peer in self.original
@@ -105,21 +128,30 @@ class _Overlay(dict[str, Any]):
     def __getattr__(self, name: str) -> Any:
         return getattr(self.original, name)  # for a mapping of the application's own class
 
-    def _call_original(self, name: str, *arguments: Any, **keywords: Any) -> Any:
+    def _change(self, name: str, *arguments: Any, **keywords: Any) -> Any:
         result = getattr(self.original, name)(*arguments, **keywords)
-        if name in _CHANGES:
-            super().clear()
-            super().update(self.original)
+        super().clear()
+        super().update(self.original)
         return result
+
+    def _read_all(self, name: str, *arguments: Any) -> Any:
+        """Call a method that reads all entries. A send gets a snapshot with its own loan."""
+        entries = self.original
+        own = _own_loan.get()
+        if own is not None and own in self.loans.get(own.peer, ()) and own.is_valid_in(entries):
+            own.was_tested = True
+            entries = {**entries, own.peer: own.address}
+        return getattr(entries, name)(*arguments)
 
     def __reduce_ex__(self, protocol: Any) -> Any:
         return dict, (dict(self.original),)  # a copy or a pickle is a plain dict without the loans
 
 
-_CHANGES = ("__setitem__", "setdefault", "update", "popitem", "clear")
-_READS = ("__iter__", "__reversed__", "__len__", "__eq__", "__ne__", "__or__", "__repr__")
-for _name in (*_CHANGES, *_READS, "keys", "values", "items", "copy"):
-    setattr(_Overlay, _name, functools.partialmethod(_Overlay._call_original, _name))
+for _name in ("__setitem__", "setdefault", "update", "popitem", "clear"):
+    setattr(_Overlay, _name, functools.partialmethod(_Overlay._change, _name))
+_OPERATORS = ("__iter__", "__reversed__", "__len__", "__eq__", "__ne__", "__or__", "__repr__")
+for _name in (*_OPERATORS, "keys", "values", "items", "copy"):
+    setattr(_Overlay, _name, functools.partialmethod(_Overlay._read_all, _name))
 del _name
 
 
@@ -134,36 +166,82 @@ def without_loans(peers: Any) -> Any:
     return peers.original if type(peers) is _Overlay else peers
 
 
-def accepts_address(service: Any) -> bool:
-    """Return whether the service's ``send_message`` takes a keyword argument ``address``, after its usual three."""
-    try:
-        signature = inspect.signature(service.send_message, follow_wrapped=False)
-        return "address" in signature.parameters and bool(signature.bind("peer", "type", {}, address=""))
-    except (AttributeError, TypeError, ValueError):
-        return False
+class Lender:
+    """Lends addresses to one peer service, and learns from each send how that service looks them up."""
 
+    def __init__(self) -> None:
+        self._inspected: Any = None  # the ``send_message`` that `_accepts_address` describes
+        self._accepts_address = False
+        self._attributes: _Attributes = []  # those that held the peers at the last search
+        self._reads_overlay = False
+        self._needs_public_loans = False
 
-async def lend(service: Any, peer: str, address: str, send: Callable[[], Coroutine[Any, Any, _Result]]) -> _Result:
-    """Await ``send()``, in which `peer` has `address` in the service's ``peers``. That must be a mutable mapping."""
-    peers = service.peers
-    overlay = peers if type(peers) is _Overlay else _Overlay(peers)
-    loan = _Loan(peer, address, overlay.original.get(peer))
-    outer_loan = _own_loan.get()
-    with _installed(overlay, service, loan):
-        _own_loan.set(loan)
-        try:
-            if _reads_overlay(service, overlay):
-                return await send()
-            return await steps.await_within(send(), functools.partial(_inserted, overlay.original, loan))
-        finally:
-            _own_loan.set(outer_loan)  # not `reset`, which fails if the coroutine is closed from another context
+    def accepts_address(self, service: Any) -> bool:
+        """Return whether the service's ``send_message`` has a parameter ``registry_address``."""
+        method = service.send_message
+        if method != self._inspected:  # `peer_messaging` or a test may replace it at any time
+            self._inspected = method
+            try:
+                parameters = inspect.signature(method, follow_wrapped=False).parameters
+                self._accepts_address = "registry_address" in parameters
+            except (TypeError, ValueError):
+                self._accepts_address = False
+        return self._accepts_address
+
+    async def lend(self, service: Any, peer: str, address: str, send: _Send) -> Outcome:
+        """Await ``send()``, in which `peer` has `address` in the service's ``peers``, a mutable mapping.
+
+        A failed send is repeated once if it may have missed the address: because we took the service's worker for the
+        application, or because the application assigned another dict to ``peers`` before the send had read it.
+        """
+        peers = without_loans(service.peers)
+        replaces = peers.get(peer)
+        loan = _Loan(peer, address, replaces, is_public=self._needs_public_loans)
+        outcome = await self._send_with(service, loan, send)
+        if outcome is True:
+            return True
+        was_displaced = without_loans(service.peers) is not peers and not loan.was_read
+        if loan.was_hidden or was_displaced:
+            second = _Loan(peer, address, replaces, is_public=loan.is_public or loan.was_hidden)
+            outcome = await self._send_with(service, second, send)
+            if outcome is True and loan.was_hidden:
+                self._needs_public_loans = True
+        return outcome
+
+    async def _send_with(self, service: Any, loan: _Loan, send: _Send) -> Outcome:
+        peers = service.peers
+        overlay = peers if type(peers) is _Overlay else _Overlay(peers)
+        if not overlay.loans:
+            overlay.attributes = self._attributes_to_replace(service, overlay)
+        outer_loan = _own_loan.get()
+        with _installed(overlay, loan):
+            _own_loan.set(loan)
+            try:
+                # An insertion can resize the dict, which makes a running loop skip entries, so avoid it if we can.
+                if self._reads_overlay:
+                    outcome = await send()
+                else:
+                    outcome = await steps.await_within(send(), functools.partial(_inserted, overlay.original, loan))
+            finally:
+                _own_loan.set(outer_loan)  # not `reset`, which fails if the coroutine is closed from another context
+                self._reads_overlay |= loan.was_used
+        if outcome is not True and not loan.was_used:  # what we have learned may be out of date
+            self._reads_overlay = False
+            self._attributes = []
+        return outcome
+
+    def _attributes_to_replace(self, service: Any, overlay: _Overlay) -> _Attributes:
+        """Return the attributes that hold the peers. A search is slow, so reuse the last one while it is correct."""
+        known = self._attributes
+        if not known or any(getattr(owner, name, None) is not overlay.original for owner, name in known):
+            self._attributes = _attributes_with(service, overlay)
+        return self._attributes
 
 
 @contextmanager
-def _installed(overlay: _Overlay, service: Any, loan: _Loan) -> Iterator[None]:
+def _installed(overlay: _Overlay, loan: _Loan) -> Iterator[None]:
     """Add a loan to the overlay, which replaces the original from the first loan until the last one ends."""
     if not overlay.loans:
-        overlay.attributes = _attributes_with(service, overlay.original) + _attributes_with(service, overlay)
         for owner, name in overlay.attributes:
             _assign(owner, name, overlay)
     overlay.loans.setdefault(loan.peer, []).append(loan)
@@ -179,19 +257,28 @@ def _installed(overlay: _Overlay, service: Any, loan: _Loan) -> Iterator[None]:
                     _assign(owner, name, overlay.original)
 
 
-def _attributes_with(service: Any, peers: _Peers) -> list[tuple[Any, str]]:
-    """Find the attributes whose value is `peers`: the service's own, and those of a service or transport within it."""
-    sender = getattr(getattr(service, "send_message", None), "__self__", None)
-    owners = [service, *type(service).__mro__, sender, *_variables(service).values()]
-    found = [(owner, name) for owner in owners for name, value in _variables(owner).items() if value is peers]
+def _attributes_with(service: Any, overlay: _Overlay) -> _Attributes:
+    """Find the attributes that hold the peers: those of the service, of the objects within it, and of its module."""
+    method = service.send_message
+    module = sys.modules.get(getattr(method, "__module__", ""))
+    sender = getattr(method, "__self__", service)
+    owners = [service, *type(service).__mro__[:-1], sender, module, *_variables(service).values()]
+    found = [
+        (owner, name)
+        for owner in owners
+        for name, value in _variables(owner).items()
+        if value is overlay.original or value is overlay
+    ]
     is_slot = inspect.ismemberdescriptor(getattr(type(service), "peers", None))
-    if is_slot and service.peers is peers:
+    if is_slot:
         found.append((service, "peers"))
     return found
 
 
 def _variables(owner: Any) -> dict[str, Any]:
     """Return a copy of an object's ``__dict__``, without running a proxy's ``__getattr__``."""
+    if not type(owner).__dictoffset__:  # most values have none, and an exception is slow
+        return {}
     try:
         return dict(object.__getattribute__(owner, "__dict__"))
     except AttributeError:
@@ -206,37 +293,11 @@ def _assign(owner: Any, name: str, value: Any) -> None:
         object.__setattr__(owner, name, value)
 
 
-def _reads_overlay(service: Any, overlay: _Overlay) -> bool:
-    """Return whether ``send_message``, or a method that it calls, names an attribute that holds the overlay."""
-    replaced = {name for _, name in overlay.attributes}
-    owners = [service, *(owner for owner, _ in overlay.attributes)]
-    classes = {base for owner in owners for base in type(owner).__mro__}
-    names = list(_attribute_names(getattr(service, "send_message", None)))
-    for name in names:  # the loop appends the names in the methods that it finds
-        if name in replaced:
-            return True
-        for base in classes:
-            names += _attribute_names(vars(base).get(name)).difference(names)
-    return False
-
-
-def _attribute_names(method: Any) -> set[str]:
-    """Return the attribute names in the code of a Python function. Anything else has none."""
-    if not isinstance(method, (types.FunctionType, types.MethodType)):
-        return set()
-    function = inspect.unwrap(method)
-    codes = [function.__code__] if hasattr(function, "__code__") else []
-    for code in codes:  # the loop appends nested functions
-        codes += filter(inspect.iscode, code.co_consts)
-    # `co_names` has global variables too.
-    return {name for code in codes for name in code.co_names if name not in function.__globals__}
-
-
 @contextmanager
 def _inserted(peers: _Peers, loan: _Loan) -> Iterator[None]:
-    """Have the lent address in the dict itself during a block that does not suspend."""
+    """Have the lent address in the dict itself during a block that does not suspend, unless the overlay has served."""
     address = _Inserted(loan.address)
-    if peers.get(loan.peer) == loan.replaces:
+    if not loan.was_used and peers.get(loan.peer) == loan.replaces:
         peers[loan.peer] = address
     try:
         yield

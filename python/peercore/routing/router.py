@@ -32,7 +32,7 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.waiting import wait_for
-from peercore.routing import addresses, lending, stack
+from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
 from peercore.routing.delivery import (
     Delivery,
@@ -44,6 +44,7 @@ from peercore.routing.delivery import (
     summarize_anycast,
 )
 from peercore.routing.fan_out import OnWait, fan_out
+from peercore.routing.lending import Lender
 from peercore.routing.options import FIRST, RANKED, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
@@ -76,8 +77,8 @@ class MessageRouter(_core.MessageRouter):
     peer_service
         The object that sends the messages. It needs the dict ``peers``, from peer ids to URLs. It also needs the
         methods ``send_message(peer, type, payload)`` and ``broadcast_message(type, payload)``, which may be plain or
-        async. If ``send_message`` also has a parameter ``address``, it gets the URL of an agent that the router has
-        found in the registry. By default, the router uses the process's peer service as soon as there is one.
+        async. If ``send_message`` also has a parameter ``registry_address``, it gets the URL of an agent that the
+        router has found in the registry. By default, the router uses the process's peer service once there is one.
     dedup_failed
         Also remember the id of a message that reached no peer. A retry of that message is then refused.
     dedup_ttl
@@ -128,7 +129,7 @@ class MessageRouter(_core.MessageRouter):
         asyncio.run(main())
     """
 
-    __slots__ = ("_added_peers", "_message_handlers", "_options", "_registry", "_round_robins")
+    __slots__ = ("_added_peers", "_lender", "_message_handlers", "_options", "_registry", "_round_robins")
 
     def __init__(
         self,
@@ -186,6 +187,7 @@ class MessageRouter(_core.MessageRouter):
     def peer_service(self, service: Any) -> None:
         self._peer_service = service or stack.find_peer_service()
         self._registry_peers.clear()
+        self._lender = Lender()
         self._added_peers = AddedPeers(self._registry_peers)
 
     @property
@@ -512,7 +514,7 @@ class MessageRouter(_core.MessageRouter):
     async def _send(self, peer: str, message: Message, next_hop: str, on_wait: OnWait, address: str = "") -> Outcome:
         """Send to a local agent, or to a peer through `next_hop`. Calls `on_wait` if the send has to wait.
 
-        If an `address` is given, it is passed on to the peer service's ``send_message``.
+        If an `address` is given, the peer service's ``send_message`` gets it as ``registry_address``.
         """
         raise _not_a_router(self)
 
@@ -574,10 +576,10 @@ class MessageRouter(_core.MessageRouter):
         service = self._peer_service
         send = partial(self._send, peer, message, next_hop, on_wait)
         try:
-            if next_hop == peer and lending.accepts_address(service):
+            if next_hop == peer and self._lender.accepts_address(service):
                 return await send(address)
             if addresses.has_mutable_peers(service):
-                return await lending.lend(service, peer, address, send)
+                return await self._lender.lend(service, peer, address, send)
             addresses.add(service, peer, address, self._added_peers)
         except Exception as error:
             if self._options.raise_transport_errors:

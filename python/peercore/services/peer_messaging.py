@@ -41,7 +41,7 @@ async def send_message(
     auto_chunk: bool = True,
     encrypt: bool = False,
     *,
-    address: str | None = None,
+    registry_address: str | None = None,
 ) -> bool:
     """Post a message to ``/message`` at the address that the service's ``peers`` has for `target_id`.
 
@@ -58,7 +58,7 @@ async def send_message(
     encrypt
         With True, the function sends nothing and returns False, because no v1.2 server can decrypt. For encryption, use
         an ``https://`` address or a `Node`.
-    address
+    registry_address
         The URL to use instead of the one in ``peers``. The target need not be a peer then.
 
     Returns
@@ -74,15 +74,15 @@ async def send_message(
     # With `encrypt`, the loop makes no attempt, and this cause is logged.
     cause: object = "encrypt=True, but no v1.2 server can decrypt; use an https:// address or a peercore.Node"
     # A given address gets its own entry in the pool, so that requests to the peer's usual address do not close it.
-    name = target_id if address is None else f"{target_id} (discovered)"
+    name = target_id if registry_address is None else f"{target_id} (discovered)"
     for attempt in range(0 if encrypt else max(max_retries, 1)):
         if attempt:
             await asyncio.sleep(backoff_delay(attempt - 1, base_delay, math.inf))
-        if address is None and target_id not in self.peers:
+        if registry_address is None and target_id not in self.peers:
             cause = "it is not among the peers; call add_peer first"
             break
         try:
-            with _pool(self, name, address or self.peers[target_id]) as pool:
+            with _pool(self, name, registry_address or self.peers[target_id]) as pool:
                 await post(pool, name, envelope(self.entity_id, target_id, message_type, payload))
         except LinkLost as error:
             cause = error

@@ -38,13 +38,13 @@ class Plain:
 
 
 class TakesAddress(Plain):
-    async def send_message(self, peer, message_type, payload, address=None):
-        return await self.wire.post(lambda: address or self.peers[peer])
+    async def send_message(self, peer, message_type, payload, registry_address=None):
+        return await self.wire.post(lambda: registry_address or self.peers[peer])
 
 
-class FirstParameterIsAddress(Plain):
-    async def send_message(self, address, message_type, payload):
-        return await super().send_message(address, message_type, payload)
+class UnrelatedAddress(Plain):
+    async def send_message(self, peer, message_type, payload, address="reply-to"):
+        return address == "reply-to" and await super().send_message(peer, message_type, payload)
 
 
 class WithWorkerThread(Plain):
@@ -90,10 +90,47 @@ def closure(table, wire):
     return SimpleNamespace(peers=table, send_message=lambda peer, *_: wire.post(lambda: table[peer]))
 
 
+class Snapshot(Plain):
+    async def send_message(self, peer, message_type, payload):
+        return peer in self.peers.keys() and await self.wire.post(lambda: dict(self.peers)[peer])  # noqa: SIM118
+
+
+class SavedLookup(Plain):
+    def __init__(self, peers, wire):
+        super().__init__(peers, wire)
+        self.resolve = peers.get
+
+    async def send_message(self, peer, message_type, payload):
+        return peer in self.peers and await self.wire.post(lambda: self.resolve(peer))
+
+
+TABLE = {}
+
+
+class GlobalInSubtask(Plain):
+    async def send_message(self, peer, message_type, payload):
+        return await asyncio.create_task(self.wire.post(lambda: TABLE[peer]))
+
+
+class WorkerRepeatsTheTest(Plain):
+    attempts = 0
+
+    async def send_message(self, peer, message_type, payload):
+        self.attempts += 1
+        loop = asyncio.get_running_loop()
+        return peer in self.peers and await loop.run_in_executor(None, lambda: peer in self.peers)
+
+
+class WaitsBeforeLookup(Plain):
+    async def send_message(self, peer, message_type, payload):
+        await self.wire.post(lambda: None)
+        return self.peers[peer] in self.wire.working
+
+
 KINDS = [
     Plain,
     TakesAddress,
-    FirstParameterIsAddress,
+    UnrelatedAddress,
     WithWorkerThread,
     ReadOnlyProperty,
     Frozen,
@@ -187,6 +224,30 @@ async def test_a_dict_that_the_application_assigns_during_a_send_stays(setup):
     await first
     assert setup.service.peers is assigned
     assert assigned == CONFIGURED | {"c": "http://c"}
+
+
+@pytest.mark.parametrize("kind", [WaitsBeforeLookup])
+async def test_a_send_arrives_if_the_application_assigns_a_dict_before_the_lookup(setup):
+    async with sending(setup):
+        setup.service.peers = {peer: address for peer, address in setup.service.peers.items() if peer != "a"}
+    assert setup.service.peers == {"b": "http://b"}
+
+
+@pytest.mark.parametrize("kind", [Snapshot, SavedLookup, GlobalInSubtask])
+async def test_a_send_finds_the_address_by_other_ways_than_a_lookup_in_the_attribute(setup, monkeypatch):
+    monkeypatch.setitem(globals(), "TABLE", setup.peers)
+    for _ in range(2):
+        setup.wire.opened.clear()
+        async with sending(setup):
+            assert setup.service.peers == setup.peers == CONFIGURED
+    assert TABLE is setup.peers
+
+
+@pytest.mark.parametrize("kind", [WorkerRepeatsTheTest])
+async def test_a_worker_that_repeats_the_lookup_costs_one_retry(setup):
+    for _ in range(3):
+        assert (await setup.router.route_message({}, "multicast", capability="cap")).recipients == ["new"]
+    assert setup.service.attempts == 4
 
 
 @pytest.mark.parametrize("kind", [Plain])
