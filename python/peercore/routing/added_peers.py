@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -59,6 +60,8 @@ class AddedPeers:
         unregistered = self._unregistered(node, registry, self.present)
         if not unregistered:
             return await node.broadcast_message(message_type, payload)
+        if not _can_exclude_peers(node):
+            return await self._broadcast_to_all(node, registry, message_type, payload)
         # These sends outlive a cancelled broadcast, which says nothing about whether the peer is running.
         sends = [
             asyncio.shield(self._send_briefly(node, registry, peer, message_type, payload)) for peer in unregistered
@@ -73,6 +76,15 @@ class AddedPeers:
                 raise outcome
             if outcome is True or peer not in self.departed:
                 results[peer] = outcome is True
+        return results
+
+    async def _broadcast_to_all(self, node: Node, registry: Any, message_type: str, payload: Any) -> dict[str, bool]:
+        """Like `broadcast`, but wait for the unregistered peers as long as for any other."""
+        results = await node.broadcast_message(message_type, payload)
+        failed = {peer for peer in self.present if results.get(peer) is False}
+        for peer in self._unregistered(node, registry, failed):
+            self._remove(node, peer, None)
+            del results[peer]
         return results
 
     async def _send_briefly(self, node: Node, registry: Any, peer: str, message_type: str, payload: Any) -> bool:
@@ -148,3 +160,12 @@ def _look_up(registry: Any, peers: Iterable[str]) -> dict[str, Any]:
         agent = find(peer)
         agents[peer] = agent if isinstance(getattr(agent, "endpoint", None), str) else None
     return agents
+
+
+def _can_exclude_peers(node: Node) -> bool:
+    """Return whether ``broadcast_message`` takes a third argument, which a subclass's override may omit."""
+    try:
+        inspect.signature(node.broadcast_message).bind("type", {}, ())
+    except TypeError:
+        return False
+    return True

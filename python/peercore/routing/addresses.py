@@ -66,7 +66,7 @@ def sync(service: Any, endpoints: Mapping[str, Any], local: Container[str], adde
     unconfirmed = {}
     for peer, endpoint in endpoints.items():
         if endpoint and peer not in local:
-            address = known.get(peer)
+            address = lending.own_address(known, peer)
             if address != endpoint:
                 unconfirmed[peer] = endpoint
             if is_node and address is not None and isinstance(endpoint, str):
@@ -100,7 +100,7 @@ async def resend(service: Any, failed: Mapping[str, str], tried: Mapping[str, An
     moved = {peer: listed for peer, listed in failed.items() if peer in known and moves.differs(tried[peer], listed)}
     reached = {peer for peer, outcome in (await send(moved, moved)).items() if outcome is True}
     for peer in reached:
-        if known_to(service).get(peer) == tried[peer]:
+        if lending.own_address(known_to(service), peer) == tried[peer]:
             service.peers[peer] = moved[peer]
     return reached
 
@@ -109,7 +109,7 @@ def remember(service: Any, endpoints: Mapping[str, str], copied: dict[str, str],
     """Add to `copied` those of the registry's `endpoints` that the peer service has kept."""
     known = known_to(service)
     for peer, endpoint in endpoints.items():
-        if known.get(peer) == endpoint:
+        if lending.own_address(known, peer) == endpoint:
             copied[peer] = endpoint
     # Bound `copied` by dropping the peers that the application has removed from the service.
     if len(copied) > len(known) + len(added.departed):

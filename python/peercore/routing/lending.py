@@ -11,14 +11,18 @@ the send, and passes everything else, including the application's loops and chan
 A ``send_message`` might also reach the dict by a reference that we cannot replace, such as a closure. Until the service
 has read an address from the overlay, the address is therefore also in the original dict, but only while the send's own
 code runs. It is taken out at each suspension, so no other task sees it there.
+
+That leaves a service that reads such a reference from another task. It can be served only by keeping the key for the
+whole send, which disturbs running loops. The `Lender` resorts to that if nothing else has ever worked.
 """
 
 from __future__ import annotations
 
+import enum
 import functools
 import inspect
 import sys
-from collections.abc import Callable, Coroutine, Iterator, MutableMapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -49,6 +53,7 @@ class _Loan:
     was_read: bool = False  # the send has read the address
     was_found: bool = False  # the send or anybody else has read the address
     was_hidden: bool = False  # a lookup from outside the send has missed the loan
+    insertions: int = 0  # more than one means that the address was out of the original dict while the send waited
 
     @property
     def was_used(self) -> bool:
@@ -56,8 +61,7 @@ class _Loan:
         return self.was_tested and self.was_found
 
     def is_valid_in(self, peers: _Peers) -> bool:
-        current = peers.get(self.peer)
-        return type(current) is _Inserted or bool(current == self.replaces)
+        return bool(own_address(peers, self.peer) == self.replaces)
 
     def is_visible_outside(self, *, reads: bool) -> bool:
         return self.is_public or not (self.was_read if reads else self.was_tested)
@@ -158,12 +162,27 @@ del _name
 class _Inserted(str):
     """An address that `_inserted` has put into a dict. The type tells it from an equal one that the service has set."""
 
-    __slots__ = ()
+    replaces: Any = None  # the peer's own address, which is restored afterwards
+    users = 0  # the blocks of `_inserted` that rely on it
+
+
+def own_address(peers: Mapping[str, Any], peer: str) -> Any:
+    """Return the address that the application has for a peer, or None. It may be hidden behind a lent one."""
+    address = peers.get(peer)
+    return address.replaces if type(address) is _Inserted else address
 
 
 def without_loans(peers: Any) -> Any:
     """Return the application's own mapping, given the value of a service's ``peers``."""
     return peers.original if type(peers) is _Overlay else peers
+
+
+class _Keys(enum.Enum):
+    """Whether a service needs a lent address in the original dict while its send is suspended."""
+
+    UNKNOWN = enum.auto()  # no send has found a lent address yet
+    UNNEEDED = enum.auto()
+    NEEDED = enum.auto()
 
 
 class Lender:
@@ -175,6 +194,7 @@ class Lender:
         self._attributes: _Attributes = []  # those that held the peers at the last search
         self._reads_overlay = False
         self._needs_public_loans = False
+        self._keys = _Keys.UNKNOWN
 
     def accepts_address(self, service: Any) -> bool:
         """Return whether the service's ``send_message`` has a parameter ``registry_address``."""
@@ -192,23 +212,27 @@ class Lender:
         """Await ``send()``, in which `peer` has `address` in the service's ``peers``, a mutable mapping.
 
         A failed send is repeated once if it may have missed the address: because we took the service's worker for the
-        application, or because the application assigned another dict to ``peers`` before the send had read it.
+        application, because the application assigned another dict to ``peers`` before the send had read it, or because
+        the service may need the key in the original dict.
         """
         peers = without_loans(service.peers)
-        replaces = peers.get(peer)
+        replaces = own_address(peers, peer)
         loan = _Loan(peer, address, replaces, is_public=self._needs_public_loans)
-        outcome = await self._send_with(service, loan, send)
+        keeps_key = self._keys is _Keys.NEEDED
+        outcome = await self._send_with(service, loan, send, keeps_key=keeps_key)
         if outcome is True:
             return True
         was_displaced = without_loans(service.peers) is not peers and not loan.was_read
         if loan.was_hidden or was_displaced:
             second = _Loan(peer, address, replaces, is_public=loan.is_public or loan.was_hidden)
-            outcome = await self._send_with(service, second, send)
+            outcome = await self._send_with(service, second, send, keeps_key=keeps_key)
             if outcome is True and loan.was_hidden:
                 self._needs_public_loans = True
+        elif self._keys is _Keys.UNKNOWN and loan.insertions > 1 and not loan.was_found:
+            outcome = await self._send_with(service, loan, send, keeps_key=True)
         return outcome
 
-    async def _send_with(self, service: Any, loan: _Loan, send: _Send) -> Outcome:
+    async def _send_with(self, service: Any, loan: _Loan, send: _Send, *, keeps_key: bool) -> Outcome:
         peers = service.peers
         overlay = peers if type(peers) is _Overlay else _Overlay(peers)
         if not overlay.loans:
@@ -218,13 +242,18 @@ class Lender:
             _own_loan.set(loan)
             try:
                 # An insertion can resize the dict, which makes a running loop skip entries, so avoid it if we can.
-                if self._reads_overlay:
+                if keeps_key:
+                    with _inserted(overlay.original, loan):
+                        outcome = await send()
+                elif self._reads_overlay:
                     outcome = await send()
                 else:
                     outcome = await steps.await_within(send(), functools.partial(_inserted, overlay.original, loan))
             finally:
                 _own_loan.set(outer_loan)  # not `reset`, which fails if the coroutine is closed from another context
                 self._reads_overlay |= loan.was_used
+        if self._keys is _Keys.UNKNOWN and (outcome is True or loan.was_used):
+            self._keys = _Keys.NEEDED if keeps_key and not loan.was_used else _Keys.UNNEEDED
         if outcome is not True and not loan.was_used:  # what we have learned may be out of date
             self._reads_overlay = False
             self._attributes = []
@@ -295,14 +324,21 @@ def _assign(owner: Any, name: str, value: Any) -> None:
 
 @contextmanager
 def _inserted(peers: _Peers, loan: _Loan) -> Iterator[None]:
-    """Have the lent address in the dict itself during a block that does not suspend, unless the overlay has served."""
-    address = _Inserted(loan.address)
-    if not loan.was_used and peers.get(loan.peer) == loan.replaces:
-        peers[loan.peer] = address
+    """Have the lent address in the dict itself during a block, unless the overlay has served."""
+    if loan.was_used or not loan.is_valid_in(peers):
+        yield
+        return
+    address = peers.get(loan.peer)
+    if type(address) is not _Inserted or address != loan.address:  # otherwise share it with a concurrent send
+        address = peers[loan.peer] = _Inserted(loan.address)
+        address.replaces = loan.replaces
+    loan.insertions += 1
+    address.users += 1
     try:
         yield
     finally:
-        if peers.get(loan.peer) is address:
+        address.users -= 1
+        if not address.users and peers.get(loan.peer) is address:
             if loan.replaces is None:
                 del peers[loan.peer]
             else:

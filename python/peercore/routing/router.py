@@ -44,7 +44,7 @@ from peercore.routing.delivery import (
     summarize_anycast,
 )
 from peercore.routing.fan_out import OnWait, fan_out
-from peercore.routing.lending import Lender
+from peercore.routing.lending import Lender, own_address
 from peercore.routing.options import FIRST, RANKED, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
@@ -533,7 +533,7 @@ class MessageRouter(_core.MessageRouter):
         service = self._peer_service
         unconfirmed = {} if self._options.v1_2 else addresses.sync(service, endpoints, self._agents, self._added_peers)
         known = addresses.known_to(service)
-        tried = {peer: known.get(peer) for peer in unconfirmed}
+        tried = {peer: own_address(known, peer) for peer in unconfirmed}
         missing = {peer: address for peer, address in unconfirmed.items() if tried[peer] is None}
         outcomes = await self._fan_out(message, endpoints, missing)
         return await self._resend_to_moved(message, outcomes, unconfirmed, tried)

@@ -300,3 +300,20 @@ async def test_following_a_peer_never_undoes_a_change_by_the_application(setup, 
     setup.wire.opened.set()
     await task
     assert setup.peers.get("new") == chosen
+
+
+async def test_a_service_that_reads_a_saved_dict_from_another_task_finds_the_address():
+    peers = dict(CONFIGURED)
+
+    async def post(peer):
+        await asyncio.sleep(0)
+        return peers.get(peer) == "http://new"
+
+    async def send_message(peer, message_type, payload):
+        return await asyncio.create_task(post(peer))
+
+    router = router_for(SimpleNamespace(peers=peers, send_message=send_message), "new")
+    for concurrency in (1, 3):
+        sends = [router.route_message({}, "multicast", capability="cap") for _ in range(concurrency)]
+        assert [result.recipients for result in await asyncio.gather(*sends)] == [["new"]] * concurrency
+        assert peers == CONFIGURED

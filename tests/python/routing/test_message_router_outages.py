@@ -214,6 +214,16 @@ async def test_an_unregistered_agent_that_runs_gets_broadcasts_after_its_link_ha
         assert len(got) == 1 + is_first_cancelled
 
 
+async def test_a_node_whose_broadcast_cannot_exclude_peers_still_forgets_an_unregistered_agent(caller, monkeypatch):
+    async def broadcast_message(message_type, payload):
+        return dict.fromkeys(caller.node.peers, False)
+
+    await unregistered_agent(caller)
+    await until(lambda: not caller.node.links)
+    monkeypatch.setattr(caller.node, "broadcast_message", broadcast_message)
+    assert ((await broadcast(caller)).failed_recipients, list(caller.node.peers)) == ([], [])
+
+
 @pytest.mark.usefixtures("short_timeout")
 async def test_an_unregistered_agent_is_forgotten_although_every_broadcast_is_cancelled(caller):
     await unregistered_agent(caller)
