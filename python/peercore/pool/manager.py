@@ -489,7 +489,7 @@ class PooledConnectionManager(_core.HttpPool):
         body
             The bytes to send, unchanged.
         headers
-            These override the peer's default headers. The default ``Content-Type`` is ``application/octet-stream``.
+            These override the peer's default headers. The default ``Content-Type`` is ``application/json``.
         path
             If it is empty, the request goes to exactly the registered URL, with its trailing slash and its query.
             Otherwise it is appended to that URL's path, and the query is kept.
@@ -514,7 +514,7 @@ class PooledConnectionManager(_core.HttpPool):
         """
         peer = self._peer(peer_id)
         target = request_target(peer.config.base_url + self._trailing_slashes.get(peer_id, ""), path)
-        options = {"data": body, "headers": headers, "allow_redirects": False, "auto_decompress": False}
+        options = {"data": json_body(body), "headers": headers, "allow_redirects": False, "auto_decompress": False}
         return await post_once(peer, self._read(peer, "POST", target, False, options))
 
     @asynccontextmanager

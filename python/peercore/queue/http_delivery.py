@@ -63,7 +63,7 @@ class HttpDeliveryWorker(DeliveryWorker):
         The `PersistentOfflineQueue` to deliver from.
     pool
         The `PooledConnectionManager` with which the recipients are registered. Their timeouts, default headers and
-        circuit breakers apply, but only `headers` can change the ``Content-Type``. The worker does not close the pool.
+        circuit breakers apply. The worker does not close the pool.
     path
         A path to append to each peer's URL. By default, requests go to exactly the registered URL, with its trailing
         slash and its query.
@@ -135,7 +135,7 @@ class HttpDeliveryWorker(DeliveryWorker):
         raise UnexpectedStatus(text)
 
     async def _headers_for(self, message: QueuedMessage, body: bytes) -> dict[str, str]:
-        own = {"Content-Type": "application/json", "Idempotency-Key": _idempotency_key(message.message_id)}
+        own = {"Idempotency-Key": _idempotency_key(message.message_id)}
         if self._headers is None:
             return own
         added: Any = self._headers(message, body)

@@ -86,6 +86,14 @@ async def test_headers_override_the_defaults_and_the_urls_credentials(pool: Pool
     assert {each.target for each in server.requests} == {"/?sig=%2F"}
 
 
+@pytest.mark.parametrize("defaults", [{}, {"Content-Type": "application/cloudevents+json"}])
+async def test_the_content_type_is_json_unless_the_peer_has_one(pool: PooledConnectionManager, defaults) -> None:
+    with ScriptedServer(ACCEPTING) as server:
+        pool.register_peer(PEER, server.url, headers=defaults)
+        await pool._post_once(PEER, b"{}")
+    assert server.requests[0].headers["content-type"] == defaults.get("Content-Type", "application/json")
+
+
 @pytest.mark.parametrize("status", [204, 302, 307, 404, 429, 500, 503])
 async def test_every_status_is_returned_after_one_request(pool: PooledConnectionManager, status: int) -> None:
     response = answer(status=status, reason="Because", headers={"Location": "/login", "Retry-After": "0"})
