@@ -34,7 +34,7 @@ std::vector<std::string> ids(const std::vector<Message>& messages) {
 
 /// Rules on a store in memory, without jitter.
 struct Rules {
-  explicit Rules(Config config = {}) : queue(store, plain(config)) {}
+  explicit Rules(Config config = {}) : queue(store, plain(std::move(config))) {}
 
   static Config plain(Config config) {
     config.retry.jitter = 0.0;

@@ -20,7 +20,7 @@ IN_PYTHON = [
     # asyncio
     (
         "node/runtime.py outbox/outbox.py pool/websocket/link.py ratelimit/redis_client.py ratelimit/token_queue.py "
-        "routing/multi_hop/dispatch.py routing/multi_hop/file.py routing/multi_hop/router.py routing/router.py",
+        "routing/multi_hop/dispatch.py routing/multi_hop/file.py routing/multi_hop/router.py routing/fan_out.py",
         "_get_running_loop",
         "Returns None where the public function would raise.",
     ),
@@ -68,6 +68,7 @@ IN_BINDINGS = [
         "Each function in that file gives its reason.",
     ),
     ("base/coroutine.cpp", "PyCodeObject PyFrameObject PyFrame_New", "Shows debuggers what a Python coroutine would."),
+    ("routing/capability_routes.cpp", "_PyObject_LookupAttr", "It is public from 3.13 on, under another name."),
     ("base/gil.hpp", "PyThreadState", "Only keeps the pointer while the GIL is released."),
     ("base/runtime.cpp", "_is_gil_enabled", "Refuses to run without the GIL."),
     (
