@@ -86,9 +86,6 @@ class WebSocketConnectionConfig:
         The settings of the peer's `CircuitBreaker`.
     max_messages_per_minute
         How many messages may be sent to the peer in any 60 s. None sets no limit.
-    discard_replies
-        Drop every message that arrives on a connection that `connect` opened. Set it if you only send. A change takes
-        effect with the next connection or `register_peer`.
     """
 
     peer_id: str
@@ -101,7 +98,6 @@ class WebSocketConnectionConfig:
     recovery_timeout: float = 30.0
     half_open_max_calls: int = 3
     max_messages_per_minute: Optional[int] = 120  # noqa: UP045
-    discard_replies: bool = False
 
 
 @dataclass

@@ -66,14 +66,12 @@ class WebSocketPeerKeywords(TypedDict, total=False):
     recovery_timeout: float
     half_open_max_calls: int
     max_messages_per_minute: int | None
-    discard_replies: bool
+    discard_replies: bool  # not a field of the configuration, which must keep those of v1.2
 
 
 def apply_options(config: WebSocketConnectionConfig, given: Mapping[str, Any], ignore_unknown: bool) -> None:
     """Set the fields that the keywords name. An unknown keyword raises TypeError, unless `ignore_unknown`."""
     if not ignore_unknown and (unknown := given.keys() - _FIELDS):
         raise TypeError(f"register_peer() got unknown options: {', '.join(sorted(unknown))}")
-    if not isinstance(discards := given.get("discard_replies", False), bool):  # the string "false" must drop nothing
-        raise TypeError(f"discard_replies must be True or False, got {discards!r}")
     for name in given.keys() & _FIELDS:
         setattr(config, name, given[name])

@@ -50,6 +50,7 @@ class Peer:
     breaker: CircuitBreaker | None = None
     metrics: WebSocketMetrics | None = None
     handler: MessageHandler | None = None
+    discard_replies: bool = False
 
     state: WebSocketState | None = None  # changed by `PeerTable.set_state`
     websocket: Any = None  # the link's socket, unless a caller has just written another into `_connections`
@@ -78,7 +79,7 @@ class Peer:
         """Drop the registration. A reader stays until its handler returns, so that no second reader overtakes it."""
         self.config = self.breaker = self.metrics = self.handler = self.rate = None
         self.unread_links = ()
-        self.has_receiver = False
+        self.discard_replies = self.has_receiver = False
         self.stop_dialing()
         if self.reader_task is not None and self.reader_task.get_loop().is_closed():
             self.reader_task = None

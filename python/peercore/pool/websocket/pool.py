@@ -241,8 +241,9 @@ class WebSocketConnectionPool:
         message_handler
             An async function that is called with each received message.
         **kwargs
-            Any field of `WebSocketConnectionConfig`. Pass ``discard_replies=True`` if you never receive from the peer.
-            Otherwise the pool keeps up to 16 MiB of its messages, and then stops reading, so that it misses pings.
+            Any field of `WebSocketConnectionConfig`, and ``discard_replies``. Set that to True if you never receive
+            from the peer, to drop every message that arrives on a connection that `connect` opened. Otherwise the pool
+            keeps up to 16 MiB of them, and then stops reading, so that it misses pings.
 
         Raises
         ------
@@ -259,10 +260,13 @@ class WebSocketConnectionPool:
             self.default_heartbeat_interval,
             max_messages_per_minute=self._options.max_messages_per_minute,
         )
+        discard_replies = kwargs.pop("discard_replies", False)
+        if not isinstance(discard_replies, bool):  # the string "false" must drop nothing
+            raise TypeError(f"discard_replies must be True or False, got {discard_replies!r}")
+        if discard_replies and (message_handler is not None or peer_id in self._message_handlers):
+            raise ValueError(f"Peer {peer_id} has a message handler, so it cannot have discard_replies=True")
         if kwargs:
             apply_options(config, kwargs, self._options.ignore_unknown_options)
-            if config.discard_replies and (message_handler is not None or peer_id in self._message_handlers):
-                raise ValueError(f"Peer {peer_id} has a message handler, so it cannot have discard_replies=True")
         clock = None if self._options.clock is time.monotonic else self._options.clock
         breaker = breaker_for(config, self._options.compat, clock)  # first, because it may reject a setting
         peer = self._peer_table.register(peer_id)
@@ -270,6 +274,7 @@ class WebSocketConnectionPool:
             peer.link.received -= peer.received  # traffic that only the old metrics show still counts as traffic
         metrics = WebSocketMetrics()
         peer.config = config
+        peer.discard_replies = discard_replies
         peer.breaker = breaker
         peer.metrics = metrics
         if message_handler is not None:

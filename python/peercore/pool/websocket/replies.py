@@ -29,7 +29,7 @@ def apply_reply_policy(peer: Peer) -> None:
     link = peer.link
     if link is None or link.redial is None or link.loop is not running_loop():
         return
-    link.discards_replies = peer.config is not None and peer.config.discard_replies and peer.handler is None
+    link.discards_replies = peer.discard_replies and peer.handler is None
     if link.discards_replies:
         peer.unread_links = ()
         link.websocket.discard_messages(partial(peer.record_received, link, None))
