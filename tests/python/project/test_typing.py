@@ -208,7 +208,10 @@ def defaults_of(cls: type) -> dict[str, object]:
         (LimiterKeywords, defaults_of(TokenBucketRateLimiter).keys() - {"default_config"}),
         (HopKeywords, set(defaults_of(HopOptions))),
         (PeerKeywords, {*manager._CONFIG, *manager._TLS, *PeerDefaults._fields}),
-        (WebSocketPeerKeywords, defaults_of(WebSocketConnectionConfig).keys() - {"peer_id", "endpoint_url"}),
+        (
+            WebSocketPeerKeywords,
+            {*defaults_of(WebSocketConnectionConfig), "discard_replies"} - {"peer_id", "endpoint_url"},
+        ),
     ],
 )
 def test_the_declared_keywords_are_those_accepted_at_run_time(keywords: type, accepted: set[str]) -> None:
