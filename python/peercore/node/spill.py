@@ -22,7 +22,6 @@ from peercore.base.waiting import wait_for
 from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import MessageTooLarge, SendQueueFull
 from peercore.outbox.sender import Undeliverable
-from peercore.queue.internals import QueueInternals
 
 _CONCURRENCY = 1000  # each absent peer occupies one send
 _MAX_ATTEMPTS = 1_000_000  # in effect no limit: a message ends by expiry or by a final refusal
@@ -43,6 +42,7 @@ class Spill:
 
     def __init__(self, own_id: str, queue: Any, send: Send) -> None:
         from peercore.queue.delivery import DeliveryWorker  # this imports sqlite3, which only a spill needs
+        from peercore.queue.internals import QueueInternals
 
         self._own_id = own_id
         self._queue = queue
@@ -161,7 +161,7 @@ class Spill:
 
     async def _on_delivered(self, message: Any) -> None:
         self._remove_from_backlog(message)
-        if not self._disk_was_full and QueueInternals.is_deferring_writes(self._worker):
+        if not self._disk_was_full and self._internals.is_deferring_writes(self._worker):
             await self._purge_delivered()
         if self._disk_was_full:  # marking a row as delivered needs room, and deleting it makes some
             import sqlite3
