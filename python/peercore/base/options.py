@@ -84,6 +84,12 @@ def read_count(name: str, value: Any) -> int:
     return int(min(read_number(name, value, 1), 1 << 62))
 
 
+def read_duration(name: str, value: object, *, allow_zero: bool = False, allow_infinite: bool = False) -> float:
+    """As `check_seconds`, but also accept a timedelta."""
+    seconds = value.total_seconds() if isinstance(value, timedelta) else value
+    return check_seconds(name, seconds, allow_zero=allow_zero, allow_infinite=allow_infinite)
+
+
 def read_timeout(value: Any, name: str = "timeout") -> float:
     """Return the seconds of a number or a timedelta; infinity for None."""
     if value is None:
