@@ -34,6 +34,7 @@ from peercore.mesh.folder import Folder
 from peercore.mesh.gateway.backend import Backend
 from peercore.mesh.gateway.gateways import Gateways
 from peercore.mesh.gateway.overview import Overview
+from peercore.mesh.gateway.stuck_work import StuckWork
 from peercore.mesh.groups import MeshGroups
 from peercore.mesh.hubs import Hubs
 from peercore.mesh.mail import Mail
@@ -143,7 +144,8 @@ class Mesh(Participant):
     grace
         The seconds that running calls, handlers and hooks get to finish during a graceful shutdown. They all share this
         period, in which the member accepts only callbacks from other members' agents. By default each kind gets a few
-        seconds in turn. Tasks have the ``grace`` of `Tasks.serve`.
+        seconds in turn. Tasks have the ``grace`` of `Tasks.serve`. A hub also waits this long for ephemeral members
+        that are shutting down, so that it can store their last writes to spaces.
     max_calls
         How many calls, and separately how many streams, one caller may run at this member. Further ones wait. The calls
         that agents make are counted separately from the calls that they serve.
@@ -296,6 +298,7 @@ class Mesh(Participant):
             self._sleeper,
             self._overview,
             self.tasks,
+            StuckWork(self.node, self.mail, self.tasks),
             self._gateways,
             self._servers,
         ]

@@ -13,7 +13,8 @@ One MCP tool call passes through these files:
 4. catalog_session.py looks up the tool's agent (catalog_index.py), and forwards the call (upstream.py).
 5. The result returns through the channel into a *reply*, an HTTP response that can stream (responses.py).
 
-a2a_http.py serves A2A agents, topics_http.py serves topics, and page.py and overview.py serve the dashboard.
+a2a_http.py serves A2A agents, and topics_http.py serves topics. page.py serves the dashboard, with data from
+overview.py and stuck_work.py.
 
 The files also use these terms:
 
