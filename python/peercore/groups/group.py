@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Any
 
 from peercore import cbor
 from peercore.base import clock
-from peercore.base.options import check_choice, check_seconds
+from peercore.base.options import check_choice, read_duration
 from peercore.groups.errors import InvalidToken, NotAMember
 from peercore.groups.invitation import read_token, write_token
 from peercore.groups.sending import MAX_MESSAGE_BYTES, Receipt
@@ -122,7 +123,7 @@ class Group:
         """
         await self.remove(self._replica.me)
 
-    def invite(self, *, role: str = MEMBER, ttl: float = 86_400.0) -> str:
+    def invite(self, *, role: str = MEMBER, ttl: float | timedelta = 86_400.0) -> str:
         """Return a token with which other nodes can call `Groups.join`. Keep the token secret.
 
         The token admits any number of nodes, but only while this node runs. It becomes invalid when it expires or is
@@ -133,7 +134,7 @@ class Group:
         role
             The role that the new members get.
         ttl
-            The seconds until the token expires.
+            The seconds or timedelta until the token expires.
 
         Raises
         ------
@@ -141,7 +142,7 @@ class Group:
             This node may not add members with that role.
         """
         role = _role_of(role)
-        expires = clock.wall() + check_seconds("ttl", ttl)
+        expires = clock.wall() + read_duration("ttl", ttl)
         self._session.check_member()
         history = self._replica.history
         history.view.check(self._replica.me, "that joins", role)  # the placeholder target appears only in the error

@@ -56,7 +56,8 @@ class ReplayGuard:
             try:
                 self._load(cbor.decode(path.read_bytes()))
             except ValueError as error:
-                raise ValueError(f"{path} cannot be read ({error}): restore it, or delete it to start anew") from None
+                advice = "restore it, or delete it, after which handled messages may be delivered again"
+                raise ValueError(f"{path} cannot be read ({error}): {advice}") from None
 
     def has_seen(self, sender: str, letter: Numbered) -> bool:
         """Whether this letter is known to have been handled."""

@@ -17,6 +17,7 @@ import socket
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
+from datetime import timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
@@ -447,7 +448,7 @@ class Mesh(Participant):
 
     # -- messages and spaces
 
-    async def send(self, name: str, message_type: str, payload: Any = None) -> None:
+    async def send(self, name: str, message_type: str, payload: Any = None, *, wait: bool = True) -> None:
         """Send a message to a member. If the member is offline, the message waits for it.
 
         The call returns when the receiver's handler has run. Failing that, it returns when the message is on a hub's
@@ -461,6 +462,9 @@ class Mesh(Participant):
             The type that selects the receiver's handler.
         payload
             Any value that `peercore.cbor` encodes in less than 10 MiB.
+        wait
+            With False, the call returns as soon as the message is on this member's disk or a hub's. It waits for the
+            handler only if neither can store the message.
 
         Raises
         ------
@@ -476,7 +480,7 @@ class Mesh(Participant):
             This member is ephemeral, and neither the receiver nor a hub has confirmed the message. The message may
             still arrive. The error is also raised if ephemeral members share the name, and all of them have left.
         """
-        await self.mail.send(name, message_type, payload)
+        await self.mail.send(name, message_type, payload, wait=wait)
 
     @overload
     def on(
@@ -485,7 +489,7 @@ class Mesh(Participant):
         handler: None = None,
         *,
         retries: int | None = None,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
     ) -> Callable[[_Handler], _Handler]: ...
 
     @overload
@@ -495,7 +499,7 @@ class Mesh(Participant):
         handler: _Handler,
         *,
         retries: int | None = None,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
     ) -> _Handler: ...
 
     def on(
@@ -504,7 +508,7 @@ class Mesh(Participant):
         handler: Handler | None = None,
         *,
         retries: int | None = None,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
     ) -> Any:
         """Set the handler for messages of one type. Without a handler argument, this method returns a decorator.
 
@@ -535,11 +539,15 @@ class Mesh(Participant):
         """
         return await self.mail.dead_letters()
 
+    async def retrying(self) -> list[DeadLetter]:
+        """Return the messages that this member is retrying or has postponed, each with its latest failure."""
+        return await self.mail.retrying()
+
     async def replay(self, message_ids: Iterable[str] | None = None) -> int:
         """Pass dead letters to their handlers again, and return their number without waiting for the handlers.
 
-        Each message is handled in turn with its sender's other messages. Its retry count is reset, and it stays stored
-        until its handler succeeds.
+        Each attempt runs in turn with its sender's other messages, which continue between the attempts. At most four
+        run at once. A message's retry count is reset, and it stays stored until its handler succeeds.
 
         Parameters
         ----------
@@ -556,7 +564,10 @@ class Mesh(Participant):
         return await self.mail.replay(message_ids)
 
     async def discard(self, message_ids: Iterable[str]) -> int:
-        """Delete the dead letters with these ids, and return their number. Unknown ids are ignored.
+        """Delete the dead letters and `retrying` messages with these ids, and return their number.
+
+        A message that is being retried is acknowledged, so its sender's later messages continue. An attempt that is
+        running is not cancelled. Unknown ids are ignored.
 
         Raises
         ------

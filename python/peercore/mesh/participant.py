@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
+from datetime import timedelta
 from typing import Any
 
 from peercore import __version__
@@ -23,7 +24,7 @@ from peercore.agents.core import NODE_DEFAULTS
 from peercore.agents.interruption import Interruption
 from peercore.agents.items import Items
 from peercore.base import clock, life_cycle
-from peercore.base.options import check_int, check_seconds, check_text, read_flag
+from peercore.base.options import check_int, check_text, read_duration, read_flag
 from peercore.base.waiting import is_set_within, poll_until, wait_for
 from peercore.identity import Identity
 from peercore.members import Members
@@ -373,7 +374,13 @@ class Participant:
     # -- admin operations
 
     async def invite(
-        self, name: str | None = None, *, admin: bool = False, uses: int | None = 1, ttl: float = 86400, work: int = 0
+        self,
+        name: str | None = None,
+        *,
+        admin: bool = False,
+        uses: int | None = 1,
+        ttl: float | timedelta = 86400,
+        work: int = 0,
     ) -> str:
         """Return a ticket with which another process joins the mesh. Keep the ticket secret.
 
@@ -388,7 +395,7 @@ class Participant:
             How many members may join with the ticket. This member must be running when they join. With None, any number
             may join, and the mesh's present hubs can admit them too.
         ttl
-            The seconds until the ticket expires, or `math.inf`. Members that have joined stay after that.
+            The seconds or timedelta until the ticket expires, or `math.inf`. Members that have joined stay after that.
         work
             The bits of proof of work that each new member must compute, up to 32. Each bit doubles the time to join.
 
@@ -406,7 +413,7 @@ class Participant:
         own = self._roster.check_admin(self._own_id, "invite an admin" if admin else "invite", concerns_admin=admin)
         name = None if name is None else check_name(name)
         uses = None if uses is None else min(check_int("uses", uses), _UNLIMITED)
-        expires_ms = int(min((clock.wall() + check_seconds("ttl", ttl, allow_infinite=True)) * 1000, _UNLIMITED))
+        expires_ms = int(min((clock.wall() + read_duration("ttl", ttl, allow_infinite=True)) * 1000, _UNLIMITED))
 
         secret = Identity.create()
         contacts = self._contacts_for_ticket(is_for_fleet=uses is None)

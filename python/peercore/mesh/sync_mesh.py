@@ -20,6 +20,7 @@ import os
 import threading
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast, overload
 
@@ -233,7 +234,7 @@ class SyncMesh:
         handler: None = None,
         *,
         retries: int | None = None,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
     ) -> Callable[[_Handler], _Handler]: ...
 
     @overload
@@ -243,7 +244,7 @@ class SyncMesh:
         handler: _Handler,
         *,
         retries: int | None = None,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
     ) -> _Handler: ...
 
     def on(
@@ -252,7 +253,7 @@ class SyncMesh:
         handler: Handler | None = None,
         *,
         retries: int | None = None,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
     ) -> Any:
         """Set the handler for messages of one type, as `Mesh.on` does. It survives restarts and forks.
 
@@ -276,12 +277,16 @@ class SyncMesh:
         """Return the messages whose handlers have finally failed, as `Mesh.dead_letters` does."""
         return cast(list[DeadLetter], self._run(self._mesh.dead_letters))
 
+    def retrying(self) -> list[DeadLetter]:
+        """Return the messages that are being retried, as `Mesh.retrying` does."""
+        return cast(list[DeadLetter], self._run(self._mesh.retrying))
+
     def replay(self, message_ids: Iterable[str] | None = None) -> int:
         """Pass dead letters to their handlers again and return their number, as `Mesh.replay` does."""
         return cast(int, self._run(self._mesh.replay, _materialize(message_ids)))
 
     def discard(self, message_ids: Iterable[str]) -> int:
-        """Delete dead letters and return their number, as `Mesh.discard` does."""
+        """Delete dead letters or retrying messages and return their number, as `Mesh.discard` does."""
         return cast(int, self._run(self._mesh.discard, _materialize(message_ids)))
 
     def call(
@@ -311,12 +316,20 @@ class SyncMesh:
         begin = partial(self._mesh.stream, target, method, params, timeout=timeout, where=where, prefer=prefer)
         return SyncItems(self._run, self._run(begin))
 
-    def send(self, name: str, message_type: str, payload: Any = None) -> None:
+    def send(self, name: str, message_type: str, payload: Any = None, *, wait: bool = True) -> None:
         """Send a message to a member, as `Mesh.send` does."""
-        self._run(self._mesh.send, name, message_type, payload)
+        # By default the option is left out, since a replacement of `Mesh.send` need not accept it.
+        send = self._mesh.send if wait is True else partial(self._mesh.send, wait=wait)
+        self._run(send, name, message_type, payload)
 
     def invite(
-        self, name: str | None = None, *, admin: bool = False, uses: int | None = 1, ttl: float = 86400, work: int = 0
+        self,
+        name: str | None = None,
+        *,
+        admin: bool = False,
+        uses: int | None = 1,
+        ttl: float | timedelta = 86400,
+        work: int = 0,
     ) -> str:
         """Return a ticket with which another process joins the mesh, as `Mesh.invite` does."""
         return cast(str, self._run(partial(self._mesh.invite, name, admin=admin, uses=uses, ttl=ttl, work=work)))

@@ -1,10 +1,12 @@
-"""Dead letters on the command line, on a `SyncMesh`, and next to release 0.9.0."""
+"""Dead letters on the command line, on a `SyncMesh`, and next to earlier releases."""
 
 import asyncio
 import json
 import os
 import sys
+import time
 from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -15,8 +17,10 @@ from waiting import SAFETY_S, until
 
 from peercore import Mesh, SyncMesh
 from peercore.cli.mesh import app
-from peercore.errors import NodeClosed, RetryLater
+from peercore.errors import MailboxError, NodeClosed, RetryLater
 from peercore.mesh.mail import mail
+from peercore.mesh.mail.dead_letters import DeadLetterStore, Failure
+from peercore.mesh.ticket import Ticket
 
 RELEASE = Path(__file__).parents[3] / "build/released/0.9.0"
 RELEASED_HUB = """
@@ -35,6 +39,18 @@ async def main(folder, ticket, *words):
 
 asyncio.run(main(*sys.argv[1:]))
 """
+RELEASED_STORE = """
+import asyncio, pathlib, sys
+from peercore.mesh.mail.dead_letters import DeadLetterStore
+
+store = DeadLetterStore(pathlib.Path(sys.argv[1]))
+asyncio.run(store.add("old", "ann", "note", bytes(1), "KeyError"))
+print(*(letter.id for letter in asyncio.run(store.letters())))
+"""
+
+
+def postpone(message):
+    raise RetryLater(600)
 
 
 def dead_count(mesh):
@@ -75,7 +91,43 @@ async def test_a_sync_mesh_retries_lists_replays_and_discards():
         mesh.dead_letters()
 
 
-@pytest.mark.parametrize("words", ["purge", "list ID", "discard", "discard ID --all", "replay --json"])
+async def test_a_sync_mesh_sends_without_waiting_and_discards_a_retrying_message(tmp_path):
+    with SyncMesh(tmp_path / "ann", create=True, name="ann", listen=None) as mesh:
+        mesh.on("note", postpone)
+        before = time.time()
+        mesh.send("ann", "note", wait=False)
+        await until(mesh.retrying)
+        (letter,) = mesh.retrying()
+        assert before <= letter.failed_at <= time.time()
+        assert mesh.discard([letter.id]) == 1
+        with pytest.raises(TypeError, match="wait"):
+            mesh.send("ann", "note", wait="false")
+
+
+def test_durations_can_be_timedeltas():
+    with SyncMesh(None, create=True, listen="tcp://127.0.0.1:0") as mesh:
+        before = time.time()
+        expires = Ticket.read(mesh.invite(ttl=timedelta(days=2))).invitation.expires_ms / 1000
+        assert before - 1 < expires - 2 * 86_400 <= time.time()
+        with pytest.raises(ValueError, match="retry_delay"):
+            mesh.on("note", retry_delay=timedelta(seconds=-1))
+
+
+async def test_the_advice_for_a_damaged_message_file_keeps_the_dead_letters(meshes):
+    server = await meshes.found()
+    server.on("note", lambda message: 1 / 0)
+    await server.send("server", "note")
+    await server.stop()
+    path = meshes.root / "server/mail/mail.db"
+    path.write_bytes(b"damaged" * 100)
+    with pytest.raises(MailboxError, match=r"mail\.db.*move it.*Keep the other files"):
+        await server.start()
+    path.rename(meshes.root / "damaged.db")
+    await server.start()
+    assert len(await server.dead_letters()) == 1
+
+
+@pytest.mark.parametrize("words", ["purge", "list ID", "discard", "discard ID --all", "replay --json", "retrying ID"])
 def test_the_command_rejects_unclear_requests(words):
     assert CliRunner().invoke(app, ["dead-letters", *words.split()]).exit_code == 2
 
@@ -109,6 +161,38 @@ async def test_the_command_works_whether_or_not_the_member_runs(meshes, monkeypa
     await server.start()
     await until(lambda: not dead_count(server))
     assert handled == [0, 2]
+
+
+@pytest.mark.integration
+async def test_the_command_lists_and_discards_a_retrying_message(meshes, monkeypatch):
+    monkeypatch.setattr(mail, "_MAINTAIN_S", 0.05)
+    monkeypatch.setenv("PEERCORE_HOME", "server")
+    server = await meshes.found()
+    server.on("note", postpone)
+    await server.send("server", "note", {"n": 1}, wait=False)
+    await until((meshes.root / "server/mail/retrying.db").exists)
+    (letter,) = await server.retrying()
+    assert "discarded: 0" in await output_of("dead-letters discard --all")
+    assert "no dead letter" in await error_of(f"dead-letters replay {letter.id}")
+    assert json.loads(await output_of("dead-letters retrying --json")) == [vars(letter)]
+    assert letter.id in await output_of("dead-letters retrying")
+
+    (meshes.root / "server/mail/dead_letters.db").write_bytes(b"damaged" * 100)
+    await output_of("dead-letters discard", letter.id)
+    await until(lambda: not server.get_stats()["mail_waiting"])
+
+
+@pytest.mark.released
+async def test_the_last_release_reads_and_extends_a_file_with_failure_times(tmp_path):
+    store = DeadLetterStore(tmp_path)
+    await store.add("new", "ann", "note", bytes(1), Failure("KeyError", 7.0))
+    pipe = asyncio.subprocess.PIPE
+    environment = {**os.environ, "PYTHONPATH": str(RELEASE.with_name("0.10.0"))}
+    child = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", RELEASED_STORE, tmp_path, env=environment, stdout=pipe, stderr=pipe
+    )
+    assert await child.communicate() == (b"new old\n", b"")
+    assert [letter.failed_at for letter in await store.letters()] == [7.0, None]
 
 
 @pytest.mark.integration

@@ -8,8 +8,9 @@ import pytest
 
 from peercore import Identity
 from peercore.mesh.mail.crashes import Crashes
-from peercore.mesh.mail.dead_letters import DeadLetter, DeadLetterStore
+from peercore.mesh.mail.dead_letters import DeadLetter, DeadLetterStore, Failure
 from peercore.mesh.mail.letter import Letter, Serial, open_letter
+from peercore.mesh.mail.retry_file import RetryFile, Retrying
 from peercore.mesh.mail.store import Store
 from peercore.sealing import seal, unseal
 
@@ -50,6 +51,23 @@ async def test_the_kept_dead_letter_is_read_with_its_pending_replay(tmp_path):
     assert await store.letters() == [DeadLetter(message_id, "ann", "note", "hello", "KeyError: 'tea'")]
     await store.refresh()
     assert list(store.requested) == [message_id]
+    await store.add("new", "ann", "note", LETTER.payload, Failure("OSError", 7.0))
+    assert [letter.failed_at for letter in await store.letters()] == [None, 7.0]
+
+
+async def test_the_kept_dead_letter_has_its_failure_time(tmp_path):
+    shutil.copy(SAMPLES / "version_1/dead_letters_with_times.db", tmp_path / "dead_letters.db")
+    assert [letter.failed_at for letter in await DeadLetterStore(tmp_path).letters()] == [1_800_000_000]
+
+
+async def test_the_kept_retry_is_read_and_stays_until_its_discard_is_done(tmp_path):
+    shutil.copy(SAMPLES / "version_1/retrying.db", tmp_path)
+    file = RetryFile(tmp_path)
+    message_id = LETTER.serial.message_id(ANN.peer_id)
+    await file.publish([], discarded=[])
+    assert await file.messages() == [Retrying(message_id, "ann", "note", LETTER.payload, "OSError", 1_800_000_000)]
+    await file.publish([], await file.requested_discards())
+    assert await RetryFile(tmp_path).messages() == []
 
 
 def test_only_its_receiver_can_read_a_letter_and_it_cannot_pass_it_on():

@@ -105,7 +105,7 @@ BREAKS = {
         "mesh/mail/crashes.py", "self._follows_crash = was_in_use", "pass", ("mail",)
     ),
     "failed-mail-is-not-kept": Break(
-        "mesh/mail/dead_letters.py", "self.count = await self._transact(insert)", "pass", ("mail",)
+        "mesh/mail/dead_letters.py", "await self._transact(insert)", "self.usage, True", ("mail",)
     ),
     "failed-mail-is-not-retried": Break("mesh/mail/retries.py", "(policy.retries or 0)", "0", ("mail",)),
     "skipped-mail-blocks-the-quota": Break(

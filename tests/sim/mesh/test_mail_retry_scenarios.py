@@ -4,11 +4,14 @@ import asyncio
 import itertools
 import logging
 import math
+import sqlite3
+from contextlib import closing
+from datetime import timedelta
 
 import pytest
 
 from peercore.errors import DoNotRetry, RequestFailed, RetryLater
-from peercore.mesh.mail import dead_letters, retries
+from peercore.mesh.mail import dead_letters, replayer, retries
 from peercore.mesh.mail.channel import Channel
 from tests.sim.mesh.scenario import simulated, until
 from tests.sim.mesh.test_mail_loss_scenarios import lines
@@ -211,14 +214,13 @@ async def test_a_replay_takes_its_senders_turn_and_stays_stored_until_it_succeed
 @simulated
 async def test_discarding_a_message_ends_its_replay(team):
     ann, ben = await pair(team)
-    attempts = fail(team, ben, [DoNotRetry, RetryLater(600)])
-    notes = collect(ben)
+    attempts = fail(team, ben, [DoNotRetry, RetryLater(20)])
     await ann.send("ben", "order")
     await ben.replay()
-    await ann.send("ben", "note")
-    assert not notes
-    assert await ben.discard([letter.id for letter in await ben.dead_letters()]) == 1
-    await until(lambda: notes, within=2)
+    await asyncio.sleep(1)
+    assert await ben.discard([letter.id for letter in await ben.retrying()]) == 1
+    assert await ben.retrying() == await ben.dead_letters() == []
+    await asyncio.sleep(30)
     assert len(attempts) == 2
     expect_failures(team, 1)
 
@@ -291,6 +293,7 @@ async def test_a_damaged_file_does_not_keep_a_member_from_working(team):
     await ann.send("ben", "note")
     await until(lambda: notes)
     assert lines(team, ben, "dead_letters.db")
+    assert count(ben, "dead_letters_damaged")
     with pytest.raises(OSError, match=r"dead_letters\.db"):
         await ben.dead_letters()
 
@@ -324,3 +327,191 @@ async def test_an_ephemeral_member_logs_what_it_drops(team):
     await ann.stop()
     assert lines(team, ann, "drops its 2 dead letters as it stops: {'order from ann': 2}")
     expect_failures(team, 1)
+
+
+# -- repair beside live traffic
+
+
+async def senders_of_dead_letters(team, receiver, number):
+    fail(team, receiver, [DoNotRetry] * number)
+    senders = [await team.join(receiver, f"web{each}") for each in range(number)]
+    for sender in senders:
+        await sender.send(receiver.name, "order")
+    expect_failures(team, number)
+    return senders
+
+
+@simulated
+async def test_four_replays_run_at_once_and_those_that_wait_block_no_new_message(team):
+    ann = await team.start("ann", create=True)
+    senders = await senders_of_dead_letters(team, ann, 6)
+    attempts = []
+    notes = collect(ann)
+
+    @ann.on("order")
+    async def order(message):
+        attempts.append(message.sender)
+        await asyncio.sleep(5)
+        raise RetryLater(600)
+
+    await ann.replay()
+    await asyncio.sleep(1)
+    await senders[-1].send("ann", "note", "without a slot")
+    assert (len(attempts), notes) == (4, ["without a slot"])
+    await until(lambda: len(attempts) == 6, within=6)
+    await senders[0].send("ann", "note", "between attempts")
+    assert len(notes) == 2
+
+
+@simulated
+async def test_a_replay_that_waits_for_its_senders_turn_holds_no_slot(team, monkeypatch):
+    monkeypatch.setattr(replayer, "_SLOTS", 1)
+    ann = await team.start("ann", create=True)
+    busy, _ = await senders_of_dead_letters(team, ann, 2)
+    ann.on("slow", lambda message: asyncio.sleep(20))
+    await busy.send("ann", "slow")
+    await ann.replay()
+    await until(lambda: count(ann, "dead_letters") == 1, within=1)
+    await until(lambda: not count(ann, "dead_letters"))
+
+
+@pytest.mark.parametrize(("delay", "expected"), [(5, [0, 0, 1, 2]), (20, [0, 1, 2, 0])])
+@simulated
+async def test_only_a_lasting_failure_reorders_a_senders_replays(team, delay, expected):
+    ann = await team.start("ann", create=True)
+    fail(team, ann, [DoNotRetry] * 3)
+    for number in range(3):
+        await ann.send("ann", "order", number)
+    attempts = []
+
+    @ann.on("order", retries=1, retry_delay=timedelta(seconds=delay))
+    def order(message):
+        attempts.append(message.payload)
+        if len(attempts) == 1:
+            raise OSError
+
+    await ann.replay()
+    await until(lambda: not count(ann, "dead_letters"))
+    assert attempts == expected
+    expect_failures(team, 3)
+
+
+@simulated
+async def test_a_replay_that_overtakes_another_has_its_crashes_counted(team):
+    ann = await team.start("ann", create=True)
+    ann.on("*", lambda message: 1 / 0)
+    for message_type in ("order", "poison"):
+        await ann.send("ann", message_type)
+    ann = await team.restart(ann)
+    await ann.replay()
+    for _ in range(7):
+        await team.kill("ann")
+        ann = team.make("ann")
+        fail(team, ann, [RetryLater(600)])
+        ann.on("poison", lambda message: asyncio.sleep(50))
+        await ann.start()
+        await asyncio.sleep(12)
+    assert "ended 5 times" in (await errors_of(ann))[1]
+    expect_failures(team, 2)
+
+
+@simulated
+async def test_a_postponed_message_is_listed_counts_as_stuck_and_can_be_discarded(team):
+    ann, ben = await pair(team)
+    attempts = fail(team, ben, [OSError, RetryLater(600)], retries=1)
+    notes = collect(ben)
+    await asyncio.gather(ann.send("ben", "order", [1]), ann.send("ben", "note"))
+    (letter,) = await ben.retrying()
+    assert (letter.sender, letter.type, letter.payload) == ("ann", "order", [1])
+    assert letter.error.startswith("RetryLater")
+    assert await ben.replay([letter.id]) == 0
+    await until(lambda: count(ben, "stuck"), within=70)
+    assert 60 <= team.now - attempts[0] < 61
+
+    assert [await ben.discard([letter.id]) for _ in range(2)] == [1, 0]
+    assert await ben.retrying() == []
+    await until(lambda: notes and not count(ann), within=1)
+    assert (len(attempts), count(ben, "stuck"), await errors_of(ben)) == (2, 0, [])
+
+
+@simulated
+async def test_a_discard_lets_the_running_attempt_end_and_leaves_no_dead_letter(team):
+    ann, ben = await pair(team)
+    events = collect(ben)
+
+    @ben.on("order", retries=1, retry_delay=0)
+    async def order(message):
+        await asyncio.sleep(2)
+        events.append("failure")
+        raise OSError
+
+    await asyncio.gather(ann.send("ben", "order"), ann.send("ben", "note", "note"))
+    assert await ben.discard([letter.id for letter in await ben.retrying()]) == 1
+    await until(lambda: not count(ann))
+    assert (events, await errors_of(ben)) == (["failure", "failure", "note"], [])
+    expect_failures(team, 1)
+
+
+@pytest.mark.parametrize("is_from_command", [False, True])
+@simulated
+async def test_a_discard_survives_a_loss_of_power(team, is_from_command):
+    ann, ben = await pair(team)
+    fail(team, ben, [RetryLater(600)])
+    await ann.send("ben", "order", bytes(100_000))
+    await asyncio.sleep(6)
+
+    def query(statement):
+        with closing(sqlite3.connect(team.folder(ben) / "mail/retrying.db")) as db, db:
+            return db.execute(statement).fetchall()
+
+    ((message_id, payload),) = query("SELECT id, payload FROM retrying")
+    assert payload == b""
+    if is_from_command:
+        query("UPDATE retrying SET discard = 1")
+    else:
+        await ben.discard([message_id])
+    await team.kill(ben, loses_power=True)
+    ben = await team.restart(ben)
+    attempts = fail(team, ben, [])
+    await until(lambda: not count(ann))
+    assert (attempts, query("SELECT id FROM retrying")) == ([], [])
+
+
+@pytest.mark.parametrize("cause", ["quota", "disk", "damage"])
+@simulated
+async def test_refused_messages_are_offered_again_only_when_there_is_room(team, monkeypatch, cause):
+    ann, ben = await pair(team)
+    attempts = fail(team, ben, [DoNotRetry] * 3)
+    await ann.send("ben", "order")
+    (first,) = await ben.dead_letters()
+    path = team.folder(ben) / "mail/dead_letters.db"
+    intact = path.read_bytes()
+    team.disk(ben).is_full = cause == "disk"
+    if cause == "quota":
+        monkeypatch.setattr(dead_letters, "MAX_COUNT", 1)
+    elif cause == "damage":
+        path.write_bytes(b"damaged" * 100)
+
+    def state():
+        return count(ben, "dead_letters_full"), count(ben, "dead_letters_damaged")
+
+    epoch = ben.mail.inbox.epoch
+    for _ in range(2):
+        await ann.send("ben", "order")
+    await asyncio.sleep(80)
+    assert (ben.mail.inbox.epoch, count(ann)) == (epoch, 2)
+    assert state() == ((0, 1) if cause == "damage" else (1, 0))
+
+    team.disk(ben).is_full = False
+    path.write_bytes(intact)
+    if cause == "quota":
+        for waiting in (1, 0):
+            await ben.discard([letter.id for letter in await ben.dead_letters()])
+            await asyncio.sleep(5)
+            assert count(ann) == waiting
+    await until(lambda: not count(ann), within=70)
+    letters = await ben.dead_letters()
+    assert letters[-1].failed_at - first.failed_at == pytest.approx(attempts[2] - attempts[0], abs=0.1)
+    await ben.discard([letter.id for letter in letters])
+    assert state() == (0, 0)
+    expect_failures(team, 3)

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 import pytest
 
 from peercore import cbor
-from peercore.errors import MessageTooLarge, NodeClosed, UnknownPeer
+from peercore.errors import MailboxFull, MessageTooLarge, NodeClosed, UnknownPeer
 from peercore.mesh.mail import channel, mail, route
 from peercore.mesh.mail.letter import BATCH_TYPE
 from peercore.mesh.wake import sleeper
@@ -444,3 +444,43 @@ async def test_a_loss_of_power_repeats_nothing_that_was_handled_five_seconds_ago
     again, ann = collect(await team.restart("bob")), await team.restart(ann)
     await until(lambda: not count(ann))
     assert again == []
+
+
+def collect_slowly(mesh):
+    got = []
+
+    @mesh.on("note")
+    async def note(message):
+        await asyncio.sleep(1)
+        got.append(message.payload)
+
+    return got
+
+
+@pytest.mark.parametrize("options", [{}, {"folder": None}], ids=["own disk", "hub"])
+@simulated
+async def test_a_send_without_waiting_returns_before_any_handler_and_outlives_its_sender(team, options):
+    hub, ben = await pair(team, "hub", hub=True)
+    got = collect_slowly(ben)
+    web = await team.join(hub, "web", **options)
+    await asyncio.gather(*(web.send("ben", "note", number, wait=False) for number in range(10)))
+    assert not got
+    await web.stop()
+    await until(lambda: got == list(range(10)))
+
+
+@pytest.mark.parametrize("cause", ["no hub", "full hub", "full disk"])
+@simulated
+async def test_a_send_without_waiting_waits_if_nobody_can_store_it(team, cause):
+    ann, ben = await pair(team, hub=cause == "full hub")
+    got = collect_slowly(ben)
+    sender = ann if cause == "full disk" else await team.join(ann, "web", folder=None)
+    team.disk(ann).is_full = True
+    earlier = asyncio.ensure_future(sender.send("ben", "note", 0))
+    await asyncio.sleep(0.5)
+    await asyncio.gather(earlier, *(sender.send("ben", "note", number, wait=False) for number in range(1, 12)))
+    assert got == list(range(12))
+
+    await ben.stop()
+    with pytest.raises(ConnectionError if cause == "no hub" else MailboxFull):
+        await sender.send("ben", "note", wait=False)

@@ -12,7 +12,7 @@ class Bill(Task):
     def process(self):
         order = Order.objects.get(id=self.order_id)
         cents = order.quantity * Product.objects.get(name=order.product).cents
-        mesh.send("ledger", "billed", {"order_id": order.id, "cents": cents})
+        mesh.send("ledger", "billed", {"order_id": order.id, "cents": cents}, wait=False)
         return cents
 
     async def success(self, result):

@@ -10,6 +10,7 @@ online and forward them. The formats are in docs/internals/formats/mesh_mail.md.
 3. At the receiver, inbox.py opens the letter, and ignores it if it is a duplicate.
 4. dispatcher.py runs the handler, and retries it as retries.py decides. crashes.py detects poison messages.
 5. A message that has finally failed is kept by dead_letters.py, from where replayer.py can run it again.
+   overflow.py tracks those that find no room. retry_file.py lists the retries for the command line.
 6. The receiver marks the letter as handled (journal.py, store.py) and acknowledges it. The holders delete their copies.
 
 Terms:

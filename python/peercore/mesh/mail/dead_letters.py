@@ -7,6 +7,7 @@ and discard them at any time. A replay is only a flag in the file. The running m
 from __future__ import annotations
 
 import asyncio
+import errno
 import shutil
 import sqlite3
 from collections.abc import Callable, Iterable
@@ -17,6 +18,7 @@ from typing import Any, NamedTuple, TypeVar
 from peercore import cbor
 from peercore.base.database import Database
 from peercore.base.options import check_text
+from peercore.mesh.mail.store import is_full
 
 _Result = TypeVar("_Result")
 
@@ -32,11 +34,16 @@ _SCHEMA = (
     # With this index, neither polling nor checking the limits reads the payloads.
     "CREATE INDEX summary ON dead_letters (replay, size)",
 )
+# The first write adds this column without raising the version, so that release 0.10.0 still uses the file.
+_ADD_FAILED_AT = "ALTER TABLE dead_letters ADD COLUMN failed_at REAL"
+_INSERT = "INSERT INTO dead_letters (id, size, sender, type, payload, error, failed_at) VALUES (?, ?, ?, ?, ?, ?, ?)"
+_DELETE = "DELETE FROM dead_letters WHERE id = ?"
+_PROBE_ID = "probe"
 
 
 @dataclass(frozen=True)
 class DeadLetter:
-    """A message whose handler has finally failed. `Mesh.dead_letters` returns these.
+    """A message whose handler has failed. `Mesh.dead_letters` and `Mesh.retrying` return these.
 
     Attributes
     ----------
@@ -44,6 +51,8 @@ class DeadLetter:
         The attributes of the message, as its handler received them.
     error
         The cause of the last failure, such as ``"ValueError: no such order"``.
+    failed_at
+        The time of that failure in Unix seconds, or None if release 0.10.0 stored the message.
     """
 
     id: str
@@ -51,6 +60,34 @@ class DeadLetter:
     type: str
     payload: Any = field(repr=False)  # keep it out of logs
     error: str
+    failed_at: float | None = field(default=None, compare=False)
+
+
+class Failure(NamedTuple):
+    """The cause of a handler's failure, and its time in Unix seconds."""
+
+    error: str
+    failed_at: float
+
+
+class Usage(NamedTuple):
+    """The number of dead letters, and their total size in bytes."""
+
+    letters: int = 0
+    size: int = 0
+
+    def has_room_for(self, size: int) -> bool:
+        """Return whether one more dead letter of this size is within the quota."""
+        return self.letters < MAX_COUNT and self.size + size <= MAX_BYTES
+
+
+class QuotaExceeded(OSError):
+    """The store has reached its limit, as opposed to a failure of the disk."""
+
+
+def size_of(message_type: str, payload: bytes) -> int:
+    """Return how many bytes of the quota a message takes."""
+    return len(payload) + len(message_type.encode())
 
 
 class Summary(NamedTuple):
@@ -70,14 +107,17 @@ class DeadLetterStore:
 
     Attributes
     ----------
-    count
-        The number of dead letters. Changes by other processes show after `refresh`.
+    usage
+        How much of the quota is used. Changes by other processes show after `refresh`.
+    is_damaged
+        Whether a call has failed other than on a full disk, and `refresh` has not found the file intact since.
     requested
         The dead letters to replay as of the last `refresh`, by id, oldest first.
     """
 
     def __init__(self, folder: Path | None) -> None:
-        self.count = 0
+        self.usage = Usage()
+        self.is_damaged = False
         self.requested: dict[str, Summary] = {}
         # A shared write-ahead log needs free space even for reading, and a full disk must not hide the dead letters.
         self._database = Database(folder and folder / _FILE, _VERSION, _SCHEMA, has_log=False)
@@ -85,7 +125,7 @@ class DeadLetterStore:
         self._is_open = False
         self._is_connected = False
         self._connected_inode: int | None = None
-        self._unsaved_results: dict[str, str | None] = {}  # see `finish_replay`
+        self._unsaved_results: dict[str, Failure | None] = {}  # see `finish_replay`
 
     async def open(self) -> None:
         """Keep the connection between calls, until `close`. Otherwise each call opens and closes the file."""
@@ -96,41 +136,53 @@ class DeadLetterStore:
     def close(self) -> None:
         """Close the file once the current call has finished. A store in memory loses its content."""
         self._is_open = False
-        self.count = 0
+        self.usage = Usage()
         self.requested = {}
         if not self._lock.locked():
             self._disconnect()
 
-    async def add(self, message_id: str, sender: str, message_type: str, payload: bytes, error: str) -> None:
-        """Store a message with its encoded payload, unless it is stored already. A full store raises OSError."""
-        size = len(payload) + len(message_type.encode())
+    async def add(self, message_id: str, sender: str, message_type: str, payload: bytes, failure: Failure) -> None:
+        """Store a message with its encoded payload, unless it is stored already. Can raise QuotaExceeded."""
+        size = size_of(message_type, payload)
 
-        def insert(db: sqlite3.Connection) -> int:
-            count, total_size = db.execute("SELECT count(*), total(size) FROM dead_letters").fetchone()
+        def insert(db: sqlite3.Connection) -> tuple[Usage, bool]:
+            usage = _usage(db)
             if db.execute("SELECT 1 FROM dead_letters WHERE id = ?", (message_id,)).fetchone():
-                return int(count)
-            if count >= MAX_COUNT or total_size + size > MAX_BYTES:
-                raise OSError(
-                    f"there are {count} dead letters of {total_size:.0f} bytes, and the limit is {MAX_COUNT} or "
-                    f"{MAX_BYTES} bytes: replay or discard some"
-                )
+                return usage, True
+            if not usage.has_room_for(size):
+                return usage, False
             self._check_disk_space(size)
-            db.execute(
-                "INSERT INTO dead_letters (id, size, sender, type, error, payload) VALUES (?, ?, ?, ?, ?, ?)",
-                (message_id, size, sender, message_type, error, payload),
-            )
-            return int(count) + 1
+            _ensure_failed_at(db)
+            db.execute(_INSERT, (message_id, size, sender, message_type, payload, *failure))
+            return Usage(usage.letters + 1, usage.size + size), True
 
-        self.count = await self._transact(insert)
+        self.usage, is_stored = await self._transact(insert)
+        if not is_stored:
+            raise QuotaExceeded(
+                f"there are {self.usage.letters} dead letters of {self.usage.size} bytes, and the limit is "
+                f"{MAX_COUNT} or {MAX_BYTES} bytes: replay or discard some"
+            )
+
+    async def probe(self, size: int) -> None:
+        """Raise OSError unless a dead letter of this size can be written. One transaction adds and deletes it."""
+
+        def write(db: sqlite3.Connection) -> None:
+            self._check_disk_space(size)
+            _ensure_failed_at(db)
+            db.execute(_INSERT, (_PROBE_ID, size, "", "", bytes(size), "", None))
+            db.execute(_DELETE, (_PROBE_ID,))
+
+        await self._transact(write)
 
     async def letters(self) -> list[DeadLetter]:
         """Return all dead letters, oldest first."""
 
         def read(db: sqlite3.Connection) -> list[DeadLetter]:
-            rows = db.execute("SELECT id, sender, type, payload, error FROM dead_letters ORDER BY number")
+            failed_at = "failed_at" if _has_failed_at(db) else "NULL"
+            rows = db.execute(f"SELECT id, sender, type, payload, error, {failed_at} FROM dead_letters ORDER BY number")
             return [
-                DeadLetter(message_id, sender, message_type, cbor.decode(payload), error)
-                for message_id, sender, message_type, payload, error in rows
+                DeadLetter(message_id, sender, message_type, cbor.decode(payload), *failure)
+                for message_id, sender, message_type, payload, *failure in rows
             ]
 
         return await self._transact(read) if self._exists() else []
@@ -154,47 +206,52 @@ class DeadLetterStore:
 
     async def discard(self, message_ids: Iterable[str]) -> int:
         """Delete these dead letters, and return how many were found."""
-        return await self._change("DELETE FROM dead_letters WHERE id = ?", _id_rows(message_ids))
+        return await self._change(_DELETE, _id_rows(message_ids))
 
-    async def finish_replay(self, message_id: str, error: str | None) -> None:
-        """Delete a dead letter whose handler has succeeded, or else record the new error.
+    async def finish_replay(self, message_id: str, failure: Failure | None) -> None:
+        """Delete a dead letter whose handler has succeeded, or else record the new failure.
 
         If the write fails, `refresh` repeats it, and the message is not replayed again in the meantime.
         """
         self.requested.pop(message_id, None)
-        self._unsaved_results[message_id] = error
+        self._unsaved_results[message_id] = failure
         await self._save_results()
 
     async def refresh(self) -> None:
-        """Update `count` and `requested` from the file."""
+        """Update the attributes from the file."""
         if not self._exists():
-            self.count = 0
+            self.usage = Usage()
+            self.is_damaged = False
             self.requested = {}
             return
-        self.count, flagged = await self._transact(lambda db: (_count(db), _summaries(db, "WHERE replay = 1")))
+        self.usage, flagged = await self._transact(lambda db: (_usage(db), _summaries(db, "WHERE replay = 1")))
         self.requested = {each.id: each for each in flagged if each.id not in self._unsaved_results}
+        if self.is_damaged:  # the queries above read only an index
+            self.is_damaged = not await self._transact(_is_intact)
         await self._save_results()
 
     async def _save_results(self) -> None:
         """Write the results that `finish_replay` has collected. After a failure they remain for the next call."""
         results = dict(self._unsaved_results)
 
-        def write(db: sqlite3.Connection) -> int:
-            for message_id, error in results.items():
-                if error is None:
-                    db.execute("DELETE FROM dead_letters WHERE id = ?", (message_id,))
+        def write(db: sqlite3.Connection) -> Usage:
+            for message_id, failure in results.items():
+                if failure is None:
+                    db.execute(_DELETE, (message_id,))
                 else:
-                    db.execute("UPDATE dead_letters SET replay = 0, error = ? WHERE id = ?", (error, message_id))
-            return _count(db)
+                    _ensure_failed_at(db)
+                    statement = "UPDATE dead_letters SET replay = 0, error = ?, failed_at = ? WHERE id = ?"
+                    db.execute(statement, (*failure, message_id))
+            return _usage(db)
 
         if results:
-            self.count = await self._transact(write)
+            self.usage = await self._transact(write)
             for message_id in results:
                 self._unsaved_results.pop(message_id, None)
 
     async def _change(self, statement: str, rows: list[tuple[str, ...]]) -> int:
         """Run a statement once for each row of parameters, and return the number of changed rows."""
-        if not self._exists():
+        if not (rows and self._exists()):
             return 0
         return await self._transact(lambda db: db.executemany(statement, rows).rowcount)
 
@@ -206,7 +263,7 @@ class DeadLetterStore:
         needed = size + largest_journal + _SPARE_BYTES
         disk = shutil.disk_usage(path)
         if disk.total and disk.free < needed:  # some file systems report no sizes
-            raise OSError(f"the disk of {path} has {disk.free} bytes free, and {needed} are needed")
+            raise OSError(errno.ENOSPC, f"the disk of {path} has {disk.free} bytes free, and {needed} are needed")
 
     def _inode(self) -> int | None:
         path = self._database.path
@@ -232,6 +289,9 @@ class DeadLetterStore:
                     self._is_connected = True
                     self._connected_inode = self._inode()
                 return await self._database.transact(work)
+            except OSError as error:
+                self.is_damaged |= not is_full(error)
+                raise
             finally:
                 if not self._is_open:  # a handler that stops the mesh can still fail afterwards
                     self._disconnect()
@@ -241,8 +301,23 @@ class DeadLetterStore:
         self._is_connected = False
 
 
-def _count(db: sqlite3.Connection) -> int:
-    return int(db.execute("SELECT count(*) FROM dead_letters").fetchone()[0])
+def _usage(db: sqlite3.Connection) -> Usage:
+    count, size = db.execute("SELECT count(*), total(size) FROM dead_letters").fetchone()
+    return Usage(count, int(size))
+
+
+def _is_intact(db: sqlite3.Connection) -> bool:
+    return db.execute("PRAGMA quick_check(1)").fetchall() == [("ok",)]
+
+
+def _has_failed_at(db: sqlite3.Connection) -> bool:
+    return "failed_at" in [name for _, name, *_ in db.execute("PRAGMA table_info(dead_letters)")]
+
+
+def _ensure_failed_at(db: sqlite3.Connection) -> None:
+    if not _has_failed_at(db):
+        db.execute("DELETE FROM dead_letters WHERE 0")  # begins a guarded transaction, which ALTER TABLE would not
+        db.execute(_ADD_FAILED_AT)
 
 
 def _summaries(db: sqlite3.Connection, where: str = "") -> list[Summary]:
@@ -251,10 +326,14 @@ def _summaries(db: sqlite3.Connection, where: str = "") -> list[Summary]:
 
 
 def _id_rows(message_ids: Iterable[str]) -> list[tuple[str, ...]]:
-    """Check the application's ids, and return them as parameter rows without duplicates."""
+    return [(message_id,) for message_id in read_ids(message_ids)]
+
+
+def read_ids(message_ids: Iterable[str]) -> list[str]:
+    """Return the application's ids without duplicates. Raises TypeError."""
     if isinstance(message_ids, str) or not isinstance(message_ids, Iterable):
         raise TypeError(f"message_ids must be a list of ids, not {type(message_ids).__name__}")
     listed = list(message_ids)
     for message_id in listed:
         check_text(message_id=message_id)
-    return [(message_id,) for message_id in dict.fromkeys(listed)]
+    return list(dict.fromkeys(listed))

@@ -6,6 +6,7 @@ passes new messages to the `Dispatcher`, and `Replayer` passes dead letters.
 A message is retried in place. It keeps its sender's turn and stays unacknowledged, so that to its sender and to hubs
 the retries look like one slow handler. Each attempt has a task of its own, and only those tasks count as running
 handlers. The wait between two attempts therefore neither delays a shutdown nor counts towards the message's crashes.
+A replay is acknowledged already, and gives up the turn between its attempts.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import inspect
 import math
 from collections import Counter
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -30,16 +32,18 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.loop_thread import user_errors
 from peercore.base.waiting import is_set_within, poll_until
 from peercore.mesh.mail.crashes import ALONE_AFTER, MAX_CRASHES, Crashes
+from peercore.mesh.mail.dead_letters import DeadLetterStore, Failure
 from peercore.mesh.mail.letter import Letter, Serial, sender_of
 from peercore.mesh.mail.order import EPOCH_BYTES
+from peercore.mesh.mail.overflow import Overflow
 from peercore.mesh.mail.retries import RetryPolicy, RetryState
+from peercore.mesh.mail.retry_file import Retrying
 from peercore.mesh.member_list import logger
 from peercore.node.handlers import DEFAULT_TYPE, Handler
 from peercore.outbox.errors import DoNotRetry, RetryLater
 
 if TYPE_CHECKING:
     from peercore.mailbox.envelope import MailMessage
-    from peercore.mesh.mail.dead_letters import DeadLetterStore
     from peercore.mesh.mail.store import Store
     from peercore.mesh.member_list import MemberList
     from peercore.node.protocol import Protocol
@@ -47,10 +51,9 @@ if TYPE_CHECKING:
 _MISSING_HANDLER_S = 5.0  # the delay of the warning, since many programs set their handlers just after the start
 _SLOW_HANDLER_S = 60.0  # the delay before a slow handler is logged, and the limit of the waits for isolation
 _CHECK_INTERVAL_S = 0.5  # how soon a message that waits for a retry notices a removal or a discard
-_STORE_AGAIN_S = 60.0  # the delay before a dead letter that could not be stored is tried again
-_MAX_UNSTORED = 20_000
+_REPLAY_CHECK_INTERVAL_S = 5.0  # the same for replays, which block no new message and can be many
+_STUCK_AFTER_S = 60.0  # a message that has been retrying for longer counts as stuck
 _MAX_ERROR_LENGTH = 1000
-_REPLAY_EPOCH = b"replay"  # after a crash, a sender's first replay is a suspect as well as its first new message
 _HANDLER: ContextVar[asyncio.Task[Any] | None] = ContextVar("mail handler", default=None)
 
 
@@ -66,11 +69,11 @@ class Unfinished(Enum):
     INTERRUPTED = auto()  # by a shutdown or a removal
 
 
-class _Retry(NamedTuple):
+class Retry(NamedTuple):
     """The result of a failed attempt that is to be repeated after `delay` seconds."""
 
     delay: float
-    error: str
+    failure: Failure
 
 
 class Registration(NamedTuple):
@@ -89,13 +92,24 @@ class Delivery:
     message: MailMessage
     registration: Registration
     is_replay: bool = False
-    attempt: asyncio.Task[Unfinished | _Retry | None] | None = None
+    attempt: asyncio.Task[Unfinished | Retry | None] | None = None
     retry_state: RetryState | None = None  # created at the first failure
     has_logged_postponement: bool = False
+    is_discarded: bool = False  # it was marked as handled during its retries, so no further failure counts
+
+
+class _RetryEntry(NamedTuple):
+    """A message between its first failure and the end of its last attempt."""
+
+    delivery: Delivery
+    since: float
+    failure: Failure  # the latest one
 
 
 class Dispatcher:
-    """Holds a member's handlers and runs them. Callers hold the sender's `turn` lock during `start` and `finish`.
+    """Holds a member's handlers and runs them.
+
+    Callers hold the sender's `turn` lock during `start`, `finish` and `attempt`.
 
     Attributes
     ----------
@@ -103,6 +117,8 @@ class Dispatcher:
         Changes whenever the holders of skipped messages should offer them again.
     running
         The task of each sender's running handler, by peer id.
+    overflow
+        The failed messages that could not be stored as dead letters.
     on_success
         Is called with the peer id at the other end of each message.
     """
@@ -118,6 +134,7 @@ class Dispatcher:
     ) -> None:
         self.epoch = randomness.token(EPOCH_BYTES)
         self.running: dict[str, asyncio.Task[Any]] = {}
+        self.overflow = Overflow(dead_letters)
         self.on_success: Callable[[str], object] = lambda peer_id: None
         self._protocol = protocol
         self._members = members
@@ -132,10 +149,9 @@ class Dispatcher:
         self._closed = asyncio.Event()
         self._isolated: Delivery | None = None  # the suspected poison message that runs alone
         self._isolated_until = 0.0
-        # The errors of skipped messages, by id. Each holder offers its copy, which must not run the handler again.
-        self._unstored: dict[str, str] = {}
-        self._store_again_at = math.inf
-        self._count_when_full = 0
+        self._retries: dict[str, _RetryEntry] = {}  # by message id
+        # With an epoch of their own, a sender's first replay is a suspect after a crash, like its first new message.
+        self._replay_epoch = b"replay"
         self._throttle = LogThrottle(10, 60.0)
         self._retry_throttle = LogThrottle(10, 60.0)
 
@@ -149,7 +165,7 @@ class Dispatcher:
         self._crashes.open(is_finished)
         self._is_open = True
         self._closed = asyncio.Event()
-        self._unstored = {}
+        self.overflow = Overflow(self._dead_letters)
         self._renew_epoch()
 
     def stop_accepting(self) -> None:
@@ -177,12 +193,37 @@ class Dispatcher:
         """Log a warning, unless the type gets a handler soon."""
         self._protocol.call_later(_MISSING_HANDLER_S, partial(self._warn_if_unhandled, message_type))
 
-    def recall_unstored(self) -> None:
+    async def recall_unstored(self) -> None:
         """Have the messages that found no room among the dead letters offered again, if there may be room now."""
-        if self._dead_letters.count < self._count_when_full or clock.monotonic() >= self._store_again_at:
-            self._count_when_full = 0
-            self._store_again_at = math.inf
+        if await self.overflow.check_for_room():
             self._renew_epoch()
+
+    def retrying(self) -> list[Retrying]:
+        """Return the messages that are being retried, in the order of their first failures."""
+        return [
+            Retrying(each.message.id, each.message.sender, each.message.type, each.letter.payload, *failure)
+            for each, _, failure in self._retries.values()
+            if self._is_wanted(each)
+        ]
+
+    def count_stuck(self) -> int:
+        """Return the number of messages that have been retrying for a long time."""
+        threshold = clock.monotonic() - _STUCK_AFTER_S
+        return sum(entry.since < threshold for entry in list(self._retries.values()))
+
+    def discard(self, message_id: str) -> bool:
+        """End a new message's retries, and return whether it had any. The caller then flushes the store.
+
+        An attempt that is running goes on, and keeps its sender's turn.
+        """
+        entry = self._retries.get(message_id)
+        if entry is None or entry.delivery.is_replay or entry.delivery.is_discarded:
+            return False
+        delivery = entry.delivery
+        delivery.is_discarded = True
+        self._store.note_received(delivery.sender_id, delivery.letter.serial)
+        logger.warning("%.300r is discarded on request, after failing with %r", delivery.message, entry.failure.error)
+        return True
 
     def accepts_from(self, sender_id: str) -> bool:
         """Return whether a handler may start for a message of this sender."""
@@ -203,10 +244,10 @@ class Dispatcher:
 
     def start(self, delivery: Delivery) -> bool:
         """Try to handle a message without waiting, and return whether that has worked. If not, await `finish`."""
-        if (self._crashes.counts or self._unstored) and self._needs_checks(delivery.message.id):
+        if (self._crashes.counts or self.overflow.failures) and self._needs_checks(delivery.message.id):
             return False
         # Naming the loop saves a system call before CPython 3.12.
-        task = delivery.attempt = start_eagerly(self._attempt(delivery), self._protocol.node._runtime.loop)
+        task = delivery.attempt = start_eagerly(self._run_handler(delivery), self._protocol.node._runtime.loop)
         return task.done() and not task.cancelled() and task.exception() is None and task.result() is None
 
     async def finish(self, delivery: Delivery, may_begin: Callable[[], bool] = lambda: True) -> Unfinished | None:
@@ -215,16 +256,38 @@ class Dispatcher:
         `may_begin` can call off a first attempt that has had to wait.
         """
         if delivery.attempt is None:
-            result = await self._checked_attempt(delivery, may_begin)
+            result = await self.attempt(delivery, may_begin)
         else:
             result = await self._result_of(delivery, delivery.attempt)
-        while isinstance(result, _Retry):
-            await self._wait_for_retry(delivery, result.delay)
-            if self._is_lost_at_stop(delivery.sender_id) and not self._gate.accepts_work:
-                return await self._give_up(delivery, result.error)
-            # The handler may have modified the payload.
-            delivery.message = replace(delivery.message, payload=cbor.decode(delivery.letter.payload))
-            result = await self._checked_attempt(delivery, lambda: True)
+        return await self.retry(delivery, result) if isinstance(result, Retry) else result
+
+    async def retry(
+        self, delivery: Delivery, first: Retry, turn: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
+    ) -> Unfinished | None:
+        """Run the attempts that follow a first failure, and return as `finish` does.
+
+        A caller that does not hold the sender's turn passes `turn`, which acquires it for each attempt.
+        """
+        message_id = delivery.message.id
+        since = clock.monotonic()
+        if delivery.is_replay:  # the next replay can overtake this one, so it must be a suspect too
+            self._replay_epoch = message_id.encode()
+        result: Unfinished | Retry | None = first
+        try:
+            while isinstance(result, Retry):
+                self._retries[message_id] = _RetryEntry(delivery, since, result.failure)
+                await self._wait_for_retry(delivery, result.delay)
+                if self._is_lost_at_stop(delivery.sender_id) and not self._gate.accepts_work:
+                    return await self._give_up(delivery, result.failure)
+                # The handler may have modified the payload.
+                delivery.message = replace(delivery.message, payload=cbor.decode(delivery.letter.payload))
+                async with turn():
+                    result = await self.attempt(delivery)
+        finally:
+            self._retries.pop(message_id, None)
+        if delivery.is_discarded:
+            self._crashes.forget(message_id)
+            return None
         return result
 
     def _renew_epoch(self) -> None:
@@ -236,7 +299,7 @@ class Dispatcher:
 
     def _is_wanted(self, delivery: Delivery) -> bool:
         """Return whether a delivery should go on. A shutdown, a removal or a discard cancels it."""
-        if not self.accepts_from(delivery.sender_id):
+        if delivery.is_discarded or not self.accepts_from(delivery.sender_id):
             return False
         if delivery.is_replay:
             return delivery.message.id in self._dead_letters.requested
@@ -245,25 +308,27 @@ class Dispatcher:
     # -- before an attempt
 
     def _needs_checks(self, message_id: str) -> bool:
-        """Return whether a message must go through `_checked_attempt` instead of the fast path in `start`."""
+        """Return whether a message must go through `attempt` instead of the fast path in `start`."""
         is_suspect = self._crashes.counts.get(message_id, 0) >= ALONE_AFTER
-        return is_suspect or self._isolated is not None or message_id in self._unstored
+        return is_suspect or self._isolated is not None or message_id in self.overflow.failures
 
-    async def _checked_attempt(self, delivery: Delivery, may_begin: Callable[[], bool]) -> Unfinished | _Retry | None:
+    async def attempt(
+        self, delivery: Delivery, may_begin: Callable[[], bool] = lambda: True
+    ) -> Unfinished | Retry | None:
         """Make one attempt, unless the message has finally failed before, is a poison message, or is cancelled."""
         message = delivery.message
-        if message.id in self._unstored and not delivery.is_replay:
-            return await self._give_up(delivery, self._unstored[message.id])
+        if message.id in self.overflow.failures and not delivery.is_replay:
+            return await self._give_up(delivery, self.overflow.failures[message.id])
         if self._crashes.counts.get(message.id, 0) >= MAX_CRASHES:
             error = f"the process has ended {MAX_CRASHES} times under its handler"
             logger.error("%.500r has failed, because %s", message, error)
-            return await self._give_up(delivery, error)
+            return await self._give_up(delivery, Failure(error, clock.wall()))
         try:
             await self._wait_for_isolation(delivery)
             if not (self._is_wanted(delivery) and may_begin()):
                 return Unfinished.INTERRUPTED
             delivery.registration = self.registration_for(message.type) or delivery.registration
-            delivery.attempt = start_eagerly(self._attempt(delivery))
+            delivery.attempt = start_eagerly(self._run_handler(delivery))
             return await self._result_of(delivery, delivery.attempt)
         finally:
             if self._isolated is delivery:
@@ -286,14 +351,15 @@ class Dispatcher:
 
     async def _wait_for_retry(self, delivery: Delivery, delay: float) -> None:
         retry_at = clock.monotonic() + delay
+        interval = _REPLAY_CHECK_INTERVAL_S if delivery.is_replay else _CHECK_INTERVAL_S
         await asyncio.sleep(0)  # even `retry_delay=0` must let other code run
         while self._gate.accepts_work and self._is_wanted(delivery) and (left := retry_at - clock.monotonic()) > 0:
-            await is_set_within(self._closed, min(left, _CHECK_INTERVAL_S))
+            await is_set_within(self._closed, min(left, interval))
             self._warn_if_postponed(delivery)
 
     # -- an attempt
 
-    async def _attempt(self, delivery: Delivery) -> Unfinished | _Retry | None:
+    async def _run_handler(self, delivery: Delivery) -> Unfinished | Retry | None:
         """Run the handler once, and record the result.
 
         Both happen in one task, because a handler that stops the mesh outlives the caller of `finish`.
@@ -305,7 +371,7 @@ class Dispatcher:
         assert sender_id not in self.running, "the messages of one sender are handled one at a time"
         _HANDLER.set(task)
         self.running[sender_id] = task
-        self._crashes.before_handler(sender_id, _REPLAY_EPOCH if delivery.is_replay else self.epoch, message.id)
+        self._crashes.before_handler(sender_id, self._replay_epoch if delivery.is_replay else self.epoch, message.id)
         try:
             try:
                 if (result := delivery.registration.handler(message)) is not None and inspect.isawaitable(result):
@@ -342,8 +408,8 @@ class Dispatcher:
             warning.cancel()
 
     async def _result_of(
-        self, delivery: Delivery, attempt: asyncio.Task[Unfinished | _Retry | None]
-    ) -> Unfinished | _Retry | None:
+        self, delivery: Delivery, attempt: asyncio.Task[Unfinished | Retry | None]
+    ) -> Unfinished | Retry | None:
         """Wait for an attempt. Cancelling this call cancels it too, unless its handler is stopping the mesh."""
         if not attempt.done():
             # Awaiting the task itself would not tell a leaked `CancelledError` from a cancellation of this task.
@@ -373,7 +439,7 @@ class Dispatcher:
 
     # -- after a failure
 
-    async def _after_exception(self, delivery: Delivery, error: BaseException) -> Unfinished | _Retry | None:
+    async def _after_exception(self, delivery: Delivery, error: BaseException) -> Unfinished | Retry | None:
         """Decide between a retry, a redelivery after the next start, and a dead letter."""
         message = delivery.message
         policy = delivery.registration.policy
@@ -390,11 +456,11 @@ class Dispatcher:
                 return Unfinished.INTERRUPTED
         self._crashes.take_back({message.id})
         if delay is not None:
-            return _Retry(delay, _describe(error))
+            return Retry(delay, _describe(error))
         # A program that uses no retries may never look at its dead letters, and a full store must not block it.
         return await self._give_up(delivery, _describe(error), may_drop=is_ordinary and policy.retries is None)
 
-    async def _after_abort(self, delivery: Delivery, error: BaseException) -> Unfinished | _Retry | None:
+    async def _after_abort(self, delivery: Delivery, error: BaseException) -> Unfinished | Retry | None:
         """Deal with a `CancelledError`, or anything else that is no `Exception`, such as a Rust panic."""
         if not self.accepts_from(delivery.sender_id):
             return Unfinished.INTERRUPTED
@@ -402,42 +468,26 @@ class Dispatcher:
         delay = delivery.retry_state.after_abort()
         self._log_failure(delivery.message, error, delay)
         if delay is not None:
-            return _Retry(delay, _describe(error))
+            return Retry(delay, _describe(error))
         return await self._give_up(delivery, _describe(error))
 
-    async def _give_up(self, delivery: Delivery, error: str, *, may_drop: bool = False) -> Unfinished | None:
+    async def _give_up(self, delivery: Delivery, failure: Failure, *, may_drop: bool = False) -> Unfinished | None:
         """Store a message as a dead letter, and only then mark it as handled."""
         message = delivery.message
+        self._retries.pop(message.id, None)  # from here on, a discard must delete the dead letter
         if delivery.is_replay:
-            await self._finish_replay(message, error)
-        else:
-            try:
-                await self._dead_letters.add(message.id, message.sender, message.type, delivery.letter.payload, error)
-            except OSError as cause:
-                if not may_drop:
-                    self._note_unstored(message, error, cause)
-                    return Unfinished.SKIPPED
-                logger.error("%.300r is dropped, because it cannot be stored as a dead letter: %s", message, cause)
-            self._unstored.pop(message.id, None)
+            await self._finish_replay(message, failure)
+        elif not delivery.is_discarded:
+            if not await self.overflow.store(message, delivery.letter.payload, failure, may_drop=may_drop):
+                return Unfinished.SKIPPED
             if not self._mark_handled(delivery):
                 await self._store.flush()
         self._crashes.forget(message.id)
         return None
 
-    def _note_unstored(self, message: MailMessage, error: str, cause: OSError) -> None:
-        """Remember a failed message that could not be stored, and when `recall_unstored` should try again."""
-        if message.id not in self._unstored:
-            logger.error(
-                "%.300r stays with its sender, because it cannot be stored as a dead letter: %s", message, cause
-            )
-        if len(self._unstored) < _MAX_UNSTORED:
-            self._unstored[message.id] = error
-        self._count_when_full = self._dead_letters.count
-        self._store_again_at = min(self._store_again_at, clock.monotonic() + _STORE_AGAIN_S)
-
-    async def _finish_replay(self, message: MailMessage, error: str | None) -> None:
+    async def _finish_replay(self, message: MailMessage, failure: Failure | None) -> None:
         try:
-            await self._dead_letters.finish_replay(message.id, error)
+            await self._dead_letters.finish_replay(message.id, failure)
         except OSError as cause:
             self._warn("The result of replaying %.300r is not saved yet: %s", message, cause)
 
@@ -458,8 +508,8 @@ class Dispatcher:
             return
         if clock.monotonic() >= state.postponed_at + _SLOW_HANDLER_S:
             delivery.has_logged_postponement = True
-            text = "%.300r has been postponed for %g s, and its sender's later messages wait for it"
-            logger.warning(text, delivery.message, _SLOW_HANDLER_S)
+            consequence = "" if delivery.is_replay else ", and its sender's later messages wait for it"
+            logger.warning("%.300r has been postponed for %g s%s", delivery.message, _SLOW_HANDLER_S, consequence)
 
     def _warn_if_unhandled(self, message_type: str) -> None:
         if self.registration_for(message_type) is None:
@@ -470,11 +520,12 @@ class Dispatcher:
             logger.warning(text, *arguments)
 
 
-def _describe(error: BaseException) -> str:
-    """Return the `error` of a dead letter."""
+def _describe(error: BaseException) -> Failure:
+    """Return what a dead letter records about an exception that has just been raised."""
     try:
         text = str(error)
     except Exception:  # the application's `__str__` is broken
         text = ""
     description = f"{type(error).__name__}: {text}" if text else type(error).__name__
-    return description.encode(errors="backslashreplace").decode()[:_MAX_ERROR_LENGTH]  # SQLite rejects surrogates
+    description = description.encode(errors="backslashreplace").decode()  # SQLite rejects surrogates
+    return Failure(description[:_MAX_ERROR_LENGTH], clock.wall())

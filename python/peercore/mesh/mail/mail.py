@@ -11,6 +11,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
@@ -19,7 +20,8 @@ from weakref import WeakValueDictionary
 
 from peercore import cbor
 from peercore.base import clock
-from peercore.base.options import check_text
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.options import check_text, read_flag
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within
 from peercore.mailbox.errors import MailboxError, MailboxFull, NotAllowed
@@ -28,12 +30,13 @@ from peercore.members import Members
 from peercore.mesh.mail.box import Box
 from peercore.mesh.mail.channel import Channel
 from peercore.mesh.mail.crashes import Crashes
-from peercore.mesh.mail.dead_letters import COUNT_SECTION, DeadLetter, DeadLetterStore
+from peercore.mesh.mail.dead_letters import COUNT_SECTION, DeadLetter, DeadLetterStore, read_ids
 from peercore.mesh.mail.dispatcher import Dispatcher
 from peercore.mesh.mail.inbox import Inbox
-from peercore.mesh.mail.letter import BATCH_TYPE, MAX_BATCH, PROGRESS_TYPE, REQUEST_TYPE, Serial, check_size
+from peercore.mesh.mail.letter import BATCH_TYPE, MAX_BATCH, PROGRESS_TYPE, REQUEST_TYPE, Serial, check_size, sender_of
 from peercore.mesh.mail.replayer import Replayer
 from peercore.mesh.mail.retries import DEFAULT_RETRY_DELAY_S, RetryPolicy
+from peercore.mesh.mail.retry_file import RetryFile
 from peercore.mesh.mail.route import MAX_CHECKED, Holder, Route
 from peercore.mesh.mail.store import Store, is_full
 from peercore.mesh.member_list import REMOVED, logger
@@ -63,6 +66,11 @@ _BETWEEN_RUNS = (
     "{} is ephemeral and has left, so it could not read the message after a restart: send again when it is running"
 )
 _NOT_RUNNING = "the mesh is not running: use `async with Mesh(…)`"
+_IF_DAMAGED = (
+    "If that file is damaged, move it elsewhere together with its -wal and -journal files, or restore it from a "
+    "backup. The messages queued in it are then not delivered from here, and handled ones may be redelivered. "
+    "Keep the other files, since dead_letters.db has the only copy of the dead letters"
+)
 _COUNTERS = "sent received repeats unhandled handlers_failed invalid stored found delivered dropped expired dead purged"
 
 
@@ -101,6 +109,8 @@ class Mail(Protocol):
         self._dead_letters = DeadLetterStore(folder)
         self.dispatcher = Dispatcher(self, member_list, self._store, self._dead_letters, Crashes(folder), self._counts)
         self._replayer = Replayer(self, self._store, self._dead_letters, self.dispatcher)
+        self._retry_file = RetryFile(folder)
+        self._throttle = LogThrottle(1, 600.0)
         self.inbox = Inbox(self, member_list, self._store, self.dispatcher, self._counts)
         # a hook that is called after letters are stored
         self.on_stored: Callable[[str], object] = lambda receiver: None
@@ -123,18 +133,19 @@ class Mail(Protocol):
         self.claim(REQUEST_TYPE, partial(self._on_request, self._respond))
         self.claim(BATCH_TYPE, partial(self._on_request, self._respond_to_batch))
 
-    async def send(self, name: str, message_type: str, payload: Any = None) -> None:
+    async def send(self, name: str, message_type: str, payload: Any = None, *, wait: bool = True) -> None:
         """As `Mesh.send`."""
         self.node._runtime.check_loop()
         if not type(name) is type(message_type) is str:
             check_text(name=name, message_type=message_type)
+        wait = wait is True or read_flag("wait", wait)
         encoded = cbor.encode(payload)
         # While any lookup is waiting, this call goes through `find` too, so that it cannot overtake an earlier send.
         can_skip_lookup = self.running and not self._active_lookups and not self.members.own.is_removed
         if not (can_skip_lookup and (member := self.members.get(name)) and member.status != "left"):
             member = await self.find(name, awaits_run=True)
 
-        is_undelivered = await self._route(member.peer_id).send(member.public_key, message_type, encoded)
+        is_undelivered = await self._route(member.peer_id).send(member.public_key, message_type, encoded, wait=wait)
         if is_undelivered and self._is_between_runs(name, member):
             raise ConnectionError(_BETWEEN_RUNS.format(name))
         self._counts["sent"] += 1
@@ -147,7 +158,7 @@ class Mail(Protocol):
         handler: None = None,
         *,
         retries: int | None = None,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
     ) -> Callable[[_Handler], _Handler]: ...
 
     @overload
@@ -157,7 +168,7 @@ class Mail(Protocol):
         handler: _Handler,
         *,
         retries: int | None = None,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
     ) -> _Handler: ...
 
     def on(
@@ -166,7 +177,7 @@ class Mail(Protocol):
         handler: Handler | None = None,
         *,
         retries: int | None = None,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
     ) -> Any:
         """As `Mesh.on`."""
         check_text(message_type=message_type)
@@ -182,6 +193,14 @@ class Mail(Protocol):
         self._check_running()
         return await self._dead_letters.letters()
 
+    async def retrying(self) -> list[DeadLetter]:
+        """As `Mesh.retrying`."""
+        self._check_running()
+        return [
+            DeadLetter(each.id, each.sender, each.type, cbor.decode(each.payload), each.error, each.failed_at)
+            for each in self.dispatcher.retrying()
+        ]
+
     async def replay(self, message_ids: Iterable[str] | None) -> int:
         """As `Mesh.replay`."""
         self._check_running()
@@ -194,9 +213,15 @@ class Mail(Protocol):
     async def discard(self, message_ids: Iterable[str]) -> int:
         """As `Mesh.discard`."""
         self._check_running()
-        count = await self._dead_letters.discard(message_ids)
+        count = await self._discard(read_ids(message_ids))
         await self._replayer.refresh()
         return count
+
+    async def _discard(self, message_ids: list[str]) -> int:
+        """Acknowledge the messages that are being retried, and delete the others from the dead letters."""
+        others = [each for each in message_ids if not self.dispatcher.discard(each)]
+        await self._store.flush()
+        return len(message_ids) - len(others) + await self._dead_letters.discard(others)
 
     def _check_running(self) -> None:
         self.node._runtime.check_loop()
@@ -204,9 +229,16 @@ class Mail(Protocol):
             raise NodeClosed(_NOT_RUNNING)
 
     def get_stats(self) -> dict[str, int]:
-        """Return the counters of mail (see `metrics.components`), and the gauges `waiting` and `dead_letters`."""
+        """Return the counters and gauges of mail (see `metrics.components`)."""
         waiting = sum(len(route.box.backlog.mails) for route in list(self._routes.values()))
-        return {**self._counts, "waiting": waiting, "dead_letters": self._dead_letters.count}
+        return {
+            **self._counts,
+            "waiting": waiting,
+            "stuck": self.dispatcher.count_stuck(),
+            "dead_letters": self._dead_letters.usage.letters,
+            "dead_letters_full": int(self.dispatcher.overflow.is_full),
+            "dead_letters_damaged": int(self.dispatcher.overflow.is_damaged),
+        }
 
     def newest_due(self, receiver: str) -> str | None:
         """Return the id of the newest letter for a receiver, ignoring those that it has skipped."""
@@ -237,13 +269,14 @@ class Mail(Protocol):
         try:
             entries = await self._store.open()
         except OSError as error:
-            raise MailboxError(f"{error}. If a file is damaged, replace or delete the whole mail/ directory") from error
+            raise MailboxError(f"{error}. {_IF_DAMAGED}") from error
         for entry in entries:
             self._route(entry.receiver).adopt(entry)
         for route in self._routes.values():
             route.box.expire()
         try:
             await self._replayer.open()
+            await self._sync_retry_file()
             self.dispatcher.open()
             self.attach()
         except BaseException:
@@ -265,6 +298,7 @@ class Mail(Protocol):
         self._unwatch = self.members.watch(self._on_member)
         self.every(_MAINTAIN_S, self._maintain)
         self.every(_MAINTAIN_S, self._maintain_dead_letters)
+        self.every(_MAINTAIN_S, self._sync_retry_file)
         self._refresh_routes()
         self._replayer.start_replays()
 
@@ -361,8 +395,21 @@ class Mail(Protocol):
         """Pick up the command line's changes, and publish the number of dead letters to the other members."""
         await self._replayer.refresh()
         membership = Members.of(self.node)
-        if membership.own.sections.get(COUNT_SECTION, 0) != self._dead_letters.count:
-            membership.set_section(COUNT_SECTION, self._dead_letters.count)
+        if membership.own.sections.get(COUNT_SECTION, 0) != self._dead_letters.usage.letters:
+            membership.set_section(COUNT_SECTION, self._dead_letters.usage.letters)
+
+    async def _sync_retry_file(self) -> None:
+        """Carry out the command line's discards, and list the messages that are still being retried for it."""
+        try:
+            if discarded := await self._retry_file.requested_discards():
+                # Since it was listed, a message may have become a dead letter, or a restart may have ended its retries.
+                for message_id in discarded:
+                    self._store.note_received(sender_of(message_id), Serial.of(message_id))
+                await self._discard(discarded)
+            await self._retry_file.publish(self.dispatcher.retrying(), discarded)
+        except (OSError, ValueError) as error:
+            if self._throttle.admit() is not None:
+                logger.warning("Cannot update the list for `peercore mesh dead-letters retrying`: %s", error)
 
     async def _save_receiver_names(self) -> None:
         """Let the next run know the names of receivers that the mesh forgets."""
@@ -409,6 +456,7 @@ class Mail(Protocol):
             if writes := self._writes.others():
                 await asyncio.wait(writes)
             await self._save_receiver_names()
+            await self._sync_retry_file()
         finally:
             for route in self._routes.values():
                 route.box.log_losses()

@@ -95,6 +95,8 @@ class Outgoing(Generic[_Stored]):
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         self._store_through = -1  # up to this number, letters are stored without waiting for a first offer
+        # The same, but only as long as storing works. It is None from a failed write until the queue is empty.
+        self._prefer_disk_through: int | None = -1
         # The start of the timeout: the time of the offer or of its latest verdict. None if no queued letter was
         # offered.
         self._waiting_since: float | None = None
@@ -103,12 +105,20 @@ class Outgoing(Generic[_Stored]):
         return bool(self._queue)
 
     def add(
-        self, key: bytes, message_type: str, payload: bytes, proof: list[bytes], *, store_at_once: bool
+        self,
+        key: bytes,
+        message_type: str,
+        payload: bytes,
+        proof: list[bytes],
+        *,
+        store_at_once: bool,
+        prefers_disk: bool,
     ) -> asyncio.Future[_Stored | None]:
         """Queue a letter, and return a future of what `store` returns for it, or of None if it is handled directly.
 
         `key` is the receiver's public key. With `store_at_once`, this letter and all before it are stored without
-        waiting for the receiver. Raises ValueError, for example if the letter is too large.
+        waiting for the receiver. `prefers_disk` does the same, but the letters are still offered if they cannot be
+        stored. Raises ValueError, for example if the letter is too large.
         """
         number = next(self._numbers)
         letter = Letter(Serial(self._session, number), message_type, payload, proof)
@@ -120,6 +130,9 @@ class Outgoing(Generic[_Stored]):
         self._queue[number] = queued
         if store_at_once:
             self._stop_waiting(number)
+        elif prefers_disk and self._prefer_disk_through is not None:
+            self._prefer_disk_through = number
+            self._changed.set()
         if self._task is None or self._task.done():
             self._task = self._writes.spawn(self._run())
             self._task.add_done_callback(self._on_done)
@@ -134,6 +147,9 @@ class Outgoing(Generic[_Stored]):
         self._store_through = max(self._store_through, number)
         self._changed.set()
 
+    def _prefers_disk(self, number: int) -> bool:
+        return self._prefer_disk_through is not None and number <= self._prefer_disk_through
+
     def _seal(self, queued: _Queued) -> bytes:
         queued.sealed = queued.sealed or seal_letter(self._protocol.node.identity, queued.key, queued.letter)
         return queued.sealed
@@ -142,6 +158,7 @@ class Outgoing(Generic[_Stored]):
         while self._queue:
             if not await self._offer_batch():
                 await self._store_batch()
+        self._prefer_disk_through = -1
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
         """Fail the remaining calls if the task has ended before the queue was empty."""
@@ -153,7 +170,7 @@ class Outgoing(Generic[_Stored]):
         number, first = next(iter(self._queue.items()))
 
         def may_wait() -> bool:
-            return number > self._store_through and self._may_offer()
+            return number > self._store_through and not self._prefers_disk(number) and self._may_offer()
 
         def on_verdicts(start: int, verdicts: list[Any]) -> None:
             if batch:
@@ -207,6 +224,9 @@ class Outgoing(Generic[_Stored]):
             envelopes = [(queued.letter.serial, self._seal(queued)) for queued in batch]
             outcomes: Sequence[Any] = await self._store(envelopes, overdue_at)
         except MailboxError as error:
+            if self._prefers_disk(batch[0].letter.serial.number) and self._may_offer():
+                self._prefer_disk_through = None
+                return
             outcomes = [error]
         assert outcomes, "or the queue would never move"
         for queued, outcome in zip(batch, outcomes, strict=False):

@@ -7,11 +7,12 @@ exceptions use up `retries` with exponential backoff, `RetryLater` works for a d
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import NamedTuple
 
 from peercore.base import clock
 from peercore.base.backoff import backoff_delay
-from peercore.base.options import check_int, check_seconds
+from peercore.base.options import check_int, read_duration
 from peercore.mesh.mail.crashes import MAX_CRASHES
 from peercore.outbox.errors import DoNotRetry, RetryLater
 
@@ -28,11 +29,11 @@ class RetryPolicy(NamedTuple):
     delay: float
 
     @classmethod
-    def checked(cls, retries: int | None, retry_delay: float) -> RetryPolicy:
+    def checked(cls, retries: int | None, retry_delay: float | timedelta) -> RetryPolicy:
         """Return the policy for the application's arguments. Raises TypeError or ValueError."""
         if retries is not None:
             check_int("retries", retries, minimum=0)
-        return cls(retries, check_seconds("retry_delay", retry_delay, allow_zero=True))
+        return cls(retries, read_duration("retry_delay", retry_delay, allow_zero=True))
 
 
 class RetryState:

@@ -18,6 +18,8 @@ released   a hub to store the letter                after 5 s, or if no hub is a
 diskless   the letters ahead to move on             after 5 s without progress: it withdraws the letter, and raises
 ========== ======================================== ===============================================================
 
+With ``wait=False``, a call skips the states "unstored" and "stored", provided that the sender or a hub can store it.
+
 There is at most one background task for the receiver, and one for each hub. `_update_tasks` starts and cancels them.
 
 ========== ======================================== ===============================================================
@@ -154,13 +156,18 @@ class Route:
         """Take over a letter that an earlier run has left."""
         self.box.adopt(entry, _EPHEMERAL_TTL_S)
 
-    async def send(self, key: bytes, message_type: str, payload: bytes) -> bool:
+    async def send(self, key: bytes, message_type: str, payload: bytes, *, wait: bool) -> bool:
         """Send a letter of this member, and return whether it is still undelivered. Calls keep their order."""
         # The handler of an earlier letter may be waiting for the handler that sends this one.
         may_deadlock = is_in_handler() and (bool(self._outgoing) or self._order.next() is not None)
-        call = await self._outgoing.add(key, message_type, payload, self._members.proof, store_at_once=may_deadlock)
-        if call:  # the letter had to be stored
-            await self._await_delivery(call, may_deadlock)
+        prefers_disk = not wait and (self._holder.has_disk or self._has_accepting_hub())
+        call = await self._outgoing.add(
+            key, message_type, payload, self._members.proof, store_at_once=may_deadlock, prefers_disk=prefers_disk
+        )
+        if call:  # the letter was stored
+            await (self._await_disk(call) if prefers_disk else self._await_delivery(call, may_deadlock))
+            if call.error is not None:
+                raise call.error
         return call is not None and self._order.waits(call.held)
 
     async def store(self, sender: str, letters: Sequence[tuple[Serial, bytes]]) -> list[Held]:
@@ -392,23 +399,33 @@ class Route:
 
     async def _await_delivery(self, call: _PendingSend, may_deadlock: bool) -> None:
         """Wait for the receiver to handle a stored letter, and failing that for a hub to store it."""
+        if may_deadlock and self._holder.has_disk and self._is_reachable():
+            return
+        await self._await_handler(call)
+        if not call.is_settled:
+            if not self._order.is_released(call.held):
+                self._release_to_hubs()
+            await call.wait(_HUB_TIMEOUT_S, self._has_accepting_hub)
+        if not self._holder.has_disk:
+            await self._wait_or_withdraw(call, call.held)
 
+    async def _await_disk(self, call: _PendingSend) -> None:
+        """Wait until a stored letter is on this member's disk or a hub's, and failing that for the receiver."""
+        if not self._order.is_released(call.held):  # even a sender with a disk may exit before the handler's turn
+            self._release_to_hubs()
+        if self._holder.has_disk:
+            return
+        await call.wait(_HUB_TIMEOUT_S, self._has_accepting_hub)
+        if not call.is_settled:
+            await self._await_handler(call)
+            await self._wait_or_withdraw(call, call.held)
+
+    async def _await_handler(self, call: _PendingSend) -> None:
         def may_be_handled() -> bool:
-            return self._order.waits(held) and self._is_reachable() and not held.is_stuck
+            return self._order.waits(call.held) and self._is_reachable() and not call.held.is_stuck
 
-        held = call.held
-        returns_at_once = may_deadlock and self._holder.has_disk and self._is_reachable()
-        if not returns_at_once:
-            # A hub may get the letter early, along with a skipped one. That must not end the wait for the handler.
-            await call.wait(call.overdue_at - clock.monotonic(), may_be_handled, needs_handler=True)
-            if not call.is_settled:
-                if not self._order.is_released(held):
-                    self._release_to_hubs()
-                await call.wait(_HUB_TIMEOUT_S, self._has_accepting_hub)
-            if not self._holder.has_disk:
-                await self._wait_or_withdraw(call, held)
-        if call.error is not None:
-            raise call.error
+        # A hub may get the letter early, along with a later one. That must not end the wait for the handler.
+        await call.wait(call.overdue_at - clock.monotonic(), may_be_handled, needs_handler=True)
 
     async def _wait_or_withdraw(self, call: _PendingSend, held: Held) -> None:
         """Wait while the letters ahead make progress, and then drop the letter and raise if nobody has accepted it.

@@ -344,7 +344,7 @@ class Store:
         size = path.stat().st_size if path.exists() else 0
         if size == 0 and self._has_barrier:
             logger.warning(
-                "%s is missing or empty. If it held pending messages, restore its directory from a backup.", path
+                "%s is missing or empty. If it held pending messages, stop the member and restore that file.", path
             )
         try:
             if size:

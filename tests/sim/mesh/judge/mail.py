@@ -74,6 +74,18 @@ class MailRules(Rules):
         earlier = self._runs[message.app.peer_id, app]
         yield Finding("mail-one-at-a-time", not earlier or earlier[-1].outcome, [message, *earlier[-1:]])
 
+    def on_retry_list(self, app: App, message_ids: list[str]) -> Iterator[Finding]:
+        """Judge a result of `retrying`."""
+        for message in self.post.by_host[app.host]:
+            if not message.runs or (run := message.runs[-1]).app is not app:
+                continue
+            is_listed = self._ids[message] in message_ids
+            is_held_up = hits(app.host, STILL + BAD_DISK, run.begun, now())
+            if is_held_up or now() < run.ended + _COMMIT_S or min(app.stop_called_at, message.removed_at) <= now():
+                continue
+            if run.outcome in (RAISED, RETURNED):
+                yield Finding("mail-retry-listed", is_listed != is_final(run), [run])
+
     def _has_rival(self, app: App) -> bool:
         return any(each.name == app.name and each.host is not app.host for each in self.program.latest.values())
 

@@ -97,6 +97,7 @@ class Message(Operation):
         self.type = kind
         self.address = to.peer_id
         self.receiver = to.peer_id
+        self.waits = True  # the `wait` option
         self.kills = 0.0
         self.cancels_itself = False
         self.status = None
@@ -256,7 +257,9 @@ class Post:
         return hubs if all(map(is_willing, hubs)) else []
 
     def may_hurry(self, message: Message) -> bool:
-        """Return whether a handler's `send` may return from its own disk, since earlier mail could wait for it."""
+        """Return whether `send` may return from its own disk: on request, or in a handler behind earlier mail."""
+        if not message.waits and message.app.host.folder:
+            return True
         if not (message.is_from_a_handler and message.app.host.folder):
             return False
         others = self.by_host[message.to.host] if message.app.host.seat.is_hub else self.beside(message)

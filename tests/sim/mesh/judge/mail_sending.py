@@ -26,6 +26,8 @@ def judge_send(post: Post, message: Message) -> Iterator[Finding]:
         yield from _judge_error(post, message)
     if message.has_succeeded and _is_first_in_line(post, message):
         yield from _judge_wait(post, message)
+    if message.has_succeeded and not message.waits:
+        yield from _judge_without_waiting(post, message)
     if message.has_succeeded and message.ended < message.handled_at:
         yield from _judge_storage(post, message)
 
@@ -70,7 +72,7 @@ def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
     ended = message.ended
     is_clear = _meets_no_obstacle(post, message)
     travel_s = TRAVEL_S + _time_in_line(post, message)
-    if is_clear and not post.may_hurry(message):
+    if is_clear and message.waits and not post.may_hurry(message):
         yield Finding("mail-prompt", message.runs and message.runs[0].begun < begun + travel_s, [message])
         has_waited = ended > min(message.handled_at, begun + _HANDLER_S - TRAVEL_S / 3)
         yield Finding("send-waits", has_waited or message.seemed_gone, [message])
@@ -85,11 +87,20 @@ def _judge_wait(post: Post, message: Message) -> Iterator[Finding]:
         due = due if post.runs_one_alone(app, begun, ended) else begun
     elif message.status in ("left", "dead") and not app and not post.receiver_at(message, ended):
         due = begun + (0 if message.to.host.folder else _NEWS_S)
-    if any(begun < each.begun < ended and each.is_from_a_handler for each in post.beside(message)):
+    if any(begun < each.begun < ended and (each.is_from_a_handler or not each.waits) for each in post.beside(message)):
         due = max(due, begun + _HANDLER_S)  # that one cuts the first offer short, whose verdicts are lost
     if due != message.handled_at and post.hubs() and not post.willing_hubs(message, ended):
         due += _HUB_S
     yield Finding("send-returns", ended < due + travel_s, [message])
+
+
+def _judge_without_waiting(post: Post, message: Message) -> Iterator[Finding]:
+    host = message.app.host
+    can_store = host.folder or post.willing_hubs(message, message.ended)
+    is_held_up = hits(host, STILL + BAD_DISK, message.begun - RETRY_S, message.ended) or post.may_be_full(host, message)
+    if can_store and not is_held_up and message.status == "alive":
+        due = message.begun + TRAVEL_S + _time_in_line(post, message)
+        yield Finding("send-without-waiting", message.ended < due, [message])
 
 
 def _judge_storage(post: Post, message: Message) -> Iterator[Finding]:

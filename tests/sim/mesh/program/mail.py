@@ -139,6 +139,8 @@ class Mail(Subject):
         """Keep the judge's list current. A listing that keeps failing breaks the end-to-end rule."""
         while app.is_running:
             with suppress(OSError):
+                retrying = await app.mesh.retrying()
+                self.program.judge.take(self.rules.on_retry_list(app, [letter.id for letter in retrying]))
                 self._post.dead_letters[app] = set((await self._dead_letters_of(app)).values())
             await asyncio.sleep(_LIST_INTERVAL_S)
 
@@ -166,7 +168,9 @@ class Mail(Subject):
         kind = step.dice.choice(("async", "async", "async", "plain", "plain", self._late_types[-1]))
         script = Script.draw(step, longest_s)
         script.pieces = min(script.pieces, 1)  # or a run with only mail would have twice as much of it
-        return Message(step, to, kind, script, step.length(400_000))
+        message = Message(step, to, kind, script, step.length(400_000))
+        message.waits = step.dice.random() < 0.85
+        return message
 
     async def _send(self, message: Message) -> None:
         def count_copies() -> None:
@@ -176,7 +180,7 @@ class Mail(Subject):
         self._post.enter(message)
         before = {host.app: host.app.mesh.mail.get_stats()["stored"] for host in message.hubs}
         with message.attempt():
-            await app.mesh.send(message.address, message.type, message.payload)
+            await app.mesh.send(message.address, message.type, message.payload, wait=message.waits)
         if message.has_succeeded:
             self._post.on_sent(message)
             count_copies()
