@@ -34,7 +34,7 @@ _Newest = Callable[[sqlite3.Connection], float | None]
 
 
 def moved(column: str) -> str:
-    """Return the SQL assignment that shifts a timestamp column, for the `move` statement of `AgeClock.load`.
+    """Return the SQL assignment that shifts a timestamp column, for the `moves` of `AgeClock.load`.
 
     It adds the lead (?1), but never beyond the current wall time (?2), because 0.7.0 stores wall-clock times.
     """
@@ -70,20 +70,21 @@ class AgeClock:
         self._name = name
         self._begin(*_NO_ROW)
 
-    async def load(self, newest: _Newest = lambda _: None, move: str | None = None) -> None:
+    async def load(self, newest: _Newest = lambda _: None, *moves: str) -> None:
         """Go on from the last run, and not before the `newest` time that is stored. Raises OSError.
 
-        `move` is an UPDATE that sets each stored time as `moved` says. No other process may be storing times.
+        `moves` are UPDATEs that set each stored time as `moved` says. No other process may be storing times.
         """
 
-        def read(move: str | None, db: sqlite3.Connection) -> tuple[float, float, float, float | None]:
+        def read(moves: tuple[str, ...], db: sqlite3.Connection) -> tuple[float, float, float, float | None]:
             has_table = db.execute("SELECT 1 FROM sqlite_master WHERE name = 'age_clocks'").fetchall()
             query = "SELECT reading, lead, since FROM age_clocks WHERE name = ?"
             wall = clock.wall()
             reading, lead, since = (has_table and db.execute(query, [self._name]).fetchone()) or _NO_ROW
             # Shift the timestamps if the wall clock has jumped ahead, and has not been set back since.
-            if move and _STEP_S < lead <= wall - reading + _STEP_S:
-                db.execute(move, (lead, wall))
+            if moves and _STEP_S < lead <= wall - reading + _STEP_S:
+                for move in moves:
+                    db.execute(move, (lead, wall))
                 reading = reading + lead
                 lead = 0.0
                 since = since + lead
@@ -91,9 +92,9 @@ class AgeClock:
             return reading, lead, since, newest(db)
 
         try:
-            self._begin(*await self._transact(partial(read, move)))
+            self._begin(*await self._transact(partial(read, moves)))
         except OSError:  # the disk may be full
-            self._begin(*await self._transact(partial(read, None)))
+            self._begin(*await self._transact(partial(read, ())))
 
     def now(self) -> float:
         """Return the time to store. Safe from any thread."""

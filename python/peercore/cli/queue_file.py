@@ -6,15 +6,15 @@ queue may be large and in use, so `stream` reads its rows (*records*) in pages.
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from datetime import datetime, timedelta, timezone
+from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple
 
 import typer
 
+from peercore.cli.ages import moment_ago
 from peercore.cli.commands import path_in, wrong_usage
 from peercore.postgres.libpq import ServerUrl
 from peercore.queue.errors import NoQueue
@@ -23,13 +23,6 @@ from peercore.queue.offline_queue import PersistentOfflineQueue
 from peercore.queue.records import STATUSES, Record, pages
 
 Location = Path | ServerUrl
-
-_AGE_PART = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([A-Za-z]+)\s*", re.ASCII)
-_UNITS = {
-    word: unit
-    for unit, short in {"seconds": "sec", "minutes": "min", "hours": "hr", "days": "d", "weeks": "wk"}.items()
-    for word in (unit[0], short, short + "s", unit[:-1], unit)
-}
 
 
 class QueueFileError(Exception):
@@ -146,20 +139,5 @@ async def stream(queue: PersistentOfflineQueue, wanted: Filter) -> AsyncIterator
 
 
 def moment_before(age: str | None) -> datetime | None:
-    """Return the time `age` ago, such as ``90s``, ``1h30m`` or ``1.5 days``. Raises typer.BadParameter."""
-    if age is None:
-        return None
-    parts = _AGE_PART.findall(age)
-    # "M" means months to some and minutes to others.
-    if not parts or _AGE_PART.sub("", age) or any(unit == "M" or unit.lower() not in _UNITS for _, unit in parts):
-        raise typer.BadParameter(
-            f"{age!r} is not a valid age; use a duration such as 90s, 30m, 12h, 7d, 2w or 1h30m",
-            param_hint="--older-than",
-        )
-    try:
-        length = sum((timedelta(**{_UNITS[unit.lower()]: float(number)}) for number, unit in parts), timedelta())
-        return datetime.now(timezone.utc) - length
-    except OverflowError:
-        raise typer.BadParameter(
-            f"{age!r} is too large: the cutoff would be before the year 1", param_hint="--older-than"
-        ) from None
+    """Return the cutoff of ``--older-than``, if that option is given. Raises typer.BadParameter."""
+    return None if age is None else moment_ago(age, "--older-than")

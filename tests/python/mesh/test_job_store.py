@@ -207,13 +207,13 @@ async def test_old_results_go_unless_a_job_needs_them(stores, monkeypatch):
     ids = [str(number) for number in range(300)]
     await asyncio.gather(*(opened.add(job(each)) for each in ids), opened.add(job("last"), after=["7"]))
     await asyncio.gather(*(opened.save(settled(each)) for each in ids))
-    await opened._table.prune()
+    await opened._prune()
     assert await opened._table.counts() == {"done": 300, "waiting": 1}
     monkeypatch.setattr(table, "KEEP_S", -1)
-    await opened._table.prune()
+    await opened._prune()
     assert set(await opened.get([*ids, "last"])) == {"7", "last"}
     await opened.save(settled("last"))
-    await opened._table.prune()
+    await opened._prune()
     assert await opened._table.counts() == {}
 
 
@@ -543,11 +543,11 @@ async def test_a_large_spec_has_a_file_for_as_long_as_its_row(local, monkeypatch
     assert (await opened.add(large._replace(spec=b"1" * 200_000))).spec == large.spec
     (file,) = (local.folder / "jobs").iterdir()
     file.with_name("00.job.1-2.tmp").touch()
-    await opened._table.prune()
+    await opened._prune()
     assert list((local.folder / "jobs").iterdir()) == [file]
     await opened.save(settled("x"))
     monkeypatch.setattr(table, "KEEP_S", -1)
-    await opened._table.prune()
+    await opened._prune()
     assert not file.exists()
 
 

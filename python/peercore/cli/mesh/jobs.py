@@ -16,6 +16,7 @@ import typer
 
 from peercore.base.logs import printable
 from peercore.base.variables import unquoted
+from peercore.cli.ages import moment_ago
 from peercore.cli.commands import Text, Texts, argument, option
 from peercore.cli.mesh.options import Home, default_home, run_until, table_of
 from peercore.cli.node import print_json, run_async, termination
@@ -24,6 +25,7 @@ from peercore.mesh.member_list import logger
 from peercore.mesh.roster import Roster
 
 if TYPE_CHECKING:
+    from peercore.mesh.tasks.store.archive import Archive
     from peercore.mesh.tasks.store.table import JobTable, Record
 
 _STATUSES = ("running", "waiting", "failed", "cancelled", "done")
@@ -60,44 +62,73 @@ def jobs(
     limit: Annotated[int, typer.Option(min=1, max=10**9, metavar="N", help="List at most this many jobs.")] = 100,
     watch: Annotated[bool, typer.Option("--watch", help="Refresh the list on every change, until Ctrl-C.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print the list of jobs as JSON.")] = False,
+    failed: Annotated[
+        bool,
+        typer.Option(
+            "--failed", help="With `repeat`, rerun all failed jobs except those whose id was reused. Requires --since."
+        ),
+    ] = False,
+    since: Annotated[
+        Text, option("AGE", "With --failed, select the jobs that failed within this time, such as 30m, 12h or 3d.")
+    ] = None,
     tasks_url: TasksUrl = None,
     home: Home = None,
 ) -> None:
     """List, show, cancel or repeat this member's jobs.
 
     Operates on the jobs that this member submitted, even while it is stopped. Cancel and repeat requests take effect
-    once the member is running.
+    once the member is running. Failed jobs are kept for 30 days, and other finished jobs for one day.
     """
     from peercore.mesh.tasks.job_state import describe
+    from peercore.mesh.tasks.store.archive import Archive
     from peercore.mesh.tasks.store.table import SUMMARY
 
-    _check_usage(action, ids or [], status or [], watch)
+    _check_usage(action, ids or [], status or [], watch, failed)
+    within_s = _read_since(since, failed)
 
     async def run() -> None:
         async with open_jobs(home, tasks_url) as table:
-            if not ids:
+            archive = Archive(table)
+            if within_s is not None:
+                await _repeat_failed(table, archive, within_s)
+            elif not ids:
                 statuses = [each for each in _STATUSES if not status or each in status]
-                await run_until(termination(), _list(table, statuses, limit, as_json, watch))
+                await run_until(termination(), _list(table, archive, statuses, limit, as_json, watch))
             elif action == "show":
-                for record in await _find(table, ids):
+                for record in await _find(table, archive, ids):
                     print_json({field: getattr(record, field) for field in SUMMARY} | describe(record))
             else:
-                await _request(table, ids, action)
+                await _request(table, archive, ids, action)
 
     run_async(run())
 
 
-def _check_usage(action: str, ids: list[str], statuses: list[str], watch: bool) -> None:
+def _check_usage(action: str, ids: list[str], statuses: list[str], watch: bool, failed: bool) -> None:
     from peercore.mesh.tasks.store.table import REQUESTS
 
     if action not in ("list", "show", *REQUESTS):
         raise typer.BadParameter(f"expected list, show, cancel or repeat, not {action!r}")
-    if (action == "list") == bool(ids):
+    if failed and action != "repeat":
+        raise typer.BadParameter("only repeat takes --failed; to list failed jobs, use --status failed")
+    if failed and ids:
+        raise typer.BadParameter("repeat takes either IDs or --failed, not both")
+    if not failed and (action == "list") == bool(ids):
         raise typer.BadParameter("list takes no ID" if ids else f"{action} needs an ID")
-    if ids and (statuses or watch):
+    if action != "list" and (statuses or watch):
         raise typer.BadParameter(f"{action} takes neither --status nor --watch")
     if unknown := set(statuses).difference(_STATUSES):
         raise typer.BadParameter(f"expected {', '.join(_STATUSES)}, not {min(unknown)!r}", param_hint="--status")
+
+
+def _read_since(since: str | None, failed: bool) -> float | None:
+    """Return the seconds of ``--failed --since``, or None if neither option is given."""
+    if since is None:
+        if failed:
+            raise typer.BadParameter("this option requires --since, such as --since 3d", param_hint="--failed")
+        return None
+    if not failed:
+        raise typer.BadParameter("this option requires `repeat --failed`", param_hint="--since")
+    return time.time() - moment_ago(since, "--since").timestamp()
 
 
 @asynccontextmanager
@@ -119,38 +150,76 @@ async def open_jobs(home: Path | None, url: str | None) -> AsyncIterator[JobTabl
         await backend.close()
 
 
-async def _find(table: JobTable, ids: list[str]) -> list[Record]:
+async def _find(table: JobTable, archive: Archive, ids: list[str]) -> list[Record]:
     found = await table.get(ids)
+    found |= await archive.get([each for each in ids if each not in found])
     if missing := [each for each in ids if each not in found]:
         raise ValueError(f"there is no job {missing[0]!r}")
     return [found[each] for each in ids]
 
 
-async def _request(table: JobTable, ids: list[str], request: str) -> None:
-    records = await _find(table, ids)
+async def _request(table: JobTable, archive: Archive, ids: list[str], request: str) -> None:
+    records = await _find(table, archive, list(dict.fromkeys(ids)))
     if request == "repeat":  # a step that came before its input would get that input's old outcome
-        ids = [each.id for each in sorted(records, key=lambda each: each.submitted_at)]
-    refused = [each for each in dict.fromkeys(ids) if not await table.request(each, request)]
-    stored = list(set(ids).difference(refused))
+        records.sort(key=lambda each: each.submitted_at)
+    stored = []
+    reasons = []
+    for job in records:
+        if request == "repeat":
+            try:
+                await archive.restore(job.id, job.submitted_at)
+            except LookupError as error:
+                reasons.append(f"{job.id!r}, because {error}")
+                continue
+        if await table.request(job.id, request):
+            stored.append(job.id)
+        else:
+            reasons.append(f"{job.id!r}, whose status is {await table.status_of(job.id) or job.status}")
+    await _wait_for_owners(table, stored)
+    if reasons:
+        raise ValueError(f"cannot {request} {'; '.join(reasons)}")
+
+
+async def _repeat_failed(table: JobTable, archive: Archive, within_s: float) -> None:
+    failures = await archive.failures_within(within_s)
+    stored = []
+    for job in failures:
+        if job.is_reused:
+            logger.warning("Skipping %r, because its id was reused", job.id)
+            continue
+        try:
+            await archive.restore(job.id, job.submitted_at)
+        except LookupError as error:
+            logger.warning("Skipping %r, because %s", job.id, error)
+            continue
+        # A long list takes a while, in which somebody else may have repeated this job with success.
+        if await table.status_of(job.id) == "failed" and await table.request(job.id, "repeat"):
+            stored.append(job.id)
+    typer.echo(f"{len(stored)} to repeat, {len(failures) - len(stored)} skipped")
+    await _wait_for_owners(table, stored)
+
+
+async def _wait_for_owners(table: JobTable, ids: list[str]) -> None:
+    """Wait until the requests for these jobs have been carried out, or warn if that takes too long."""
     give_up = time.monotonic() + _OWNER_TIMEOUT_S
-    while any(each.request for each in (await table.get(stored)).values()):
+    while (await table.requested()).intersection(ids):
         if time.monotonic() > give_up:
             logger.warning("The request is stored. It takes effect when the job's submitter runs.")
             break
         await asyncio.sleep(_POLL_S)
-    if refused:
-        reasons = [f"{each.id!r}, whose status is {each.status}" for each in await _find(table, refused)]
-        raise ValueError(f"cannot {request} {'; '.join(reasons)}")
 
 
-async def _list(table: JobTable, statuses: Sequence[str], limit: int, as_json: bool, watch: bool) -> None:
+async def _list(
+    table: JobTable, archive: Archive, statuses: Sequence[str], limit: int, as_json: bool, watch: bool
+) -> None:
     shown = None
     redraws = watch and not as_json and sys.stdout.isatty()
     while True:
         width, height = shutil.get_terminal_size() if redraws else (sys.maxsize, 0)
         room = max(height - 3, 1) if redraws else limit
-        listed = await table.summaries(statuses, min(limit, room))
+        listed = await _summaries(table, archive, statuses, min(limit, room))
         counts = await table.counts()
+        counts["failed"] = counts.get("failed", 0) + await archive.count()
         if (listed, counts, width) != shown:
             shown = listed, counts, width
             if as_json:
@@ -160,6 +229,16 @@ async def _list(table: JobTable, statuses: Sequence[str], limit: int, as_json: b
         if not watch:
             return
         await asyncio.sleep(_WATCH_S)
+
+
+async def _summaries(table: JobTable, archive: Archive, statuses: Sequence[str], limit: int) -> list[dict[str, Any]]:
+    """Return the rows of the list, in which the archived jobs follow the other failed ones."""
+    listed = await table.summaries(statuses, limit)
+    if "failed" in statuses:
+        earlier = statuses[: statuses.index("failed") + 1]
+        position = sum(job["status"] in earlier for job in listed)
+        listed[position:position] = await archive.summaries(limit - position)
+    return listed[:limit]
 
 
 def _as_text(listed: list[dict[str, Any]], counts: dict[str, int], width: int) -> str:

@@ -6,7 +6,8 @@ that several members share. One job passes through these files:
 1. The submitter calls `JobStore.add` (store.py), which batches concurrent writes into one transaction.
 2. table.py builds the SQL for the tables in schema.py. With a folder, spec_files.py moves a large job to a file.
 3. A backend, sqlite.py or postgres.py, runs the transaction off the event loop.
-4. `JobStore.save` writes each later change. A day after the job is settled, its row is deleted.
+4. `JobStore.save` writes each later change. A day after the job is settled, its row is deleted. If it has failed,
+   archive.py keeps a copy for the command line.
 5. After a restart, the store hands the unsettled jobs back to the submitter. With PostgreSQL, another member takes them
    over if the submitter stays away (takeover.py).
 

@@ -29,7 +29,7 @@ from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Stateme
 from peercore.postgres.libpq import EXAMPLE, parse_url
 
 with needs_extra("postgres", "tasks_url"):
-    from asyncpg import InterfaceError, InternalClientError, PostgresConnectionError
+    from asyncpg import InsufficientPrivilegeError, InterfaceError, InternalClientError, PostgresConnectionError
 
     from peercore.postgres.server import Loop, Server, ServerReplaced, Unavailable, check_real_threads
     from peercore.postgres.session import Session
@@ -178,9 +178,9 @@ class Postgres:
         lock = f"SELECT pg_advisory_xact_lock({_CREATION_LOCK})"
         try:
             await self.run((lock, ()), (sql, ()))
-        except OSError as error:
-            remedy = f"If this role may not create tables, run `{sql}` and grant the role access to that table"
-            raise OSError(f"{error}. {remedy}") from None
+        except PermissionError as error:
+            remedy = f"This role may not create tables, so run `{_translated(sql)}` and grant it access to that table"
+            raise PermissionError(f"{error}. {remedy}") from None
 
     async def _in_thread(
         self, work: Callable[[Sequence[Statement]], Coroutine[Any, Any, list[Any]]], statements: Sequence[Statement]
@@ -258,6 +258,8 @@ class Postgres:
             async with self._lock:
                 return await self._run_with_retries(statements, _MAX_TRIES)
         except sqlite3.Error as error:
+            if isinstance(error.__cause__, InsufficientPrivilegeError):
+                raise PermissionError(str(error)) from None
             raise OSError(str(error)) from None
 
     async def _run_with_retries(self, statements: Sequence[Statement], tries: int, response_size: int = 0) -> list[Any]:

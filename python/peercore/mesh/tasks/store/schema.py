@@ -25,6 +25,9 @@ TABLES = (
 ADD_EXTRA = "ALTER TABLE peercore_jobs ADD COLUMN extra {blob}"
 """Adds a column that 0.7.0 lacks. `VERSION` stays the same, because 0.7.0 names the columns that it uses."""
 
+ARCHIVE = "peercore_failed_jobs"
+"""The table that archive.py creates. Older releases ignore it, so `VERSION` stays the same."""
+
 Statement = tuple[str, Sequence[Any]]
 """SQL and its parameters."""
 
@@ -51,7 +54,10 @@ class Backend(Protocol):
         """Whether it may hold jobs. If not, the first `run` makes it."""
 
     async def run(self, *statements: Statement) -> list[Any]:
-        """Run a transaction after all earlier ones, and return the rows of its last statement. Raises OSError."""
+        """Run a transaction after all earlier ones, and return the rows of its last statement.
+
+        Raises OSError, which is a PermissionError if a PostgreSQL role lacks a privilege.
+        """
 
     async def read(self, query: Statement) -> list[Any]:
         """Return the rows of a SELECT, which may overtake the transactions that have not returned. Raises OSError."""

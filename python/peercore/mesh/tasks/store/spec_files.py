@@ -25,9 +25,8 @@ _REFERENCE_PREFIX = b"\x82\x02\x48"
 LOST_SPEC = cbor.encode([1, b"\xa0", 5, 0, None, None, [], False, "lost"])
 """Stands for a spec whose file is missing. It can be read, and has no fields, no inputs and no hooks."""
 # A reference has the 3 bytes of the prefix and the 8 bytes of the name.
-_SELECT_REFERENCES = (
-    f"SELECT spec FROM peercore_jobs WHERE length(spec) = 11 AND substr(spec, 1, 3) = x'{_REFERENCE_PREFIX.hex()}'"
-)
+IS_REFERENCE = f"length(spec) = 11 AND substr(spec, 1, 3) = x'{_REFERENCE_PREFIX.hex()}'"
+_SELECT_REFERENCES = f"SELECT spec FROM peercore_jobs WHERE {IS_REFERENCE}"
 
 
 class SpecFiles:

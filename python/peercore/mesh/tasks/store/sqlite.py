@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from peercore.base.age_clock import AgeClock, moved
 from peercore.base.database import Database
-from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Statement
+from peercore.mesh.tasks.store.schema import ADD_EXTRA, ARCHIVE, TABLES, VERSION, Statement
 
 _Result = TypeVar("_Result")
 # 2440587.5 is the Julian day of the Unix epoch.
@@ -23,6 +23,8 @@ _DIALECT = {"serial": "INTEGER", "blob": "BLOB", "now": "((julianday('now') - 24
 _DIALECT |= {"age": "age_now()", "cutoff": "age_cutoff(?)"}
 _LAST_SETTLED_TIME = "SELECT max(settled_at) FROM peercore_jobs"
 _SHIFT_SETTLED_TIMES = f"UPDATE peercore_jobs SET {moved('settled_at')} WHERE settled_at IS NOT NULL"
+_SHIFT_ARCHIVED_TIMES = f"UPDATE {ARCHIVE} SET {moved('settled_at')}, {moved('kept_from')}"
+_HAS_TABLE = "SELECT 1 FROM sqlite_master WHERE name = ?"
 
 
 def _add_extra(db: sqlite3.Connection) -> None:
@@ -67,7 +69,7 @@ class Sqlite:
 
     async def has_table(self, name: str) -> bool:
         """See `Backend`."""
-        return bool(await self.run(("SELECT 1 FROM sqlite_master WHERE name = ?", [name])))
+        return bool(await self.run((_HAS_TABLE, [name])))
 
     async def create_table(self, sql: str) -> None:
         """See `Backend`."""
@@ -96,10 +98,12 @@ class Sqlite:
             db.create_function("age_cutoff", 1, self._clock.cutoff, deterministic=True)
 
         await self._database.transact(prepare)
-        await self._clock.load(
-            lambda db: db.execute(_LAST_SETTLED_TIME).fetchone()[0],
-            _SHIFT_SETTLED_TIMES if self.may_move_times else None,
-        )
+        moves = []
+        if self.may_move_times:
+            moves.append(_SHIFT_SETTLED_TIMES)
+            if await self._database.read(_HAS_TABLE, ARCHIVE):
+                moves.append(_SHIFT_ARCHIVED_TIMES)
+        await self._clock.load(lambda db: db.execute(_LAST_SETTLED_TIME).fetchone()[0], *moves)
 
     def save_clock(self, max_lag_s: float = math.inf) -> None:
         """See `Backend`."""

@@ -23,6 +23,7 @@ from peercore.base.age_clock import MAX_LAG_S
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import end_task
 from peercore.mesh.member_list import logger
+from peercore.mesh.tasks.store.archive import Archive
 from peercore.mesh.tasks.store.schedule_table import ScheduleRow, ScheduleTable
 from peercore.mesh.tasks.store.sqlite import Sqlite
 from peercore.mesh.tasks.store.table import KEEP_S, MAX_ROWS, JobTable, Record, backend_for
@@ -80,8 +81,8 @@ class JobStore:
     ----------
     scope
         Names the set within which ids are unique: the member's peer id, or a secret of those who share the database.
-    schedules
-        The rows of periodic tasks. Use it only while the store is open.
+    schedules, archive
+        The rows of periodic tasks, and of old failed jobs. Use them only while the store is open.
     """
 
     def __init__(self, folder: Path | None, url: str | None) -> None:
@@ -114,6 +115,7 @@ class JobStore:
         self._owner = owner
         self.scope = peer_id
         self.schedules = ScheduleTable(self._table)
+        self.archive = Archive(self._table)
         self._takeover = Takeover(self._table, owner.is_living, owner.knows)
         self._is_open = True
         self._loop = asyncio.get_running_loop()
@@ -531,14 +533,20 @@ class JobStore:
             if (change := self._changes.pop(job_id, None)) and not change[1].done():
                 change[1].set_result(False)
 
-    async def _prune(self) -> None:
+    async def _prune_periodically(self) -> None:
         while True:
-            await self._try(self._table.prune())
+            await self._try(self._prune())
             await asyncio.sleep(_PRUNE_S)
+
+    async def _prune(self) -> None:
+        cutoff = await self._table.cutoff()  # read once, so that no job expires between the two steps
+        if not self.is_in_memory:  # the command line could not reach that archive
+            await self.archive.update(cutoff)
+        await self._table.prune(cutoff)
 
     def _start_maintenance(self) -> None:
         self._ensure_running(self._watch)
-        self._ensure_running(self._prune)
+        self._ensure_running(self._prune_periodically)
 
     def _ensure_running(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run a method as a background task, unless it is running already or the store is closed."""

@@ -40,7 +40,7 @@ _UPDATE = """UPDATE peercore_jobs SET status = column2, state = column3, outcome
     worker = column6, progress = column7, settled_at = CASE WHEN column8 THEN {age} END
     FROM (VALUES %s) AS changes WHERE id = column1 AND mesh || owner = ?"""
 _UPDATE_ROW = "(?, ?, CAST(? AS {blob}), CAST(? AS {blob}), CAST(? AS bigint), ?, CAST(? AS float8), CAST(? AS bool))"
-_EXPIRED = "settled_at < {cutoff} AND request IS NULL"
+_EXPIRED = "settled_at < ? AND request IS NULL"
 _PRUNE_INPUTS = f"""DELETE FROM peercore_job_inputs AS inputs WHERE NOT EXISTS (
     SELECT 1 FROM peercore_jobs WHERE id = job AND mesh = inputs.mesh AND ({_EXPIRED}) IS NOT TRUE)"""
 _PRUNABLE = f"""SELECT number FROM peercore_jobs AS jobs WHERE {_EXPIRED} AND NOT EXISTS (
@@ -102,19 +102,19 @@ class JobTable:
         self.backend = backend
         self.mesh = mesh_id[:8].hex()
         self.owner = owner
-        self._files = SpecFiles(backend, backend.folder) if isinstance(backend, Sqlite) and backend.folder else None
+        self.files = SpecFiles(backend, backend.folder) if isinstance(backend, Sqlite) and backend.folder else None
 
     async def insert(self, records: Sequence[Record], inputs: Mapping[str, Sequence[str]]) -> dict[str, Record]:
         """Store waiting jobs with the ids of their inputs. Return the stored jobs that had one of the ids already."""
         specs = [each.spec for each in records]
-        if self._files is None or not self._files.are_needed(specs):
+        if self.files is None or not self.files.are_needed(specs):
             found = await self._insert(records, specs, inputs)
             return await self._records_of(found) if found else {}
-        async with self._files.put(specs) as specs:
+        async with self.files.put(specs) as specs:
             found = await self._insert(records, specs, inputs)
         # Outside the block, where an error would delete the files of the rows that are now stored.
         existing = await self._records_of(found)
-        await self._files.delete([spec for job, spec in zip(records, specs, strict=True) if job.id in existing])
+        await self.files.delete([spec for job, spec in zip(records, specs, strict=True) if job.id in existing])
         return existing
 
     async def _insert(
@@ -190,6 +190,15 @@ class JobTable:
             rows += await self._select("id, owner", f"id IN ({marks(chunk)})", *chunk)
         return dict(rows)
 
+    async def status_of(self, job_id: str) -> str | None:
+        """Return a job's status if it exists, without reading its spec and its outcome."""
+        rows = await self._select("status", "id = ?", job_id)
+        return str(rows[0][0]) if rows else None
+
+    async def requested(self) -> set[str]:
+        """Return the ids of the jobs that have a pending request, whoever owns them."""
+        return {job_id for (job_id,) in await self._select("id", "request IS NOT NULL")}
+
     async def own_sizes(self, *, requested: bool) -> dict[str, int]:
         """Return the size in bytes of each of this member's unsettled jobs, by id and in order of submission.
 
@@ -237,19 +246,24 @@ class JobTable:
         delete = "DELETE FROM peercore_jobs WHERE id IN (%s) AND mesh = ?"
         await self.backend.run(*_multi_row_statements(delete, "?", [(each,) for each in ids], self.mesh))
 
-    async def prune(self) -> None:
-        """Delete the jobs that were settled a day ago, except for the inputs of younger ones."""
-        await self.backend.run((_PRUNE_INPUTS, [KEEP_S]))
-        delete = f"DELETE FROM peercore_jobs WHERE number IN ({_PRUNABLE}) AND {_EXPIRED}", [KEEP_S, KEEP_S]
-        while await self.backend.run(delete, (f"SELECT 1 WHERE EXISTS ({_PRUNABLE})", [KEEP_S])):
+    async def cutoff(self) -> float:
+        """Return the stored time before which a settled job has expired."""
+        [(cutoff,)] = await self.backend.run(("SELECT {cutoff}", [KEEP_S]))
+        return float(cutoff)
+
+    async def prune(self, cutoff: float) -> None:
+        """Delete the jobs that were settled before `cutoff`, except for the inputs of younger ones."""
+        await self.backend.run((_PRUNE_INPUTS, [cutoff]))
+        delete = f"DELETE FROM peercore_jobs WHERE number IN ({_PRUNABLE}) AND {_EXPIRED}", [cutoff, cutoff]
+        while await self.backend.run(delete, (f"SELECT 1 WHERE EXISTS ({_PRUNABLE})", [cutoff])):
             pass  # short transactions, so that other writes get their turn
-        if self._files:
-            await self._files.prune()
+        if self.files:
+            await self.files.prune()
 
     async def _records_of(self, rows: list[Any]) -> dict[str, Record]:
         records = [Record(*row) for row in rows]
-        if self._files:
-            records = [each._replace(spec=await self._files.get(each.spec)) for each in records]
+        if self.files:
+            records = [each._replace(spec=await self.files.get(each.spec)) for each in records]
         return {each.id: each for each in records}
 
     async def _select(self, columns: str, condition: str, *values: object, may_overtake: bool = False) -> list[Any]:
@@ -258,9 +272,9 @@ class JobTable:
         return await run((query, (self.mesh, *values))) if self.backend.exists else []
 
 
-def batches(items: Sequence[Any]) -> Iterator[Sequence[Any]]:
-    """Split items into slices of at most `MAX_ROWS`."""
-    return (items[start : start + MAX_ROWS] for start in range(0, len(items), MAX_ROWS))
+def batches(items: Sequence[Any], size: int = MAX_ROWS) -> Iterator[Sequence[Any]]:
+    """Split items into slices of at most `size`."""
+    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 def _multi_row_statements(

@@ -1,0 +1,272 @@
+"""Keeps failed jobs for a month, so that an operator can still repeat them after a weekend.
+
+A job's id becomes free a day after the job has ended, and programs rely on that. A failed job therefore cannot stay in
+the table of jobs. Before that table is pruned, `Archive.update` copies the job and its inputs to a second table. To
+repeat the job, the command line restores those rows, and leaves an ordinary "repeat" request.
+
+The archive has one row for each id, so failed jobs share the copy of an input. A *live* row, which is one in the table
+of jobs, hides the copy with its id. The two are the same job if their `submitted_at` is equal, and otherwise the id was
+*reused*. A restored job keeps its copy, because other archived jobs may need its new result as their input.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from itertools import chain
+from typing import Any, NamedTuple
+
+from peercore.base.log_throttle import LogThrottle
+from peercore.mesh.member_list import logger
+from peercore.mesh.tasks.store.schema import ARCHIVE, Statement, marks
+from peercore.mesh.tasks.store.spec_files import IS_REFERENCE
+from peercore.mesh.tasks.store.table import SUMMARY, JobTable, Record, batches, class_name
+
+KEEP_FAILED_S = 30 * 86400
+MAX_JOBS = 10_000
+MAX_BYTES = 256 * 2**20
+_MAX_COPIES = 32
+_MAX_COPY_BYTES = 16 * 2**20
+
+_CREATE = (
+    f"CREATE TABLE IF NOT EXISTS {ARCHIVE} (mesh text, id text, number bigint NOT NULL, kept_from float8 NOT NULL, "
+    "size bigint NOT NULL, is_restored bool NOT NULL, is_reused bool NOT NULL, kind text NOT NULL, "
+    "owner text NOT NULL, batch bigint NOT NULL, submitted_at float8 NOT NULL, settled_at float8, "
+    "status text NOT NULL, attempt bigint NOT NULL, worker text, progress float8, inputs text, "
+    "state {blob} NOT NULL, outcome {blob}, extra {blob}, spec {blob} NOT NULL, PRIMARY KEY (id, mesh))"
+)
+_VERBATIM = "kind, owner, batch, submitted_at, status, attempt, worker, progress, state, outcome"
+"""The columns that are copied unchanged in both directions."""
+_REPLACED = f"{_VERBATIM}, number, settled_at, extra, spec, size, is_restored, is_reused"
+# In the order of the fields of `Record`.
+_RECORD = """id, kind, spec, status, state, outcome, attempt, worker, progress, true,
+    owner, NULL, submitted_at, batch < 0, extra"""
+
+_SAME_ID = "live.id = kept.id AND live.mesh = kept.mesh"
+_SAME_JOB = f"{_SAME_ID} AND live.submitted_at = kept.submitted_at"
+_IS_HIDDEN = f"EXISTS (SELECT 1 FROM peercore_jobs AS live WHERE {_SAME_ID})"
+_IS_LIVE = f"EXISTS (SELECT 1 FROM peercore_jobs AS live WHERE {_SAME_JOB})"
+_IS_FAILURE = "status = 'failed' AND NOT is_restored"
+_MARK_REUSED = f"UPDATE {ARCHIVE} AS kept SET is_reused = true WHERE NOT is_reused AND {_IS_HIDDEN} AND NOT {_IS_LIVE}"
+# The expired jobs that have failed or have a copy, unless that copy is complete and up to date.
+_TO_COPY = f"""SELECT live.settled_at, live.number FROM peercore_jobs AS live LEFT JOIN {ARCHIVE} AS kept ON {_SAME_JOB}
+    WHERE live.settled_at < ? AND (live.status = 'failed' OR kept.id IS NOT NULL)
+    AND (kept.settled_at = live.settled_at AND kept.inputs IS NOT NULL AND NOT kept.is_restored) IS NOT TRUE"""
+# No index leads from a job to its inputs. Unlike a join, the subquery makes both planners scan that table only once.
+_INPUTS = """SELECT failed, number, id, submitted_at FROM (
+        SELECT mesh, input, (SELECT number FROM peercore_jobs
+            WHERE id = job AND mesh = edges.mesh AND status = 'failed' AND settled_at < ?) AS failed
+        FROM peercore_job_inputs AS edges
+    ) AS needed JOIN peercore_jobs AS live ON id = input AND live.mesh = needed.mesh WHERE failed IS NOT NULL"""
+# column1 to column3 are the fields of `_Copy`, and column4 is the content of a spec file. A job's first list of inputs
+# stays, since pruning deletes the rows from which it was made. Without a WHERE, SQLite would misread the ON.
+_COPY = f"""INSERT INTO {ARCHIVE} AS kept (mesh, id, kept_from, inputs, {_REPLACED})
+    SELECT mesh, id, column2, column3, {_VERBATIM}, number, settled_at, {{extra}}, coalesce(column4, spec),
+        length(coalesce(column4, spec)) + length(state) + coalesce(length(outcome), 0), false, false
+    FROM (VALUES %s) AS copies, peercore_jobs WHERE number = column1
+    ON CONFLICT (id, mesh) DO UPDATE SET {", ".join(f"{each} = excluded.{each}" for each in _REPLACED.split(", "))},
+        kept_from = CASE WHEN kept.kept_from > excluded.kept_from THEN kept.kept_from ELSE excluded.kept_from END,
+        inputs = coalesce(CASE WHEN kept.submitted_at = excluded.submitted_at THEN kept.inputs END, excluded.inputs)"""
+_COPY_ROW = "(CAST(? AS bigint), CAST(? AS float8), CAST(? AS text), CAST(? AS {blob}))"
+_TOTAL_SIZE = "SELECT coalesce(sum(length(spec) + length(outcome)), 0) FROM peercore_jobs WHERE number IN (%s)"
+# An input sorts before the jobs that need it, so it is never deleted before them.
+_OVER_LIMIT = f"""SELECT id, mesh, is_failure FROM (
+        SELECT id, mesh, {_IS_FAILURE} AS is_failure, sum(size) OVER newer AS bytes,
+            count(*) FILTER (WHERE {_IS_FAILURE}) OVER newer AS failures
+        FROM {ARCHIVE} WINDOW newer AS (PARTITION BY mesh ORDER BY kept_from DESC, submitted_at, number)
+    ) AS totals WHERE failures > ? OR bytes > ?"""
+_ADD_INPUTS = f"""INSERT INTO peercore_job_inputs SELECT mesh, id, CAST(? AS text) FROM {ARCHIVE}
+    WHERE mesh = ? AND id IN (%s) ON CONFLICT DO NOTHING"""
+
+
+class Failure(NamedTuple):
+    """A failed job, either live or archived. Failures sort in order of submission."""
+
+    submitted_at: float
+    number: int
+    id: str
+    is_reused: bool
+
+
+class _Input(NamedTuple):
+    """A live job whose result a failed job needs."""
+
+    number: int
+    id: str
+    submitted_at: float
+
+
+class _Copy(NamedTuple):
+    """A live job to copy. `inputs` is None if it is copied only as another job's input."""
+
+    number: int
+    kept_from: float
+    inputs: str | None
+
+
+class Archive:
+    """The archive that belongs to a table of jobs. Every call may raise OSError."""
+
+    def __init__(self, jobs: JobTable) -> None:
+        self._jobs = jobs
+        self._backend = jobs.backend
+        self._mesh = jobs.mesh
+        self._log_throttle = LogThrottle(1, 86400)
+
+    # -- archiving
+
+    async def update(self, cutoff: float) -> None:
+        """Copy the failed jobs that were settled before `cutoff`, and delete old copies. Pruning may then follow.
+
+        Like pruning, it covers every mesh in the database.
+        """
+        try:
+            # PostgreSQL requires the CREATE privilege even if IF NOT EXISTS would make the statement do nothing.
+            if not await self._backend.has_table(ARCHIVE):
+                await self._backend.create_table(_CREATE)
+            expire = f"DELETE FROM {ARCHIVE} WHERE kept_from < {{cutoff}}", [KEEP_FAILED_S]
+            if expired := await self._backend.run(expire, (_MARK_REUSED, ()), (_TO_COPY, [cutoff])):
+                await self._add(sorted(expired), await self._read_inputs(cutoff))
+        except OSError as error:
+            # An outage postpones pruning. These two errors last, and without pruning the store would stay full or grow.
+            if not isinstance(error, PermissionError) and "disk is full" not in str(error):
+                raise
+            self._warn("Failed jobs are deleted after a day, because they cannot be archived: %s", error)
+
+    async def _read_inputs(self, cutoff: float) -> dict[int, list[_Input]]:
+        """Return the inputs of the expired failed jobs, by the numbers of those jobs."""
+        inputs: dict[int, list[_Input]] = {}
+        for number, *source in await self._backend.run((_INPUTS, [cutoff])):
+            inputs.setdefault(number, []).append(_Input(*source))
+        return inputs
+
+    async def _add(self, expired: list[tuple[float, int]], inputs: dict[int, list[_Input]]) -> None:
+        """Archive jobs with their inputs. `expired` has each job's `settled_at` and number, oldest first."""
+        dropped = 0
+        for chunk in batches(expired):
+            jobs = []
+            sources: dict[int, _Copy] = {}
+            for settled_at, number in chunk:
+                needed = inputs.get(number, [])
+                jobs.append(_Copy(number, settled_at, json.dumps({each.id: each.submitted_at for each in needed})))
+                sources |= {each.number: _Copy(each.number, settled_at, None) for each in needed}
+            # Inputs go first, so that an interruption leaves no copy of a job without them.
+            await self._copy(list(sources.values()))
+            await self._copy(jobs)
+            dropped += await self._trim()
+        if dropped:
+            logger.warning("The archive of failed jobs is full, so its %d oldest jobs were deleted", dropped)
+
+    async def _copy(self, copies: list[_Copy]) -> None:
+        """Copy jobs in short transactions, because other writes and the heartbeat wait meanwhile."""
+        for chunk in batches(copies, _MAX_COPIES):
+            numbers = [each.number for each in chunk]
+            specs = await self._read_spec_files(numbers)
+            [(size,)] = await self._backend.run((_TOTAL_SIZE % marks(numbers), numbers))
+            for part in batches(chunk, 1 if size > _MAX_COPY_BYTES else _MAX_COPIES):
+                values = chain.from_iterable((*each, specs.get(each.number)) for each in part)
+                await self._backend.run((_COPY % ", ".join([_COPY_ROW] * len(part)), list(values)))
+
+    async def _read_spec_files(self, numbers: list[int]) -> dict[int, bytes]:
+        """Return the specs that are in files. A copy cannot refer to one, since it is deleted with the live row."""
+        if (files := self._jobs.files) is None:
+            return {}
+        query = f"SELECT number, spec FROM peercore_jobs WHERE number IN ({marks(numbers)}) AND {IS_REFERENCE}"
+        return {number: await files.get(reference) for number, reference in await self._backend.run((query, numbers))}
+
+    async def _trim(self) -> int:
+        """Delete the oldest rows beyond the limits, and return the number of failed jobs among them."""
+        rows = await self._backend.run((_OVER_LIMIT, (MAX_JOBS, MAX_BYTES)))
+        for chunk in batches(rows):
+            delete = f"DELETE FROM {ARCHIVE} WHERE (id, mesh) IN (VALUES {', '.join(['(?, ?)'] * len(chunk))})"
+            await self._backend.run((delete, [key for job_id, mesh, _ in chunk for key in (job_id, mesh)]))
+        return sum(is_failure for _, _, is_failure in rows)
+
+    # -- reading
+
+    async def get(self, ids: Sequence[str]) -> dict[str, Record]:
+        """Return those of the jobs that have ended and have a copy."""
+        rows = await self._select_ids(_RECORD, "settled_at IS NOT NULL", ids)
+        return {row[0]: Record(*row) for row in rows}
+
+    async def status_of(self, job_id: str) -> str | None:
+        """Return the status of a live job, or "failed" for an archived failure, or else None."""
+        if status := await self._jobs.status_of(job_id):
+            return status
+        return "failed" if await self._select_ids("id", _IS_FAILURE, [job_id]) else None
+
+    async def summaries(self, limit: int) -> list[dict[str, Any]]:
+        """Return the failed jobs that no live row hides, as `JobTable.summaries` does."""
+        columns = ", ".join("NULL" if each == "request" else each for each in SUMMARY)
+        condition = f"{_IS_FAILURE} AND NOT {_IS_HIDDEN} ORDER BY submitted_at DESC, number DESC LIMIT ?"
+        rows = await self._select(columns, condition, limit)
+        return [dict(zip(SUMMARY, row, strict=True), kind=class_name(row[1])) for row in rows]
+
+    async def count(self) -> int:
+        """Return the number of failed jobs that no live row hides."""
+        rows = await self._select("count(*)", f"{_IS_FAILURE} AND NOT {_IS_HIDDEN}")
+        return int(rows[0][0]) if rows else 0
+
+    async def failures_within(self, seconds: float) -> list[Failure]:
+        """Return the live and the archived jobs that have failed in the last `seconds`, in order of submission."""
+        if not self._backend.exists:
+            return []
+        live = """SELECT submitted_at, number, id, false FROM peercore_jobs
+            WHERE mesh = ? AND status = 'failed' AND (settled_at IS NULL OR settled_at >= {cutoff})"""
+        rows = await self._backend.run((live, (self._mesh, seconds)))
+        columns = f"submitted_at, number, id, is_reused OR {_IS_HIDDEN}"
+        rows += await self._select(columns, f"{_IS_FAILURE} AND settled_at >= {{cutoff}} AND NOT {_IS_LIVE}", seconds)
+        return sorted({Failure(*row) for row in rows})  # a job that is archived between the two reads is in both
+
+    # -- restoring
+
+    async def restore(self, job_id: str, submitted_at: float) -> None:
+        """Make a job and its inputs live again, so that the job can take a request. Do nothing if it has no copy.
+
+        Raises LookupError if the id of the job or of an input now belongs to another job.
+        """
+        rows = await self._select("inputs", "id = ? AND submitted_at = ?", job_id, submitted_at)
+        if not rows:
+            return
+        inputs: dict[str, float] = json.loads(rows[0][0] or "{}")
+        needed = {job_id: submitted_at} | inputs
+        found = dict(await self._select_ids("id, submitted_at", f"({_IS_LIVE} OR NOT {_IS_HIDDEN})", list(needed)))
+        if reused := [each for each in needed if found.get(each) != needed[each]]:
+            raise LookupError(f"the id {reused[0]!r} was reused")
+
+        statements = []
+        for chunk in batches(list(inputs)):
+            statements.append(self._insert_live(chunk, settled_at="settled_at"))
+            statements.append((_ADD_INPUTS % marks(chunk), (job_id, self._mesh, *chunk)))
+        # With its old time, the job could be pruned again before it gets its request.
+        statements.append(self._insert_live([job_id], settled_at="{age}"))
+        statements.append((f"UPDATE {ARCHIVE} SET is_restored = true WHERE id = ? AND mesh = ?", (job_id, self._mesh)))
+        await self._backend.run(*statements)
+
+    def _insert_live(self, ids: Sequence[str], settled_at: str) -> Statement:
+        """Return the statement that restores rows unless they are live. `settled_at` is an SQL expression."""
+        columns = f"mesh, id, {_VERBATIM}, spec" + (", extra" if self._backend.has_extra else "")
+        insert = f"""INSERT INTO peercore_jobs ({columns}, settled_at) SELECT {columns}, {settled_at} FROM {ARCHIVE}
+            WHERE mesh = ? AND id IN ({marks(ids)}) AND settled_at IS NOT NULL ON CONFLICT (id, mesh) DO NOTHING"""
+        return insert, (self._mesh, *ids)
+
+    async def _select_ids(self, columns: str, condition: str, ids: Sequence[str]) -> list[Any]:
+        rows = []
+        for chunk in batches(ids):
+            rows += await self._select(columns, f"id IN ({marks(chunk)}) AND {condition}", *chunk)
+        return rows
+
+    async def _select(self, columns: str, condition: str, *values: object) -> list[Any]:
+        """Return rows of this mesh. A table that is missing, or that this role may not read, has none."""
+        if not self._backend.exists or not await self._backend.has_table(ARCHIVE):
+            return []
+        query = f"SELECT {columns} FROM {ARCHIVE} AS kept WHERE mesh = ? AND {condition}"
+        try:
+            return await self._backend.run((query, (self._mesh, *values)))
+        except PermissionError as error:
+            self._warn("Jobs that failed over a day ago cannot be read: %s", error)
+            return []
+
+    def _warn(self, message: str, error: OSError) -> None:
+        if self._log_throttle.admit() is not None:
+            logger.warning(message, error)
