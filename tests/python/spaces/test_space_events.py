@@ -12,7 +12,7 @@ from waiting import until
 
 from peercore.base import clock
 from peercore.errors import EventsPruned, NodeClosed
-from peercore.mesh.spaces import event_batch, event_intake, event_pull, event_store
+from peercore.mesh.spaces import event_batch, event_intake, event_pull, event_store, event_tail
 from peercore.mesh.spaces.part import Behind
 
 
@@ -123,6 +123,81 @@ async def test_a_consumer_continues_after_its_highest_ack(copies, tmp_path):
     assert payloads(await read(ann.events(consumer="c"), 2)) == [3, 4]
     assert payloads(await read(ann.events(consumer="d"), 1)) == [1]
     assert not ann.forks()
+
+
+async def wait_in(reader):
+    """Return the task of a read, once the reader has caught up and waits."""
+    task = asyncio.ensure_future(anext(reader))
+    await until(lambda: reader._cursor in reader._tail._waiting.get(reader._cursor.kind, ()))
+    return task
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_waiting_reader_never_loads_the_events_of_other_kinds(ann, monkeypatch, is_cancelled):
+    monkeypatch.setattr(event_tail, "MAX_BATCHES", 2)
+    reader = ann.events(kind="rare", consumer="c")
+    reading = await wait_in(reader)
+    monkeypatch.delattr(event_store.EventStore, "after")
+    for number in range(5):
+        await ann.write(number)
+    await ann.prune_all()
+    assert reader._cursor.version == 0, "it was not woken"
+    if is_cancelled:
+        reading.cancel()
+        await asyncio.wait([reading])
+        reading = anext(reader)
+    assert await ann.append("rare") == await reading
+    assert not reader._tail._waiting
+
+
+async def test_each_reader_gets_its_own_copy_of_a_new_event(ann):
+    readings = [await wait_in(ann.events(kind=kind)) for kind in ("note", "note", None)]
+    await ann.write(["text"])
+    assert [(await each).payload.pop() for each in readings] == ["text"] * 3
+
+
+async def test_a_waiting_consumer_learns_of_skipped_events(ann, ben):
+    reading = await wait_in(ben.events(kind="rare", consumer="c"))
+    await ann.append("rare")
+    await ann.prune_all()
+    await ben.fetch(ann)
+    with pytest.raises(EventsPruned):
+        await reading
+
+
+async def test_a_space_without_readers_keeps_no_events_in_memory(ann):
+    reader = ann.events()
+    await ann.write(1)
+    del reader
+    assert ann._log._tail() is None
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_readers_at_any_pace_get_their_events_once_and_in_order(ann, ben, monkeypatch, seed):
+    monkeypatch.setattr(event_tail, "MAX_BATCHES", 3)
+    monkeypatch.setattr(event_store, "MAX_BATCHES", 3)
+    chance = random.Random(seed)
+    readers = {kind: ann.events(kind=kind) for kind in ("a", "b", "c", None)}
+    got = {kind: [] for kind in readers}
+    running = {}
+
+    async def follow(kind):
+        while True:
+            got[kind].append(await anext(readers[kind]))
+
+    for _ in range(100):
+        if (kind := chance.choice(list(readers))) in running:
+            running.pop(kind).cancel()
+        else:
+            running[kind] = asyncio.create_task(follow(kind))
+        await asyncio.gather(*(chance.choice([ann, ben]).append(kind) for kind in chance.choices("aaabbc", k=2)))
+        if chance.random() < 0.2:
+            await ann.fetch(ben)
+    for task in running.values():
+        task.cancel()
+    for kind, reader in readers.items():
+        expected = [each for each in await ann.in_order() if kind in (None, each.kind)]
+        assert got[kind] + await read(reader, len(expected) - len(got[kind])) == expected
 
 
 async def test_a_cancelled_read_loses_nothing(ann):

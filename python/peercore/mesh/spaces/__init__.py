@@ -9,7 +9,8 @@ Each has a full `Replica` of a space, with two *parts* that merge without confli
 2. `Space.append` queues the event in event_intake.py. It is signed in a batch (event_batch.py), and committed
    (event_log.py, event_store.py) to the database that all spaces share (store.py).
 3. exchange.py pushes the batch through channel.py, to the partners that overlay.py selects.
-4. Each of them checks the author (authors.py), stores and forwards the batch, and wakes its readers (event_reader.py).
+4. Each of them checks the author (authors.py), and stores and forwards the batch. event_tail.py wakes the readers of
+   its kind (event_reader.py).
 5. A replica that has missed the push notices when exchange.py compares digests, and fetches the batch (event_pull.py).
 6. If the author shuts down, handover.py first makes sure that another replica has its writes.
 

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import weakref
 from collections.abc import Callable
 from typing import TypeVar
 
 from peercore.base.age_clock import MAX_LAG_S, AgeClock, moved
 from peercore.mesh.spaces.event_batch import Ref, start_of
 from peercore.mesh.spaces.event_store import EventStore, Update
+from peercore.mesh.spaces.event_tail import Tail
 from peercore.mesh.spaces.part import Frame
 
 _Result = TypeVar("_Result")
@@ -59,8 +61,6 @@ class EventLog:
     ----------
     missing
         The number of events in gaps.
-    changed
-        Is set, and replaced, by the next change.
     """
 
     def __init__(self, frame: Frame) -> None:
@@ -70,7 +70,8 @@ class EventLog:
         self.clock = AgeClock(frame.transact, frame.number)
         self.tips = Tips()
         self.missing = 0
-        self.changed = asyncio.Event()
+        # A weak reference: the readers own the tail, so that a space without readers keeps no events in memory.
+        self._tail: Callable[[], Tail | None] = lambda: None
 
     async def load(self) -> None:
         """Read the tips and the totals."""
@@ -102,10 +103,16 @@ class EventLog:
         _, result = await asyncio.shield(commit)
         return result
 
+    def follow(self) -> Tail:
+        """Return the tail, which gets each commit for as long as anybody keeps it."""
+        tail = self._tail() or Tail()
+        self._tail = weakref.ref(tail)
+        return tail
+
     def wake_readers(self) -> None:
-        """Wake everything that waits for `changed`, and replace it with a new event for the next wait."""
-        self.changed.set()
-        self.changed = asyncio.Event()
+        """Wake all waiting readers."""
+        if tail := self._tail():
+            tail.wake_all()
 
     def _on_commit(self, commit: asyncio.Future[tuple[Update, _Result]]) -> None:
         """Apply a successful update to the cached state. As a callback, this runs even if `update` was cancelled."""
@@ -117,4 +124,5 @@ class EventLog:
         self.missing += update.missing
         self.frame.set_size(update.totals.size)
         self.frame.count("events_stored", update.added)
-        self.wake_readers()
+        if tail := self._tail():
+            tail.add(update)

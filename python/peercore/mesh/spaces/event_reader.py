@@ -23,6 +23,7 @@ from peercore.mesh.errors import EventsPruned
 from peercore.mesh.spaces.event_batch import Header, event_id
 from peercore.mesh.spaces.event_log import EventLog
 from peercore.mesh.spaces.event_store import PLACE, EventStore, Stored
+from peercore.mesh.spaces.event_tail import Cursor, RecentBatch
 from peercore.mesh.spaces.part import Frame
 
 TABLES = ("event_consumers (space, name, filter, acked, missed, gap, PRIMARY KEY (space, name)) WITHOUT ROWID",)
@@ -141,7 +142,9 @@ class EventReader:
         self._log = log
         self._consumer = consumer
         self._filter = wanted
-        self._place = b"" if consumer is None else None  # how far it has loaded; None until the consumer is registered
+        self._tail = log.follow()
+        self._cursor = Cursor(wanted.kind, b"")
+        self._must_register = consumer is not None
         self._ready: deque[Event] = deque()
         self._refilling = asyncio.Lock()
         self._is_closed = False
@@ -168,26 +171,51 @@ class EventReader:
         """End the iteration."""
         self._log.frame.check_loop()
         self._is_closed = True
-        self._log.wake_readers()
+        self._tail.wake(self._cursor)
 
     async def _refill(self) -> None:
         """Take one step towards more events: register, load a piece, or wait for a change. Raises EventsPruned."""
         self._log.frame.check_open()
-        if self._place is None:
-            self._place = await self._log.query(self._register)
-            return
-        after = self._place
-        changed = self._log.changed  # read before the query, so that a change during the query is not missed
-        loss, piece = await self._log.query(lambda store: (self._find_loss(store, after), store.after(after)))
+        if self._must_register:
+            self._cursor.place = await self._log.query(self._register)
+            self._must_register = False
+        elif self._cursor.version == self._tail.version:
+            self._log.frame.check_member()
+            await self._tail.wait(self._cursor)
+        elif (recent := self._tail.after(self._cursor)) is not None:
+            self._load_recent(recent)
+        else:
+            await self._load_stored()
+
+    def _load_recent(self, batches: list[RecentBatch]) -> None:
+        """Load the rest of the log from the tail, and decode only the events of the wanted kind."""
+        for batch in batches:
+            if items := batch.items_of(self._filter.kind):
+                author = self._log.frame.name_of(batch.header.key) or ""
+                events = (Event(batch.header, batch.place, author, seq, item) for seq, item in items)
+                self._ready.extend(self._filter.apply(events))
+            self._cursor.place = batch.place
+        self._cursor.version = self._tail.version
+
+    async def _load_stored(self) -> None:
+        """Load the next piece from the database. Raises EventsPruned."""
+        after = self._cursor.place
+        version = self._tail.version  # read before the query, so that a change during the query is not missed
+
+        def read(store: EventStore) -> tuple[list[tuple[bytes, int]], list[Stored], bool]:
+            piece = store.after(after)
+            has_more = bool(piece) and store.has_any_after(piece[-1].place)
+            return self._find_loss(store, after), piece, has_more
+
+        loss, piece, has_more = await self._log.query(read)
         if loss and loss[0] != self._reported_loss:
             self._reported_loss = loss[0]
             raise self._report_loss(*loss[0])
         if piece:
             self._ready.extend(self._filter.apply(events_after(self._log.frame, piece, after)))
-            self._place = piece[-1].place
-        elif not self._is_closed:
-            self._log.frame.check_member()
-            await changed.wait()
+            self._cursor.place = piece[-1].place
+        if not has_more:
+            self._cursor.version = version
 
     def _register(self, store: EventStore) -> bytes:
         """Create or update the consumer's row, and return its place. Earlier gaps are no loss to a new consumer."""

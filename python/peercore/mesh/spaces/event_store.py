@@ -108,6 +108,10 @@ class EventStore:
         """Return the next piece in the readers' order."""
         return _read_piece(self._db.execute(f"{_BATCHES} AND place > ? ORDER BY place", (self._space, place)))
 
+    def has_any_after(self, place: bytes) -> bool:
+        """Return whether a batch follows a place."""
+        return bool(self.run("SELECT 1 FROM event_batches WHERE space = ? AND place > ? LIMIT 1", place))
+
     def place_of(self, position: int) -> bytes:
         """Return the place of the event at a position. If that is not stored, return the place of an ordinary event."""
         query = "SELECT place, position - last + first FROM event_batches WHERE space = ? AND position >= ?"
@@ -175,6 +179,9 @@ class Update(EventStore):
         self.is_tip: dict[Ref, bool] = {}  # the batches that have become tips (True), or have ceased to be (False)
         self.missing = 0  # the change in the number of events in gaps, which may be negative
         self.added = 0  # the number of events stored
+        self.batches: list[tuple[bytes, Batch]] = []  # the batches stored, each after its place
+        self.has_skipped = False
+        self.has_pruned = False
 
     def finish(self) -> None:
         """Write the totals. This must be the last call."""
@@ -212,6 +219,7 @@ class Update(EventStore):
 
         Each batch comes with its proof, which is its own header or that of the next batch.
         """
+        self.has_skipped = True
         self.totals.gaps += 1
         for ref, proof in sorted(holes, key=lambda hole: hole[1].depth):
             if (end := self._end_of(ref.chain)).seq < ref.seq:
@@ -221,6 +229,7 @@ class Update(EventStore):
 
     def prune(self, stored: Stored) -> None:
         """Delete a batch, and merge its range with the adjacent pruned ranges into one hole."""
+        self.has_pruned = True
         header = Header.read(stored.record)
         chain, last, _ = header.ref
         self.run(f"DELETE FROM event_batches WHERE {_IS_REF}", *header.ref)
@@ -253,6 +262,7 @@ class Update(EventStore):
             "INSERT INTO event_batches VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             *(totals.position, place, chain, header.first, last, batch_id, self._now, header.record, batch.body),
         )
+        self.batches.append((place, batch))
 
     def _fill_gap(self, header: Header) -> int | None:
         """Take a batch's range out of its gap, if it is in one, and return the gap's anchor."""
