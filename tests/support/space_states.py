@@ -1,6 +1,7 @@
 """Copies of a space's state without a mesh: the test carries the news, and decides who pulls from whom."""
 
 from collections import Counter
+from contextvars import Context
 
 import pytest
 
@@ -25,7 +26,7 @@ class Frame:
 
     def __init__(self, name, database):
         self.identity, self.database, self.tasks = identity_of(name), database, TaskGroup()
-        self.gate, self.handler_tasks = Gate(), TaskGroup()
+        self.gate, self.handler_tasks, self.start_context = Gate(), TaskGroup(), Context()
         self.news, self.counts, self.size = [], Counter(), 0
         self.publish, self.spawn = self.news.append, self.tasks.spawn
         self.transact, self.read = database.transact, database.read

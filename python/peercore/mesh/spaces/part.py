@@ -14,6 +14,7 @@ import asyncio
 import sqlite3
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager
+from contextvars import Context
 from typing import Any, Protocol, TypeVar
 
 from peercore.base.task_group import TaskGroup
@@ -55,6 +56,8 @@ class Frame(Protocol):
         The member's key.
     gate, handler_tasks
         When the application's handlers may run, and the tasks in which they do.
+    start_context
+        The context variables with which the member was started.
     """
 
     space_id: bytes
@@ -62,6 +65,7 @@ class Frame(Protocol):
     identity: Identity
     gate: Gate
     handler_tasks: TaskGroup
+    start_context: Context
 
     def name_of(self, key: bytes) -> str | None:
         """Return the name of the author with this public key, or None if it is unproven or may not write here.

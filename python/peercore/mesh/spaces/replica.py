@@ -207,6 +207,7 @@ class _Frame:
         self.check_loop = replica.check_loop
         self.gate = shared.protocol.node._gate
         self.handler_tasks = shared.handler_tasks
+        self.start_context = shared.protocol.node._handlers.context
         self._shared = shared
         self._replica = replica
         self._part = part

@@ -3,6 +3,9 @@
 A slow handler must not hold up replication, starve the event loop or use unlimited memory. `State` therefore posts
 changes to one `Subscription` for each handler. It queues them, calls the handler in time slices, and keeps only each
 key's latest change when the queue grows too large.
+
+One time slice covers the changes of many writers, such as web requests that keep their user in a context variable. Each
+change is therefore queued with its own context. An async handler runs in a task, which has the member's start context.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import asyncio
 import inspect
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -68,7 +72,7 @@ class Subscription:
     def __init__(self, frame: Frame, handler: Callable[[Change], object]) -> None:
         self._frame = frame
         self.handler = handler
-        self._backlog: deque[EncodedChange] = deque()
+        self._backlog: deque[tuple[EncodedChange, Context]] = deque()
         self._bytes = 0
         self._max_bytes = _MAX_BACKLOG_BYTES
         self.is_due = False  # a delivery is scheduled on the loop
@@ -77,9 +81,9 @@ class Subscription:
         self._task: asyncio.Task[None] | None = None  # while the handler is awaited
         self._log_throttle = LogThrottle(10, 60.0)
 
-    def post(self, changes: list[EncodedChange]) -> None:
-        """Queue changes, and schedule their delivery."""
-        self._backlog.extend(changes)
+    def post(self, changes: list[EncodedChange], context: Context) -> None:
+        """Queue changes, and schedule their delivery. Each call of the handler gets a copy of `context`."""
+        self._backlog.extend([(change, context) for change in changes])
         self._bytes += sum(map(size_of, changes))
         if self._bytes > self._max_bytes:
             self._coalesce()
@@ -100,12 +104,12 @@ class Subscription:
 
     def _coalesce(self) -> None:
         """Keep only the latest change of each key, in order."""
-        latest: dict[object, EncodedChange] = {}
-        for change in reversed(self._backlog):
-            latest.setdefault(change[:2], change)
+        latest: dict[object, tuple[EncodedChange, Context]] = {}
+        for change, context in reversed(self._backlog):
+            latest.setdefault(change[:2], (change, context))
         self._frame.count("changes_skipped", len(self._backlog) - len(latest))
         self._backlog = deque(reversed(latest.values()))
-        self._bytes = sum(map(size_of, self._backlog))
+        self._bytes = sum(size_of(change) for change, _ in self._backlog)
         # With many distinct keys the queue stays large. Raising the limit avoids scanning it again at every post.
         self._max_bytes = max(_MAX_BACKLOG_BYTES, 2 * self._bytes)
 
@@ -130,13 +134,14 @@ class Subscription:
     def _call_until(self, pause_at: float) -> Awaitable[object] | None:
         """Pass changes to the handler until a time, or until it returns something to await."""
         while self._backlog and clock.monotonic() < pause_at and not self._frame.gate.is_closed:
-            queued = self._backlog.popleft()
+            queued, context = self._backlog.popleft()
             collection, key, encoded, author = queued
             self._bytes -= size_of(queued)
             value = None if encoded is None else cbor.decode(encoded)
             change = Change(TYPE_NAMES[collection[0]], collection[1:], key, value, encoded is None, author)
             try:
-                if (result := self.handler(change)) is not None and inspect.isawaitable(result):
+                result = context.copy().run(self.handler, change)
+                if result is not None and inspect.isawaitable(result):
                     return result
             except user_errors(asyncio.CancelledError) as error:
                 self._log_failure(error)

@@ -14,6 +14,7 @@ import asyncio
 import sys
 from collections import deque
 from collections.abc import Callable
+from contextvars import copy_context
 from typing import Any, TypeVar
 
 from peercore import cbor
@@ -92,7 +93,7 @@ class State:
             subscription = Subscription(self._frame, handler)
             self._subscriptions.append(subscription)
             if self.unheard.is_offered:
-                subscription.post(self._unheard_changes())
+                subscription.post(self._unheard_changes(), self._frame.start_context)
         return handler
 
     def off_change(self, handler: Callable[[Change], object]) -> None:
@@ -343,5 +344,6 @@ class State:
 
         if self.unheard.is_collecting and not (is_own and self.unheard.is_offered):
             self.unheard.add(reported)
+        context = copy_context() if is_own else self._frame.start_context
         for subscription in self._subscriptions:
-            subscription.post(reported)
+            subscription.post(reported, context)
