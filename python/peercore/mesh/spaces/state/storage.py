@@ -56,7 +56,10 @@ class Storage:
             for writer, end, checksum, record in rows:
                 # Skipping the row would look like a delete of its keys, and that would spread.
                 if {type(writer), type(record)} != {bytes} or checksum != _checksum(writer, record):
-                    raise OSError("spaces.db is damaged: restore it, or delete it to fetch the other members' replicas")
+                    raise OSError(
+                        "spaces.db is damaged: stop the member, and restore spaces/ or move it out of the state "
+                        "directory. It holds all spaces, and only what other members have can be fetched again"
+                    )
                 self._store.restore(StateBatch(writer, record), now_ms())
                 self._saved_ends[writer] = end
         self._store.take_rows()  # restoring has flagged the rows as changed, but they need no saving
