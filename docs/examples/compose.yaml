@@ -10,7 +10,10 @@
 services:
   hub:
     image: ${IMAGE:-my-agents}
-    command: python -m peercore mesh up --create --name hub --hub --listen tcp://0.0.0.0:7400 --advertise tcp://hub:7400
+    # The hub's grace period is longer than the workers', so that it can store their last writes.
+    command: >-
+      python -m peercore mesh up --create --name hub --hub --grace 40
+      --listen tcp://0.0.0.0:7400 --advertise tcp://hub:7400
     environment:
       PEERCORE_HOME: /state
     volumes:

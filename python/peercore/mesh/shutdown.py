@@ -50,7 +50,7 @@ class Shutdown:
             self.groups._handlers(),
             self.topics._handlers(),
             self.agents.handlers(),
-            self.spaces.begin_stop(),
+            *self.spaces.begin_stop(self.grace),
             HandlerKind("callbacks of on_member", _CALLBACKS_S, self.member_callbacks.others),
         ]
         try:

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import logging
+import math
 from collections import Counter
 from contextlib import ExitStack, nullcontext
 from functools import partial
@@ -13,6 +14,7 @@ from peercore.mesh.spaces.channel import Channel
 from peercore.mesh.spaces.event_store import EventStore
 from peercore.mesh.spaces.exchange import Exchange
 from peercore.mesh.spaces.overlay import DIGESTS, NEWS
+from peercore.tasks import Task
 from tests.sim.mesh.scenario import simulated, until
 
 pytestmark = pytest.mark.integration
@@ -478,6 +480,53 @@ async def test_a_stopping_hub_waits_five_seconds_for_workers_that_stop_with_it(t
         holders.spaces = {"m0": await hub.space("plan")}
         assert all(map(holders.have, holders.members)) == (work_s < 5)
     assert has_warned(team) == (work_s > 5)
+
+
+class Render(Task):
+    seconds: float
+
+    async def process(self):
+        await asyncio.sleep(self.seconds)
+        (await self.mesh.space("results")).map("files")["report"] = "ready"
+
+
+async def start_rendering(team, seconds, grace, is_open=True):
+    """Return a hub, an ephemeral worker, and the job that it has just begun for a third member."""
+    hub = await team.start("hub", create=True, hub=True, grace=grace)
+    boss, worker = await team.join(hub, "boss"), await team.join(hub, "worker", folder=None)
+    if is_open:
+        await worker.space("results")
+    worker.tasks.serve(Render)
+    job = await boss.tasks.submit(Render(seconds))
+    await until(lambda: worker.get_stats()["tasks_working"])
+    return hub, worker, job
+
+
+@pytest.mark.parametrize(("grace", "is_open"), [(40, True), (40, False), (math.inf, True), (10, True)])
+@simulated
+async def test_a_hub_waits_for_a_stopping_worker_as_long_as_its_grace_allows(team, grace, is_open):
+    hub, worker, job = await start_rendering(team, 20, grace, is_open)
+    stopping, begun = asyncio.ensure_future(worker.stop()), team.now
+    await hub.stop()
+    assert team.now - begun == pytest.approx(min(grace, 20), abs=1.5)
+    await stopping
+    await job.result()
+    async with hub:
+        assert ("report" in (await hub.space("results")).map("files")) == (grace > 20)
+    assert has_warned(team) == (grace < 20)
+
+
+@pytest.mark.parametrize(("fate", "limit_s"), [("keeps running", 0.5), ("killed", 5), ("frozen", 30)])
+@simulated
+async def test_a_hub_with_an_endless_grace_waits_only_for_a_handover_that_can_come(team, fate, limit_s):
+    hub, worker, _ = await start_rendering(team, 20, math.inf, is_open=False)
+    stopping = asyncio.ensure_future(asyncio.sleep(0) if fate == "keeps running" else worker.stop())
+    await asyncio.sleep(1)
+    if fate == "killed":
+        await team.kill(worker)
+    with team.frozen(worker) if fate == "frozen" else nullcontext():
+        await asyncio.wait_for(hub.stop(), limit_s)
+    await asyncio.gather(stopping, return_exceptions=True)
 
 
 @pytest.mark.parametrize("idle_s", [0, 5])

@@ -114,23 +114,20 @@ class Handover:
         return None
 
 
-async def wait_for_handovers(replicas: Iterable[Replica], partners: Partners) -> None:
-    """Wait for the ephemeral holders that are shutting down at the same time as this member.
+async def wait_for_handovers(peer_ids: Iterable[str], partners: Partners, grace: float | None) -> None:
+    """Wait for those of some ephemeral peers that are shutting down at the same time as this member.
 
     This is the receiving side. `Replicas.begin_stop` starts it on a member whose disk ephemeral members rely on. It
     runs at the beginning of a graceful shutdown, while this member still accepts handovers, and before its own.
+    `grace` is the option of `Mesh`, and can only extend the wait.
     """
-    holders: dict[str, Replica] = {}
-    for replica in replicas:
-        ephemeral = [each for each in replica.holders if not replica.is_persistent(each)]
-        holders.update(dict.fromkeys(ephemeral, replica))
-        replica.exchange.compare_soon(ephemeral)  # equal digests tell them that their writes are stored
     with suppress(asyncio.TimeoutError):
-        await wait_for(_until_closed(holders, partners), _TIMEOUT_S)
+        await wait_for(_until_closed(set(peer_ids), partners), max(_TIMEOUT_S, grace or 0.0))
 
 
-async def _until_closed(holders: dict[str, Replica], partners: Partners) -> None:
-    """Wait for each holder that announces its shutdown, including those that do so during the wait."""
+async def _until_closed(remaining: set[str], partners: Partners) -> None:
+    """Wait for each peer that announces its shutdown, including those that do so during the wait."""
     await asyncio.sleep(_ANNOUNCEMENT_S)
-    while stopping := [each for each in holders if partners.is_shutting_down(each)]:
-        await asyncio.gather(*(partners.until_closed(each, holders.pop(each)) for each in stopping))
+    while stopping := sorted(filter(partners.is_shutting_down, remaining)):
+        remaining.difference_update(stopping)
+        await asyncio.gather(*map(partners.until_closed, stopping))

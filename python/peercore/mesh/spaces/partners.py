@@ -26,6 +26,7 @@ from contextlib import suppress
 
 from peercore.base import randomness
 from peercore.base.attempts import Attempts
+from peercore.base.waiting import wait_for
 from peercore.members import Entry, Members
 from peercore.mesh.member_list import Member, MemberList
 from peercore.mesh.spaces import overlay
@@ -46,6 +47,7 @@ _GREETING_TIMEOUT_S = 0.5  # the wait for greetings when a space is opened, or w
 _DIAL_TIMEOUT_S = 5.0  # the wait for greetings in `connect` otherwise
 _ASKED_AT_ONCE = 4  # the number of holders that one `seek_events` greets
 _POLL_S = 0.05
+_IDLE_SHUTDOWN_S = 0.05  # a shutdown that takes longer is probably waiting for the application's code
 _PROBE_TIMEOUT_S = 1.0  # the wait for a link to a peer that is shutting down
 
 
@@ -114,19 +116,25 @@ class Partners(Protocol):
 
     def announce_shutdown(self) -> None:
         """Tell the others that this member has begun to shut down, and may yet hand over writes."""
-        self._membership.set_section(_STOPPING_SECTION, True)
+        if self._replicas:
+            self._membership.set_section(_STOPPING_SECTION, True)
+        else:
+            # Running code may yet open a space. The delay saves an idle member from sending its record to all others.
+            self.call_later(_IDLE_SHUTDOWN_S, lambda: self._membership.set_section(_STOPPING_SECTION, True))
 
     def is_shutting_down(self, peer_id: str) -> bool:
         """Return whether a live peer has announced its shutdown, and has not closed its spaces yet."""
         entry = self._membership.get(peer_id)
         return entry is not None and entry.is_living and _STOPPING_SECTION in entry.sections
 
-    async def until_closed(self, peer_id: str, replica: Replica) -> None:
-        """Wait until a holder that is shutting down has closed its spaces, or cannot be reached."""
+    async def until_closed(self, peer_id: str) -> None:
+        """Wait until a peer that is shutting down has closed its spaces, or cannot be reached."""
         while self.is_shutting_down(peer_id):
             # The news that it has left is lost if its neighbours leave too, so only a link shows that it still runs.
             if peer_id not in self._linked:
-                await self._greet_all({peer_id}, replica, _PROBE_TIMEOUT_S)
+                # Any request opens a link. This one names no real space, since the peer may not hold one yet.
+                with suppress(ConnectionError, asyncio.TimeoutError):
+                    await wait_for(self._channel.request(peer_id, bytes(TAG_BYTES)), _PROBE_TIMEOUT_S)
             if peer_id not in self._linked:
                 return
             await asyncio.sleep(_POLL_S)

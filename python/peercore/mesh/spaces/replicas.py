@@ -37,7 +37,7 @@ from peercore.signed import FromLaterRelease, fields
 
 MAX_SPACES = 4096
 _LOCK_TIMEOUT_S = 10.0
-_GRACE_S = 5.0  # the default time that `on_change` handlers get at a shutdown
+_GRACE_S = 5.0  # the default time that `on_change` handlers, and handovers to this member, get at a shutdown
 
 
 class Replicas(Protocol):
@@ -144,32 +144,38 @@ class Replicas(Protocol):
         logger.log(
             logging.WARNING if could_be_stored else logging.INFO,
             "This ephemeral member is shutting down, and no member with a state directory has confirmed the last "
-            "writes to the spaces %.200r. They may be lost. Keep a hub running until ephemeral members have stopped.",
+            "writes to the spaces %.200r. They may be lost. Stop the hub last, or give it a longer grace period.",
             [space.name for space in spaces],
         )
 
-    def _stored_for_others(self) -> list[Replica]:
-        """Return the replicas for which ephemeral members rely on this member's disk."""
-        own = self._members.own
-        if not own.is_lasting or not self._can_dial():
-            return []
-        shared = [each for each in self._by_tag.values() if not all(map(each.is_persistent, each.holders))]
-        return [each for each in shared if own.is_hub or not self.partners.hubs_of(each)]
-
-    def begin_stop(self) -> HandlerKind:
+    def begin_stop(self, grace: float | None) -> list[HandlerKind]:
         """Begin a graceful shutdown, and return what it waits for: the handlers of changes, and others' handovers."""
-        if self._by_tag and not self._members.own.is_lasting and self._can_dial():
+
+        def is_handler_due() -> bool:
+            return any(each.state.is_handler_due() for each in self._by_tag.values())
+
+        kinds = [HandlerKind("handlers of on_change", _GRACE_S, self._shared.handler_tasks.others, is_handler_due)]
+        if not self._can_dial():
+            return kinds
+        if not self._members.own.is_lasting:
             self.partners.announce_shutdown()
-        stored = self._stored_for_others()
-        waiting = self.spawn(wait_for_handovers(stored, self.partners)) if stored else None
-        replicas = self._by_tag.values()
-        tasks = self._shared.handler_tasks
-        return HandlerKind(
-            "handlers of on_change",
-            _GRACE_S,
-            tasks.others,
-            lambda: (waiting and not waiting.done()) or any(each.state.is_handler_due() for each in replicas),
-        )
+        elif peer_ids := self._expect_handovers(grace):
+            waiting = self.spawn(wait_for_handovers(peer_ids, self.partners, grace))
+            kinds.append(HandlerKind("stopping ephemeral members", _GRACE_S, has_more=lambda: not waiting.done()))
+        return kinds
+
+    def _expect_handovers(self, grace: float | None) -> set[str]:
+        """Return the ephemeral peers that rely on this member's disk, and confirm the writes that are on it already."""
+        is_hub = self._members.own.is_hub
+        peer_ids: set[str] = set()
+        for replica in self._by_tag.values():
+            ephemeral = [each for each in replica.holders if not replica.is_persistent(each)]
+            if ephemeral and (is_hub or not self.partners.hubs_of(replica)):
+                replica.exchange.compare_soon(ephemeral)  # equal digests tell them that their writes are stored
+                peer_ids.update(ephemeral)
+        if is_hub and grace is not None:  # a job may open its space only when it has a result
+            peer_ids.update(each.peer_id for each in self._members.values() if each.is_living and not each.is_lasting)
+        return peer_ids
 
     async def hold(self, definition: Definition) -> Replica:
         """Return a space's replica, creating it if necessary. Raises OSError, or ValueError if there are too many."""

@@ -204,9 +204,9 @@ class Spaces:
         """Flush and close all spaces."""
         await self._run.stop()
 
-    def begin_stop(self) -> HandlerKind:
+    def begin_stop(self, grace: float | None) -> list[HandlerKind]:
         """As `Replicas.begin_stop`."""
-        return self._run.begin_stop()
+        return self._run.begin_stop(grace)
 
     async def sync(self) -> None:
         """As `Space.sync`, for every space of which this member has a copy."""
