@@ -60,6 +60,7 @@ class Balancer:
         rank: Callable[[str], tuple[bool, ...]] | None = None,
         weight: Callable[[str], float] = lambda node_id: 0.0,
         find_others: Callable[[Collection[Provider]], Awaitable[list[Provider]]] | None = None,
+        operation: str = "",
     ) -> _Result:
         """Return the outcome of ``call(node_id, name)`` for the first provider that does not refuse it.
 
@@ -67,6 +68,7 @@ class Balancer:
         the greatest `weight` decides. Ejected providers come after all those, and silent nodes last.
 
         After a refusal, `find_others` gets the providers that have refused, and returns those that are left to try.
+        `operation` is from `outliers.operation_of`, and is empty when a session is opened.
         """
         now = clock.monotonic()
         turn = self._next_turn(capability)
@@ -78,7 +80,7 @@ class Balancer:
 
         while remaining:
             # Providers that have refused are included, or one refusal could end the ejections of all the others.
-            ejected = self.outliers.ejected(capability, [*remaining, *refusals]) if has_choice else []
+            ejected = self.outliers.ejected(capability, operation, [*remaining, *refusals]) if has_choice else []
             ranks = {
                 node_id: (rank(node_id), self._loads.get(node_id, 0), -weight(node_id)) if rank else ()
                 for node_id, _ in remaining
@@ -103,10 +105,10 @@ class Balancer:
                 refusals[provider] = refusal
             except RpcError as error:
                 if has_choice:
-                    self.outliers.on_error(capability, provider, number, error)
+                    self.outliers.on_error(capability, operation, provider, number, error)
                 raise
             else:
-                self.outliers.on_success(capability, provider, number)
+                self.outliers.on_success(capability, operation, provider, number)
                 return result
 
             remaining.remove(provider)

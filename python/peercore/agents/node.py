@@ -20,6 +20,7 @@ from peercore.agents.addresses import is_local, public_address, with_host
 from peercore.agents.agent import FunctionAgent
 from peercore.agents.core import NODE_DEFAULTS, Agents
 from peercore.agents.host import NODE
+from peercore.agents.outliers import operation_of
 from peercore.agents.records import Peer
 from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.seeds import list_seeds, read_seeds
@@ -348,7 +349,7 @@ class P2PNode:
         self._core.calls_made += 1
         try:
             body = rpc.encode_params(method, params, self._core.encode)
-            result = await self._call_provider(capability, method, body)
+            result = await self._call_provider(capability, method, body, operation_of(method, params))
             return rpc.result_response(next(self._ids), result)
         except RpcError as error:
             self._core.calls_made_failed += 1
@@ -409,7 +410,7 @@ class P2PNode:
                 raise Refused(rpc.METHOD_NOT_FOUND, f"the node {node_id} was disconnected: call connect_to_peer")
             self._members.reconnect(node_id)
 
-    async def _call_provider(self, capability: str, method: str, body: bytes) -> Any:
+    async def _call_provider(self, capability: str, method: str, body: bytes, operation: str) -> Any:
         """Call a capability through the balancer. If it has no provider yet, wait briefly for one."""
         await self._core.host.settled()
         resolve = partial(self.peer_registry.providers, capability)
@@ -419,7 +420,7 @@ class P2PNode:
                 raise Refused(rpc.METHOD_NOT_FOUND, f"no agent has the capability {capability!r}")
         call = partial(self._core.call, method=method, body=body, by_capability=True)
         find_others = partial(self._core.find_others, resolve)
-        return await self._core.balancer.call(capability, providers, call, find_others=find_others)
+        return await self._core.balancer.call(capability, providers, call, find_others=find_others, operation=operation)
 
     # -- the official clients
 

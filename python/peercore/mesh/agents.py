@@ -24,7 +24,7 @@ from peercore.agents.core import Agents
 from peercore.agents.interruption import Interruption
 from peercore.agents.items import Items, Reader
 from peercore.agents.launch import Launch
-from peercore.agents.outliers import Provider
+from peercore.agents.outliers import Provider, operation_of
 from peercore.agents.records import Details
 from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream
@@ -246,7 +246,9 @@ class MeshAgents:
 
                 call = partial(send, method=method, body=body, trace=trace, reader=reader, by_capability=True)
                 find_others = partial(self._find_others, target, where)
-                return await core.balancer.call(target, choices, call, self._rank, self._weights[prefer], find_others)
+                return await core.balancer.call(
+                    target, choices, call, self._rank, self._weights[prefer], find_others, operation_of(method, params)
+                )
             except asyncio.CancelledError:
                 if timer:
                     wait.check()  # raises TimedOut if the timer caused the cancellation
@@ -332,7 +334,9 @@ class MeshAgents:
             return await self._core.open(*choices[0])
         return await self._core.balancer.call(target, choices, self._core.open, self._rank)
 
-    async def spread(self, agent: str, members: list[str], request: Callable[[str, str], Awaitable[Any]]) -> Any:
+    async def spread(
+        self, agent: str, members: list[str], request: Callable[[str, str], Awaitable[Any]], operation: str = ""
+    ) -> Any:
         """Return ``request(member, target)`` for the agent of one of the members, chosen and counted as in `call`."""
         core = self._core
         core.client.check()
@@ -350,7 +354,7 @@ class MeshAgents:
         try:
             if len(choices) == 1:
                 return await ask(*choices[0])
-            return await core.balancer.call(agent, choices, ask, self._rank)
+            return await core.balancer.call(agent, choices, ask, self._rank, operation=operation)
         except RpcError:
             core.calls_made_failed += 1
             raise

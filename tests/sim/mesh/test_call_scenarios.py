@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from peercore.agents import RpcError, rpc
+from peercore.agents import RpcError, outliers, rpc
 from tests.sim.mesh.scenario import simulated
 
 pytestmark = pytest.mark.integration
@@ -91,6 +91,41 @@ async def test_a_provider_that_fails_instantly_is_avoided(team, target):
     (warning,) = team.logged("web", logging.WARNING)
     assert f"avoid 'a:{target}' for 10 s" in warning
     assert "the key has expired" in warning
+
+
+@pytest.mark.parametrize("as_tool", [False, True])
+@simulated
+async def test_a_provider_that_fails_only_writes_is_avoided_for_those(team, as_tool):
+    def offer(member):
+        async def respond(method, params):
+            served[member.name, params["name"]] += 1
+            if (member.name, params["name"]) == ("a", "write"):
+                raise RpcError(rpc.INTERNAL_ERROR, "the database is read-only")
+
+        member.register_agent("stock", respond)
+
+    served = Counter()
+    web = await team.start("web", create=True)
+    for name in "abc":
+        offer(await team.join(web, name))
+    await asyncio.sleep(2)
+    for name in ["read", "write"] * 60:
+        with suppress(RpcError):
+            await web.call("stock", "tools/call" if as_tool else name, {"name": name})
+    assert (served["a", "write"], served["a", "read"]) == (5, 20)
+    (warning,) = team.logged("web", logging.WARNING)
+    assert "write' avoid 'a:stock'" in warning
+
+
+@simulated
+async def test_many_methods_neither_hide_a_broken_provider_nor_fill_the_memory(team, monkeypatch):
+    monkeypatch.setattr(outliers, "_MAX_STREAKS", 3)
+    service = await Service(team, a=rpc.INTERNAL_ERROR).start()
+    for number in range(30):
+        with suppress(RpcError):
+            await service.web.call("call", f"orders/{number}")
+    assert service.served["a"] == 5
+    assert len(service.web.agents._core.balancer.outliers._streaks) == 3
 
 
 @simulated

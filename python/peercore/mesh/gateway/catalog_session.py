@@ -27,6 +27,7 @@ from peercore.agents.mcp_versions import (
     VERSION_KEY,
     as_stateless,
 )
+from peercore.agents.outliers import operation_of
 from peercore.agents.rpc import Interrupted, Refused, RpcError
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.agents.traces import take_pending_context, with_context
@@ -223,10 +224,9 @@ class CatalogSession:
             if begun[2] is None:
                 del params["requestState"]
 
+        request = partial(self._request, method, params, source)
         try:
-            return await self._catalog.agents.spread(
-                source.first.agent, members, partial(self._request, method, params, source)
-            )
+            return await self._catalog.agents.spread(source.first.agent, members, request, operation_of(method, params))
         except RpcError as error:
             if method != "completion/complete" or error.code != rpc.METHOD_NOT_FOUND:
                 raise
