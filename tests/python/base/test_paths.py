@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 from pathlib import Path
 
 import pytest
@@ -79,3 +80,15 @@ def test_what_an_earlier_release_stored_there_is_found(text: str, caplog: pytest
     os.makedirs(text)
     assert user_path("the file", text) == text
     assert "Move it to /home/ann/a" in caplog.text
+
+
+@pytest.mark.parametrize(("text", "literal"), [("~", "~"), ("~/a", "~/a"), ("$HOME/a", "~/a")])
+def test_without_a_home_a_tilde_is_refused_unless_it_exists(
+    text: str, literal: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("HOME")
+    monkeypatch.setattr(pwd, "getpwuid", {}.__getitem__)
+    with pytest.raises(ValueError, match="HOME is not set"):
+        user_path("the file", text)
+    os.mkdir("~")
+    assert user_path("the file", text) == literal
