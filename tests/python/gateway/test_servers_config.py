@@ -1,6 +1,7 @@
 """Reading an MCP host's configuration."""
 
 import json
+import pwd
 import random
 from contextlib import suppress
 
@@ -91,6 +92,24 @@ def test_a_command_takes_the_entrys_variables_first(tmp_path, monkeypatch):
     (path := tmp_path / "c").write_text(json.dumps({"servers": {"a": entry}}))
     read = read_config(path)[0]["a"]
     assert (read.command, read.warnings[0].endswith("line 3")) == (["x", "outer+", "outer", "outer+"], True)
+
+
+def test_a_reference_in_an_env_file_stays_and_is_warned_of_without_its_value(tmp_path):
+    (tmp_path / ".env").write_text("PLAIN=a$b # ${comment}\nURL=db://app:${hidden}@host")
+    (path := tmp_path / "c").write_text('{"servers": {"a": {"command": "x", "envFile": ".env"}}}')
+    entry = read_config(path)[0]["a"]
+    (warning,) = entry.warnings
+    assert entry.env["URL"] == "db://app:${hidden}@host"
+    assert [word for word in ("PLAIN", "URL", "hidden") if word in warning] == ["URL"]
+
+
+@pytest.mark.parametrize("given", [{"args": ["~/a"]}, {"args": ["--in=${userHome}"]}, {"env": {"A": "${userHome}/a"}}])
+def test_a_tilde_without_a_home_is_warned_of(tmp_path, monkeypatch, given):
+    (path := tmp_path / "c").write_text(json.dumps({"servers": {"a": {"command": "x", **given}}}))
+    assert not read_config(path)[0]["a"].warnings
+    monkeypatch.delenv("HOME")
+    monkeypatch.setattr(pwd, "getpwuid", {}.__getitem__)
+    assert "HOME is not set" in read_config(path)[0]["a"].warnings[0]
 
 
 def test_an_argument_may_begin_with_the_home_folder(tmp_path, monkeypatch):

@@ -31,11 +31,13 @@ from peercore.mesh.servers.syntax import Document, read_variables
 _MAX_FILE_BYTES = 16 << 20
 # Matches ${expression}, which may contain one level of nested braces, or $NAME.
 _VARIABLE = re.compile(r"\$\{(?P<expression>(?:[^{}]|\{[^{}]*\})*)\}|\$(?P<bare>[A-Za-z_]\w*)")
+_REFERENCE = re.compile(r"\$\{[^{}]*\}")
 _CONNECT = re.compile(r"\bpeercore\S* +mesh +connect\b")
 _TYPES = {"": "", "stdio": "stdio", "http": "http", "streamablehttp": "http", "sse": "sse", "a2a": "a2a"}
 _SCALAR = (str, int, float)
 _URL_KEYS = ("httpUrl", "serverUrl", "url")
 _DOTS = re.compile(r"(?:^|=)(\.[./]*)(?:$|:)")  # a path such as "." or "../..", alone or after "="
+_TILDE = re.compile(r"(?:^|=)~(?:$|/)")
 _HOST_KEYS = (
     *("alwaysAllow", "autoApprove", "trust", "alwaysLoad", "watchPaths", "dev", "gallery", "version", "description"),
     *("name", "oauth", "auth", "sandbox", "sandboxEnabled"),
@@ -293,6 +295,9 @@ class _EntryReader:
         entry.command = [os.path.expanduser(word) if word.startswith("~/") else word for word in words]
         if _CONNECT.search(" ".join(entry.command)):
             raise ValueError("it is `peercore mesh connect` itself")
+        has_no_home = self._built_in["userHome"] == "~"
+        if has_no_home and any(_TILDE.search(word) for word in (*entry.command, *entry.env.values())):
+            entry.warnings.append('HOME is not set, so it gets a literal "~" and may create a directory of that name')
 
         # A host resolves "." to the open project. A global file has none, so "." would expose far more.
         for dots in (each for word in (*entry.command, *entry.env.values()) for each in _DOTS.findall(word)):
@@ -313,6 +318,12 @@ class _EntryReader:
             lines = ", ".join(f"line {each}" for each in skipped[:10])
             self._entry.warnings.append(
                 f"its envFile {shown} has content that is not NAME=VALUE, and is skipped: {lines}"
+            )
+        # Only the names are logged, since what looks like a reference may be part of a password.
+        if names := [name for name, value in variables.items() if _REFERENCE.search(value)]:
+            self._entry.warnings.append(
+                f"its envFile {shown} has ${{...}} in {', '.join(names):.200}, which the server gets unexpanded; "
+                "write out the full value"
             )
         return variables
 
