@@ -52,6 +52,10 @@ _SHOWN = {
         "mail_waiting_messages",
         "mail_lost_total",
         "mail_dead_letters",
+        "mail_dead_letters_unavailable",
+        "mail_stuck_messages",
+        "stuck_schedules",
+        "hung_tasks",
     ),
     "relay": ("passages", "bytes_total", "failed_total"),
 }

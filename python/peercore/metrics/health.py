@@ -345,6 +345,38 @@ def _member_messages_fail(figures: Mapping[str, Any], growth: Growth) -> Iterato
         yield f"{unhandled} deliveries had a missing or failing handler {growth.span}"
 
 
+@_rule(DEGRADED, "mesh")
+def _messages_stuck(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """a message has been retrying or postponed for over a minute"""
+    if stuck := figures["mail_stuck"]:
+        yield f"{stuck} messages have been retrying or postponed for over a minute"
+
+
+@_rule(DEGRADED, "mesh")
+def _dead_letters_unavailable(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """the dead letter store is full or damaged"""
+    if figures["mail_dead_letters_full"]:
+        yield "the dead letter store is full"
+    if figures["mail_dead_letters_damaged"]:
+        yield "the dead letter store is damaged"
+
+
+@_rule(DEGRADED, "mesh")
+def _schedules_stuck(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """a schedule's last run failed, or it is skipping runs"""
+    if failing := figures["tasks_schedules_failing"]:
+        yield f"the last run of {failing} schedules failed"
+    if skipping := figures["tasks_schedules_skipping"]:
+        yield f"{skipping} schedules are skipping runs, because an earlier run has not finished"
+
+
+@_rule(DEGRADED, "mesh")
+def _tasks_hung(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """a synchronous task is still running after its timeout"""
+    if hung := figures["tasks_hung"]:
+        yield f"{hung} synchronous tasks are still running after their timeout"
+
+
 def worst(states: Iterable[str]) -> str:
     """Return the worst of some states; healthy for none."""
     return max(states, key=STATES.index, default=HEALTHY)

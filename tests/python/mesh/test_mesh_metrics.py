@@ -55,6 +55,29 @@ async def test_jobs_are_counted_and_timed(meshes):
     assert 0.015 < value("task_seconds_total", phase="running") < 15
 
 
+@pytest.mark.parametrize(
+    ("statistic", "metric", "labels"),
+    [
+        ("mail_stuck", "mail_stuck_messages", {}),
+        ("mail_dead_letters_full", "mail_dead_letters_unavailable", {"reason": "full"}),
+        ("mail_dead_letters_damaged", "mail_dead_letters_unavailable", {"reason": "damaged"}),
+        ("tasks_schedules_failing", "stuck_schedules", {"reason": "failing"}),
+        ("tasks_schedules_skipping", "stuck_schedules", {"reason": "skipping"}),
+        ("tasks_hung", "hung_tasks", {}),
+    ],
+)
+async def test_stuck_work_has_a_gauge_and_degrades_the_member_while_it_lasts(meshes, statistic, metric, labels):
+    server, registry = await meshes.found(), CollectorRegistry()
+    monitor = metrics.register(registry, x=server)
+    stats = server.get_stats()
+    assert stats[statistic] == 0
+    server.get_stats = stats.copy
+    for count, status in [(1, "degraded"), (0, "healthy")]:
+        stats[statistic] = count
+        assert registry.get_sample_value(f"peercore_mesh_{metric}", {"mesh": "x", **labels}) == count
+        assert monitor.health()["status"] == status
+
+
 async def test_a_removed_member_is_unhealthy(meshes):
     server = await meshes.found()
     laptop = await meshes.join(server, "laptop")
