@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from peercore.errors import MailboxFull
+from peercore.errors import MailboxFull, RetryLater
+from peercore.mesh.gateway.stuck_work import stuck_work_of
 from peercore.mesh.mail import route
 from tests.sim.mesh.scenario import simulated, until
 from tests.sim.mesh.test_mail_scenarios import collect, count, hub_and_absent_bob, pair, sees, send_all
@@ -220,3 +221,52 @@ async def test_a_former_hub_takes_no_mail_and_delivers_what_it_has(team):
     got = collect(await team.restart(ben))
     await until(lambda: not hub.get_stats()["mail_waiting"])
     assert got == [1]
+
+
+@simulated
+async def test_other_members_learn_when_a_message_is_stuck_and_when_it_no_longer_is(team):
+    def handle(message):
+        if team.now < 100:
+            raise RetryLater(10)
+
+    def seen_by_ann():
+        return stuck_work_of(ann._membership.get(ben.node.peer_id))
+
+    ann, ben = await pair(team)
+    ben.on("note", handle, retries=3)
+    await ann.send("ben", "note")
+    assert await until(lambda: seen_by_ann() == {"mail_stuck": 1}, within=70) > 50
+    await until(lambda: not seen_by_ann())
+
+
+@pytest.mark.parametrize("role", ["founder", "admin", "member"])
+@simulated
+async def test_the_manuals_steps_retire_a_hub_without_losing_mail_or_workers(team, role):
+    founder = await team.start("founder", create=True, hub=role == "founder")
+    old = founder if role == "founder" else await team.join(founder, "old", admin=role == "admin", hub=True)
+    await (await team.join(founder, "bob")).stop()
+    old_ticket = await (founder if role == "member" else old).invite(uses=None)
+    worker = await team.start("worker", folder=None, join=old_ticket)
+    await worker.send("bob", "note")
+    (await worker.space("results")).map("files")["report"] = "ready"
+    await worker.stop()
+
+    new = await team.join(founder, "new", admin=role == "founder", hub=True)
+    await until(lambda: founder.members["new"].is_hub)
+    ticket = await (new if role == "founder" else founder).invite(uses=None)
+    worker = await team.restart(worker, join=ticket)
+    assert old.name in await (await new.space("results")).sync()
+    old = await team.restart(old, hub=False)
+    await start_bob(team, runs := [], note=0)
+    await until(lambda: old.get_stats()["mail_waiting"] == 0)
+    await (old if role == "founder" else founder).revoke(old_ticket)
+    if role != "founder":
+        await founder.remove("old")
+        await founder.stop()
+    await old.stop()
+
+    await asyncio.sleep(30)
+    assert not worker.is_removed
+    space = await (await team.restart(worker)).space("results")
+    await space.sync()
+    assert (runs, space.map("files")["report"]) == (["note"], "ready")
