@@ -85,7 +85,8 @@ app.add_typer(space.app, name="space")
 
 @app.callback(cls=_Commands)
 def _log_to_stderr(context: typer.Context) -> None:
-    logging.basicConfig(format=f"{PROGRAM} mesh {context.invoked_subcommand}: %(message)s")
+    if context.invoked_subcommand != "worker":  # which lets its task module configure logging first
+        logging.basicConfig(format=f"{PROGRAM} mesh {context.invoked_subcommand}: %(message)s")
 
 
 def _check_uses(text: str) -> None:

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import importlib
 import json
-import sys
+import logging
 from contextlib import suppress
-from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, cast
+from typing import Annotated, Any
 
 import typer
 
 from peercore.cli.commands import Text, Texts, argument, option
 from peercore.cli.mesh.options import Advertise, Ephemeral, Home, Join, Listen, Name, open_mesh, run_until, stay_up
+from peercore.cli.mesh.task_module import task_classes
 from peercore.cli.node import run_async, termination
 from peercore.cli.node_options import NetworkKey, Stun, Turn, stun_and_turn
+from peercore.cli.program import PROGRAM
 
-if TYPE_CHECKING:
-    from peercore.tasks import Task
+_LOG_LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL")
 
 
 def worker(
@@ -83,17 +82,31 @@ def worker(
             "Default: no limit.",
         ),
     ] = None,
+    log_level: Annotated[
+        Text,
+        option(
+            "LEVEL",
+            f"The lowest level to log: {', '.join(_LOG_LEVELS)}. Each line then has a time and a level, unless the "
+            "module configures logging itself. Default: the module's level, or WARNING.",
+        ),
+    ] = None,
 ) -> None:
     """Run this member as a worker for the tasks of a module.
 
     Once ready, prints a line of JSON with the worker's name, addresses and task classes. Runs until Ctrl-C or SIGTERM.
     """
     from peercore.mesh.mesh import Mesh
+    from peercore.mesh.tasks import log_setup
 
     if max_tasks_per_child is not None and not processes:
         raise typer.BadParameter("this option requires --processes", param_hint="--max-tasks-per-child")
     labels = dict(map(_label_in, label or []))
-    kinds = _task_classes(module)
+    if log_level is not None:
+        log_setup.choose_level(_level_in(log_level))
+    kinds = task_classes(module)
+    log_setup.apply_level()
+    logging.basicConfig(format=f"{PROGRAM} mesh worker: %(message)s")  # does nothing if logging is configured by now
+
     options: dict[str, Any] = {"name": name, "labels": labels, "advertise": advertise or None, "region": region}
     options |= stun_and_turn(stun, turn, None) | {"grace": grace, "ephemeral": ephemeral}
     options |= {"listen": listen} if listen else {}
@@ -114,6 +127,12 @@ def worker(
     run_async(run())
 
 
+def _level_in(text: str) -> str:
+    if text.upper() not in _LOG_LEVELS:
+        raise typer.BadParameter(f"expected {', '.join(_LOG_LEVELS)}, not {text!r}", param_hint="--log-level")
+    return text.upper()
+
+
 def _label_in(text: str) -> tuple[str, Any]:
     key, _, value = text.partition("=")
     if not key or not value:
@@ -121,33 +140,3 @@ def _label_in(text: str) -> tuple[str, Any]:
     with suppress(ValueError):
         return key, json.loads(value)
     return key, value
-
-
-def _task_classes(given: str) -> list[type[Task]]:
-    """Return the classes that a module or its submodules define, and those in its `__all__`.
-
-    A class that it only imports may be one that it submits, for other workers to run.
-    """
-    from peercore.tasks import Task
-
-    path = Path(given).absolute()
-    folder, name = (path.parent, path.stem) if given.endswith(".py") else (Path.cwd(), given)
-    missing = typer.BadParameter(f"there is no module {given!r}", param_hint="MODULE")
-    if not all(name.split(".")) or (given.endswith(".py") and not path.is_file()):
-        raise missing
-    sys.path.insert(0, str(folder))
-    try:
-        module = importlib.import_module(name)
-    except ModuleNotFoundError as error:
-        if f"{name}.".startswith(f"{error.name}."):
-            raise missing from None
-        raise
-    kinds = [
-        each
-        for key, each in vars(module).items()
-        if isinstance(each, type) and Task in each.__mro__ and cast(type[Task], each).process is not Task.process
-        if key in getattr(module, "__all__", ()) or f"{each.__module__}.".startswith(f"{name}.")
-    ]
-    if not kinds:
-        raise typer.BadParameter(f"{given} defines no subclass of Task, and has none in __all__", param_hint="MODULE")
-    return list(dict.fromkeys(kinds))
