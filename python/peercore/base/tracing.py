@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import lru_cache
 from importlib import import_module
 from typing import Any
@@ -73,9 +73,19 @@ def fail(failed: Any, cause: Exception | str) -> None:
 @contextmanager
 def continuing(context: str) -> Iterator[None]:
     """Let the spans in the block belong to a context that `of_headers` has returned."""
-    if not context:
+    with _attached(context) if context else nullcontext():
         yield
-        return
+
+
+@contextmanager
+def detached() -> Iterator[None]:
+    """Let a span in the block begin a trace of its own, whichever span is current."""
+    with nullcontext() if provider() is None else _attached(""):
+        yield
+
+
+@contextmanager
+def _attached(context: str) -> Iterator[None]:
     api = import_module("opentelemetry.context")
     token = api.attach(_extract(context))
     try:

@@ -183,6 +183,20 @@ async def test_a_trace_follows_a_job_that_has_waited_through_a_restart(meshes, s
     assert "secret" not in "".join(each.to_json() for each in spans)
 
 
+async def test_each_scheduled_run_begins_its_own_trace(meshes, spans):
+    def attempts():
+        return [each for each in spans if each.name == "attempt 1"]
+
+    with span("start"):
+        server = await meshes.found()
+        server.tasks.serve(Traced)
+        server.tasks.schedule(Traced("secret"), id="traced", every=0.05)
+    await until(lambda: len(attempts()) >= 3)
+    await server.stop()
+    assert len({each.context.trace_id for each in attempts()}) == len(attempts())
+    assert path_to("attempt 1", spans)[0] == "PRODUCER send Traced"
+
+
 class Ending(Task):
     how: str
     release = threading.Event()

@@ -2,11 +2,12 @@
 
 import random
 import sys
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone
+from zoneinfo import ZoneInfo
 
 import pytest
 
-from peercore.mesh.tasks.schedules.timing import Cron, Interval, format_time
+from peercore.mesh.tasks.schedules.timing import Cron, Interval, format_time, read_timing
 
 MINUTE_MS = 60_000
 DAY_MS = 86_400_000
@@ -30,6 +31,14 @@ def due_times(timing, after_ms, until_ms):
         (Interval(0.1), "2027-01-02T09:20:00.100Z"),
         (Interval(timedelta(weeks=1)), "2027-01-07T00:00:00Z"),  # the epoch was a Thursday
         (Cron("20 9 * * *", "UTC"), "2027-01-03T09:20:00Z"),
+        (Cron("@hourly", "UTC"), "2027-01-02T10:00:00Z"),
+        (Cron(" @Midnight\n", "UTC"), "2027-01-03T00:00:00Z"),
+        (Cron("@weekly", "Pacific/Honolulu"), "2027-01-03T10:00:00Z"),  # where it is still Friday
+        (Cron("@monthly", "UTC"), "2027-02-01T00:00:00Z"),
+        (Cron("@yearly", "UTC"), "2028-01-01T00:00:00Z"),
+        (Cron("@annually", "UTC"), "2028-01-01T00:00:00Z"),
+        (read_timing(None, "@daily", ZoneInfo("Asia/Kathmandu")), "2027-01-02T18:15:00Z"),
+        (read_timing(None, "@daily", timezone.utc), "2027-01-03T00:00:00Z"),
         (Cron("0 7 * * mon-fri", "Europe/Berlin"), "2027-01-04T06:00:00Z"),
         (Cron("0 7 * * sat-sun", "UTC"), "2027-01-03T07:00:00Z"),
         (Cron("0 12 * * SUN-SUN", "UTC"), "2027-01-03T12:00:00Z"),

@@ -7,7 +7,7 @@ import re
 import subprocess
 import sys
 from contextlib import nullcontext
-from datetime import timedelta
+from datetime import timedelta, timezone
 from pathlib import Path
 from typing import ClassVar
 
@@ -82,7 +82,7 @@ def test_bad_values_are_rejected_before_the_start(kind, tmp_path):
         ({"every": 1, "cron": "* * * * *"}, "not both"),
         ({"every": 1, "timezone": "UTC"}, "only to cron="),
         *(({"every": each}, "every must be") for each in bad_intervals),
-        *(({"cron": each}, "five fields") for each in ("", "@daily", "* * * * * *")),
+        *(({"cron": each}, "five fields") for each in ("", "@reboot", "* * * * * *")),
         ({"cron": "0 24 * * *"}, "Bad hour"),
         ({"cron": "0 0 */31 * MON#2"}, "matches no date"),
         *(({"cron": "* * * * *", "timezone": each}, "unknown timezone") for each in ("Berlin", "Europe", "")),
@@ -97,6 +97,19 @@ def test_bad_values_are_rejected_before_the_start(kind, tmp_path):
             tasks.schedule(Sweep(), id="sweep", every=1, **{option: 1})
     with pytest.raises(TypeError, match="an instance of a Task"):
         tasks.schedule(Sweep, id="sweep", every=1)
+    with pytest.raises(TypeError, match="ZoneInfo"):
+        tasks.schedule(Sweep(), id="sweep", cron="@daily", timezone=timezone(timedelta(hours=1)))
+
+
+def test_an_id_that_is_declared_again_warns_only_for_another_class(tmp_path, caplog):
+    class Mop(Sweep):
+        pass
+
+    tasks = Mesh(tmp_path, create=True).tasks
+    for task in (Sweep("hall"), Sweep("stairs"), Mop()):
+        tasks.schedule(task, id="nightly", cron="@daily")
+    [warning] = caplog.messages
+    assert "Mop instead of Sweep" in warning
 
 
 async def test_a_schedule_keeps_its_fields_and_applies_to_each_start(meshes, url):
@@ -182,9 +195,9 @@ async def test_a_role_without_create_is_told_what_to_run(meshes, connect, postgr
     grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO {0}"
     role, url = new_role(admin, "REVOKE CREATE ON SCHEMA public FROM PUBLIC", grant)
     mesh = await sweeping(meshes, url)
-    await until(lambda: "permission denied" in caplog.text)
+    await until(lambda: "peercore_schedules" in caplog.text)
     assert await (await mesh.tasks.submit(Sweep("submitted"))).result() == "submitted"
-    sql(admin, re.search("`(CREATE TABLE .*)`", caplog.text)[1])
+    sql(admin, re.search("`(CREATE TABLE IF NOT EXISTS peercore_schedules .*)`", caplog.text)[1])
     sql(admin, grant.format(role))
     await until_more_runs()
 

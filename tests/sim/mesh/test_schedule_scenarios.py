@@ -198,6 +198,61 @@ async def test_no_job_is_submitted_during_a_graceful_shutdown_or_after_a_removal
     assert [member.tasks.get_stats()["submitted"] for member in (ann, bob)] == [1, 0]
 
 
+# -- statistics
+
+
+def count_of(member, state):
+    return member.tasks.get_stats()[f"schedules_{state}"]
+
+
+async def two_replicas(team):
+    ann = await start(team, URL)
+    bob = await team.join(ann, "bob", tasks_url=URL)
+    team.step_clock(bob, -0.5)  # so that bob always finds ann's new job in the row
+    return ann, bob
+
+
+@simulated
+async def test_every_replica_reports_a_failure_until_a_run_succeeds(team):
+    members = await two_replicas(team)
+    for member in members:
+        member.tasks.schedule(Tick(seconds=3, fails=True), id="tick", every=10)
+    await at(team, 22)
+    assert [count_of(each, "failing") for each in members] == [1, 1]
+    await at(team, 25)
+    for member in members:
+        member.tasks.schedule(Tick(seconds=3), id="tick", every=10)
+    for seconds, expected in ((32, 1), (42, 0)):
+        await at(team, seconds)
+        assert [count_of(each, "failing") for each in members] == [expected] * 2
+
+
+@simulated
+async def test_every_replica_reports_skipped_runs_until_the_job_ends(team):
+    members = await two_replicas(team)
+    for member in members:
+        member.tasks.schedule(Tick(seconds=15), id="tick", every=10)
+    for seconds, expected in ((12, 0), (22, 1), (32, 0)):
+        await at(team, seconds)
+        assert [count_of(each, "skipping") for each in members] == [expected] * 2
+
+
+@both_stores
+@simulated(limit_s=9 * DAY)
+async def test_a_weekly_failure_is_still_reported_after_its_job_was_archived(team, url):
+    ann = await start(team, url)
+    ann.tasks.schedule(Tick(fails=True), id="tick", cron="1 8 * * FRI")
+    await at(team, 65)
+    await ann.stop()
+    await at(team, 3 * DAY)
+    ann = await redeploy(team, ann)
+    await asyncio.sleep(5)
+    with pytest.raises(KeyError):
+        await status_of(ann, "08:01:00")
+    ann.tasks.schedule(Tick(), id="tick", cron="1 8 * * FRI")
+    await until(lambda: count_of(ann, "failing"), within=5)
+
+
 # -- clocks
 
 
@@ -243,6 +298,31 @@ async def test_a_reset_does_not_repeat_an_occurrence_whose_job_has_been_deleted(
 
 
 # -- deployments
+
+
+@simulated(limit_s=9 * DAY)
+async def test_a_schedule_that_returns_with_a_new_time_waits_for_it(team):
+    ann = await start(team)
+    ann.tasks.schedule(Tick(), id="tick", cron="0 3 * * *")
+    await at(team, 5)
+    await ann.stop()
+    await at(team, 3 * DAY)
+    await redeploy(team, ann, cron="1 8 * * *")
+    await asyncio.sleep(65)
+    assert Tick.runs == ["tick@2027-01-18T08:01:00Z"]
+
+
+@simulated
+async def test_another_class_under_the_same_id_warns_only_while_both_members_run(team):
+    ann, bob = await two_replicas(team)
+    ann.tasks.schedule(OldTick(), id="tick", every=10)
+    await at(team, 5)
+    await redeploy(team, ann, every=10)
+    await at(team, 25)
+    assert not warnings_with(team, "on another member")
+    bob.tasks.schedule(OldTick(), id="tick", every=10)
+    await at(team, 35)
+    assert warnings_with(team, "runs Tick here, but 'OldTick' on another member")
 
 
 @simulated

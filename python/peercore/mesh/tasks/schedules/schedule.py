@@ -10,6 +10,7 @@ import hashlib
 
 from peercore import cbor
 from peercore.base.options import check_text
+from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.job_state import JobState
 from peercore.mesh.tasks.schedules.timing import Timing, format_time
 from peercore.mesh.tasks.values import plain_fields
@@ -32,6 +33,16 @@ class Schedule:
         self.template = template
         self.timing = timing
         self.digest = _digest_of(template)
+
+    def warn_if_replacing(self, earlier: Schedule | None) -> None:
+        """Warn if an earlier declaration of this id has another task class, which suggests an accidental clash."""
+        if earlier and earlier.template.kind != self.template.kind:
+            logger.warning(
+                "The schedule %r is declared again, and now runs %s instead of %s. To run both, give each its own id.",
+                self.id,
+                self.template.kind,
+                earlier.template.kind,
+            )
 
     def job_at(self, due_ms: int) -> JobState:
         """Return a new job for one occurrence."""

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from peercore.base import clock
+from peercore.base import clock, tracing
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.task_group import TaskGroup
@@ -57,7 +57,14 @@ class _Entry:
     check_at: float = -math.inf  # by the monotonic clock
     retries: int = 0  # how many checks in a row could not bring the row up to date
     is_cancelling: bool = False  # this member has asked to cancel the outdated previous job
+    is_failing: bool = False  # the last job that has ended has failed
+    is_skipping: bool = False  # an occurrence was skipped for a job that is still unfinished
     log_throttles: dict[str, LogThrottle] = field(default_factory=dict)
+
+    def note_status(self, status: str | None) -> None:
+        """Record the status of one of the schedule's jobs. A failure stands until a later run has ended."""
+        if status in FINAL:
+            self.is_failing = status == "failed"
 
     def warn(self, message: str, *values: object) -> None:
         """Log a warning about the schedule. Each kind of message appears at most once a minute."""
@@ -105,14 +112,22 @@ class Scheduler:
         self._entries[schedule.id] = _Entry(schedule)
         self._declared.set()
 
+    def get_stats(self) -> dict[str, int]:
+        """Return how many schedules have a failed last run, and how many skip runs, as of their last checks."""
+        return {
+            "schedules_failing": sum(entry.is_failing for entry in self._entries.values()),
+            "schedules_skipping": sum(entry.is_skipping for entry in self._entries.values()),
+        }
+
     def overview(self) -> list[list[Any]]:
-        """Return the dashboard's rows: id, task, timing, and the Unix times of the last and the next run."""
+        """Return the dashboard's rows: id, task, timing, last and next run in Unix time, is failing, is skipping."""
         rows = []
         for entry in self._entries.values():
             schedule = entry.schedule
             last_run = entry.row.job_ms / 1000 if entry.row and entry.row.job_ms else None
             next_run = entry.row.next_ms / 1000 if entry.row else None
-            rows.append([schedule.id, schedule.template.kind, schedule.timing.description, last_run, next_run])
+            declaration = schedule.id, schedule.template.kind, schedule.timing.description
+            rows.append([*declaration, last_run, next_run, entry.is_failing, entry.is_skipping])
         return rows
 
     async def _run(self) -> None:
@@ -153,6 +168,8 @@ class Scheduler:
         """Bring a schedule's row up to date, and return it. Return None if that has to be tried again."""
         schedule = entry.schedule
         stored = await self._store.schedules.get(schedule.id)
+        if stored:
+            await self._observe(entry, stored)
         now_ms = wall_ms()
         row = _reconcile(entry, stored, now_ms)
         if schedule.template.where:
@@ -167,6 +184,23 @@ class Scheduler:
         if row == stored or await self._store.schedules.write(row):
             return row
         return None
+
+    async def _observe(self, entry: _Entry, stored: ScheduleRow) -> None:
+        """Note how the schedule's jobs have fared since the last check, whichever member has submitted them."""
+        # This member has left its own class in the row, so another running member must have replaced that.
+        if entry.row and stored.kind != entry.row.kind:
+            message = "runs %s here, but %r on another member. Only one runs at each due time, so give each its own id"
+            entry.warn(message, entry.row.kind, stored.kind)
+
+        # If another member has just submitted the next job, the row no longer names the one that has ended.
+        if entry.row and entry.row.job and entry.row.job != stored.job:
+            entry.note_status(await self._store.archive.status_of(entry.row.job))
+        status = await self._store.archive.status_of(stored.job) if stored.job else None
+        entry.note_status(status)
+
+        # After a change of the timing, `due_ms` is the time of the declaration, and not a skipped occurrence.
+        has_skipped = stored.due_ms != stored.job_ms and entry.schedule.timing.is_due_at(stored.due_ms)
+        entry.is_skipping = has_skipped and status in ("waiting", "running")
 
     async def _run_or_skip(self, entry: _Entry, row: ScheduleRow) -> ScheduleRow | None:
         """Handle the occurrence at `row.due_ms`. Returns as `_advance` does."""
@@ -183,6 +217,7 @@ class Scheduler:
             return None  # the occurrence stays due until the job's owner cancels the job, or skips the occurrence
         if not await self._store.schedules.write(row):
             return None
+        entry.is_skipping = True
         entry.warn("skips its run at %s, because the job %r has not finished", format_time(row.due_ms), previous.id)
         return row
 
@@ -200,7 +235,7 @@ class Scheduler:
         """Store the occurrence's job together with the row. Return None if this member did not insert the job."""
         job = schedule.job_at(row.due_ms)
         row = row._replace(job=job.id, job_ms=row.due_ms, job_digest=schedule.digest)
-        with job_span("send", job.kind, job.id) as trace:
+        with tracing.detached(), job_span("send", job.kind, job.id) as trace:
             self._submitter.prepare(job, trace)
             if not await self._store.add_scheduled(job.record(has_spec=True), row):
                 return None
@@ -266,8 +301,7 @@ def _reconcile(entry: _Entry, stored: ScheduleRow | None, now_ms: int) -> Schedu
 
     due_ms = row.due_ms
     has_new_timing = entry.row is None and row.timing != timing
-    has_missed_a_run = row.next_ms <= now_ms
-    if has_new_timing and not has_missed_a_run:
+    if has_new_timing:
         # Otherwise, moving a daily job from 07:00 to 08:00 at noon would run it again at once.
         due_ms = max(due_ms, declared_ms)
 

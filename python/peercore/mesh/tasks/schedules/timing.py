@@ -18,6 +18,15 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _MIN_INTERVAL_S = 0.001
 _MAX_INTERVAL_S = 100 * 365.25 * 86400
 _CRON_FIELDS = ("minute", "hour", "day of month", "month", "day of week")
+_CRON_PERIODS = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 
 
 class Timing(ABC):
@@ -28,6 +37,10 @@ class Timing(ABC):
     @abstractmethod
     def next_after(self, time_ms: int) -> int:
         """Return the first due time that is later than `time_ms`."""
+
+    def is_due_at(self, time_ms: int) -> bool:
+        """Return whether a time is one of the due times."""
+        return self.next_after(time_ms - 1) == time_ms
 
     def latest_between(self, after_ms: int, until_ms: int) -> int | None:
         """Return the last due time that is later than `after_ms` and no later than `until_ms`, if there is one."""
@@ -64,14 +77,17 @@ class Cron(Timing):
     """Due whenever the local time in a time zone matches a cron expression."""
 
     def __init__(self, expression: str, zone_name: str) -> None:
-        check_text(cron=expression, timezone=zone_name)
+        check_text(cron=expression)
         with needs_extra("cron", "cron="):
             from cronsim import CronSim, CronSimError
 
         # cronsim also accepts a sixth field for seconds, but then ignores daylight saving changes.
-        fields = expression.upper().split()
+        fields = _CRON_PERIODS.get(expression.strip().lower(), expression).upper().split()
         if len(fields) != len(_CRON_FIELDS):
-            raise ValueError(f"cron must have five fields ({', '.join(_CRON_FIELDS)}), not {expression!r}")
+            raise ValueError(
+                f"cron must have five fields ({', '.join(_CRON_FIELDS)}) or be one of {', '.join(_CRON_PERIODS)}, "
+                f"not {expression!r}"
+            )
         # cronsim reads SUN as 0, and so would reject a range such as SAT-SUN for running backwards.
         fields[-1] = re.sub(r"(MON|TUE|WED|THU|FRI|SAT)-SUN", r"\1-7", fields[-1])
         self._expression = " ".join(fields)
@@ -97,15 +113,15 @@ class Cron(Timing):
         raise ValueError(f"the cron expression {self._expression!r} matches no date")
 
 
-def read_timing(every: float | timedelta | None, cron: str | None, zone_name: str | None) -> Timing:
+def read_timing(every: float | timedelta | None, cron: str | None, zone: str | tzinfo | None) -> Timing:
     """Return the timing for the arguments of `Tasks.schedule`. Raises TypeError or ValueError."""
     if every is not None and cron is not None:
         raise ValueError("a schedule takes either every= or cron=, not both")
     if cron is not None:
-        return Cron(cron, "UTC" if zone_name is None else zone_name)
+        return Cron(cron, _name_of(zone))
     if every is None:
         raise ValueError("a schedule needs every= or cron=")
-    if zone_name is not None:
+    if zone is not None:
         raise ValueError("timezone= applies only to cron=, because every= counts from the Unix epoch")
     return Interval(every)
 
@@ -120,6 +136,16 @@ def format_time(time_ms: int) -> str:
     moment = _EPOCH + timedelta(milliseconds=time_ms)
     precision = "milliseconds" if moment.microsecond else "seconds"
     return moment.isoformat(timespec=precision).replace("+00:00", "Z")
+
+
+def _name_of(zone: str | tzinfo | None) -> str:
+    """Return a time zone's IANA name, by which members compare their timings."""
+    if zone is None or zone is timezone.utc:
+        return "UTC"
+    name = getattr(zone, "key", zone)
+    if not isinstance(name, str):
+        raise TypeError(f"timezone must be an IANA name such as 'Europe/Berlin', or its ZoneInfo, not {zone!r:.100}")
+    return name
 
 
 def _find_zone(name: str) -> tzinfo:
