@@ -161,7 +161,8 @@ def up(
         option(
             "SECONDS",
             "The graceful shutdown timeout, in seconds. After Ctrl-C or SIGTERM, the member rejects new calls and "
-            "waits this long for running ones. Default: 2.",
+            "waits this long for running ones. Default: 2. Give a hub longer than its workers, so that it can store "
+            "their last writes.",
             not_negative,
         ),
     ] = None,
