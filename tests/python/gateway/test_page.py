@@ -11,6 +11,7 @@ from waiting import until
 
 import peercore
 from peercore.members import Members
+from peercore.mesh.gateway import stuck_work
 from peercore.mesh.gateway.overview import _parse_tables
 from peercore.mesh.mail import mail
 from peercore.tasks import Task
@@ -68,6 +69,7 @@ async def test_it_has_the_last_and_next_run_of_another_members_schedule(meshes):
     laptop = await meshes.join(server, "laptop")
     laptop.tasks.schedule(Shown(), id="tick", every=3e9)
     declared = {"id": "tick", "task": "Shown", "timing": "every 3000000000 s", "member": "laptop"}
+    declared |= {"is_failing": False, "is_skipping": False}
     await until(lambda: server._overview.read()["schedules"] == [declared | {"last_run": None, "next_run": 3e9}])
     laptop.tasks.schedule(Shown(), id="tick", every=0.05)
     await until(lambda: server._overview.read()["schedules"][0]["last_run"])
@@ -108,6 +110,11 @@ async def test_it_counts_the_dead_letters_of_other_members(meshes, monkeypatch):
     async with serving(server) as http:
         members = (await http.get("/api/state")).json()["members"]
     assert {each["name"]: each["dead_letters"] for each in members} == {"laptop": 1, "server": 0}
+
+
+@pytest.mark.parametrize("section", [None, [1], {"later": 1}, *({"mail_stuck": each} for each in (0, -1, "1", 2**70))])
+def test_invalid_counts_of_stuck_work_are_ignored(section):
+    assert stuck_work._counts_in(section) == {}
 
 
 async def test_the_files_are_public_and_the_data_is_not(meshes):
@@ -195,3 +202,23 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
         await tab.shows("#connection", "Reconnecting")
     assert not tab.seen("Runtime.exceptionThrown")
     assert all(each["request"]["url"].startswith(http.url) for each in tab.seen("Network.requestWillBeSent"))
+
+
+@pytest.mark.outside
+async def test_a_browser_shows_another_members_stuck_work_until_it_ends(meshes, tmp_path, monkeypatch):
+    monkeypatch.setattr(stuck_work, "_REFRESH_S", 0.05)
+    server = await meshes.found()
+    worker = await meshes.join(server, "worker")
+    for _ in range(8):
+        await worker.tasks.submit(Unserved())
+    async with browser_tab(tmp_path / "profile") as tab, serving(server) as http:
+        await tab.command("Page.navigate", url=f"{http.url}/#{TOKEN}")
+        await tab.shows("#jobs-count", "8 listed, scroll to see all")
+        worker.tasks.schedule(Unserved(), id="backup", every=0.2)
+        await tab.shows("#members > :first-child", "workerdegradedaliveschedules skipping runs: 1")
+        await tab.shows("#schedules", "backupskipping runs")
+        await tab.shows("#statuses", "2 alive1 degraded")
+        await worker.stop()
+        await tab.shows("#members", "workerleft")
+        assert await tab.run("$$('#members .degraded').length") == 0
+    assert not tab.seen("Runtime.exceptionThrown")

@@ -30,12 +30,14 @@ _MAX_CHARACTERS = 255
 _TIMEOUT_S = 3.0
 _MAX_TIME = 1e11  # a larger Unix time is treated as invalid
 _TIME = (float, type(None))
+_FLAG = (bool, type(None))
 # The name and type of each column. Tables and rows are sent as lists, so their order here is the wire format.
 _COLUMNS: dict[str, dict[str, Any]] = {
     "jobs": {"id": str, "task": str, "status": str, "worker": str, "percent": int}
     | {"submitted_at": _TIME, "started_at": _TIME, "ended_at": _TIME, "cause": (str, type(None))},
     "spaces": {"name": str, "is_private": bool, "copies": int, "state_bytes": int, "event_bytes": int},
-    "schedules": {"id": str, "task": str, "timing": str, "last_run": _TIME, "next_run": _TIME},
+    "schedules": {"id": str, "task": str, "timing": str, "last_run": _TIME, "next_run": _TIME}
+    | {"is_failing": _FLAG, "is_skipping": _FLAG},
 }
 
 _Tables = dict[str, list[dict[str, Any]]]
@@ -105,7 +107,7 @@ def _parse_tables(response: Any, member: str) -> _Tables:
         response = [*response, []]  # 0.9.0 sends no schedules
     for (table, columns), rows in zip(_COLUMNS.items(), fields(response, list, list, list), strict=True):
         for row in rows[:_MAX_ROWS]:
-            padded = row + [None] * len(columns) if type(row) is list else row  # 0.7.0 sends no times and no cause
+            padded = row + [None] * len(columns) if type(row) is list else row  # earlier releases send fewer columns
             cells = [_bounded(each) for each in fields(padded, *columns.values())]
             tables[table].append(dict(zip(columns, cells, strict=True), member=member))
     return tables

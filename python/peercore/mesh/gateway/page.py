@@ -21,6 +21,7 @@ from peercore.base import clock
 from peercore.members import Members
 from peercore.mesh.gateway.backend import Backend
 from peercore.mesh.gateway.responses import error_json, read_body
+from peercore.mesh.gateway.stuck_work import stuck_work_of
 from peercore.mesh.mail.dead_letters import COUNT_SECTION
 
 _CALL_TIMEOUT_S = 60.0
@@ -73,6 +74,7 @@ class Page:
         records = (*membership.all(), membership.own)
         addresses = {each.peer_id: each.addresses[:_MAX_ADDRESSES] for each in records}
         dead_letters = {each.peer_id: each.sections.get(COUNT_SECTION) for each in records}
+        stuck = {each.peer_id: stuck_work_of(each) for each in records}
         return [
             {field: getattr(each, field) for field in _MEMBER_FIELDS}
             | {
@@ -81,6 +83,7 @@ class Page:
                 "addresses": addresses.get(each.peer_id, []),
                 "last_seen": self._backend.overview.last_seen(each),
                 "dead_letters": _as_count(dead_letters.get(each.peer_id)),
+                "stuck": stuck.get(each.peer_id, {}),
             }
             for each in self._backend.members.values()
         ]

@@ -5,12 +5,25 @@ import { byId, duration, html, item, moment, show, svg } from "./dom.js";
 const STATUSES = ["alive", "suspect", "dead", "left"];
 const RADIUS_X = 235, RADIUS_Y = 140, EDGE_X = 300, HALF_LETTER = 6.5;
 const MAX_LABELS = 14, MEMBERS_PER_RING = 50, MAX_RINGS = 6;
+const STUCK_LABELS = {
+  mail_stuck: (count) => `messages retrying for over a minute: ${count}`,
+  mail_dead_letters_full: () => "dead letter store is full",
+  mail_dead_letters_damaged: () => "dead letter store is damaged",
+  tasks_schedules_failing: (count) => `schedules whose last run failed: ${count}`,
+  tasks_schedules_skipping: (count) => `schedules skipping runs: ${count}`,
+  tasks_hung: (count) => `tasks running past their timeout: ${count}`,
+};
+
+const isDegraded = (member) => Object.keys(member.stuck).length > 0;
 
 /** Shows the members. Those that are not in `names` are left out of the list, and faded in the picture. */
 export function showMembers({ name, members }, names) {
   const counts = STATUSES.map((status) => [status, members.filter((each) => each.status === status).length]);
+  counts.push(["degraded", members.filter(isDegraded).length]);
   show(byId("statuses"), counts.filter(([, n]) => n).map(([status, n]) => statusOf(status, `${n} ${status}`)));
-  show(byId("members"), members.filter((each) => names.has(each.name)).map((each) => row(each, name)));
+  // Degraded members go first, since the rest of a long list is out of view.
+  const listed = members.filter((each) => names.has(each.name)).sort((a, b) => isDegraded(b) - isDegraded(a));
+  show(byId("members"), listed.map((each) => row(each, name)));
   byId("link-count").textContent = `Connected peers: ${members.filter((each) => each.transport).length}`;
   show(byId("picture"), picture(members, name, names));
 }
@@ -34,7 +47,9 @@ function row(member, ownName) {
   ];
   const name = html("span", { title: member.peer_id }, html("b", {}, member.name), ...tags);
   const addresses = member.addresses.map((each) => html("code", {}, each));
-  return item([name, statusOf(member.status, member.status)], facts, addresses);
+  const statuses = [...(isDegraded(member) ? ["degraded"] : []), member.status].map((each) => statusOf(each, each));
+  const stuck = Object.entries(member.stuck).map(([kind, count]) => statusOf("degraded", STUCK_LABELS[kind](count)));
+  return item([name, ...statuses], stuck, facts, addresses);
 }
 
 function picture(members, ownName, names) {

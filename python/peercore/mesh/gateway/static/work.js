@@ -33,8 +33,11 @@ function scheduleItem(reports) {
   const members = new Set(reports.map((report) => report.member));
   const lastRun = Math.max(...reports.map((report) => report.last_run ?? 0));
   const nextRun = Math.max(...reports.map((report) => report.next_run ?? 0));
+  const problem = (flag, text) =>
+    reports.some((each) => each[flag]) && html("span", { class: "status degraded" }, text);
   return item(
     [html("b", {}, id)],
+    [problem("is_failing", "last run failed"), problem("is_skipping", "skipping runs")],
     [task, html("code", {}, timing), [...members].sort().join(", ")],
     [
       lastRun ? `last run ${moment(lastRun)}` : "no runs yet",
@@ -56,9 +59,12 @@ export function showSpaces(spaces) {
 
 const row = (cells) => html("tr", {}, ...cells.map((cell) => html("td", {}, cell)));
 
+/** Many browsers hide the scroll bar, so the count says when some of the rows are out of view. */
 function showRows(id, rows) {
-  byId(`${id}-count`).textContent = rows.length ? `${rows.length} shown` : "none";
   show(byId(id), rows);
+  const box = byId(id).closest(".scroll");
+  const hint = box.scrollHeight > box.clientHeight ? ", scroll to see all" : "";
+  byId(`${id}-count`).textContent = rows.length ? `${rows.length} listed${hint}` : "none";
 }
 
 function size(bytes) {
