@@ -3,8 +3,9 @@
 This module only gives the public classes a short import path. ``peercore.mesh.tasks`` implements them.
 """
 
-from peercore.mesh.errors import TaskCancelled, TaskFailed
+from peercore.mesh.errors import EventsPruned, TaskCancelled, TaskFailed
+from peercore.mesh.tasks.output.events import JobEvent
 from peercore.mesh.tasks.task import Task
 from peercore.mesh.tasks.tasks import Job, Tasks
 
-__all__ = ["Job", "Task", "TaskCancelled", "TaskFailed", "Tasks"]
+__all__ = ["EventsPruned", "Job", "JobEvent", "Task", "TaskCancelled", "TaskFailed", "Tasks"]

@@ -8,7 +8,10 @@ class InvalidTicket(NodeError, ValueError):
 
 
 class EventsPruned(NodeError):
-    """Events were pruned before a consumer read them. The error is raised once, and the consumer can then read on."""
+    """Events were pruned before a consumer read them.
+
+    For a space, the error is raised once, and the consumer can then read on. For a job, use its result instead.
+    """
 
 
 class TaskFailed(NodeError):

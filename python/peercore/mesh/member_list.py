@@ -31,7 +31,8 @@ WEB_RELAY = "web relay"
 TRACES = "traces"
 TASKS_2 = "tasks 2"
 SPACE_TREES = "space trees"
-UNDERSTOOD = NOTES, BATCHES, WEB_RELAY, TRACES, TASKS_2, SPACE_TREES
+TASK_OUTPUT = "output"
+UNDERSTOOD = NOTES, BATCHES, WEB_RELAY, TRACES, TASKS_2, SPACE_TREES, TASK_OUTPUT
 """The features that this release has and 0.7.0 lacks. One is used only with a peer whose record lists it."""
 
 REMOVED = "this member was removed from the mesh"

@@ -11,7 +11,7 @@ import copy
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
-from datetime import timedelta
+from datetime import timedelta, tzinfo
 from functools import partial
 from itertools import islice
 from typing import Any, Generic, TypeVar, cast, overload
@@ -22,6 +22,7 @@ from peercore.mesh.spaces.events import Event
 from peercore.mesh.spaces.space import Space
 from peercore.mesh.spaces.state import SharedCounter, SharedMap, SharedSet
 from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.output.events import JobEvent
 from peercore.mesh.tasks.tasks import Job, JobOptions, Tasks
 from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
 from peercore.node.errors import NodeClosed
@@ -39,8 +40,9 @@ _END = object()
 class _MapOptions(JobOptions, total=False):
     """The options of `SyncTasks.map`. They differ from those of `Tasks.map` only in the class of the jobs."""
 
-    delay: float
+    delay: float | timedelta
     after: Iterable[SyncJob]
+    key: str | None
 
 
 class _SubmitOptions(_MapOptions, total=False):
@@ -71,7 +73,7 @@ class SyncJob(Generic[Result]):
         """The same as `Job.progress`."""
         return self._job.progress
 
-    def result(self, timeout: float | None = None) -> Result:
+    def result(self, timeout: float | timedelta | None = None) -> Result:
         """Wait for the job's result, and return it, as `Job.result` does.
 
         Raises
@@ -80,6 +82,10 @@ class SyncJob(Generic[Result]):
             The job has not ended within `timeout` seconds. It is not cancelled.
         """
         return cast(Result, self._run(self._job.result, timeout))
+
+    def events(self, after: str | None = None) -> SyncItems[JobEvent]:
+        """Iterate over the items that the task emits, as `Job.events` does."""
+        return SyncItems(self._run, self._job.events(after))
 
     def cancel(self) -> bool:
         """Cancel the job, as `Job.cancel` does."""
@@ -146,7 +152,7 @@ class SyncTasks:
         id: str,
         every: float | timedelta | None = None,
         cron: str | None = None,
-        timezone: str | None = None,
+        timezone: str | tzinfo | None = None,
         **options: Unpack[JobOptions],
     ) -> None:
         """Submit a task periodically, as `Tasks.schedule` does. The schedule survives restarts and forks."""

@@ -126,3 +126,30 @@ async def test_retry_delay_works_with_an_older_worker_and_after_a_rollback(team)
     await owner.stop()
     owner = await team.start(LAST, "owner")
     assert await owner.ask(remaining) > 600
+
+
+async def test_jobs_with_a_key_wait_during_a_rollback(team):
+    member = await team.start(NEW, "member", create=True)
+    for name in "abc":
+        await member.ask(f"mesh.tasks.submit(Double(4), id={name!r}, where='worker', key='k')")
+    await member.stop()
+    member = await team.start("0.10.0", "member")
+    await team.join("0.10.0", "worker", member)
+    assert await member.ask("await (await mesh.tasks.get('a')).cancel()")
+    assert await member.ask("await (await mesh.tasks.submit(Double(1), where='worker', delay=1)).result()") == 2
+    assert await member.ask("mesh.tasks.get_stats()['attempts']") == 1
+    await member.stop()
+    member = await team.start(NEW, "member")
+    assert await member.ask(RESULT.format("c")) == 8
+
+
+@pytest.mark.parametrize(("owner", "worker", "items"), [("0.10.0", "reader", [1, 2]), (NEW, "old", [])])
+async def test_output_beside_a_release_that_has_none(team, queue_url, owner, worker, items):
+    reader = await team.start(NEW, "reader", create=True, tasks_url=queue_url)
+    body = "{'__module__': '__main__', 'process': lambda self: (yield from [1, 2])}"
+    await reader.ask(f"mesh.tasks.serve(type('Double', (Double,), {body}))")
+    await team.join("0.10.0", "old", reader)
+    submitter = await team.join(owner, "submitter", reader, tasks_url=queue_url)
+    await submitter.ask(f"mesh.tasks.submit(Double(4), id='a', where={worker!r})")
+    assert await reader.ask("[each.item async for each in (await mesh.tasks.get('a')).events()]") == items
+    assert await submitter.ask("mesh.tasks.get_stats()['invalid']") == 0

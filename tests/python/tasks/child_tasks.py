@@ -140,3 +140,22 @@ class Halve(Task):
 
     def process(self) -> Decimal:
         return self.amount / 2
+
+
+class Emit(Task):
+    def process(self):
+        for number in range(2000):
+            self.emit({"z": number, "a": None})
+        return "all"
+
+
+class Yield(Task):
+    def process(self):
+        yield from ({"z": number, "a": None} for number in range(2000))
+        return "all"
+
+
+class AsyncYield(Task):
+    async def process(self):
+        for number in range(2000):
+            yield {"z": number, "a": None}

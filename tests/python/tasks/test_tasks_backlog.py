@@ -80,12 +80,14 @@ def test_a_job_of_format_1_is_read_and_written():
     assert job.spec == Spec(b"\xa0", 5, 3, None, {"gpu": 1}, ["a"], True)
     assert (job.key(), job.deaths, job.allowed, job.placement) == (("b", 7, 3), [2], {"w"}, Placement("p", b"r", 3))
     assert (job.spec.encode(), job.record().state) == (spec, state)
-    later = JobState.read(Record("b", "A", b"\x89%b\0" % spec[1:], "running", b"\x89%b\x84apAr\3\0\0" % state[1:-6]))
+    later = JobState.read(
+        Record("b", "A", b"\x89%b\0" % spec[1:], "running", b"\x8a%b\x84apAr\3\0\xf6\0" % state[1:-6])
+    )
     assert (later.spec, later.record().state) == (job.spec, state), "appended fields are left out"
     signed = JobState.read(Record("b", "A", spec, "running", state, extra=bytes.fromhex("82 82417280 6174")))
     assert signed.spec == job.spec._replace(signature=[b"r", []], trace="t")
     named = JobState.read(
-        Record("b", "A", spec, "running", state, extra=bytes.fromhex("86 82417280 6174 f5 616d f6 00"))
+        Record("b", "A", spec, "running", state, extra=bytes.fromhex("87 82417280 6174 f5 616d f6 f6 00"))
     )
     assert named.spec == signed.spec._replace(has_worker_list=True, origin="m")
     assert (named.spec.encode(), named.spec.encode_extra()) == (spec, bytes.fromhex("84 82417280 6174 f5 616d"))
@@ -93,6 +95,11 @@ def test_a_job_of_format_1_is_read_and_written():
     delayed = JobState.read(Record("b", "A", spec, "running", state, extra=extra))
     assert delayed.spec == job.spec._replace(origin="m", retry_delay=1.1)
     assert delayed.spec.encode_extra() == extra
+    with_output = b"\x89" + state[1:] + bytes.fromhex("85 6170 4172 03 00 09")
+    record = Record("b", "A+keyed", spec, "running", with_output, extra=bytes.fromhex("86 f6 f6 f6 f6 f6 616b"))
+    turn = JobState.read(record)
+    assert (turn.kind, turn.spec.key, turn.output) == ("A", "k", ("p", b"r", 3, 0, 9))
+    assert turn.record(has_spec=True) == record._replace(key="k")
     with pytest.raises(ValueError, match="format 2"):
         JobState.read(Record("b", "A", b"\x81\x02"))
     with pytest.raises(ValueError, match="a state of 8 fields, got 1"):

@@ -14,7 +14,8 @@ roles, and both run on the mesh's event loop. One job passes through these files
    makes the job *final*. hooks.py calls the task's `success` or `failure` *hook*, after which the job is *settled*.
 
 recovery.py resumes stored jobs after a restart. Members that share PostgreSQL also take over a dead member's jobs, so a
-job's *owner* may differ from its *author* (authors.py, orphaned_jobs.py). schedules/ submits periodic jobs.
+job's *owner* may differ from its *author* (authors.py, orphaned_jobs.py). schedules/ submits periodic jobs,
+keys.py orders the jobs that share a ``key=``, and output/ streams what a task emits.
 
 Other terms:
 

@@ -7,19 +7,44 @@ which avoids a circular dependency.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from peercore._core import encode_cbor_in_order
+from peercore.base.lazy_annotations import own_annotations
 from peercore.base.options import read_number
+
+MAX_ITEM_BYTES = 10 << 20
 
 is_child_importing = False
 """Whether this is a worker's child process that imports its class. A mesh that started now would be a second worker."""
 
 
 class _Pause:
-    """The result of `progress`. Awaiting it yields to the event loop. Unlike a coroutine, it may be discarded."""
+    """An awaitable that yields to the event loop once. Unlike a coroutine, it may be discarded."""
 
     def __await__(self) -> Generator[None, None, None]:
         yield
+
+
+class _FallbackMethod:
+    """A method of `BaseTask` that gives way to any other use of its name, which released programs were free to make.
+
+    An ordinary method would hide that of a mixin which is listed after `Task`, and become the default of a field.
+    """
+
+    def __init__(self, function: Any) -> None:
+        self.__wrapped__ = function
+        self.__doc__ = function.__doc__
+
+    def __get__(self, task: object, cls: type) -> Any:
+        name = self.__wrapped__.__name__
+        for base in cls.__mro__[cls.__mro__.index(BaseTask) + 1 :]:
+            if name in vars(base):
+                other = vars(base)[name]
+                return other.__get__(task, cls) if hasattr(type(other), "__get__") else other
+        if task is None and cls is not BaseTask and name in own_annotations(cls):
+            raise AttributeError(f"the field {name!r} of {cls.__name__} has no default")
+        return self.__wrapped__.__get__(task, cls)
 
 
 class BaseTask:
@@ -32,12 +57,13 @@ class BaseTask:
     inputs: Sequence[Any] = ()
     cancelled: bool = False
     _on_progress: Callable[[float], None] | None = None
+    _peercore_on_item: Callable[[bytes], None] | None = None
 
     def process(self) -> Any:
         """Do the work on a worker, and return the result. An override that is not async runs in a thread.
 
         Raise `peercore.errors.RetryLater` to run again later without using up a retry, or `peercore.errors.DoNotRetry`
-        to fail the job at once.
+        to fail the job at once. If the override is a generator, each value that it yields is emitted.
         """
         raise NotImplementedError(f"{type(self).__name__} has no process method")
 
@@ -57,6 +83,26 @@ class BaseTask:
         if self._on_progress is not None:
             self._on_progress(fraction)
         return _Pause()
+
+    def emit(self, item: Any) -> Awaitable[None]:
+        """Add an item to the output that `Job.events` reads. A synchronous `process` calls it without `await`.
+
+        It never waits for a reader. Items that are emitted after the attempt has ended are discarded.
+
+        Raises
+        ------
+        TypeError, ValueError
+            `peercore.cbor` cannot encode the item in 10 MiB.
+        """
+        encoded = encode_cbor_in_order(item)
+        if len(encoded) > MAX_ITEM_BYTES:
+            raise ValueError(f"the item would take {len(encoded)} bytes, and the limit is {MAX_ITEM_BYTES}")
+        if self._peercore_on_item is not None:
+            self._peercore_on_item(encoded)
+        return _Pause()
+
+    if not TYPE_CHECKING:
+        emit = _FallbackMethod(emit)
 
 
 def route_of(kind: str) -> str:

@@ -7,7 +7,8 @@ children.py starts it, and `main` runs the attempts of one class, one at a time.
 1. The worker sends the `ClassLocation`, its ``sys.argv`` and any Django settings module. The child imports the class,
    and responds with a status and an outcome.
 2. For each attempt, the worker sends an `AttemptInput` and a tracing context. The child may send "running" with a
-   progress. It then sends the status, the outcome, whether it is exiting, and the retry advice.
+   progress, or with None and an emitted item. It then sends the status, the outcome, whether it is exiting, and the
+   retry advice.
 
 The child exits if a failed attempt has left anything running. Cancellation would not be enough: it stops no thread, and
 it breaks the clients that later attempts share.
@@ -36,9 +37,10 @@ from typing import Any, NamedTuple, NoReturn
 
 from peercore import cbor
 from peercore.base import clock, tracing
-from peercore.mesh.tasks import base_task, django_setup
+from peercore.mesh.tasks import base_task, django_setup, log_setup
 from peercore.mesh.tasks.attempt_input import AttemptInput
 from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.output.generators import call_process
 from peercore.mesh.tasks.retry_advice import RetryAdvice, advice_for
 from peercore.mesh.tasks.values import Unfit, encode_result
 from peercore.mesh.tasks.wire import encode_error, encode_exception
@@ -142,7 +144,7 @@ def main(descriptor: int) -> None:
             # An executor's thread does not show whose work it does, so it always counts as new.
             earlier = {each for each in _activities(loop) if each not in _threads_queues}
             with tracing.continuing(trace if tracing.provider() else ""):
-                status, outcome, advice = _attempt(cls, AttemptInput(*input_fields), _Progress(connection), loop)
+                status, outcome, advice = _attempt(cls, AttemptInput(*input_fields), _Reporter(connection), loop)
             for stream in (sys.stdout, sys.stderr):
                 with suppress(OSError, ValueError, AttributeError):
                     stream.flush()
@@ -223,6 +225,7 @@ def _load(location: ClassLocation, django_settings: str | None = None) -> type[B
         with open(location.script, "rb") as file:
             exec(compile(file.read(), module.__file__, "exec", dont_inherit=True), vars(module))
     base_task.is_child_importing = False
+    log_setup.apply_level()
     cls: Any = reduce(getattr, location.name.split("."), module)
     cls.mesh = _NoMesh()
     return cls  # type: ignore[no-any-return]
@@ -238,8 +241,8 @@ class _NoMesh:
         )
 
 
-class _Progress:
-    """Sends an attempt's progress. A task may call it in a tight loop, from its own threads, and after its end."""
+class _Reporter:
+    """Sends an attempt's progress and items. A task may call it in a tight loop, from threads, and after its end."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
@@ -249,14 +252,20 @@ class _Progress:
         self._sent_at = -math.inf
         self._is_open = True
 
-    def __call__(self, fraction: float) -> None:
+    def on_progress(self, fraction: float) -> None:
         if abs(fraction - self._sent) >= _PROGRESS_STEP or clock.monotonic() > self._sent_at + _PROGRESS_INTERVAL_S:
             self._sent = fraction
             self._sent_at = clock.monotonic()
-            if os.getpid() == self._pid:  # a fork has closed the socket
-                with self._lock:
-                    if self._is_open:
-                        send(self._connection, "running", fraction)
+            self._send(fraction)
+
+    def on_item(self, item: bytes) -> None:
+        self._send(None, item)
+
+    def _send(self, *fields: object) -> None:
+        if os.getpid() == self._pid:  # a fork has closed the socket
+            with self._lock:
+                if self._is_open:
+                    send(self._connection, "running", *fields)
 
     def close(self) -> None:
         with self._lock:
@@ -264,13 +273,14 @@ class _Progress:
 
 
 def _attempt(
-    cls: type[BaseTask], attempt_input: AttemptInput, progress: _Progress, loop: asyncio.AbstractEventLoop
+    cls: type[BaseTask], attempt_input: AttemptInput, reporter: _Reporter, loop: asyncio.AbstractEventLoop
 ) -> tuple[str, bytes, RetryAdvice]:
     """Run the task, and return the status, the outcome and the retry advice."""
     try:
         task = attempt_input.build(cls)
-        task._on_progress = progress
-        if inspect.isawaitable(result := task.process()):
+        task._on_progress = reporter.on_progress
+        task._peercore_on_item = reporter.on_item
+        if inspect.isawaitable(result := call_process(task)):
             result = loop.run_until_complete(result)
         return "done", encode_result(cls, result, attempt_input.may_convert), None
     except Unfit as error:
@@ -278,4 +288,4 @@ def _attempt(
     except BaseException as error:
         return "failed", encode_exception(error), advice_for(error)
     finally:
-        progress.close()
+        reporter.close()

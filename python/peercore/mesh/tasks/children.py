@@ -89,16 +89,22 @@ class Child:
         request: list[Any] = [self._location, [os.fsencode(each) for each in sys.argv]]
         if settings := django_setup.settings_module():
             request.append(settings)
-        status, outcome = self._exchange(request, lambda _: None)
+        status, outcome = self._exchange(request, lambda _: None, lambda _: None)
         if status == "done":
             self._connection.settimeout(None)
             self.is_ready = True
         return status, outcome
 
-    def run(self, attempt_input: AttemptInput, trace: str, on_progress: Callable[[float], None]) -> tuple[str, bytes]:
+    def run(
+        self,
+        attempt_input: AttemptInput,
+        trace: str,
+        on_progress: Callable[[float], None],
+        on_item: Callable[[bytes], None],
+    ) -> tuple[str, bytes]:
         """Run an attempt."""
         self.retry_advice = None
-        response = self._exchange([attempt_input, trace], on_progress)
+        response = self._exchange([attempt_input, trace], on_progress, on_item)
         self._attempts += 1
         if self._attempts == self._max_tasks:
             self.is_exiting = True
@@ -130,12 +136,17 @@ class Child:
         self._process.wait()
         self._descriptors.close()
 
-    def _exchange(self, request: list[Any], on_progress: Callable[[float], None]) -> tuple[str, bytes]:
+    def _exchange(
+        self, request: list[Any], on_progress: Callable[[float], None], on_item: Callable[[bytes], None]
+    ) -> tuple[str, bytes]:
         """Send a request, and wait for its status and outcome. If the child dies, the outcome is `ProcessDied`."""
         try:
             child.send(self._connection, *request)
             while (response := child.receive(self._connection))[0] == "running":
-                on_progress(response[1])
+                if response[1] is None:
+                    on_item(response[2])
+                else:
+                    on_progress(response[1])
             # The response to `prepare` has no details.
             status, outcome, *details = response
             if details:

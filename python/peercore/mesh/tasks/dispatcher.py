@@ -19,7 +19,6 @@ removed from the mesh has no sessions, and its jobs wait.
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import math
 from collections.abc import Iterator
 from typing import Any, Protocol
@@ -32,6 +31,7 @@ from peercore.mesh.tasks.backlog import Backlog, Choice, Lane, lane_of
 from peercore.mesh.tasks.base_task import kind_of
 from peercore.mesh.tasks.blame import CrashDetector
 from peercore.mesh.tasks.job_state import JobState, Placement
+from peercore.mesh.tasks.keys import Keys
 from peercore.mesh.tasks.remote_worker import PAUSE_S, Refusal, RemoteWorker, Verdicts
 from peercore.mesh.tasks.retries import Retries
 from peercore.mesh.tasks.retry_advice import RetryAdvice, read_advice
@@ -46,17 +46,19 @@ from peercore.mesh.tasks.wire import (
     SUBMITTER_SECTION,
     TO_SUBMITTER,
     TO_WORKER,
+    Emitted,
     Key,
     RunRequest,
     Wire,
     check_unknown,
     encode_exception,
+    read_emitted,
     read_error,
     read_key,
     read_section,
 )
 
-_KNOWN_ITEMS = ("held", "ready", "offer", "report", "ping")
+_KNOWN_ITEMS = ("held", "ready", "offer", "report", "exited", "ping")
 _MAX_HELD_ATTEMPTS = 1_000_000  # bounds the memory that one worker's list can take
 _UNSERVED_S = 30.0
 """How long jobs wait without a suitable worker before the log says so. A worker that restarts is back sooner."""
@@ -67,6 +69,7 @@ class Jobs(Protocol):
 
     store: JobStore
     blame: CrashDetector
+    keys: Keys
     placed: dict[str, dict[JobState, None]]
 
     def running_at(self, peer_id: str) -> list[JobState]: ...
@@ -75,7 +78,14 @@ class Jobs(Protocol):
     def save(self, job: JobState) -> asyncio.Future[bool]: ...
     def on_held(self, worker: Member, run: bytes, held: dict[Key, bool]) -> None: ...
     def on_report(
-        self, peer_id: str, key: Key, progress: float | None, status: str, outcome: bytes, advice: RetryAdvice
+        self,
+        peer_id: str,
+        key: Key,
+        progress: float | None,
+        status: str,
+        outcome: bytes,
+        advice: RetryAdvice,
+        emitted: Emitted | None,
     ) -> None: ...
     def on_lost(self, job: JobState, *, may_have_died: bool) -> None: ...
 
@@ -160,6 +170,7 @@ class Dispatcher:
         """Queue a job that could start, and ask for offers."""
         assert job.status == "waiting", "a job that runs or has ended is not queued"
         assert not job.missing_inputs, "a job is queued only when its inputs are done"
+        assert not job.spec.key or self._submitter.keys.may_start(job), "a job is queued only while it holds its key"
         if job.failed_on:
             self._retries.choose_avoided(job, self._wire.loop.time())
         lane, is_new = self.backlog.add(job)
@@ -256,6 +267,8 @@ class Dispatcher:
             return ""
         if job.missing_inputs:
             return "its inputs are not done"
+        if not self._submitter.keys.may_start(job):
+            return f"another job holds its key {job.spec.key!r}"
         if job.remaining_delay() > 0:
             return "its retry is not due" if job.last_failed else "its delay has not passed"
         # Every member may read this, and the reason for a refusal may quote a field.
@@ -304,10 +317,7 @@ class Dispatcher:
         worker.verdicts = Verdicts()
         worker.last_success = {}
 
-        # Members that share a store prove it with its secret, and may then adopt each other's attempts. It is hashed
-        # for each worker, because with the secret itself one worker could read and drop the results that others hold.
-        store = self._submitter.store
-        scope = hashlib.sha256((store.scope + peer_id).encode()).hexdigest() if store.is_shared else ""
+        scope = self._submitter.store.secret_for(peer_id)
         # The record that names this run also says what it understands. The worker's record of this member may be old.
         worker.accepts_extra_fields = peer_id == self._wire.node.peer_id or self._members.understands(peer_id, TASKS_2)
         if worker.accepts_extra_fields:
@@ -362,11 +372,14 @@ class Dispatcher:
                     self._on_refusal(worker, read_key(key), read_error(outcome)[1])
                 status, outcome = _validate_outcome(status, outcome)
                 advice = read_advice(more[0]) if more else None
-                self._submitter.on_report(worker.peer_id, read_key(key), progress, status, outcome, advice)
+                emitted = read_emitted(more[1]) if len(more) > 1 else None
+                self._submitter.on_report(worker.peer_id, read_key(key), progress, status, outcome, advice, emitted)
             case ["offer", dict(slots), dict(amounts), bool(is_idle), *_]:
                 self._on_offer(worker, Room(amounts_in(slots), amounts_in(amounts), is_idle))
             case ["held", key, bool(is_done), *_] if len(worker.held) < _MAX_HELD_ATTEMPTS:
                 worker.held[read_key(key)] = is_done
+            case ["exited", key, *_]:
+                self._submitter.keys.on_exit(worker.peer_id, read_key(key))
             case ["ready", list(crashed), *_]:
                 self._on_ready(worker, crashed)
             case ["ready", *_]:

@@ -1,14 +1,16 @@
-"""Logs a worker's failed attempts.
+"""Logs a worker's failed and hung attempts.
 
 The store keeps only a job's last error, so the errors before a retry would appear nowhere else. `Worker` passes
-`FailureLog.write` to each `Attempt`. The log is rate-limited, since a broken task may fail for a whole backlog.
+its `FailureLog` to each `Attempt`. The log is rate-limited, since a broken task may fail for a whole backlog.
 """
 
 from __future__ import annotations
 
 import logging
+import sys
 from collections import defaultdict
 from functools import partial
+from traceback import format_stack
 
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import printable
@@ -43,6 +45,19 @@ class FailureLog:
         else:
             message = "Attempt %d of the %s job %r has failed with %s: %.500r%s"
             _warn_with_traceback(traceback, message, number, kind, job_id, error_type, text, details)
+
+    def write_hang(self, attempt: Attempt, thread_id: int) -> None:
+        """Log a synchronous task that has outlasted its timeout, with the place at which it is now."""
+        kind = kind_of(attempt.demand.route)
+        if self._throttles[kind, "a hang"].admit() is None:
+            return
+        frame = sys._current_frames().get(thread_id)  # gevent's threads have none
+        stack = "".join(["Stack (most recent call last):\n", *format_stack(frame)]) if frame else ""
+        message = (
+            "The %s job %r is still running after its timeout, and keeps its slot because a thread cannot be "
+            "interrupted. Serve the class with processes=True, so that a timeout kills the attempt"
+        )
+        _warn_with_traceback(stack, message, kind, attempt.key[0])
 
 
 def _warn_with_traceback(traceback: str, message: str, *arguments: object) -> None:

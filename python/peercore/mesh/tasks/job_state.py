@@ -31,7 +31,7 @@ from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask, route_of
 from peercore.mesh.tasks.room import Demand, read_needs
 from peercore.mesh.tasks.store import Record
-from peercore.mesh.tasks.store.table import TYPED, class_name
+from peercore.mesh.tasks.store.table import KEYED, TYPED, class_name
 from peercore.mesh.tasks.values import Shape, decode_result, encode_items, plain_fields, shape_of
 from peercore.mesh.tasks.wire import Key, read_error
 
@@ -63,6 +63,7 @@ class Spec(NamedTuple):
     has_worker_list: bool | None = None  # `where` was a list, so a function must not replace `allowed`
     origin: str | None = None  # the module of its class
     retry_delay: float | None = None  # None stands for the default
+    key: str | None = None  # see keys.py
 
     @property
     def first_retry_delay(self) -> float:
@@ -76,7 +77,9 @@ class Spec(NamedTuple):
 
     def encode_extra(self) -> bytes | None:
         """Return the value of the `extra` column: the remaining fields, or None if all of them are None."""
-        extra = self[_SPEC_FIELDS : -1 if self[-1] is None else None]  # most jobs do not set the last field
+        extra = self[_SPEC_FIELDS:]
+        if self.key is None:  # most jobs set neither of the last two fields
+            extra = extra[:-2] if self.retry_delay is None else extra[:-1]
         return None if extra.count(None) == len(extra) else cbor.encode(extra)
 
 
@@ -88,10 +91,20 @@ class Placement(NamedTuple):
     attempt: int
 
 
+class OutputLocation(NamedTuple):
+    """Where the items of an attempt are: its `Placement`, and what its worker has reported as `Emitted`."""
+
+    peer_id: str
+    run: bytes
+    attempt: int
+    serial: int
+    total: int | None
+
+
 class StoredState(NamedTuple):
     """The list in the `state` column, in stored order. `JobState` describes the fields.
 
-    0.7.0 may share the store, and rejects a longer list.
+    0.7.0 may share the store, and rejects a longer list. `output` is therefore omitted if it is None.
     """
 
     generation: int
@@ -102,15 +115,20 @@ class StoredState(NamedTuple):
     due_at: float
     allowed: list[str] | None
     placement: Sequence[Any] | None  # the fields of a `Placement`
+    output: Sequence[Any] | None = None  # the fields of an `OutputLocation`
+
+    def encode(self) -> bytes:
+        """Return the value of the column."""
+        return cbor.encode(self if self.output else self[:-1])
 
     @classmethod
     def decode(cls, stored: bytes) -> StoredState:
         """Read the column, and skip the fields of a later release. Raises ValueError."""
         values = cbor.decode(stored)
-        expected = len(cls._fields)
+        expected = len(cls._fields) - len(cls._field_defaults)
         if len(values) < expected:
             raise ValueError(f"expected a state of {expected} fields, got {len(values)}")
-        return cls(*values[:expected])
+        return cls(*values[: len(cls._fields)])
 
 
 class JobState:
@@ -129,6 +147,7 @@ class JobState:
     due_at = 0.0  # when that delay ends, in Unix time
     allowed: frozenset[str] | None = None  # the names or peer ids of the eligible workers; None allows all
     placement: Placement | None = None
+    output: OutputLocation | None = None  # set if the latest attempt has emitted an item
 
     # These last for one run of the submitter.
     number = 0  # its position in the queue; it gets a new one when it is adopted, and after a `RetryLater`
@@ -191,7 +210,10 @@ class JobState:
         self.delay = state.delay
         self.due_at = state.due_at
         self.allowed = None if state.allowed is None else frozenset(state.allowed)
-        self.placement = Placement(*state.placement[: len(Placement._fields)]) if state.placement else None
+        # A job that was cancelled on behalf of a gone owner still has the state from when it was running.
+        placement = None if self.is_final else state.placement
+        self.placement = Placement(*placement[: len(Placement._fields)]) if placement else None
+        self.output = OutputLocation(*state.output[: len(OutputLocation._fields)]) if state.output else None
 
         # `failed_on` is not stored, but the record names the worker of the latest attempt.
         has_latest_attempt_failed = self.failures and self.attempt == self.last_failed
@@ -221,20 +243,23 @@ class JobState:
             due_at=self.due_at,
             allowed=None if self.allowed is None else sorted(self.allowed),
             placement=self.placement,
+            output=self.output,
         )
+        kind = self.kind if self.spec.key is None else self.kind + KEYED
         return Record.__new__(
             Record,
             id=self.id,
-            kind=self.kind + TYPED if self.shape.is_typed else self.kind,
+            kind=kind + TYPED if self.shape.is_typed else kind,
             spec=self.spec.encode() if has_spec else b"",
             extra=self.spec.encode_extra() if has_spec else None,
             status=self.status,
-            state=cbor.encode(state),
+            state=state.encode(),
             outcome=self.outcome,
             attempt=self.attempt,
             worker=self.worker,
             progress=self.progress,
             is_settled=is_settled,
+            key=self.spec.key,
         )
 
     @property
@@ -285,9 +310,9 @@ class JobState:
         """Return the seconds until it may start. A clock that was set back adds no more than the delay itself."""
         return self.delay and min(self.delay, self.due_at - clock.wall())
 
-    async def changed(self) -> None:
-        """Wait for `notify`."""
-        woken = asyncio.get_running_loop().create_future()
+    async def changed(self, woken: asyncio.Future[None] | None = None) -> None:
+        """Wait for `notify`, or until the caller resolves `woken`."""
+        woken = woken or asyncio.get_running_loop().create_future()
 
         def wake(_: JobState) -> None:
             if not woken.done():
@@ -301,7 +326,7 @@ class JobState:
                 self.listeners.remove(wake)
 
     def notify(self) -> None:
-        """Call the listeners once: the job is final, or the submitter stops or is removed."""
+        """Call the listeners once: the job is final or has a new `output`, or the submitter stops or is removed."""
         listeners = self.listeners
         self.listeners = []
         for listener in listeners:
@@ -338,6 +363,8 @@ def describe(record: Record) -> dict[str, Any]:
         "after": job.spec.after,
         "retry_delay": job.spec.first_retry_delay,
     }
+    if job.spec.key is not None:
+        details["key"] = job.spec.key
     if job.status == "done":
         details["result"] = decode_result(job.outcome or b"")
     elif job.outcome:

@@ -32,7 +32,7 @@ from peercore.mesh.member_list import Member, logger
 from peercore.mesh.tasks import authors
 from peercore.mesh.tasks.classes import CLASSES
 from peercore.mesh.tasks.host import Host
-from peercore.mesh.tasks.job_state import FINAL, JobState
+from peercore.mesh.tasks.job_state import FINAL, JobState, StoredState
 from peercore.mesh.tasks.store import Record
 from peercore.mesh.tasks.store.spec_files import LOST_SPEC
 from peercore.mesh.tasks.store.table import class_name
@@ -168,7 +168,7 @@ class Recovery:
         job.foreign_author = authors.foreign_author(self._host, job.spec.signature, record.is_taken)
         job.inputs = ()
         job.missing_inputs = 1  # so that nothing queues it before `_resume` does
-        self._submitter.own(job)
+        self._submitter.own(job, is_new=False)
         if job.where:
             self._submitter.select(job, job.where)
         if record.spec == LOST_SPEC:
@@ -180,6 +180,8 @@ class Recovery:
             self._submitter.settle(job, may_have_begun=True)
             job.notify()
             return
+        if job.output:
+            job.notify()  # a reader may have followed the job, and missed this output
         if not self._adopted:
             self._wire.spawn(self._resume())
         self._adopted[job] = job.number
@@ -280,10 +282,12 @@ class Recovery:
 
     def _update(self, record: Record) -> None:
         if job := self._foreign.get(record.id):
+            output = job.output
             job.load(_as_followed(record))
             job.placement = None  # only the owner follows attempts
             if job.is_final:
                 self._unfollow(job.id)
+            if job.is_final or job.output != output:
                 job.notify()
 
 
@@ -293,4 +297,7 @@ def _is_to_repeat(record: Record) -> bool:
 
 def _as_followed(record: Record) -> Record:
     """Return a record as handles should see it: a job with a pending "repeat" request is waiting."""
-    return record._replace(status="waiting", outcome=None, progress=None) if _is_to_repeat(record) else record
+    if not _is_to_repeat(record):
+        return record
+    state = StoredState.decode(record.state)._replace(output=None)
+    return record._replace(status="waiting", state=state.encode(), outcome=None, progress=None)

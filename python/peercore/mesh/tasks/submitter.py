@@ -7,6 +7,7 @@ stored ones from `Recovery`. The `Dispatcher` talks to the workers, and calls `p
 State    The job is in                         It leaves when
 -------  ------------------------------------  --------------
 blocked  `unfinished`, with `missing_inputs`   its inputs are done, or one has failed
+in line  `unfinished`, and waits in `keys`     it holds its key, if it has one
 delayed  `unfinished`, with a pending `timer`  its delay or its backoff is over
 queued   `unfinished` and the backlog          a worker offers room for it
 running  `unfinished` and `placed`             the attempt ends or is lost
@@ -14,7 +15,7 @@ ended    `jobs` only                           its outcome is on disk
 final    `jobs` only                           its hook has run, if it has one
 settled  the store only                        the store prunes it, or it is repeated
 
-A job in the first four states may also be cancelled, or take on an attempt that a worker turns out to hold. A job in
+A job in the first five states may also be cancelled, or take on an attempt that a worker turns out to hold. A job in
 any state but the last may be lost to another member that shares the store.
 
 An attempt starts before its placement is on disk, which saves a write for each job. The workers make up for that: each
@@ -40,11 +41,12 @@ from peercore.mesh.tasks.blame import CrashDetector
 from peercore.mesh.tasks.dispatcher import Dispatcher
 from peercore.mesh.tasks.hooks import Hooks
 from peercore.mesh.tasks.host import Host
-from peercore.mesh.tasks.job_state import DEATHS_UNTIL_ALONE, FINAL, JobState, Placement
+from peercore.mesh.tasks.job_state import DEATHS_UNTIL_ALONE, FINAL, JobState, OutputLocation, Placement
+from peercore.mesh.tasks.keys import Keys
 from peercore.mesh.tasks.retry_advice import RetryAdvice
 from peercore.mesh.tasks.store import JobStore, Record
 from peercore.mesh.tasks.store.takeover import NOBODY
-from peercore.mesh.tasks.wire import MAX_INPUTS_BYTES, Key, Wire, encode_error
+from peercore.mesh.tasks.wire import MAX_INPUTS_BYTES, Emitted, Key, Wire, encode_error, read_error
 from peercore.node.errors import NodeClosed
 from peercore.node.protocol import Timer
 
@@ -88,6 +90,7 @@ class Submitter:
         self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
         self.hooks = Hooks(host, self._owns, self._save_hook_count, self._on_settled, store.folder is not None)
         self.blame = CrashDetector(host, self._on_verdict)
+        self.keys = Keys(wire, store, self._on_key_change)
         self._numbers = itertools.count(1)
         self._rounds = itertools.count(1)
         prefix = randomness.token(8).hex()
@@ -109,6 +112,12 @@ class Submitter:
         if self.store.is_in_memory:
             self._warn_of_dropped_work()
         self.hooks.cancel()
+        try:
+            await self.keys.stop()
+        finally:
+            await self._close_store()
+
+    async def _close_store(self) -> None:
         try:
             await self.store.close()
         finally:
@@ -162,12 +171,12 @@ class Submitter:
                 seen.cls = job.cls
                 seen.where = job.where
                 job = self.foreign.pop(job.id)
-            self.own(job)
+            self.own(job, is_new=True)
             if job.where:
                 self.select(job, job.where)  # a worker may have come during the write
             self.await_inputs(job)
 
-    def own(self, job: JobState) -> None:
+    def own(self, job: JobState, *, is_new: bool) -> None:
         """Make a stored job one of `jobs`."""
         assert job.id not in self.jobs or self.jobs[job.id].is_final, "only a final job gives its id to another"
         self.jobs[job.id] = job
@@ -175,6 +184,8 @@ class Submitter:
         job.since = self._wire.loop.time()
         if not job.is_final:
             self.unfinished.add(job)
+            if job.spec.key:
+                self.keys.add(job.spec.key, job, is_new=is_new)
         if job.placement:
             self.placed.setdefault(job.placement.peer_id, {})[job] = None
         self.dispatcher.activate()
@@ -187,6 +198,8 @@ class Submitter:
         self.unfinished.discard(job)
         self._jobs_with_where.pop(job, None)
         self._unsaved.pop(job, None)
+        if job.spec.key:
+            self.keys.remove(job.spec.key, job)
 
     def select(self, job: JobState, where: Callable[[Member], object]) -> None:
         """Set the function that selects a job's workers. For a foreign job, it takes effect on adoption."""
@@ -247,7 +260,7 @@ class Submitter:
         """Handle a notification from one of a job's inputs. `number` is the job's number when it began to wait."""
         if not self.is_open or job.number != number:  # it was lost and taken over again
             return
-        if not dependency.is_final:  # `_on_member` has woken all waiters
+        if not dependency.is_final:  # it has output, or `_on_member` has woken all waiters
             dependency.listeners.append(partial(self._on_input, job, number))
         elif dependency.status == "done":
             job.missing_inputs -= 1
@@ -255,9 +268,15 @@ class Submitter:
         else:
             self.finish(job, "failed", dependency.outcome or b"")
 
+    def _on_key_change(self, job: JobState) -> None:
+        self._unqueue(job)
+        self._schedule(job)
+
     def _schedule(self, job: JobState) -> None:
-        """Queue a waiting job whose inputs are done, either now or when its delay ends."""
+        """Queue a waiting job that has its inputs and its key, either now or when its delay ends."""
         if job.status != "waiting" or job.missing_inputs or job not in self.unfinished:
+            return
+        if job.spec.key and not self.keys.may_start(job):
             return
         size = 0
         for dependency in job.inputs:
@@ -290,6 +309,8 @@ class Submitter:
         job.status = "running"
         job.worker = name
         job.placement = placement
+        if job.output and job.output[: len(placement)] != placement:
+            job.output = None
         job.delay = 0.0
         job.attempt = max(job.attempt, placement.attempt)
         job.started_at = clock.wall()
@@ -344,13 +365,24 @@ class Submitter:
         return True
 
     def on_report(
-        self, peer_id: str, key: Key, progress: float | None, status: str, outcome: bytes, advice: RetryAdvice
+        self,
+        peer_id: str,
+        key: Key,
+        progress: float | None,
+        status: str,
+        outcome: bytes,
+        advice: RetryAdvice,
+        emitted: Emitted | None,
     ) -> None:
         """Apply a worker's report of progress or of an outcome. Reports of any but the current attempt are ignored."""
         job = self.jobs.get(key[0])
         if not job or not job.placement or job.placement.peer_id != peer_id or job.key() != key:
             return
         job.progress = progress
+        if emitted:
+            self._set_output(job, OutputLocation(*job.placement, *emitted))
+        if job.spec.key and _was_interrupted(status, outcome):
+            self._await_exit(job.spec.key, peer_id, key)
         if status == "running":
             self._unsaved[job] = None
         elif status == "done" or (status == "failed" and not _may_retry(job, advice)):
@@ -371,6 +403,18 @@ class Submitter:
                 job.count_failure(peer_id, key[2], self._wire.loop.time())
             self.on_lost(job, may_have_died=False)
             self._drop_when_saved(job, peer_id, key)
+
+    def _set_output(self, job: JobState, output: OutputLocation) -> None:
+        if output != job.output:
+            job.output = output
+            job.notify()
+            if self.store.is_shared and output.total is None:
+                self.save(job)  # the readers on other members are waiting for their first item
+
+    def _await_exit(self, job_key: str, peer_id: str, attempt: Key) -> None:
+        """Keep a key until the code of an interrupted attempt has ended."""
+        self.keys.await_exit(job_key, peer_id, attempt)
+        self.dispatcher.send(peer_id, "await", attempt)
 
     def _move_to_back_of_queue(self, job: JobState) -> None:
         """`RetryLater` has no limit, so a few old jobs that keep raising it would otherwise starve all newer ones."""
@@ -471,6 +515,10 @@ class Submitter:
             job.is_final = True
             self._counters[job.status] += 1
             self.last_ended.appendleft(job.summary())
+            if job.spec.key:
+                if placement and job.status == "cancelled":
+                    self._await_exit(job.spec.key, placement.peer_id, key)
+                self.keys.release(job.spec.key, job)
             if placement:
                 self.dispatcher.send(placement.peer_id, "drop", key)
             self.settle(job, may_have_begun=False)
@@ -522,6 +570,11 @@ class Submitter:
             if self._timer and not self.unfinished:
                 self._timer.cancel()
                 self._timer = None
+
+
+def _was_interrupted(status: str, outcome: bytes) -> bool:
+    """Return whether a worker may have sent this report before the attempt's code has ended."""
+    return status == "returned" or (status == "failed" and read_error(outcome)[0] == "TimeoutError")
 
 
 def _may_retry(job: JobState, advice: RetryAdvice) -> bool:

@@ -15,22 +15,27 @@ import inspect
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, nullcontext, suppress
-from datetime import timedelta
+from datetime import timedelta, tzinfo
 from itertools import chain, count, islice
 from typing import Any, Generic, TypedDict, TypeVar, overload
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
 from peercore.base.log_throttle import LogThrottle
-from peercore.base.options import Unpack, check_int, check_seconds, check_text, read_flag
+from peercore.base.options import Unpack, check_int, check_seconds, check_text, read_duration, read_flag
 from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, Member, logger
 from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
+from peercore.mesh.tasks.class_options import warn_of_class_options
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import DEFAULT_RETRY_DELAY_S, FINAL, JobState, Spec
 from peercore.mesh.tasks.orphaned_jobs import OrphanedJobs
+from peercore.mesh.tasks.output.channel import Channel
+from peercore.mesh.tasks.output.client import OutputClient
+from peercore.mesh.tasks.output.events import JobEvent
+from peercore.mesh.tasks.output.reader import Reader
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
 from peercore.mesh.tasks.schedules.schedule import Schedule
@@ -62,15 +67,16 @@ class JobOptions(TypedDict, total=False):
 
     priority: int
     retries: int
-    retry_delay: float
-    timeout: float | None
+    retry_delay: float | timedelta
+    timeout: float | timedelta | None
     needs: Mapping[str, float] | None
     where: Callable[[Member], object] | Iterable[str] | None
 
 
 class _MapOptions(JobOptions, total=False):
-    delay: float
+    delay: float | timedelta
     after: Iterable[Job]
+    key: str | None
 
 
 class Job(Generic[Result]):
@@ -101,7 +107,7 @@ class Job(Generic[Result]):
         """What the current attempt has last reported, from 0 to 1. It is 1 when the job is done."""
         return 1.0 if self.status == "done" else self._state.progress or 0.0
 
-    async def result(self, timeout: float | None = None) -> Result:
+    async def result(self, timeout: float | timedelta | None = None) -> Result:
         """Wait for the job's result, and return it. Cancelling the wait does not cancel the job.
 
         Raises
@@ -119,13 +125,40 @@ class Job(Generic[Result]):
         """
         self._tasks._check_loop()
         if timeout is not None:
-            await self._wait_at_most(check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True))
+            await self._wait_at_most(read_duration("timeout", timeout, allow_zero=True, allow_infinite=True))
         elif not self._state.is_final:
             await self._wait()
         if self._state.status != "done":
             raise self._state.error()
         result: Result = self._state.result()
         return result
+
+    def events(self, after: str | None = None) -> AsyncGenerator[JobEvent, None]:
+        """Iterate over the items that the task emits, each once and in order, until the job ends in any way.
+
+        A retry or a repetition starts again at index 0. The worker keeps an attempt's items in memory, until five
+        minutes after its end.
+
+        Parameters
+        ----------
+        after
+            The cursor of the last event that was received. With None, or with the cursor of an earlier attempt, the
+            iteration begins with the current attempt's first item.
+
+        Raises
+        ------
+        ValueError
+            The cursor is malformed. This call raises that, and the iteration raises the other errors.
+        EventsPruned
+            The job has ended, and unread items of its last attempt are gone. `result` still works.
+        ConnectionError
+            The job has ended, and the worker that has those items is unreachable.
+        NotPermitted
+            The worker's ``allow`` does not admit this member, or this member was removed from the mesh.
+        NodeClosed
+            The mesh has stopped.
+        """
+        return Reader(self._tasks._output, self._current_for_reader, after).events()
 
     async def cancel(self) -> bool:
         """Cancel the job and its running attempt. Return whether the job ended as cancelled, once that is on disk.
@@ -191,6 +224,11 @@ class Job(Generic[Result]):
             self._state = again._state
         return self._state
 
+    async def _current_for_reader(self) -> JobState:
+        self._tasks._running()
+        self._tasks._check_not_removed()
+        return await self._current()
+
     async def _wait(self) -> None:
         while not (state := await self._current()).is_final:
             self._tasks._check_not_removed()
@@ -221,6 +259,8 @@ class Tasks:
         self._store = store
         self._check_loop = mesh.node._runtime.check_loop
         self._wire = Wire(mesh.node, mesh.members)
+        self._channel = Channel(self._wire)
+        self._output = OutputClient(mesh, self._channel, store)
         self._services: dict[str, Service] = {}
         self._counters = Counter(dict.fromkeys(_COUNTERS, 0))
         self._submitter: Submitter | None = None
@@ -229,6 +269,7 @@ class Tasks:
         self._scheduler: Scheduler | None = None
         self._repeating: set[str] = set()
         self._id_clashes = LogThrottle(10, 60.0)
+        self._has_warned_of_keys = False
         self._exit = AsyncExitStack()
         self._is_stopping = False
 
@@ -239,6 +280,7 @@ class Tasks:
         """
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._wire)
+            self._channel.start()
             submitter = Submitter(self._host, self._wire, self._store, self._counters)
             recovery = Recovery(submitter, self._host, self._wire)
             stack.push_async_callback(submitter.stop)
@@ -346,6 +388,7 @@ class Tasks:
             check_int("max_tasks_per_child", max_tasks_per_child)
             if location is None:
                 raise ValueError("max_tasks_per_child requires processes=True")
+        warn_of_class_options(cls)
         service = Service(cls, concurrency, self._read_allow(allow), grace, location, max_tasks_per_child)
         self._services[route_of(cls.__name__)] = service
         if self._submitter and self._submitter.is_open:
@@ -359,12 +402,13 @@ class Tasks:
         id: str | None = None,
         priority: int = 5,
         retries: int = 0,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
-        timeout: float | None = None,
-        delay: float = 0,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
+        timeout: float | timedelta | None = None,
+        delay: float | timedelta = 0,
         needs: Mapping[str, float] | None = None,
         where: Callable[[Member], object] | Iterable[str] | None = None,
         after: Iterable[Job] = (),
+        key: str | None = None,
     ) -> Job[_Returned]: ...
 
     @overload
@@ -375,12 +419,13 @@ class Tasks:
         id: str | None = None,
         priority: int = 5,
         retries: int = 0,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
-        timeout: float | None = None,
-        delay: float = 0,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
+        timeout: float | timedelta | None = None,
+        delay: float | timedelta = 0,
         needs: Mapping[str, float] | None = None,
         where: Callable[[Member], object] | Iterable[str] | None = None,
         after: Iterable[Job] = (),
+        key: str | None = None,
     ) -> Job[_Returned]: ...
 
     async def submit(
@@ -390,16 +435,17 @@ class Tasks:
         id: str | None = None,
         priority: int = 5,
         retries: int = 0,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
-        timeout: float | None = None,
-        delay: float = 0,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
+        timeout: float | timedelta | None = None,
+        delay: float | timedelta = 0,
         needs: Mapping[str, float] | None = None,
         where: Callable[[Member], object] | Iterable[str] | None = None,
         after: Iterable[Job] = (),
+        key: str | None = None,
     ) -> Job:
         """Submit a task, and return its `Job` once the job is on disk.
 
-        If this call is cancelled, the job may still run.
+        If this call is cancelled, the job may still run. Each time may be given in seconds or as a timedelta.
 
         Parameters
         ----------
@@ -426,6 +472,9 @@ class Tasks:
             restart of this member. The job then keeps to the members that the function has accepted.
         after
             Jobs that must be done first. The task receives their results as ``inputs``.
+        key
+            A string of 1 to 200 printable characters. Jobs with the same key run one at a time, in order of submission.
+            Members that share ``tasks_url`` share their keys.
 
         Raises
         ------
@@ -448,8 +497,11 @@ class Tasks:
         if after != ():
             job.inputs = await recovery.latest([await self._read_input(each) for each in after])
             job.spec = job.spec._replace(after=tuple(each.id for each in job.inputs))
-        if check_seconds("delay", delay, allow_zero=True):
-            job.postpone(delay)
+        if seconds := read_duration("delay", delay, allow_zero=True):
+            job.postpone(seconds)
+        if key is not None:
+            job.spec = job.spec._replace(key=_check_id(key, "key"))
+            await self._prepare_keys()
         with job_span("send", job.kind, job_id) as trace:
             submitter.prepare(job, trace)
             existing = await submitter.add(job)
@@ -466,11 +518,11 @@ class Tasks:
         id: str,
         every: float | timedelta | None = None,
         cron: str | None = None,
-        timezone: str | None = None,
+        timezone: str | tzinfo | None = None,
         priority: int = 5,
         retries: int = 0,
-        retry_delay: float = DEFAULT_RETRY_DELAY_S,
-        timeout: float | None = None,
+        retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
+        timeout: float | timedelta | None = None,
         needs: Mapping[str, float] | None = None,
         where: Callable[[Member], object] | Iterable[str] | None = None,
     ) -> None:
@@ -489,9 +541,10 @@ class Tasks:
         every
             The interval, in seconds or as a timedelta. It counts from the Unix epoch, so 3600 means on the hour in UTC.
         cron
-            A cron expression with five fields, instead of `every`. It requires the ``cron`` extra.
+            A cron expression with five fields or a period such as ``"@daily"``, instead of `every`. It requires the
+            ``cron`` extra.
         timezone
-            The IANA name of the time zone for `cron`, such as ``"Europe/Berlin"``. The default is UTC.
+            The time zone for `cron`, as a ``ZoneInfo`` or an IANA name such as ``"Europe/Berlin"``. The default is UTC.
         priority, retries, retry_delay, timeout, needs, where
             The options of each job, as in `submit`.
 
@@ -508,6 +561,7 @@ class Tasks:
             if self._wire.loop.is_running():  # between two runs of the loop, its thread may call this method
                 self._check_loop()
             self._scheduler.declare(schedule)
+        schedule.warn_if_replacing(self._schedules.get(id))
         self._schedules[id] = schedule
 
     async def get(self, id: str) -> Job:
@@ -572,11 +626,14 @@ class Tasks:
     def get_stats(self) -> dict[str, int]:
         """Return the gauges and counters of this member's jobs. ``working`` counts the attempts that run here."""
         submitter = self._submitter
-        working = len(self._worker.working) if self._worker else 0
+        working = list(self._worker.working) if self._worker else []
         running = sum(len(each) for each in list(submitter.placed.values())) if submitter else 0
         waiting = len(submitter.unfinished) - running if submitter else 0
-        gauges = {"waiting": waiting, "running": running, "working": working}
-        return {**gauges, **self._counters, "invalid": self._wire.invalid}
+        gauges = {"waiting": waiting, "running": running, "working": len(working)}
+        gauges["hung"] = sum(each.is_hung for each in working)
+        scheduler = self._scheduler
+        schedules = scheduler.get_stats() if scheduler else {"schedules_failing": 0, "schedules_skipping": 0}
+        return {**gauges, **schedules, **self._counters, "invalid": self._wire.invalid}
 
     def overview(self, limit: int) -> list[list[Any]]:
         """Return the rows for the dashboard: the jobs that have ended last, then running and waiting ones.
@@ -608,6 +665,16 @@ class Tasks:
         if self._host.is_removed():
             raise NotPermitted(REMOVED)
 
+    async def _prepare_keys(self) -> None:
+        """Make sure that the store can take a job with a key. Raises OSError."""
+        if self._store.is_in_memory and not self._has_warned_of_keys:
+            self._has_warned_of_keys = True
+            logger.warning(
+                "This ephemeral member has no tasks_url, so a key orders only the jobs that this process submits. "
+                "Give all submitters the same tasks_url to share their keys"
+            )
+        await self._store.keys.create()
+
     def _warn_if_class_differs(self, ignored: JobState, stored: JobState) -> None:
         if ignored.kind != stored.kind and self._id_clashes.admit() is not None:
             message = "The %s task was not submitted, because its id %r belongs to a %s job. Prefix ids with the class"
@@ -629,7 +696,7 @@ class Tasks:
         if self._is_stopping:
             return
         if self._worker is None:
-            self._worker = Worker(self._host, self._wire, self._services, self._store.folder)
+            self._worker = Worker(self._host, self._wire, self._channel, self._services, self._store.folder)
         self._worker.announce()
         submitter.dispatcher.refresh(self._host.node.peer_id)
 
@@ -699,13 +766,14 @@ def _new_job(
     job_id: str,
     priority: int,
     retries: int,
-    retry_delay: float,
-    timeout: float | None,
+    retry_delay: float | timedelta,
+    timeout: float | timedelta | None,
     needs: Mapping[str, float] | None,
     where: Callable[[Member], object] | Iterable[str] | None,
 ) -> JobState:
     """Check the options that `submit` and `schedule` share, and return a job that is not stored yet."""
     cls = type(task)
+    warn_of_class_options(cls)
     fields, shape = encode_fields(task)
     # This runs for every job. Calling the class with keywords would build a dict, which `__new__` avoids.
     spec = Spec.__new__(
@@ -713,7 +781,7 @@ def _new_job(
         fields=fields,
         priority=check_int("priority", priority, minimum=0),
         retries=check_int("retries", retries, minimum=0),
-        timeout=None if timeout is None else check_seconds("timeout", timeout, allow_infinite=True),
+        timeout=None if timeout is None else read_duration("timeout", timeout, allow_infinite=True),
         needs=None if needs is None else dict(read_needs(needs)) or None,
         has_hooks=has_hooks(cls),
         origin=classes.origin_of(cls),
@@ -730,12 +798,12 @@ def _new_job(
     return job
 
 
-def _check_retry_delay(seconds: float) -> float:
-    return check_seconds("retry_delay", seconds, allow_zero=True)
+def _check_retry_delay(seconds: float | timedelta) -> float:
+    return read_duration("retry_delay", seconds, allow_zero=True)
 
 
-def _check_id(job_id: str) -> str:
-    check_text(id=job_id)
-    if not 0 < len(job_id) <= 200 or not job_id.isprintable():
-        raise ValueError(f"id must have 1 to 200 printable characters, not {job_id!r:.100}")
-    return job_id
+def _check_id(value: str, name: str = "id") -> str:
+    check_text(**{name: value})
+    if not 0 < len(value) <= 200 or not value.isprintable():
+        raise ValueError(f"{name} must have 1 to 200 printable characters, not {value!r:.100}")
+    return value

@@ -47,6 +47,10 @@ _RUN_FIELD_TYPES = (str, dict, bool, bytes, list)
 
 Key = tuple[str, int, int]
 """Names an attempt: the job's id, its generation, and the attempt's number."""
+Scope = tuple[str, str]
+"""Who may access an attempt: ``("member", peer id)``, or ``("shared", secret)`` for all members that share a store."""
+Emitted = tuple[int, int | None]
+"""What a report says of an attempt that has output: its buffer's serial number, and its total once it has ended."""
 
 
 class RunRequest(NamedTuple):
@@ -111,7 +115,7 @@ class Wire(Protocol):
         self.receivers: dict[int, Callable[[str, bytes, int, list[Any]], None]] = {}
         self.on_linked: Callable[[str], None] = lambda peer_id: None
         self.stream = OrderedStream(
-            self, MESSAGE_TYPE, self._on_frame, max_bytes=_MAX_FRAME_BYTES, on_invalid=self._on_invalid
+            self, MESSAGE_TYPE, self._on_frame, max_bytes=_MAX_FRAME_BYTES, on_invalid=self.on_invalid
         )
 
     def on_start(self) -> None:
@@ -140,7 +144,8 @@ class Wire(Protocol):
             case _:
                 raise ValueError("expected a direction, a token, a number and items")
 
-    def _on_invalid(self, peer_id: str, error: ValueError) -> None:
+    def on_invalid(self, peer_id: str, error: ValueError) -> None:
+        """Count a malformed frame against its sender."""
         logger.debug("The peer %s has sent an invalid frame of tasks: %s", peer_id, error)
         self.invalid += 1
         self._members.lower_score(peer_id)
@@ -223,6 +228,21 @@ def read_key(key: Any) -> Key:
             if len(job_id) <= 200 and 0 <= generation < 2**32 and 0 < attempt < 2**62:
                 return job_id, generation, attempt
     raise ValueError("expected a job's id, its generation and an attempt's number")
+
+
+def scope_of(peer_id: str, secret: str) -> Scope:
+    """Return the scope of a peer that has sent this secret, which is empty unless it has a shared store."""
+    return ("shared", secret) if secret else ("member", peer_id)
+
+
+def read_emitted(field: Any) -> Emitted | None:
+    """Return the field of a report that describes the attempt's output. Raises ValueError."""
+    match field:
+        case None:
+            return None
+        case [int(serial), int() | None as total, *_] if 0 <= serial < 2**32 and 0 <= (total or 0) < 2**62:
+            return serial, total
+    raise ValueError("expected the serial number of an attempt's output, and its number of items")
 
 
 def encode_error(kind: str, text: str, traceback_text: str = "") -> bytes:

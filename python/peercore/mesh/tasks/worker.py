@@ -20,7 +20,7 @@ running  `working` and `_held`     its code ends, its time is up, it is dropped 
 ending   `working`, maybe `_held`  its code ends; until then it takes up its room
 kept     `_held`                   it is dropped, its submitter is removed, or `KEEP_S` has passed
 
-Attempts belong to a `_Scope` and not to a session, so that they are found again after a restart or a takeover.
+Attempts belong to a `Scope` and not to a session, so that they are found again after a restart or a takeover.
 """
 
 from __future__ import annotations
@@ -46,6 +46,8 @@ from peercore.mesh.tasks.base_task import BaseTask, kind_of
 from peercore.mesh.tasks.exits import RunMarker
 from peercore.mesh.tasks.failure_log import FailureLog
 from peercore.mesh.tasks.host import Host
+from peercore.mesh.tasks.output.channel import Channel
+from peercore.mesh.tasks.output.server import OutputServer
 from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in
 from peercore.mesh.tasks.spans import job_span
 from peercore.mesh.tasks.store.table import KEEP_S
@@ -57,21 +59,23 @@ from peercore.mesh.tasks.wire import (
     TO_WORKER,
     Key,
     RunRequest,
+    Scope,
     Session,
     Wire,
     check_unknown,
     read_key,
+    scope_of,
 )
 
 if TYPE_CHECKING:  # few workers need them
     from peercore.mesh.tasks.child import ClassLocation
     from peercore.mesh.tasks.children import Children
 
-_KNOWN_ITEMS = ("hello", "want", "run", "pass", "watch", "drop", "ping")
+_KNOWN_ITEMS = ("hello", "want", "run", "pass", "watch", "await", "drop", "ping")
 _OFFER_TIMEOUT_S = 0.25
 """How long, beyond two round trips, the others wait for a submitter that does not respond to an offer."""
 _LAST_REPORTS_S = 2.0
-"""How long a shutdown waits for aborted code to end, and for submitters to confirm the last outcomes."""
+"""How long a shutdown waits for aborted code to end, for submitters to confirm the last outcomes, and for readers."""
 _PAUSE_S = 1.0
 """How long 0.7.0 gets no offer for a class after a job that did not fit the class. It would send that job again."""
 _POLL_S = 0.01
@@ -79,9 +83,6 @@ _EXPIRY_ROUND_S = 600.0
 _MAX_KEPT_BYTES = 64 << 20
 """A submitter gets no more offers while its unconfirmed outcomes take more memory than this."""
 _KEPT_OVERHEAD_BYTES = 2048
-
-_Scope = tuple[str, str]
-"""Who may access an attempt: ``("member", peer id)``, or ``("shared", secret)`` for all members that share a store."""
 
 
 class Service(NamedTuple):
@@ -99,7 +100,7 @@ class _Client(Session):
     """The session with a submitter."""
 
     member: Member
-    scope: _Scope
+    scope: Scope
     paused_until: dict[str, float]  # by route
     room: Room | None = None  # computed once for all items of a frame
     wants = False  # it has jobs for this worker
@@ -110,7 +111,9 @@ class _Client(Session):
 class Worker:
     """Runs the served classes for all submitters, until the mesh stops."""
 
-    def __init__(self, host: Host, wire: Wire, services: dict[str, Service], folder: Path | None) -> None:
+    def __init__(
+        self, host: Host, wire: Wire, channel: Channel, services: dict[str, Service], folder: Path | None
+    ) -> None:
         self._host = host
         self._wire = wire
         self._services = services
@@ -120,14 +123,16 @@ class Worker:
         self._run_marker = RunMarker(folder, self._run)
         self._clients: dict[str, _Client] = {}
         self._claims: dict[_Client, Claim] = {}  # only the oldest holds, or two would block each other
-        self._held: dict[tuple[_Scope, Key], Attempt] = {}
+        self._held: dict[tuple[Scope, Key], Attempt] = {}
         self._charges: dict[Attempt, tuple[str, int]] = {}  # each kept outcome's submitter and size
         self._kept_bytes: Counter[str] = Counter()  # the sum of those sizes, by the submitter's peer id
         self.working: dict[Attempt, asyncio.Task[None]] = {}
         self._demands: Counter[Demand] = Counter()  # the capacity that the attempts in `working` occupy
         self._children: dict[str, tuple[Service, Children]] = {}  # by route
         self._threads = defaultdict[str, ReusedThreads](partial(ReusedThreads, "peercore-task"))  # by route
-        self._log_failure = FailureLog().write
+        self._log = FailureLog()
+        self._output = OutputServer(channel, host.members, self._run, self._admits)
+        self._awaited: dict[Attempt, _Client] = {}  # who is to be told when an attempt's code has ended
         self._turn: tuple[_Client, asyncio.TimerHandle] | None = None
         self._is_stopping = False
         self._has_new_room = False  # a call of `_offer_new_room` is scheduled
@@ -179,13 +184,16 @@ class Worker:
                 self._close(client)
             for threads in self._threads.values():
                 threads.end_idle()
+            self._output.stop()
             self._run_marker.remove()
             self._unwatch()
             del self._wire.receivers[TO_WORKER]
             await asyncio.gather(*(children.close() for _, children in self._children.values()))
 
     def _awaits_confirmation(self) -> bool:
-        """Return whether a connected submitter has yet to drop an attempt."""
+        """Return whether a connected submitter has yet to drop an attempt, or a reader to receive its items."""
+        if self._output.has_readers():
+            return True
         return any(each.is_open for attempt in self._held.values() for each in attempt.watchers.values())
 
     # -- sessions
@@ -241,7 +249,7 @@ class Worker:
             self._close(earlier)
         client = self._clients[peer_id] = _Client(self._wire, peer_id, TO_SUBMITTER, token)
         client.member = member
-        client.scope = ("shared", shared) if shared else ("member", peer_id)
+        client.scope = scope_of(peer_id, shared)
         client.accepts_extra_fields = more[:1] == [True]
         client.paused_until = {}
         for (scope, key), attempt in self._held.items():
@@ -274,6 +282,8 @@ class Worker:
                 self._end_turn(client, claim)
             case ["watch", key, *_]:
                 self._watch(client, read_key(key))
+            case ["await", key, *_]:
+                self._report_exit(client, read_key(key))
             case ["ping", *_]:
                 client.has_seen_room = False  # claims and the verdicts of `allow` change with time
                 if client.accepts_extra_fields and client.wants:
@@ -379,7 +389,9 @@ class Worker:
         else:
             assert not (demand.is_alone and self.working), "a task that has killed workers starts alone"
             assert self._count_working(demand.route) < self._services[demand.route].concurrency, "`concurrency` holds"
-            attempt = Attempt(key, demand, request.timeout, client, self._wire.loop, self._log_failure)
+            attempt = Attempt(
+                client.scope, key, demand, request.timeout, client, self._wire.loop, self._log, self._output
+            )
             self._held[client.scope, key] = attempt
             self._demands[demand] += 1
             client.room.take(demand)
@@ -442,6 +454,8 @@ class Worker:
             await attempt.run(partial(self._perform, client, attempt, request, trace))
         assert attempt.status != "running", "every attempt ends with a report"
         del self.working[attempt]
+        if waiter := self._awaited.pop(attempt, None):
+            waiter.send("exited", attempt.key)
         self._demands[attempt.demand] -= 1
         if not self._demands[attempt.demand]:
             del self._demands[attempt.demand]
@@ -465,7 +479,17 @@ class Worker:
         else:
             client.send("report", key, "returned", None, b"")
 
-    def _drop(self, scope: _Scope, key: Key, asker: _Client | None = None) -> None:
+    def _report_exit(self, client: _Client, key: Key) -> None:
+        """Tell a submitter when an attempt's code has ended. The attempt may have been dropped already."""
+        attempt = self._held.get((client.scope, key))
+        if attempt is None:
+            attempt = next((each for each in self.working if (each.scope, each.key) == (client.scope, key)), None)
+        if attempt in self.working:
+            self._awaited[attempt] = client
+        else:
+            client.send("exited", key)
+
+    def _drop(self, scope: Scope, key: Key, asker: _Client | None = None) -> None:
         """Forget an attempt, and abort it if it is running. Watchers other than `asker` learn of the abort."""
         if (attempt := self._held.pop((scope, key), None)) is None:
             return

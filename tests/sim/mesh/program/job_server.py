@@ -89,6 +89,7 @@ class SteadyConnection:
     """A `Backend` without faults, for scenarios."""
 
     exists, has_extra, has_returning, connections = True, True, True, 0
+    has_advisory_locks = False
 
     def __init__(self, server: JobServer) -> None:
         self._server = server

@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 
 from peercore.base.log_throttle import LogThrottle
 from peercore.mesh.member_list import logger
-from peercore.mesh.tasks.store.schema import ARCHIVE, Statement, marks
+from peercore.mesh.tasks.store.schema import ARCHIVE, Statement, batches, marks
 from peercore.mesh.tasks.store.spec_files import IS_REFERENCE
-from peercore.mesh.tasks.store.table import SUMMARY, JobTable, Record, batches, class_name
+from peercore.mesh.tasks.store.table import SUMMARY, JobTable, Record, class_name
 
 KEEP_FAILED_S = 30 * 86400
 MAX_JOBS = 10_000

@@ -147,7 +147,7 @@ class _MainSession(_JobSession):
 class Postgres:
     """A `Backend` with a connection for `run`, and one for `read`. They need their own kind of loop, in a thread."""
 
-    exists = has_returning = True
+    exists = has_returning = has_advisory_locks = True
     has_extra = False
     connections = 0
 

@@ -7,7 +7,7 @@ describes each column.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
 VERSION = 1
@@ -28,6 +28,9 @@ ADD_EXTRA = "ALTER TABLE peercore_jobs ADD COLUMN extra {blob}"
 ARCHIVE = "peercore_failed_jobs"
 """The table that archive.py creates. Older releases ignore it, so `VERSION` stays the same."""
 
+MAX_ROWS = 256
+"""The maximum number of rows in one statement."""
+
 Statement = tuple[str, Sequence[Any]]
 """SQL and its parameters."""
 
@@ -46,6 +49,8 @@ class Backend(Protocol):
     """Whether the table has the `extra` column. A PostgreSQL role may lack the permission to add it."""
     has_returning: bool
     """Whether to use RETURNING, which saves a round trip. SQLite has none to save, and lacks it before 3.35."""
+    has_advisory_locks: bool
+    """Whether transactions run concurrently, and can exclude each other with PostgreSQL's advisory locks."""
     connections: int
     """How often it has connected. A new connection may lead to a server that lacks the last commits."""
 
@@ -73,6 +78,11 @@ class Backend(Protocol):
 
     async def close(self) -> None:
         """Release the file or the connection. A later `run` opens it again."""
+
+
+def batches(items: Sequence[Any], size: int = MAX_ROWS) -> Iterator[Sequence[Any]]:
+    """Split items into slices of at most `size`."""
+    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 def marks(values: Sequence[object]) -> str:

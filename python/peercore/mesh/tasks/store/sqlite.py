@@ -38,6 +38,7 @@ class Sqlite:
 
     has_extra = True
     has_returning = False
+    has_advisory_locks = False
     connections = 0
     # Whether the `AgeClock` may correct stored times when it loads. Only the running member sets this, because its
     # clock would not notice a correction that the command line has made.

@@ -11,6 +11,7 @@ the submitter has (`_held`) with the database, and corrects the difference throu
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import heapq
 import math
 from collections import deque
@@ -25,8 +26,9 @@ from peercore.base.waiting import end_task
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.archive import Archive
 from peercore.mesh.tasks.store.schedule_table import ScheduleRow, ScheduleTable
+from peercore.mesh.tasks.store.schema import MAX_ROWS
 from peercore.mesh.tasks.store.sqlite import Sqlite
-from peercore.mesh.tasks.store.table import KEEP_S, MAX_ROWS, JobTable, Record, backend_for
+from peercore.mesh.tasks.store.table import KEEP_S, JobTable, Record, backend_for
 from peercore.mesh.tasks.store.takeover import GONE_ROUNDS, MAX_MOVED, SILENT_ROUNDS, GivenUp, Takeover
 from peercore.node.errors import NodeClosed
 
@@ -81,8 +83,8 @@ class JobStore:
     ----------
     scope
         Names the set within which ids are unique: the member's peer id, or a secret of those who share the database.
-    schedules, archive
-        The rows of periodic tasks, and of old failed jobs. Use them only while the store is open.
+    schedules, archive, keys
+        The rows of periodic tasks, of old failed jobs, and of keys. Use them only while the store is open.
     """
 
     def __init__(self, folder: Path | None, url: str | None) -> None:
@@ -96,7 +98,7 @@ class JobStore:
         self._additions: deque[_Addition] = deque()
         self._lookups: dict[asyncio.Future[dict[str, Record]], Sequence[str]] = {}
         self._changes: dict[str, tuple[Record, asyncio.Future[bool]]] = {}  # each job's latest unwritten `save`
-        self._held: set[str] = set()  # the unsettled jobs that the owner knows of
+        self._held: dict[str, None] = {}  # the unsettled jobs that the owner knows of, in order of submission
         self._tasks: dict[Callable[[], object], asyncio.Task[None]] = {}
         self._is_open = False
         self._needs_reload = False
@@ -116,6 +118,7 @@ class JobStore:
         self.scope = peer_id
         self.schedules = ScheduleTable(self._table)
         self.archive = Archive(self._table)
+        self.keys = self._table.keys
         self._takeover = Takeover(self._table, owner.is_living, owner.knows)
         self._is_open = True
         self._loop = asyncio.get_running_loop()
@@ -181,7 +184,7 @@ class JobStore:
             self._plan_reloads()
             raise
         if is_inserted:
-            self._held.add(record.id)
+            self._held[record.id] = None
         return is_inserted
 
     def save(self, record: Record) -> asyncio.Future[bool]:
@@ -200,6 +203,14 @@ class JobStore:
         self._changes[record.id] = record, future
         self._ensure_running(self._write_changes)
         return future
+
+    def secret_for(self, worker_id: str) -> str:
+        """Return what proves to a worker that this member shares the store, or "" if the store is its own.
+
+        Such members may adopt each other's attempts and read their output. The scope is hashed for each worker, because
+        with the scope itself one worker could read and drop the results that others hold.
+        """
+        return hashlib.sha256((self.scope + worker_id).encode()).hexdigest() if self.is_shared else ""
 
     def may_have_lost_jobs(self, living_since: float) -> bool:
         """Return whether another member may have taken this member's jobs over without it having noticed yet.
@@ -312,7 +323,7 @@ class JobStore:
     def _on_added(self, record: Record, future: asyncio.Future[Record | None], existing: Record | None) -> None:
         """Resolve the future of an `add`. If its caller was cancelled, the owner adopts the new job instead."""
         if existing is None:
-            self._held.add(record.id)
+            self._held[record.id] = None
         elif existing.owner == self._table.owner and not existing.is_settled and record.id not in self._held:
             self._needs_reload = True  # a commit that seemed to have failed can land after the reload for it
         if not future.cancelled():
@@ -389,9 +400,9 @@ class JobStore:
             self._changes[record.id] = change
             return
         if record.is_settled:
-            self._held.discard(record.id)
+            self._held.pop(record.id, None)
         else:
-            self._held.add(record.id)
+            self._held[record.id] = None
         if not future.done():
             future.set_result(True)
 
@@ -435,7 +446,7 @@ class JobStore:
             await self._reload()
         if self.is_shared and (taken := await self._takeover.take()):
             logger.info("This member takes over %d jobs", len(taken))
-            self._lose(self._held.intersection(taken))  # they were elsewhere meanwhile
+            self._lose([each for each in taken if each in self._held])  # they were elsewhere meanwhile
             await self._reload()
         await self._serve_requests()
 
@@ -468,7 +479,7 @@ class JobStore:
     async def _hand_over_requests(self) -> None:
         """Pass the stored requests to the owner, and clear them only once their effects are on disk."""
         ids = [*await self._table.own_sizes(requested=True)][:MAX_ROWS]
-        held = self._held.intersection(ids)
+        held = [each for each in ids if each in self._held]
         if requested := await self._read_own(ids):
             # The row of a job that was settled during the read would make the owner take it on a second time.
             settled = {each for each in held if not self._owner.recall(each)}
@@ -481,12 +492,12 @@ class JobStore:
         """Reconcile the owner's jobs with the database."""
         self._needs_reload = False
         self._connections = self._backend.connections
-        held = set(self._held)
+        held = list(self._held)
         async with self._adding:  # a job that is stored, but not yet held, would reach the owner twice
             own = await self._table.own_sizes(requested=False)
 
         # Drop the jobs that other members have taken over.
-        absent = sorted(held.difference(own))
+        absent = [each for each in held if each not in own]
         owners = await self._table.owners_of(absent)
         self._lose([each for each, owner in owners.items() if owner != self._table.owner])
         if self._may_be_pruned and (missing := [each for each in absent if each not in owners]):
@@ -497,7 +508,7 @@ class JobStore:
         self._may_be_pruned = False
         self._confirmed_at = self._beat_at
 
-        # Insert the jobs again that the database has lost.
+        # Insert the jobs again that the database has lost. Their order matters if they have a key.
         for job_id in absent:
             # A job with a change on its way may just have been settled, and that write finds out what became of it.
             if job_id in self._held and job_id not in self._changes:
@@ -517,7 +528,7 @@ class JobStore:
         return [each for each in (await self._table.get(ids)).values() if each.owner == self._table.owner]
 
     def _hand_over(self, records: list[Record]) -> None:
-        self._held.update(each.id for each in records if not each.is_settled)
+        self._held.update((each.id, None) for each in records if not each.is_settled)
         if self._is_open:
             self._owner.adopt(records)
 
@@ -528,8 +539,8 @@ class JobStore:
 
     def _drop(self, ids: Collection[str]) -> None:
         """Stop tracking jobs, and resolve their pending saves with False."""
-        self._held.difference_update(ids)
         for job_id in ids:
+            self._held.pop(job_id, None)
             if (change := self._changes.pop(job_id, None)) and not change[1].done():
                 change[1].set_result(False)
 

@@ -13,12 +13,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from peercore.base import randomness
-from peercore.mesh.tasks.store.schema import Backend, Statement, marks
+from peercore.mesh.tasks.store.key_table import KeyTable
+from peercore.mesh.tasks.store.schema import MAX_ROWS, Backend, Statement, batches, marks
 from peercore.mesh.tasks.store.spec_files import SpecFiles
 from peercore.mesh.tasks.store.sqlite import Sqlite
 
-MAX_ROWS = 256
-"""The maximum number of rows in one statement."""
 KEEP_S = 86400
 """How long a settled job is kept."""
 SUMMARY = ("id", "kind", "status", "attempt", "worker", "progress", "request", "submitted_at")
@@ -26,6 +25,8 @@ REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "canc
 """What an owner can be asked to do, and to jobs of which status."""
 TYPED = "+typed"
 """Ends the `kind` of a job with typed values. So 0.7.0 neither takes the job over nor finds a worker for it."""
+KEYED = "+keyed"
+"""Follows the class name of a job with a key. It has the same effect on 0.10.0, which would ignore the key."""
 
 # In the order of the fields of `Record`. A takeover makes `batch` negative (see takeover.py).
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
@@ -53,7 +54,7 @@ class Record(NamedTuple):
     Attributes
     ----------
     id, kind, spec, extra
-        They never change. `kind` is the name of the task's class, and may end with `TYPED`.
+        They never change. `kind` is the name of the task's class, and may be followed by `KEYED` and `TYPED`.
     worker
         The name of the member that has the latest attempt.
     is_settled
@@ -62,6 +63,8 @@ class Record(NamedTuple):
         The store sets these: a peer id, one of `REQUESTS`, and Unix time.
     is_taken
         The job has been taken over from the member that stored it.
+    key
+        The job's key, which an insert adds to the `KeyTable`. It is not read back, since `extra` has it too.
     """
 
     id: str
@@ -79,11 +82,12 @@ class Record(NamedTuple):
     submitted_at: float = 0.0
     is_taken: bool = False
     extra: bytes | None = None
+    key: str | None = None
 
 
 def class_name(kind: str) -> str:
     """Return the name of the class in a stored `kind`."""
-    return kind.removesuffix(TYPED)
+    return kind.removesuffix(TYPED).removesuffix(KEYED)
 
 
 def backend_for(folder: Path | None, url: str | None) -> Backend:
@@ -102,6 +106,7 @@ class JobTable:
         self.backend = backend
         self.mesh = mesh_id[:8].hex()
         self.owner = owner
+        self.keys = KeyTable(backend, self.mesh, owner)
         self.files = SpecFiles(backend, backend.folder) if isinstance(backend, Sqlite) and backend.folder else None
 
     async def insert(self, records: Sequence[Record], inputs: Mapping[str, Sequence[str]]) -> dict[str, Record]:
@@ -140,7 +145,10 @@ class JobTable:
             *_multi_row_statements(_INSERT_INPUTS, "(?, ?, ?)", edges),
             *_multi_row_statements(_INSERT % column, _INSERT_ROW % placeholder, rows),
         ]
-        if self.backend.has_returning:
+        if keys := {job.id: job.key for job in records if job.key}:
+            await self.keys.create()
+            writes = self.keys.around_insert(writes, keys, batch)
+        elif self.backend.has_returning:
             # Usually all ids are new, and the SELECT can be skipped.
             conflicts = len(ids) - len(await self._ids_changed_by(writes))
             found = await self.backend.run(select_existing) if conflicts else []
@@ -259,6 +267,7 @@ class JobTable:
             pass  # short transactions, so that other writes get their turn
         if self.files:
             await self.files.prune()
+        await self.keys.prune()
 
     async def _records_of(self, rows: list[Any]) -> dict[str, Record]:
         records = [Record(*row) for row in rows]
@@ -270,11 +279,6 @@ class JobTable:
         query = f"SELECT {columns} FROM peercore_jobs WHERE mesh = ? AND {condition}"
         run = self.backend.read if may_overtake else self.backend.run
         return await run((query, (self.mesh, *values))) if self.backend.exists else []
-
-
-def batches(items: Sequence[Any], size: int = MAX_ROWS) -> Iterator[Sequence[Any]]:
-    """Split items into slices of at most `size`."""
-    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 def _multi_row_statements(

@@ -1,0 +1,45 @@
+"""Runs a `process` method that yields, by emitting each value.
+
+Generators are recognized by what `process` returns, so that it may have a decorator. They use `BaseTask.emit` directly,
+because the task may have an `emit` of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Generator
+from contextlib import aclosing, closing
+from inspect import isawaitable
+from types import AsyncGeneratorType, GeneratorType
+from typing import Any
+
+from peercore.mesh.tasks.base_task import BaseTask
+
+
+def call_process(task: BaseTask) -> Any:
+    """Call `process`, and return the job's result or an awaitable of it."""
+    result = task.process()
+    if isawaitable(result):  # a generator-based coroutine is a generator too
+        return result
+    if isinstance(result, AsyncGeneratorType):
+        return _emit_async(task, result)
+    if isinstance(result, GeneratorType):
+        return _emit_sync(task, result)
+    return result
+
+
+async def _emit_async(task: BaseTask, items: AsyncGenerator[Any, None]) -> None:
+    async with aclosing(items):
+        async for item in items:
+            await BaseTask.emit(task, item)
+
+
+def _emit_sync(task: BaseTask, items: Generator[Any, None, Any]) -> Any:
+    """Return the generator's return value. A cancellation or a timeout closes it at its next ``yield``."""
+    with closing(items):
+        while not task.cancelled:
+            try:
+                item = next(items)
+            except StopIteration as end:
+                return end.value
+            BaseTask.emit(task, item)
+    return None

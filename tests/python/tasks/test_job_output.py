@@ -1,0 +1,120 @@
+"""Emitting from threads and child processes, the name `emit`, and untrusted cursors and frames."""
+
+import itertools
+import random
+import threading
+import time
+from dataclasses import dataclass
+
+import pytest
+from child_tasks import AsyncYield, Emit, Yield
+from waiting import until
+
+from peercore import SyncMesh
+from peercore.mesh.tasks.base_task import MAX_ITEM_BYTES
+from peercore.tasks import Task, TaskFailed
+
+
+async def items_of(job):
+    return [each.item async for each in job.events()]
+
+
+@pytest.mark.parametrize("processes", [False, True])
+@pytest.mark.parametrize(("cls", "result"), [(Emit, "all"), (Yield, "all"), (AsyncYield, None)])
+async def test_each_kind_of_process_emits(team, cls, result, processes):
+    team.tasks.serve(cls, processes=processes)
+    job = await team.tasks.submit(cls(), key="k")
+    assert repr(await items_of(job)) == repr([{"z": number, "a": None} for number in range(2000)])
+    assert await job.result() == result
+
+
+def test_a_sync_mesh_resumes_and_a_cancellation_closes_the_generator(tmp_path):
+    closed = threading.Event()
+
+    class Endless(Task):
+        def process(self):
+            try:
+                for number in itertools.count():
+                    yield number
+                    time.sleep(0.001)
+            finally:
+                closed.set()
+
+    with SyncMesh(tmp_path / "state", create=True, listen=None) as mesh:
+        mesh.tasks.serve(Endless)
+        job = mesh.tasks.submit(Endless())
+        assert next(job.events(after=next(job.events()).cursor)).item == 1
+        job.cancel()
+        assert closed.wait(30)
+
+
+async def test_the_largest_item_arrives_and_a_larger_one_fails_the_attempt(team):
+    class Large(Task):
+        async def process(self):
+            await self.emit(bytes(MAX_ITEM_BYTES - 5))
+            await self.emit(bytes(MAX_ITEM_BYTES))
+
+    await team.worker(cls=Large)
+    job = await team.tasks.submit(Large())
+    assert list(map(len, await items_of(job))) == [MAX_ITEM_BYTES - 5]
+    with pytest.raises(TaskFailed, match=f"ValueError.*{MAX_ITEM_BYTES}"):
+        await job.result()
+
+
+async def test_a_task_keeps_its_own_emit(team):
+    class Signals:
+        def emit(self, name):
+            return f"signal {name}"
+
+    class Mixed(Task, Signals):
+        async def process(self):
+            yield self.emit("a")
+
+    @dataclass
+    class WithField(Task):
+        emit: bool
+        other: int
+
+        async def process(self):
+            yield self.emit
+
+    class Extended(Task):
+        def emit(self, item):
+            return super().emit(item.upper())
+
+        def process(self):
+            self.emit("a")
+
+    with pytest.raises(TypeError, match="'emit'"):
+        WithField(other=1)
+    for task, expected in (Mixed(), "signal a"), (WithField(False, 1), False), (Extended(), "A"):
+        team.tasks.serve(type(task))
+        assert await items_of(await team.tasks.submit(task)) == [expected]
+
+
+async def test_a_malformed_cursor_raises_before_the_iteration(team):
+    team.tasks.serve(Emit)
+    job = await team.tasks.submit(Emit())
+    [*_, good] = [each.cursor async for each in job.events()]
+    for cursor in "", "7", f"{good}\n", good + "9" * 20, good + "\N{ARABIC-INDIC DIGIT ONE}":
+        with pytest.raises(ValueError, match="cursor"):
+            job.events(after=cursor)
+
+
+async def test_a_mutated_message_is_handled_or_counted_as_invalid(team):
+    worker = await team.worker(cls=Emit)
+    await (job := await team.tasks.submit(Emit())).result()
+    read = ["read", 1, "", job._state.output.run, job._state.key(), 0, 0]
+    values = [None, -1, 2**64 - 1, 0.5, True, "", b"", [], [[]], {}]
+    dice = random.Random(0)
+    for _ in range(300):
+        message = list(dice.choice([read, ["close", 1], ["items", 1, 0, [b""], "open"]]))
+        message[dice.randrange(len(message))] = dice.choice(values)
+        try:
+            worker.tasks._channel._on_frame(team.boss.node.peer_id, [message[: dice.randint(0, 12)]])
+        except ValueError:
+            continue
+    team.tasks._channel.send(worker.node.peer_id, "read")
+    await until(lambda: worker.tasks.get_stats()["invalid"] == 1)
+    assert len(await items_of(job)) == 2000
+    worker.tasks._worker._output.stop()  # nobody will close the subscriptions above
