@@ -281,6 +281,7 @@ class Tasks:
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._wire)
             self._channel.start()
+            stack.callback(self._output.stop)
             submitter = Submitter(self._host, self._wire, self._store, self._counters)
             recovery = Recovery(submitter, self._host, self._wire)
             stack.push_async_callback(submitter.stop)

@@ -47,6 +47,11 @@ class OutputClient:
         self.subscriptions: dict[tuple[str, int], Subscription] = {}  # by the worker's peer id and the number
         channel.receivers["items"] = self._on_items
 
+    def stop(self) -> None:
+        """Wake the readers, which then find that the mesh has stopped."""
+        for subscription in self.subscriptions.values():
+            subscription.on_change()
+
     def run_of(self, peer_id: str) -> bytes | None:
         """Return the last run that a worker has announced."""
         entry = self.membership.own if peer_id == self.host.node.peer_id else self.membership.get(peer_id)
@@ -85,7 +90,7 @@ class Subscription:
         self._job_id = job_id
         self.execution = execution
         self._index = index  # of the next item to arrive
-        self._on_change = on_change
+        self.on_change = on_change
         self.items: deque[bytes] = deque()
         self.state = "paused"
         self._number = 0
@@ -141,7 +146,7 @@ class Subscription:
                 self.close()
             else:
                 self.state = "open" if state == "open" and self._credit > 0 else "paused"
-        self._on_change()
+        self.on_change()
 
     def has_worker_ended(self) -> bool:
         """Return whether the run that had the items is known to be over."""
