@@ -5,24 +5,18 @@ from __future__ import annotations
 import asyncio
 import shutil
 import statistics
-import sys
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Callable, Coroutine
 from functools import partial
-from pathlib import Path
-from subprocess import PIPE
-from tempfile import mkdtemp
 from typing import Any
 
 from benchmarks import servers
-from benchmarks.tasks import member, processes, rivals
+from benchmarks.tasks import agent_jobs, member, processes, rivals
+from benchmarks.tasks.cluster import open_cluster
 from peercore import Mesh
-from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE, Bench, Parts, installed
-from peercore.bench.queue_disk import on_disk
 from peercore.bench.report import Row, compared
-from peercore.bench.rounds import ResultsDiffer, Side, interleave
+from peercore.bench.rounds import Side, interleave
 
 
 class TasksBench(Bench):
@@ -34,40 +28,13 @@ class TasksBench(Bench):
         return self.scale.pick(5, 1)
 
 
-class _Cluster:
-    """A submitter with a folder on disk, and the processes that end with it."""
-
-    def __init__(self, stack: AsyncExitStack, folder: Path) -> None:
-        self.stack, self.folder = stack, folder
-        self.mesh = Mesh(folder / "submitter", create=True, **member.OVER_TCP)
-
-    async def add_worker(self) -> None:
-        await self.spawn(member.__name__, mkdtemp(dir=self.folder), await self.mesh.invite())
-
-    async def spawn(self, *words: str) -> None:
-        command = sys.executable, "-m", *words
-        child = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, env=without_leak_check())
-        self.stack.push_async_callback(child.communicate, b"\n")  # without input, stdin would stay open
-        if not child.stdout or not await child.stdout.readline():
-            raise ResultsDiffer(f"a worker has exited with {await child.wait()}")
-
-
-@asynccontextmanager
-async def _cluster(bench: Bench) -> AsyncIterator[_Cluster]:
-    async with AsyncExitStack() as stack:
-        cluster = _Cluster(stack, stack.enter_context(on_disk(memory_allowed=bench.scale.quick)).folder)
-        await stack.enter_async_context(cluster.mesh)
-        yield cluster
-
-
 async def _beside_rivals(
     bench: Bench, name: str, ours: Callable[[Mesh], Any], theirs: Callable[[rivals.Rival], float]
 ) -> list[Row]:
     """The rounds run on a thread, so that our member stays responsive while the rivals' calls block."""
-    async with _cluster(bench) as cluster:
+    async with open_cluster(bench.scale) as cluster:
         await cluster.add_worker()
-        loop = asyncio.get_running_loop()
-        sides = [Side(PEERCORE, lambda: asyncio.run_coroutine_threadsafe(ours(cluster.mesh), loop).result())]
+        sides = [cluster.side(PEERCORE, ours)]
         for side, kind in rivals.RIVALS.items():
             if installed(side.lower()) and shutil.which("redis-server"):
                 url = cluster.stack.enter_context(servers.redis()).url
@@ -92,7 +59,7 @@ async def _single_rows(bench: Bench) -> list[Row]:
 
 async def _killed_rows(bench: Bench) -> list[Row]:
     seconds = []
-    async with _cluster(bench) as cluster:
+    async with open_cluster(bench.scale) as cluster:
         await cluster.add_worker()
         for _ in range(bench.rounds):
             await cluster.add_worker()
@@ -103,7 +70,7 @@ async def _killed_rows(bench: Bench) -> list[Row]:
 
 async def _drain_us(bench: Bench, waiting: int, count: int) -> float:
     """Return the µs for each of the first tasks that a new worker takes from a backlog."""
-    async with _cluster(bench) as cluster:
+    async with open_cluster(bench.scale) as cluster:
         jobs = (await member.submit_all(cluster.mesh, waiting))[:count]
         await cluster.add_worker()
         await jobs[0].result()
@@ -130,3 +97,5 @@ _PARTS = {"many": _many_rows, "single": _single_rows, "killed": _killed_rows, "b
 BENCH = TasksBench
 PARTS: Parts = {name: partial(_run, part) for name, part in _PARTS.items()}
 PARTS["processes"] = lambda bench: [processes.measure(bench.scale)]
+PARTS["tokens"] = lambda bench: asyncio.run(agent_jobs.token_rows(bench.scale))
+PARTS["keys"] = lambda bench: asyncio.run(agent_jobs.key_rows(bench.scale))
