@@ -179,7 +179,7 @@ BREAKS = {
     "an-heir-keeps-its-jobs": Break("mesh/tasks/orphaned_jobs.py", "_GIVE_UP_S = 10.0", "_GIVE_UP_S = 1e9", ("tasks",)),
     "an-heir-takes-what-it-cannot-place": Break("mesh/tasks/orphaned_jobs.py", " if lane in admitted", "", ("tasks",)),
     "a-job-to-repeat-is-final": Break(
-        "mesh/tasks/recovery.py", " if _is_to_repeat(record) else", " if False else", ("tasks",)
+        "mesh/tasks/recovery.py", "if not _is_to_repeat(record):", "if True:", ("tasks",)
     ),
     "stored-jobs-are-not-resumed": Break(
         "mesh/tasks/recovery.py", "self._adopted[job] = job.number", "pass", ("tasks",)
@@ -187,6 +187,16 @@ BREAKS = {
     "jobs-stay-with-a-lost-worker": Break(
         "mesh/tasks/dispatcher.py", "self._submitter.running_at(peer_id):", "():", ("tasks", "kill")
     ),
+    "keys-are-ignored": Break("mesh/tasks/tasks.py", "if key is not None:", "if False:", ("tasks",)),
+    "the-newest-job-gets-the-key": Break(
+        "mesh/tasks/store/key_table.py", "true, number, id", "true, -number, id", ("tasks",)
+    ),
+    "a-key-does-not-wait-for-cancelled-code": Break(
+        "mesh/tasks/keys.py", "EXIT_WAIT_S = 5.0", "EXIT_WAIT_S = 0.0", ("tasks",)
+    ),
+    "a-cursor-repeats-its-item": Break("mesh/tasks/output/events.py", ", int(index)", ", int(index) - 1", ("tasks",)),
+    "output-ends-with-its-job": Break("mesh/tasks/output/reader.py", " and self._is_complete(job):", ":", ("tasks",)),
+    "lost-output-is-skipped": Break("mesh/tasks/output/reader.py", "if not has_items:", "if True:", ("tasks",)),
     "commits-are-not-synced": Break("base/database.py", "synchronous = FULL", "synchronous = OFF", ("spaces", "power")),
 }
 

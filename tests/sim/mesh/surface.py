@@ -12,6 +12,7 @@ from typing import Any
 from peercore import Mesh, groups, spaces, tasks, topics
 from peercore.agents.items import Items
 from peercore.mesh.groups import MeshGroups
+from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.topics import MeshTopics
 
 _CLASSES = {"Mesh": Mesh, "Items": Items} | {
@@ -51,6 +52,8 @@ def _methods() -> Iterator[tuple[str, type, str, Any]]:
             is_own = cls is Mesh or name in vars(cls)
             if is_public and is_own and inspect.isfunction(method):
                 yield f"{title}.{name}".removesuffix(".__init__"), _IN_A_MESH.get(title, cls), name, method
+    for name in ("progress", "emit"):  # the other methods that `Task` inherits are for subclasses to define
+        yield f"Task.{name}", tasks.Task, name, getattr(BaseTask, name)
 
 
 def _defaults(method: Any) -> dict[str, Any]:
@@ -86,6 +89,5 @@ def watch() -> Counter[str]:
 
     used: Counter[str] = Counter()
     for title, cls, name, method in list(_methods()):
-        if cls is not tasks.Task or name == "progress":  # its other methods are for subclasses to define
-            setattr(cls, name, counted(title, method))
+        setattr(cls, name, counted(title, method))
     return used

@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from tests.sim.mesh.judge.faults import APART, DOWN, STEP, STILL, between, hits, may_seem_dead, recovered_at
+from tests.sim.mesh.judge.faults import APART, DOWN, FULL_DISK, STEP, STILL, between, hits, may_seem_dead, recovered_at
 from tests.sim.mesh.judge.jobs import (
     MAX_DEATHS,
     NO_DATABASE,
@@ -48,6 +48,11 @@ def _stops_starting_at(owner: App, lost_at: float) -> float:
     return max([lost_at, *(min(each.ended, each.begun + _WITHOUT_DATABASE_S) for each in cuts)])
 
 
+def _is_full_until_its_end(owner: App, since: float) -> bool:
+    """Return whether an owner's disk was full from then until its process ended, so that it could store nothing."""
+    return any(since < owner.ended_at < each.ended for each in hits(owner.host, [FULL_DISK], since, since))
+
+
 class AttemptRules:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -56,7 +61,7 @@ class AttemptRules:
         jobs = self._jobs
         # An attempt whose outcome may never have reached the store excuses another one, so it is not counted.
         kept = [each for each in job.attempts if not self._may_be_lost(each)]
-        starts = 1 + jobs.fresh_starts(job) + self._count_rival_owners(job)
+        starts = 1 + jobs.fresh_starts(job) + self.count_rival_owners(job)
         retries = min(sum(each.uses_a_retry for each in kept), job.retries * starts)
         postponements = sum(each.failure == POSTPONES for each in kept)
         yield Finding("job-runs-once", len(kept) <= starts + retries + postponements, [job])
@@ -68,7 +73,7 @@ class AttemptRules:
             for index in range(1, len(kept)):
                 yield from self._judge_retry(kept[:index], kept[index], is_clock_right)
         for attempt in job.attempts:
-            yield from self._judge_end(attempt, has_rival=starts > 1 or any(map(self._may_seem_dead, job.attempts)))
+            yield from self._judge_end(attempt, has_rival=starts > 1 or any(map(self.may_seem_dead, job.attempts)))
 
         if starts == 1:
             yield from self._judge_after_deaths(job)
@@ -168,7 +173,7 @@ class AttemptRules:
         deaths = 0
         for attempt in job.attempts:
             must_run_alone = deaths >= MAX_DEATHS - 1
-            if must_run_alone and not self._may_seem_dead(attempt):
+            if must_run_alone and not self.may_seem_dead(attempt):
                 beside = self.beside(attempt)
                 yield Finding("job-alone", not beside, [job, *beside])
                 yield Finding("job-worker-died", deaths < MAX_DEATHS, [job])
@@ -208,9 +213,11 @@ class AttemptRules:
             if is_unheard or not attempt.has_succeeded:
                 return True
         owners = self._jobs.owners(attempt.job, run.begun, run.ended) if attempt.failure else ()
-        return any(each.is_killed and each.ended_at < stored_by for each in owners) or self._may_seem_dead(attempt)
+        if not self._jobs.is_shared(attempt.job) and any(_is_full_until_its_end(each, run.ended) for each in owners):
+            return True
+        return any(each.is_killed and each.ended_at < stored_by for each in owners) or self.may_seem_dead(attempt)
 
-    def _may_seem_dead(self, attempt: Attempt) -> bool:
+    def may_seem_dead(self, attempt: Attempt) -> bool:
         """Return whether an owner may have taken the worker for dead or removed while that had the attempt."""
         app = attempt.run.app
         since = attempt.run.begun
@@ -224,7 +231,7 @@ class AttemptRules:
                 return True
         return app.removed_at < until
 
-    def _count_rival_owners(self, job: Job) -> int:
+    def count_rival_owners(self, job: Job) -> int:
         """Return how often a job was taken from a running member, which may just have started it."""
         return sum(
             old.ended_at > at and job.attempts[0].run.begun < _stops_starting_at(old, at) + TRAVEL_S

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from tests.sim.mesh.judge import faults as kinds
 from tests.sim.mesh.judge.attempts import AVOID_S
 from tests.sim.mesh.judge.faults import APART, DOWN, NEWS_S, STILL, Fault, between, hits, recovered_at
-from tests.sim.mesh.judge.jobs import MAX_DEATHS, NO_DATABASE, POSTPONES, ROLL_CALL_S, Job, Jobs, Wait
+from tests.sim.mesh.judge.jobs import EXIT_WAIT_S, MAX_DEATHS, NO_DATABASE, POSTPONES, ROLL_CALL_S, Job, Jobs, Wait
 from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import now
 
@@ -62,8 +62,12 @@ class Deadlines:
                 self._broken_since[key] = since
             yield case._replace(holds=now() < since + _DEADLINES_S[case.rule])
 
-    def can_end(self, job: Job) -> bool:
-        """Return whether the members that run now are enough for a job."""
+    def can_end(self, job: Job, visited: set[Job] | None = None) -> bool:
+        """Return whether the members that run now are enough for a job, and for those that it waits for."""
+        visited = visited or set()
+        if job in visited:  # the order within a key may be unknown, so that two jobs seem to wait for each other
+            return True
+        visited.add(job)
         owner = self.owner_of(job)
         inputs = [self._jobs.outcome_of(each) for each in job.after]
         if self._jobs.is_given_up(job):
@@ -72,8 +76,8 @@ class Deadlines:
             return bool(self.heirs_of(job))
         if any(each and each.status != "done" for each in inputs):
             return True
-        has_inputs = all(outcome or self.can_end(each) for each, outcome in zip(job.after, inputs, strict=True))
-        return has_inputs and bool(self._workers_for(job, owner))
+        awaited = [each for each in (*job.after, *self._jobs.ahead_of(job)) if not self._jobs.outcome_of(each)]
+        return all(self.can_end(each, visited) for each in awaited) and bool(self._workers_for(job, owner))
 
     def owner_of(self, job: Job) -> App | None:
         """Return the job's owner if that runs."""
@@ -116,7 +120,7 @@ class Deadlines:
                 is_over = jobs.outcome_of(job) and self.owner_of(job) in well and not jobs.has_moved(job)
                 yield Finding("job-stops", not (is_orphan or is_over), [job])
         for job in jobs:
-            if job.key in jobs.unsettled:
+            if job.mesh_id in jobs.unsettled:
                 yield from self._judge_owner(job, well)
             is_hook_due = job.outcomes and job.has_hooks and now() < job.final_at + _HOOK_WATCH_S
             if is_hook_due and self.owner_of(job) in well:
@@ -127,7 +131,7 @@ class Deadlines:
         since = now() - ROLL_CALL_S
         is_read = (owner is not job.app and owner.started_at > since) or any(each.ended > since for each in job.repeats)
         is_late = self._jobs.store_faults(owner.host, since, now())
-        is_missing = self._jobs.losses(job) and self._jobs.is_shared(job) and job.key not in self._jobs.unsettled
+        is_missing = self._jobs.losses(job) and self._jobs.is_shared(job) and job.mesh_id not in self._jobs.unsettled
         return not (is_read or is_late or is_missing or self._jobs.has_moved(job, since))
 
     def _judge_wait(self, wait: Wait, owner: App, well: list[App]) -> Iterator[Finding]:
@@ -173,6 +177,17 @@ class Deadlines:
         is_touched = self._jobs.fresh_starts(job) or worker.removed_at < math.inf
         return not (is_touched or between(owner.host, worker.host, job.begun, now()))
 
+    def _has_key_at(self, job: Job) -> float:
+        """Return from when no other job can hold a job's key."""
+        released_at = 0.0
+        for each in self._jobs.ahead_of(job):
+            if (outcome := self._jobs.outcome_of(each)) is None:
+                return math.inf
+            released_at = max(released_at, each.final_at, job.begun)
+            if outcome.status != "done":
+                released_at += EXIT_WAIT_S
+        return released_at
+
     def _due_at(self, job: Job, owner: App) -> float:
         """A delay begins anew at worst when its job is read again, or when the clock has been wrong."""
         failures = [each.run.ended for each in job.attempts if each.failure]
@@ -182,11 +197,12 @@ class Deadlines:
         delay = max(job.delay, retry_delay)
         hosts = [app.host for app in self._jobs.owners(job, 0, now())]
         faults = [each for host in hosts for each in hits(host, (kinds.STEP, *STILL), job.begun, now())]
+        has_key_at = self._has_key_at(job)
         if faults or self._jobs.losses(job):
             inputs = (each.final_at for each in job.after)
             read_at = max(owner.started_at, self._jobs.tenures(job)[-1][0]) + ROLL_CALL_S
-            return max([read_at, *failures, *inputs, *(each.ended for each in faults)]) + delay
-        return failures[-1] + retry_delay if failures else job.begun + job.delay
+            return max([read_at, has_key_at, *failures, *inputs, *(each.ended for each in faults)]) + delay
+        return max(has_key_at, failures[-1] + retry_delay if failures else job.begun + job.delay)
 
     def _workers_for(self, job: Job, owner: App) -> list[App]:
         jobs = self._jobs
@@ -226,7 +242,7 @@ class Deadlines:
             kind == job.kind and app.ended_at > now() and service.admits(owner, app) and job.is_meant_for(app)
             for (app, kind), service in self._jobs.services.items()
         )
-        return self._jobs.unsettled[job.key] == "waiting" and is_due and not has_worker
+        return self._jobs.unsettled[job.mesh_id] == "waiting" and is_due and not has_worker
 
     def _judge_owner(self, job: Job, well: list[App]) -> Iterator[Finding]:
         owner = self._program.latest.get(self._jobs.tenures(job)[-1][1])
@@ -244,4 +260,4 @@ class Deadlines:
             elif cuts := hits(owner.host, [NO_DATABASE], now(), now()):
                 yield Finding("takeover-of-the-silent", False, [job, heir, cuts[0]])
             elif heir.peer_id == job.app.peer_id and not self._jobs.losses(job):
-                yield Finding("takeover-ends", self._jobs.unsettled[job.key] != "waiting", [job, len(job.attempts)])
+                yield Finding("takeover-ends", self._jobs.unsettled[job.mesh_id] != "waiting", [job, len(job.attempts)])

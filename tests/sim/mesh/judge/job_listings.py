@@ -54,7 +54,7 @@ class JobListings:
             was_accepted = job.stored_at < math.inf
             was_erased = any(at < job.stored_at for at in self._jobs.losses(job))  # by a restore or a failover
             if author and was_accepted and not was_erased:
-                status = self._statuses.get(author, {}).get(job.key, "missing")
+                status = self._statuses.get(author, {}).get(job.mesh_id, "missing")
                 holds = self._is_accounted_for(job, status)
                 if not holds:
                     self._wanted[author] = None

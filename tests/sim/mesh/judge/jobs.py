@@ -22,10 +22,11 @@ FAILOVER = "failover"
 OFF_THE_DATABASE = NO_DATABASE, kinds.CUT, kinds.SUSPEND
 UNREACHABLE = "the database of jobs cannot be reached"
 SCALE = 32
-"""The limits of results and inputs are so many times lower than the real ones."""
+"""The limits of results, inputs and output are so many times lower than the real ones."""
 MAX_FIELDS = 1 << 20
 MAX_RESULT = (16 << 20) // SCALE
 MAX_INPUTS = (56 << 20) // SCALE
+MAX_OUTPUT = (32 << 20) // SCALE
 MAX_ERROR = 16_000
 MAX_DEATHS = 3
 """A job fails with `WorkerDied` after this many workers have died under it. Its last attempt must run alone."""
@@ -33,6 +34,8 @@ TRAVEL_S = 2.0
 """Without a fault, news of a job reaches its worker or its store sooner."""
 ROLL_CALL_S = 9.0
 """After a start or a takeover, an owner may need so long to hear from all workers."""
+EXIT_WAIT_S = 5.0
+"""How long the next job of a key waits for code that was interrupted."""
 RAISES = "Provoked"
 EXITS = "SystemExit"
 OVERFLOWS = "ValueError"
@@ -67,22 +70,26 @@ class Outcome(NamedTuple):
 
 
 class Job(Operation):
-    """A job, and the `submit` that made it. key: its id in the mesh, once that is known. kind: the name of its class.
+    """A job, and the `submit` that made it. mesh_id: its id in the mesh, once known. kind: the name of its class.
 
     mishaps: how its first attempts go wrong. accepted: the peer ids that its function in `where` has accepted at first.
     outcomes: each that anybody has seen, and when first. given_up_at: when its `map` has ended.
     is_abandoned: that `map` has had to cancel it.
     postponement_s: the delay of each `RetryLater` that its task or hook raises.
     hook_postponements: how many runs of its hook raise `RetryLater`. postponed_hooks: those that have done so.
+    items: how many each attempt emits. cleanup_s: how long its code goes on after a cancellation.
     """
 
     def __init__(self, step: Step, kind: str, script: Script, **options: Any) -> None:
         super().__init__(step, f"job {kind}", script)
         self.kind = kind
         self.options = options
-        self.key: str | None = None
+        self.mesh_id: str | None = None
         self.hook = Script()
         self.result_length = 0
+        self.items = 0
+        self.item_length = 0
+        self.cleanup_s = 0.0
         self.hook_kills = self.is_abandoned = False
         self.stored_at = self.given_up_at = math.inf
         self.mishaps: list[str] = []
@@ -101,6 +108,7 @@ class Job(Operation):
     timeout = property(lambda self: self.options.get("timeout", math.inf))
     delay = property(lambda self: self.options.get("delay", 0))
     where = property(lambda self: self.options.get("where"))
+    key = property(lambda self: self.options.get("key"))
     gpus = property(lambda self: self.options.get("needs", {}).get("gpu", 0))
 
     @property
@@ -140,6 +148,16 @@ class Attempt:
     label: str
     mishap: str | None
     progress: float = 0.0
+    emitted_at: list[float] = field(default_factory=list)
+    cleans_up_until: float = 0.0
+
+    def item(self, index: int) -> dict[str, Any]:
+        return {"attempt": self.label, "index": index, "text": text_of(f"{self.label} {index}", self.job.item_length)}
+
+    @property
+    def exited_at(self) -> float:
+        """When its code has ended. A cancellation ends `run`, and the cleanup comes after that."""
+        return max(self.run.ended, min(self.cleans_up_until, self.run.app.ended_at))
 
     @property
     def text(self) -> str:
@@ -176,7 +194,7 @@ class Wait:
 class Jobs(list[Job]):
     """All jobs. sharing: the hosts with a `tasks_url`. unaware: those that do not define the class "Bill".
 
-    unsettled: by key, the status of each such row in the shared store. attempts: those that each life has run.
+    unsettled: by job id, the status of each such row in the shared store. attempts: those that each life has run.
     """
 
     def __init__(self, program: Program) -> None:
@@ -191,19 +209,19 @@ class Jobs(list[Job]):
         self._owners: defaultdict[str | None, list[tuple[float, str]]] = defaultdict(list)
         self._failovers: defaultdict[str | None, list[float]] = defaultdict(list)
 
-    def on_row(self, key: str, owner: str, status: str | None) -> None:
+    def on_row(self, mesh_id: str, owner: str, status: str | None) -> None:
         """Enter a write to the shared store. A settled job has no status."""
-        if not (owners := self._owners[key]) or owners[-1][1] != owner:
+        if not (owners := self._owners[mesh_id]) or owners[-1][1] != owner:
             owners.append((now(), owner))
-            self.program.world.note(f"the job {key} belongs to {self.program.latest.get(owner, owner)}")
+            self.program.world.note(f"the job {mesh_id} belongs to {self.program.latest.get(owner, owner)}")
         if status:
-            self.unsettled[key] = status
+            self.unsettled[mesh_id] = status
         else:
-            self.unsettled.pop(key, None)
+            self.unsettled.pop(mesh_id, None)
 
-    def on_lost_commit(self, key: str, since: float) -> None:
-        self._failovers[key].append(since)
-        self.unsettled.pop(key, None)
+    def on_lost_commit(self, mesh_id: str, since: float) -> None:
+        self._failovers[mesh_id].append(since)
+        self.unsettled.pop(mesh_id, None)
 
     def is_shared(self, job: Job) -> bool:
         return job.app.host in self.sharing
@@ -217,11 +235,21 @@ class Jobs(list[Job]):
     def working(self, app: App) -> list[Attempt]:
         return [each for each in self.attempts[app] if each.run.outcome is None]
 
+    def sharing_key_with(self, job: Job) -> list[Job]:
+        """Return the other jobs in a job's store that have its key."""
+        if job.key is None:
+            return []
+        return [each for each in self if each.key == job.key and each is not job and self.can_read(each.app, job)]
+
+    def ahead_of(self, job: Job) -> list[Job]:
+        """Return the jobs that may get a job's key before it. After a fresh start, a later one may hold the key."""
+        return [each for each in self.sharing_key_with(job) if each.begun < job.stored_at or self.fresh_starts(job)]
+
     # -- owners
 
     def tenures(self, job: Job) -> list[tuple[float, str]]:
         """Return from when each peer id has owned a job."""
-        return self._owners[job.key] or [(job.begun, job.app.peer_id)]
+        return self._owners[job.mesh_id] or [(job.begun, job.app.peer_id)]
 
     def life_of(self, peer_id: str, at: float) -> App | None:
         """Return the life that an owner had begun last by then. There is none for the owner "nobody"."""
@@ -236,7 +264,7 @@ class Jobs(list[Job]):
         return [app for peer in peers if (app := self.life_of(peer, until))]
 
     def is_given_up(self, job: Job) -> bool:
-        return self.tenures(job)[-1][1] == "nobody" and self.unsettled.get(job.key) == "waiting"
+        return self.tenures(job)[-1][1] == "nobody" and self.unsettled.get(job.mesh_id) == "waiting"
 
     def has_moved(self, job: Job, since: float = 0.0, until: float = math.inf) -> bool:
         return any(since < at < until for at, _ in self.tenures(job)[1:])
@@ -246,7 +274,7 @@ class Jobs(list[Job]):
     def losses(self, job: Job) -> list[float]:
         """Return the time to which each failover or restore has set a job back."""
         if self.is_shared(job):
-            return self._failovers[job.key]
+            return self._failovers[job.mesh_id]
         settled_at = max([job.final_at, *(each.ended for each in job.hooks)]) + TRAVEL_S
         restores = hits(job.app.host, [kinds.RESTORE], job.begun, math.inf)
         return [each.begun for each in restores if each.begun < settled_at or job.repeats]

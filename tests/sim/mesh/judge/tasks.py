@@ -21,7 +21,9 @@ from typing import TYPE_CHECKING
 from tests.sim.mesh.judge.attempts import AttemptRules
 from tests.sim.mesh.judge.faults import APART, DOWN, KILL, POWER, between, hits
 from tests.sim.mesh.judge.job_deadlines import Deadlines
+from tests.sim.mesh.judge.job_keys import KeyRules
 from tests.sim.mesh.judge.job_listings import JobListings
+from tests.sim.mesh.judge.job_output import OutputRules
 from tests.sim.mesh.judge.jobs import (
     GIVES_UP,
     KILLS,
@@ -90,6 +92,8 @@ class TaskRules(Rules):
         self.queues: list[list[Job]] = []
         self.deadlines = Deadlines(self.jobs)
         self._attempts = AttemptRules(self.jobs)
+        self._keys = KeyRules(self.jobs, self._attempts)
+        self.output = OutputRules(self.jobs)
         self.listings = JobListings(self.jobs, self.deadlines)
 
     def excuses_start(self, app: App, begun: float, error: Exception) -> bool:
@@ -98,6 +102,7 @@ class TaskRules(Rules):
     def at_rest(self) -> Iterator[Finding]:
         present = [app for app in self.program.present() if app.removed_at == math.inf]
         yield from self.listings.judge(present)
+        yield from self.output.at_rest(present)
         for wait in self.jobs.waits:
             if wait.app in present:
                 # A program still waits for this job, which is right only if the running members cannot finish it.
@@ -117,6 +122,7 @@ class TaskRules(Rules):
                 yield Finding("job-submit", not job.error or self._is_excused(job), [job])
             if job.attempts:
                 yield from self._attempts.judge(job)
+                yield from self._keys.judge(job)
             for outcome, at in job.outcomes.items():
                 finding = self._judge_outcome(job, outcome, at)
                 yield finding._replace(about=[job, f"{outcome!s:.200} at {at:.3f}"])
@@ -198,7 +204,7 @@ class TaskRules(Rules):
             owner_ids = [app.peer_id for app in self.jobs.owners(job, 0, run.begun)]
             yield Finding("hook-on-owner", run.app.peer_id in owner_ids, [job])
             if run.outcome == RAISED and run.ended < min(run.app.removed_at, run.app.stopping_at):
-                is_logged = run.app.has_logged(f"job {job.key!r} failed", run.ended, logging.ERROR)
+                is_logged = run.app.has_logged(f"job {job.mesh_id!r} failed", run.ended, logging.ERROR)
                 yield Finding("hook-error-logged", is_logged, [job])
             if run.begun < run.app.stopping_at and run.ended < run.app.removed_at:
                 yield from judge_period("hook-grace", run, HOOK_GRACE_S)
@@ -224,7 +230,7 @@ class TaskRules(Rules):
     def _is_hook_given_up(self, job: Job) -> bool:
         hosts = dict.fromkeys(app.host for app in self.jobs.owners(job, 0, now()))
         deaths = sum(len(hits(host, (KILL, POWER), job.begun, now())) for host in hosts)
-        is_logged = any(app.has_logged(f"job {job.key!r} is given up") for host in hosts for app in host.lives)
+        is_logged = any(app.has_logged(f"job {job.mesh_id!r} is given up") for host in hosts for app in host.lives)
         return is_logged and deaths >= _HOOK_STARTS
 
     def _judge_takeovers(self, job: Job) -> Iterator[Finding]:

@@ -29,7 +29,7 @@ class JobClient:
             job.accepted = [each.peer_id for each in app.mesh.members.values() if job.where(each)]
         with job.attempt():
             self._jobs.append(job)
-            handle = await app.mesh.tasks.submit(task_of(job), id=job.key, **options)
+            handle = await app.mesh.tasks.submit(task_of(job), id=job.mesh_id, **options)
         if handle:
             self._on_stored(app, job, handle)
             app.moment("job stored")
@@ -42,18 +42,18 @@ class JobClient:
 
     async def submit_again(self, step: Step, job: Job) -> None:
         with self._requesting(step, "submit", job):
-            handle = await step.mesh.tasks.submit(task_of(job, is_double=True), id=job.key, **job.options)
+            handle = await step.mesh.tasks.submit(task_of(job, is_double=True), id=job.mesh_id, **job.options)
             self._on_stored(step.app, job, handle)
 
     def _on_stored(self, app: App, job: Job, handle: Handle) -> None:
         app.check_alive()
-        app.check("job-id", job.key in (None, handle.id), job)
-        job.key, job.stored_at = handle.id, min(job.stored_at, now())
+        app.check("job-id", job.mesh_id in (None, handle.id), job)
+        job.mesh_id, job.stored_at = handle.id, min(job.stored_at, now())
         app.spawn(self._wait(app, job, handle))
 
     async def get(self, step: Step, job: Job) -> Handle | None:
         with self._requesting(step, "get", job):
-            return await step.mesh.tasks.get(job.key)
+            return await step.mesh.tasks.get(job.mesh_id)
         return None
 
     async def follow(self, step: Step, job: Job) -> None:
@@ -125,7 +125,7 @@ class JobClient:
         finally:
             self._jobs.waits.remove(wait)
         if app is job.app and self._jobs.losses(job) and not (job.outcomes or self._jobs.has_moved(job)):
-            app.check("job-stored-again", f"has lost the job {job.key!r}" not in str(ending), job)
+            app.check("job-stored-again", f"has lost the job {job.mesh_id!r}" not in str(ending), job)
         outcome = see(app, job, ending)
         app.check("job-status", handle.status == outcome.status and (handle.progress == 1) == (not outcome.type), job)
         if request:

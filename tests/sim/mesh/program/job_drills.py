@@ -41,7 +41,7 @@ class JobDrills:
         failover = self._server.fail_over([app.host for app in apps], lag_s=2.0, outage_s=0.5)
         _, job = await asyncio.gather(failover, self._submit(apps[1], delay=6))
         await asyncio.sleep(TRAVEL_S)
-        job.app.check("job-stored-again", job.key in self._jobs.unsettled, job)
+        job.app.check("job-stored-again", job.mesh_id in self._jobs.unsettled, job)
 
     async def _leave_and_return(self, app: App, other: App) -> None:
         chain = await self._run_a_chain(app, other)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -17,6 +18,7 @@ from uuid import UUID
 from peercore.base import reused_threads
 from peercore.errors import DoNotRetry, RetryLater, TaskCancelled, TaskFailed
 from peercore.mesh.tasks import dispatcher, recovery, submitter, values, worker
+from peercore.mesh.tasks.output import buffers
 from peercore.tasks import Task
 from tests.sim.mesh.judge.faults import KILL
 from tests.sim.mesh.judge.jobs import (
@@ -61,16 +63,26 @@ class Errand(Task):
     is_double: bool
 
     async def process(self):
-        with _attempting(self) as attempt:
-            script = attempt.job.script
-            try:
-                for attempt.progress in (0.1, 0.25):  # the second comes too soon to be sent at once
-                    await self.progress(attempt.progress)
-                await attempt.run.app.perform(attempt.run, Script(script.seconds, script.pieces))
-            except asyncio.CancelledError:
-                attempt.run.app.check("task-attributes", self.cancelled, attempt.job)
-                raise
+        try:
+            with _attempting(self) as attempt:
+                await self._work(attempt)
+        except asyncio.CancelledError:
+            attempt.run.app.check("task-attributes", self.cancelled, attempt.job)
+            if attempt.job.cleanup_s and not attempt.run.app.is_killed:
+                attempt.cleans_up_until = math.inf
+                await asyncio.sleep(attempt.job.cleanup_s)
+                attempt.cleans_up_until = now()
+            raise
         return _conclude(attempt, {"text": attempt.text})
+
+    async def _work(self, attempt: Attempt) -> None:
+        job = attempt.job
+        for attempt.progress in (0.1, 0.25):  # the second comes too soon to be sent at once
+            await self.progress(attempt.progress)
+        for index in range(job.items):
+            await asyncio.sleep(job.script.seconds / job.items)
+            await self.emit(_emitting(attempt, index))
+        await attempt.run.app.perform(attempt.run, Script(0 if job.items else job.script.seconds, job.script.pieces))
 
 
 class Chore(Errand):
@@ -99,6 +111,8 @@ class Bill(Errand):
     def process(self) -> Invoice:
         with _attempting(self) as attempt:
             attempt.run.app.check("task-values", self.invoice == Invoice.of(attempt.job.id), attempt.job)
+            for index in range(attempt.job.items):
+                self.emit(_emitting(attempt, index))
         return _conclude(attempt, Invoice.of(attempt.text))
 
     def success(self, result: Invoice) -> None:
@@ -143,13 +157,15 @@ def _running(task: Errand, kind: str) -> Iterator[tuple[App, Job, Run]]:
     app: App = running_loop().app
     job: Job = app.program.operation_of(task.payload)
     with app.running(job, kind) as run:
-        job.key = job.key or task.id
+        job.mesh_id = job.mesh_id or task.id
         if task.is_double:
             app.check("job-id", not job.has_succeeded or _jobs().losses(job), job)
         else:
             names = {each.name for each in job.app.host.lives if each.peer_id == job.app.peer_id}
             is_named = task.submitter in names or job.app.removed_at < now()
-            app.check("task-attributes", is_named and (task.id, task.mesh) == (job.key, app.mesh), job, task.submitter)
+            app.check(
+                "task-attributes", is_named and (task.id, task.mesh) == (job.mesh_id, app.mesh), job, task.submitter
+            )
         yield app, job, run
 
 
@@ -186,6 +202,13 @@ def _check_start(app: App, job: Job, task: Errand) -> None:
         app.check("job-limits", sum(each.result_length for each in job.after) <= MAX_INPUTS, job)
         for each, result in zip(job.after, task.inputs, strict=False):
             see(app, each, result, is_input=True)
+
+
+def _emitting(attempt: Attempt, index: int) -> dict[str, Any]:
+    """Record that an attempt emits an item, and return the item."""
+    attempt.run.app.check_alive()
+    attempt.emitted_at.append(now())
+    return attempt.item(index)
 
 
 def _conclude(attempt: Attempt, result: Any) -> Any:
@@ -252,4 +275,5 @@ def install() -> None:
     values.MAX_RESULT_BYTES //= SCALE
     dispatcher.MAX_RESULT_BYTES //= SCALE
     submitter.MAX_INPUTS_BYTES //= SCALE
+    buffers.MAX_ATTEMPT_BYTES //= SCALE
     worker._MAX_KEPT_BYTES //= SCALE

@@ -14,6 +14,7 @@ from tests.sim.mesh.judge.jobs import (
     GIVES_UP,
     KILLS,
     MAX_FIELDS,
+    MAX_OUTPUT,
     MAX_RESULT,
     OVERFLOWS,
     POSTPONES,
@@ -23,13 +24,14 @@ from tests.sim.mesh.judge.jobs import (
     Service,
 )
 from tests.sim.mesh.judge.judge import is_own_doing
-from tests.sim.mesh.judge.records import Operation, Script
+from tests.sim.mesh.judge.records import Operation, Script, now
 from tests.sim.mesh.judge.tasks import TaskRules
 from tests.sim.mesh.program import task_classes
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.drills import cast
 from tests.sim.mesh.program.job_client import JobClient
 from tests.sim.mesh.program.job_drills import JobDrills, jobs_in_each_state
+from tests.sim.mesh.program.job_reader import JobReader
 from tests.sim.mesh.program.job_server import URL, JobServer
 from tests.sim.mesh.program.schedule_drill import run_a_schedule
 from tests.sim.mesh.program.subject import Subject, Work, fault
@@ -43,19 +45,22 @@ _KINDS = "Chore", "Errand", "Bill"
 _MISHAPS = {RAISES: 26, GIVES_UP: 4, EXITS: 1, OVERFLOWS: 1, RETURNS_JUNK: 1}
 _DEFAULTS = {"concurrency": 1, "grace": 30}
 _LOOK_S = 0.5
+_KEY_LIFETIME_S = 15
+"""New jobs get new keys this often, since a job without a worker blocks its key for good."""
 
 
 class Tasks(Subject):
     """Most hosts serve most classes. broken: the lives on which every attempt fails."""
 
     name, make_rules = "tasks", TaskRules
-    moments = "job stored", "task begins", "task ends", "hook begins", "job ended"
+    moments = "job stored", "task begins", "task ends", "hook begins", "job ended", "item read"
     rules: TaskRules
 
     def __init__(self, program: Program) -> None:
         super().__init__(program)
         task_classes.install()
         self.jobs, self._client, self._server = self.rules.jobs, JobClient(self.rules), JobServer(self.rules.jobs)
+        self._reader = JobReader(self.rules.output, self._client)
         self.broken: set[App] = set()
         self._disposable: set[Job] = set()  # a cancellation or a repetition would hide what the others show
         self._share = self.dice.choice((0, 0.9))
@@ -147,7 +152,7 @@ class Tasks(Subject):
         }
         options = {name: value for name, (chance, value) in choices.items() if dice.random() < chance}
         job = Job(step, kind, Script.draw(step, 12.0 if kind == "Chore" else 2.0), **options)
-        job.key = f"job {job.id}" if dice.random() < 0.5 else None
+        job.mesh_id = f"job {job.id}" if dice.random() < 0.5 else None
         job.length, job.result_length = step.length(300_000), step.length(100_000)
         job.hook = Script.draw(step) if dice.random() < 0.5 else Script()
         failures = dice.choice((0, 0, 1, job.retries, job.retries + 1)) if job.retries else job.script.raises
@@ -155,6 +160,7 @@ class Tasks(Subject):
         if dice.random() < 0.6:
             self._disposable.add(job)
         self._draw_delays(job)
+        self._draw_output(job)
         return job
 
     def _draw_delays(self, job: Job) -> None:
@@ -167,6 +173,30 @@ class Tasks(Subject):
                 job.mishaps.insert(dice.randint(0, len(job.mishaps)), POSTPONES)
         if dice.random() < 0.2:
             job.hook_postponements = dice.choice((1, 2))
+
+    def _draw_output(self, job: Job) -> None:
+        """A few jobs emit more than a worker keeps, and than it sends to a reader at once."""
+        dice = self.program.world.dice(f"output of {job.id}")
+        job.items = dice.choice((0, 1, 4, 10))
+        job.item_length = MAX_OUTPUT // 8 if dice.random() < 0.04 else 10
+
+    def _draw_turn(self, step: Step, key: str) -> Job:
+        """Return a job of a conversation. It is short and can run on most workers, so that its key moves on."""
+        job = self._draw(step)
+        job.options = {name: each for name, each in job.options.items() if name not in ("where", "needs")}
+        job.options["key"] = key
+        job.script.seconds = min(job.script.seconds, 2.0)
+        job.cleanup_s = step.dice.choice((0, 0.6))
+        return job
+
+    def _draw_key(self, step: Step) -> str:
+        return f"chat {int(now() / _KEY_LIFETIME_S)}/{step.dice.randrange(3)}"
+
+    def _start_reading(self, step: Step, job: Job) -> None:
+        """Let any life that shares a job's store read its output."""
+        apps = [app for app in self.program.present() if self.jobs.can_read(app, job) and not app.loop.is_frozen]
+        app = step.dice.choice(apps or [step.app])
+        app.spawn(self._reader.read(app, job))
 
     def _draw_where(self, step: Step) -> Any:
         if step.dice.random() < 0.4 and any(each.region == "eu" for each in self.program.plan.seats):
@@ -201,6 +231,21 @@ class Tasks(Subject):
             after[job] = handle
         await self._client.submit(self._draw(step), after)
 
+    @Work(0.4, chance=0.9, lasts=True)
+    async def converse(self, step: Step) -> None:
+        """Submit jobs with one key in quick succession, and read their output."""
+        key = self._draw_key(step)
+        jobs = [self._draw_turn(step, key) for _ in range(step.dice.randint(1, 3))]
+        for job in await self._client.submit_all(jobs):
+            self._start_reading(step, job)
+
+    @Work(0.6, chance=0.9)
+    async def read_output(self, step: Step) -> None:
+        """Read from the beginning, or from a cursor that any life has got, however stale it is."""
+        if job := self._pick(step, lambda job: job.items):
+            cursors = [each.received for each in self.rules.output.readings if each.job is job]
+            step.app.spawn(self._reader.read(step.app, job, list(step.dice.choice([[], *cursors]))))
+
     @Work(1, chance=1, nests=True)
     async def look_up(self, step: Step) -> None:
         if job := self._pick(step, lambda job: job.outcomes or step.dice.random() < 0.3):
@@ -229,7 +274,7 @@ class Tasks(Subject):
     async def submit_again(self, step: Step) -> None:
         """Use an id again, above all one whose `submit` has failed."""
         simple = [job for job in self.jobs if job.kind == "Chore" and not (job.after or job.where or job.delay)]
-        if jobs := [job for job in simple if job.key and job.outcome and self.jobs.can_read(step.app, job)]:
+        if jobs := [job for job in simple if job.mesh_id and job.outcome and self.jobs.can_read(step.app, job)]:
             unsure = [job for job in jobs if job.stored_at == math.inf and job.app.peer_id == step.app.peer_id]
             if jobs := unsure or [job for job in jobs if job.has_succeeded][-10:]:
                 await self._client.submit_again(step, step.dice.choice(jobs))
@@ -266,6 +311,23 @@ class Tasks(Subject):
         await asyncio.sleep(0.4)  # so that the first takes the slot even if priorities do not work
         await self._client.submit_all(queue[1:])
 
+    @Work(0.4, chance=0.8, times=3)
+    async def stop_and_send_again(self, step: Step) -> None:
+        """Cancel a queued job and then the running one of a key, and repeat that one while others still wait."""
+        key = f"chat {len(self.program.operations)}"
+        jobs = [Job(step, "Chore", Script(seconds), key=key) for seconds in (2, 0, 4, 0)]
+        running, queued, *_ = jobs
+        running.items, running.cleanup_s = 10, 0.6
+        handles = await self._client.submit_all(jobs)
+        if len(handles) == len(jobs):
+            self._start_reading(step, running)
+            cancel, repeat = self._client.cancel, self._client.repeat
+            for request, job in ((cancel, queued), (cancel, running), (repeat, running)):
+                await asyncio.sleep(step.dice.random())
+                if step.app.is_running:
+                    await request(step, job, handles[job])
+            self._start_reading(step, running)
+
     @Work(0.4, times=2)
     async def fill_a_worker(self, step: Step) -> None:
         options = {"where": [self._worker_of(step, "Chore").name], "needs": {"gpu": 0}}
@@ -292,17 +354,17 @@ class Tasks(Subject):
         """Four of the largest results are too much for one job's inputs, and for one worker to hold."""
         where = [self._worker_of(step, "Chore").name]
         jobs = [Job(step, "Chore", Script(), where=where) for _ in range(4)]
-        jobs[0].length, jobs[0].key = MAX_FIELDS - 100, jobs[0].id.ljust(200, "x")
+        jobs[0].length, jobs[0].mesh_id = MAX_FIELDS - 100, jobs[0].id.ljust(200, "x")
         for job in jobs:
             job.result_length = MAX_RESULT - 100
         stored = [*(await self._client.submit_all(jobs)).items()]
         for count in (3, 4):
             await self._client.submit(Job(step, "Chore", Script(), where=where), dict(stored[:count]))
-        for text, key in (("x" * MAX_FIELDS, None), (UUID(int=1), None), ("", "x" * 201), ("", "\n")):
+        for text, job_id in (("x" * MAX_FIELDS, None), (UUID(int=1), None), ("", "x" * 201), ("", "\n")):
             with (refused := Operation(step, "invalid job")).attempt():
-                await step.mesh.tasks.submit(Errand({"text": text}, False), id=key)
+                await step.mesh.tasks.submit(Errand({"text": text}, False), id=job_id)
             step.app.check(
-                "job-limits", isinstance(refused.error, TypeError | ValueError) or is_own_doing(refused), key
+                "job-limits", isinstance(refused.error, TypeError | ValueError) or is_own_doing(refused), job_id
             )
 
     @Work(0.5, chance=0.5, times=1)
