@@ -1,8 +1,10 @@
 """The event log of a space, between copies whose news and pulls the test carries."""
 
 import asyncio
+import gc
 import random
 import time
+import weakref
 from collections import Counter
 from contextlib import suppress
 
@@ -165,9 +167,16 @@ async def test_a_waiting_consumer_learns_of_skipped_events(ann, ben):
         await reading
 
 
+async def test_a_waiting_task_that_the_program_has_not_kept_is_not_collected(ann):
+    reference = weakref.ref(await wait_in(ann.events()))
+    gc.collect()
+    reading = reference()
+    assert await ann.append("note") == await reading
+
+
 async def test_a_space_without_readers_keeps_no_events_in_memory(ann):
     reader = ann.events()
-    await ann.write(1)
+    await asyncio.gather(await wait_in(reader), ann.write(1))
     del reader
     assert ann._log._tail() is None
 

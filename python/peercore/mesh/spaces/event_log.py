@@ -16,7 +16,7 @@ from typing import TypeVar
 from peercore.base.age_clock import MAX_LAG_S, AgeClock, moved
 from peercore.mesh.spaces.event_batch import Ref, start_of
 from peercore.mesh.spaces.event_store import EventStore, Update
-from peercore.mesh.spaces.event_tail import Tail
+from peercore.mesh.spaces.event_tail import Cursor, Tail
 from peercore.mesh.spaces.part import Frame
 
 _Result = TypeVar("_Result")
@@ -72,6 +72,7 @@ class EventLog:
         self.missing = 0
         # A weak reference: the readers own the tail, so that a space without readers keeps no events in memory.
         self._tail: Callable[[], Tail | None] = lambda: None
+        self._awaited: dict[Cursor, Tail] = {}
 
     async def load(self) -> None:
         """Read the tips and the totals."""
@@ -108,6 +109,14 @@ class EventLog:
         tail = self._tail() or Tail()
         self._tail = weakref.ref(tail)
         return tail
+
+    async def wait(self, cursor: Cursor) -> None:
+        """As `Tail.wait`, but keep the tail meanwhile. It may have the only reference to the reader's task."""
+        tail = self._awaited[cursor] = self.follow()
+        try:
+            await tail.wait(cursor)
+        finally:
+            del self._awaited[cursor]
 
     def wake_readers(self) -> None:
         """Wake all waiting readers."""

@@ -181,7 +181,7 @@ class EventReader:
             self._must_register = False
         elif self._cursor.version == self._tail.version:
             self._log.frame.check_member()
-            await self._tail.wait(self._cursor)
+            await self._log.wait(self._cursor)
         elif (recent := self._tail.after(self._cursor)) is not None:
             self._load_recent(recent)
         else:
