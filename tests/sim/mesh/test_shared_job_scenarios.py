@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 from task_steps import Step
 
+from peercore.errors import RetryLater
 from peercore.tasks import Task
 from tests.sim.mesh.program.job_server import URL, JobServer, SteadyConnection
 from tests.sim.mesh.scenario import simulated, until
@@ -245,3 +246,28 @@ async def test_an_author_takes_back_a_job_that_was_given_up(team):
     await team.restart("web")
     await asyncio.sleep(30)
     assert database.owners == ["web", "heir", "nobody", "web"]
+
+
+# -- hooks
+
+
+@simulated
+async def test_an_owner_that_was_frozen_leaves_a_postponed_hook_to_its_heir(team):
+    hooks = []
+
+    class Notify(Fetch):
+        async def success(self, result):
+            hooks.append(self.mesh.name)
+            if len(hooks) == 1:
+                raise RetryLater(5)
+
+    database = Database(team, steps := await steps_of(team))
+    steps.tasks.serve(Notify)
+    owner = await database.join("owner")
+    await database.join("heir")
+    await owner.tasks.submit(Notify())
+    await until(lambda: hooks)
+    with team.frozen(owner):
+        await asyncio.sleep(60)
+    await asyncio.sleep(30)
+    assert hooks == ["owner", "heir"]

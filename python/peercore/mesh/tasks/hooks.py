@@ -26,6 +26,7 @@ from peercore.mesh.tasks.exits import ACTOR, exit_of, is_from_signal
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import JobState
 from peercore.mesh.tasks.retry_advice import clamp_delay
+from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.values import build_task, is_typed
 from peercore.node.gate import HandlerKind
 from peercore.outbox.errors import RetryLater
@@ -61,14 +62,15 @@ class Hooks:
         owns: Callable[[JobState], bool],
         save: Callable[[JobState], asyncio.Future[bool]],
         on_settled: Callable[[JobState], None],
-        has_folder: bool,
+        store: JobStore,
     ) -> None:
         self._host = host
         self._save = save
         self._on_settled = on_settled
         self._tasks: set[asyncio.Task[object]] = set()
         self._gate = host.node._gate  # says whether the member is starting, running or shutting down
-        self._has_folder = has_folder
+        self._has_folder = store.folder is not None
+        self._is_store_shared = store.is_shared
         self._waiting_tasks: set[asyncio.Task[object] | None] = set()  # tasks that a shutdown need not wait for
         self._counted: dict[JobState, None] = {}  # the jobs whose current start is included in `hook_restarts`
         self._restart_lock = asyncio.Lock()
@@ -114,10 +116,8 @@ class Hooks:
                 except RetryLater as request:
                     delay = clamp_delay(request.seconds)
                 self._undo_restart_count(job)
-                if delay is not None:
-                    await self._postpone(job, delay)
-                    if self._must_wait_for_restart() or not self._owns(job):
-                        return
+                if delay is not None and not await self._postpone(job, delay):
+                    return
             self._counted.pop(job, None)
             self._on_settled(job)
             return
@@ -125,7 +125,8 @@ class Hooks:
         if exit_of(job):
             self._counted.pop(job, None)
 
-    async def _postpone(self, job: JobState, delay: float) -> None:
+    async def _postpone(self, job: JobState, delay: float) -> bool:
+        """Wait after a `RetryLater`, and return whether this member is still to run the hook."""
         if self._postponement_throttle.admit() is not None:
             logger.warning("The hook of the %s job %r asks to be retried in %g s", job.kind, job.id, delay)
         task = asyncio.current_task()
@@ -133,6 +134,10 @@ class Hooks:
         self.postponed += 1
         try:
             await asyncio.sleep(delay)
+            # After a freeze or an outage, only a write shows whether another member has taken the job over.
+            if self._is_store_shared and not await asyncio.shield(self._save(job)):
+                return False
+            return self._owns(job) and not self._must_wait_for_restart()
         finally:
             self.postponed -= 1
             self._waiting_tasks.remove(task)

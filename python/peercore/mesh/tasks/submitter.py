@@ -88,7 +88,7 @@ class Submitter:
         self.last_ended: deque[list[Any]] = deque(maxlen=_SUMMARIES_KEPT)
         self._jobs_with_where: dict[JobState, None] = {}  # those with a function as `where`
         self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
-        self.hooks = Hooks(host, self._owns, self._save_hook_count, self._on_settled, store.folder is not None)
+        self.hooks = Hooks(host, self._owns, self._save_hook_count, self._on_settled, store)
         self.blame = CrashDetector(host, self._on_verdict)
         self.keys = Keys(wire, store, self._on_key_change)
         self._numbers = itertools.count(1)
