@@ -20,7 +20,8 @@ IN_PYTHON = [
     # asyncio
     (
         "node/runtime.py outbox/outbox.py pool/websocket/link.py ratelimit/redis_client.py ratelimit/token_queue.py "
-        "routing/multi_hop/dispatch.py routing/multi_hop/file.py routing/multi_hop/router.py routing/fan_out.py",
+        "routing/multi_hop/dispatch.py routing/multi_hop/file.py routing/multi_hop/router.py routing/fan_out.py "
+        "mesh/tasks/attempt.py",
         "_get_running_loop",
         "Returns None where the public function would raise.",
     ),
@@ -35,6 +36,7 @@ IN_PYTHON = [
     ("__init__.py", "_sqlite3", "Loads Python's SQLite before the extension can load another."),
     ("mesh/tasks/child.py", "_threads_queues", "Tells an executor's threads from others."),
     ("mesh/tasks/children.py", "_args_from_interpreter_flags", "Gives a child our flags, as multiprocessing does."),
+    ("mesh/tasks/failure_log.py", "_current_frames", "Shows where a hung task's thread is."),
     ("metrics/worker.py", "_getframe", "Names a component after the line that made it."),
     ("node/gate.py", "_SHUTTING_DOWN", "Nothing public says that the interpreter's exit has begun."),
     ("ratelimit/views.py", "_slotnames", "Copies the slots of a subclass."),

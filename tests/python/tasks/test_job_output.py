@@ -4,7 +4,9 @@ import itertools
 import random
 import threading
 import time
+from collections.abc import Generator
 from dataclasses import dataclass
+from decimal import Decimal
 
 import pytest
 from child_tasks import AsyncYield, Emit, Yield
@@ -26,6 +28,16 @@ async def test_each_kind_of_process_emits(team, cls, result, processes):
     job = await team.tasks.submit(cls(), key="k")
     assert repr(await items_of(job)) == repr([{"z": number, "a": None} for number in range(2000)])
     assert await job.result() == result
+
+
+async def test_a_generator_returns_a_typed_result(team):
+    class Price(Task):
+        def process(self) -> Generator[str, None, Decimal]:
+            yield "thinking"
+            return Decimal("1.5")
+
+    team.tasks.serve(Price)
+    assert await (await team.tasks.submit(Price())).result() == Decimal("1.5")
 
 
 def test_a_sync_mesh_resumes_and_a_cancellation_closes_the_generator(tmp_path):
@@ -78,6 +90,13 @@ async def test_a_task_keeps_its_own_emit(team):
         async def process(self):
             yield self.emit
 
+    class Delegating(Task):
+        def __getattr__(self, name):
+            return getattr(Signals(), name)
+
+        def process(self):
+            yield self.emit("b")
+
     class Extended(Task):
         def emit(self, item):
             return super().emit(item.upper())
@@ -87,7 +106,8 @@ async def test_a_task_keeps_its_own_emit(team):
 
     with pytest.raises(TypeError, match="'emit'"):
         WithField(other=1)
-    for task, expected in (Mixed(), "signal a"), (WithField(False, 1), False), (Extended(), "A"):
+    tasks = Mixed(), Delegating(), WithField(False, 1), Extended()
+    for task, expected in zip(tasks, ["signal a", "signal b", False, "A"], strict=True):
         team.tasks.serve(type(task))
         assert await items_of(await team.tasks.submit(task)) == [expected]
 

@@ -159,6 +159,8 @@ async def _find(table: JobTable, archive: Archive, ids: list[str]) -> list[Recor
 
 
 async def _request(table: JobTable, archive: Archive, ids: list[str], request: str) -> None:
+    from peercore.mesh.tasks.job_state import key_of
+
     records = await _find(table, archive, list(dict.fromkeys(ids)))
     if request == "repeat":  # a step that came before its input would get that input's old outcome
         records.sort(key=lambda each: each.submitted_at)
@@ -171,7 +173,7 @@ async def _request(table: JobTable, archive: Archive, ids: list[str], request: s
             except LookupError as error:
                 reasons.append(f"{job.id!r}, because {error}")
                 continue
-        if await table.request(job.id, request):
+        if await table.request(job.id, request, key_of(job) if request == "repeat" else None):
             stored.append(job.id)
         else:
             reasons.append(f"{job.id!r}, whose status is {await table.status_of(job.id) or job.status}")
@@ -181,6 +183,8 @@ async def _request(table: JobTable, archive: Archive, ids: list[str], request: s
 
 
 async def _repeat_failed(table: JobTable, archive: Archive, within_s: float) -> None:
+    from peercore.mesh.tasks.job_state import key_of
+
     failures = await archive.failures_within(within_s)
     stored = []
     for job in failures:
@@ -193,7 +197,8 @@ async def _repeat_failed(table: JobTable, archive: Archive, within_s: float) -> 
             logger.warning("Skipping %r, because %s", job.id, error)
             continue
         # A long list takes a while, in which somebody else may have repeated this job with success.
-        if await table.status_of(job.id) == "failed" and await table.request(job.id, "repeat"):
+        live = (await table.get([job.id])).get(job.id)
+        if live and live.status == "failed" and await table.request(job.id, "repeat", key_of(live)):
             stored.append(job.id)
     typer.echo(f"{len(stored)} to repeat, {len(failures) - len(stored)} skipped")
     await _wait_for_owners(table, stored)

@@ -7,6 +7,7 @@ which avoids a circular dependency.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from peercore._core import encode_cbor_in_order
@@ -42,6 +43,9 @@ class _FallbackMethod:
             if name in vars(base):
                 other = vars(base)[name]
                 return other.__get__(task, cls) if hasattr(type(other), "__get__") else other
+        if task is not None and (look_up := getattr(cls, "__getattr__", None)):
+            with suppress(AttributeError, KeyError):
+                return look_up(task, name)
         if task is None and cls is not BaseTask and name in own_annotations(cls):
             raise AttributeError(f"the field {name!r} of {cls.__name__} has no default")
         return self.__wrapped__.__get__(task, cls)

@@ -267,8 +267,8 @@ class Dispatcher:
             return ""
         if job.missing_inputs:
             return "its inputs are not done"
-        if not self._submitter.keys.may_start(job):
-            return f"another job holds its key {job.spec.key!r}"
+        if job.spec.key and not self._submitter.keys.may_start(job):
+            return self._submitter.keys.why_waiting(job.spec.key, job)
         if job.remaining_delay() > 0:
             return "its retry is not due" if job.last_failed else "its delay has not passed"
         # Every member may read this, and the reason for a refusal may quote a field.

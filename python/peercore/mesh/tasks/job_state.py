@@ -125,7 +125,7 @@ class StoredState(NamedTuple):
     def decode(cls, stored: bytes) -> StoredState:
         """Read the column, and skip the fields of a later release. Raises ValueError."""
         values = cbor.decode(stored)
-        expected = len(cls._fields) - len(cls._field_defaults)
+        expected = cls._fields.index("output")
         if len(values) < expected:
             raise ValueError(f"expected a state of {expected} fields, got {len(values)}")
         return cls(*values[: len(cls._fields)])
@@ -286,6 +286,11 @@ class JobState:
                 cause = read_error(self.outcome or b"")[0]
         return [self.id, self.kind, self.status, worker, percent, self.submitted_at, self.started_at, ended_at, cause]
 
+    @property
+    def is_resuming(self) -> bool:
+        """Whether it was adopted, and `Recovery` has yet to learn if a worker is running it."""
+        return bool(self.missing_inputs) and not self.inputs
+
     def demand(self) -> Demand:
         """Return the capacity that the job's next attempt occupies on a worker."""
         needs = read_needs(self.spec.needs) if self.spec.needs else ()
@@ -310,9 +315,9 @@ class JobState:
         """Return the seconds until it may start. A clock that was set back adds no more than the delay itself."""
         return self.delay and min(self.delay, self.due_at - clock.wall())
 
-    async def changed(self, woken: asyncio.Future[None] | None = None) -> None:
-        """Wait for `notify`, or until the caller resolves `woken`."""
-        woken = woken or asyncio.get_running_loop().create_future()
+    async def changed(self) -> None:
+        """Wait for `notify`."""
+        woken = asyncio.get_running_loop().create_future()
 
         def wake(_: JobState) -> None:
             if not woken.done():
@@ -351,10 +356,16 @@ def _demand(kind: str, needs: tuple[tuple[str, float], ...], is_alone: bool) -> 
     return Demand(route_of(kind), needs, is_alone)
 
 
+def key_of(record: Record) -> str | None:
+    """Return the ``key=`` of a stored job. Raises ValueError."""
+    return JobState.read(record).spec.key if KEYED in record.kind else None
+
+
 def describe(record: Record) -> dict[str, Any]:
     """Return what the command line shows of a job: fields, options, and `result` or `error`. Raises ValueError."""
     job = JobState.read(record)
     details: dict[str, Any] = {
+        "kind": record.kind.replace(KEYED, ""),
         "fields": plain_fields(job.spec.fields),
         "priority": job.spec.priority,
         "retries": job.spec.retries,

@@ -14,6 +14,7 @@ A holder lets go of its key in three ways:
 from __future__ import annotations
 
 import asyncio
+import heapq
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -32,6 +33,9 @@ from peercore.node.protocol import Timer
 EXIT_WAIT_S = 5.0
 """How long the next job waits for code that was interrupted."""
 _POLL_S = 0.2
+_POLL_SHARE = MAX_ROWS // 3
+"""A poll reads this many lines of each of three kinds, so that its cost does not grow with the backlog."""
+_STUCK_S = 600.0
 _STOP_TIMEOUT_S = 1.0
 
 
@@ -42,7 +46,8 @@ class _Line:
     jobs: dict[str, JobState] = field(default_factory=dict)  # its unfinished jobs, by id
     holder: JobState | None = None  # the one that may start
     exiting: int = 0  # interrupted attempts whose code may still run; meanwhile there is no `holder`
-    ended_holder: tuple[str, float] | None = None  # a holder that nobody has released, and since when
+    stored: Holder | None = None  # the holder according to the last read, whoever owns it
+    stored_since: float = 0.0  # when that last changed
     # The changes that are yet to be written, by job id. `KeyChanges` describes them.
     entering: dict[str, None] = field(default_factory=dict)
     leaving: dict[str, None] = field(default_factory=dict)
@@ -68,6 +73,7 @@ class Keys:
         self._timer: Timer | None = None
         self._is_open = True
         self._log_throttle = LogThrottle(1, 60)
+        self._stuck_throttle = LogThrottle(1, _STUCK_S)
 
     async def stop(self) -> None:
         """Release the keys of the jobs that have just ended, unless the store is slow."""
@@ -82,6 +88,13 @@ class Keys:
         """Return whether a job holds its key, or has none."""
         key = job.spec.key
         return key is None or (key in self._lines and self._lines[key].holder is job)
+
+    def why_waiting(self, key: str, job: JobState) -> str:
+        """Return why a job may not start, for the dashboard."""
+        holder = self._lines[key].stored if key in self._lines else None
+        if holder and holder.job_id != job.id:
+            return f"the job {holder.job_id!r} holds its key {key!r}"
+        return f"its key {key!r} is not free yet"
 
     def add(self, key: str, job: JobState, *, is_new: bool) -> None:
         """Let an unfinished job wait for its key. Only a new job is certain to have a row."""
@@ -146,14 +159,15 @@ class Keys:
 
     def _poll(self) -> None:
         """Update the polled lines. The timer stops when there is no line, and `_update_soon` starts it again."""
-        keys = self._polled
-        self._polled = {}
+        # The lines that have changed last are the likeliest to change again. The others take turns.
+        recent = heapq.nlargest(_POLL_SHARE, self._polled, key=lambda key: self._lines[key].stored_since)
+        keys = [*recent, *islice(self._polled, _POLL_SHARE)]
         if self._store.is_shared:
             # Another member may repeat an earlier job at any time, so all lines take turns to be checked for that.
-            for key in list(islice(self._lines, MAX_ROWS)):
+            for key in list(islice(self._lines, _POLL_SHARE)):
                 line = self._lines[key] = self._lines.pop(key)
                 if line.holder and line.holder.status == "waiting":
-                    keys[key] = None
+                    keys.append(key)
         for key in keys:
             self._update_soon(key)
         if self._timer and not self._lines:
@@ -166,8 +180,7 @@ class Keys:
                 del self._due[key]
                 self._polled.pop(key, None)
             try:
-                if lines := {key: self._lines[key] for key in keys if key in self._lines}:
-                    await self._update(lines)
+                await self._update({key: self._lines[key] for key in keys})
             except OSError as error:
                 self._polled |= dict.fromkeys(keys)
                 if self._log_throttle.admit() is not None:
@@ -203,39 +216,39 @@ class Keys:
         """Act on what the store says about a key."""
         if not line.jobs:
             del self._lines[key]
+            self._due.pop(key, None)
+            self._polled.pop(key, None)
             return
+        now = self._wire.loop.time()
+        if holder != line.stored:
+            line.stored = holder
+            line.stored_since = now
         job = line.jobs.get(holder.job_id) if holder else None
         if holder is None:  # the store has lost the rows, or the jobs were added after the read
             line.entering = dict.fromkeys(line.jobs)
         elif holder.has_ended:
             job = None
-            self._release_for_owner(key, line, holder)
-        elif job and job.status == "waiting":
+            # Its owner gets the time to wait for its code.
+            if not holder.may_be_running or now >= line.stored_since + EXIT_WAIT_S:
+                line.leaving[holder.job_id] = None
+                self._update_soon(key)
+        elif job is None:
+            if now > line.stored_since + _STUCK_S and self._stuck_throttle.admit() is not None:
+                message = "Jobs with the key %r have waited for %.0f s for the job %r, which is not this member's"
+                logger.warning(message, key, now - line.stored_since, holder.job_id)
+        elif job.status == "waiting":
             inputs = _unfinished_inputs_with_key(job)
             if inputs or (holder.is_overtaken and _may_yield(job)):
                 line.yielding[job.id] = inputs[:MAX_ROWS]
                 job = None
-        if not (holder and holder.has_ended):
-            line.ended_holder = None
         self._set_holder(line, job)
-        if job is None or job.missing_inputs or (holder and holder.is_overtaken):
+        if job is None or job.is_resuming or (holder and holder.is_overtaken):
             self._polled[key] = None
-
-    def _release_for_owner(self, key: str, line: _Line, holder: Holder) -> None:
-        """Release a key whose holder has ended, once its owner has had the time to wait for its code."""
-        now = self._wire.loop.time()
-        if line.ended_holder is None or line.ended_holder[0] != holder.job_id:
-            line.ended_holder = holder.job_id, now
-        if not holder.may_be_running or now >= line.ended_holder[1] + EXIT_WAIT_S:
-            line.leaving[holder.job_id] = None
-            self._update_soon(key)
 
 
 def _may_yield(job: JobState) -> bool:
     """Return whether a waiting holder lets an earlier job go first. One that only awaits its retry does not."""
-    if job.missing_inputs:
-        return bool(job.inputs)  # an adopted job has none until the workers have said whether it is running
-    return job.attempt == 0
+    return not job.is_resuming and (job.missing_inputs > 0 or job.attempt == 0)
 
 
 def _unfinished_inputs_with_key(job: JobState) -> list[str]:

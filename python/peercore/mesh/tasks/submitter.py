@@ -502,6 +502,9 @@ class Submitter:
             assert not job.is_final, "a job has one outcome"
             placement = job.placement
             key = job.key()
+            if job.spec.key and job.is_resuming and not placement:
+                # An attempt may run on a worker that is yet to be found, so only the time limit ends this wait.
+                self.keys.await_exit(job.spec.key, NOBODY, key)
             self.release(job)
             job.status = status
             job.outcome = outcome

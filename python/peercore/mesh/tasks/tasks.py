@@ -30,11 +30,10 @@ from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
 from peercore.mesh.tasks.class_options import warn_of_class_options
 from peercore.mesh.tasks.host import Host
-from peercore.mesh.tasks.job_state import DEFAULT_RETRY_DELAY_S, FINAL, JobState, Spec
+from peercore.mesh.tasks.job_state import DEFAULT_RETRY_DELAY_S, FINAL, JobState, Spec, key_of
 from peercore.mesh.tasks.orphaned_jobs import OrphanedJobs
 from peercore.mesh.tasks.output.channel import Channel
 from peercore.mesh.tasks.output.client import OutputClient
-from peercore.mesh.tasks.output.events import JobEvent
 from peercore.mesh.tasks.output.reader import Reader
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
@@ -133,11 +132,11 @@ class Job(Generic[Result]):
         result: Result = self._state.result()
         return result
 
-    def events(self, after: str | None = None) -> AsyncGenerator[JobEvent, None]:
-        """Iterate over the items that the task emits, each once and in order, until the job ends in any way.
+    def events(self, after: str | None = None) -> Reader:
+        """Yield a `JobEvent` for each item that the task emits, once and in order, until the job ends in any way.
 
         A retry or a repetition starts again at index 0. The worker keeps an attempt's items in memory, until five
-        minutes after its end.
+        minutes after its end. You can cancel a wait for the next event, as with a timeout, and then read on.
 
         Parameters
         ----------
@@ -158,7 +157,7 @@ class Job(Generic[Result]):
         NodeClosed
             The mesh has stopped.
         """
-        return Reader(self._tasks._output, self._current_for_reader, after).events()
+        return Reader(self._tasks._output, self._current_for_reader, after)
 
     async def cancel(self) -> bool:
         """Cancel the job and its running attempt. Return whether the job ended as cancelled, once that is on disk.
@@ -741,7 +740,7 @@ class Tasks:
             if record.request != "repeat":
                 if JobState.read(record).generation != old_generation:
                     return
-                await self._store.request(record.id, "repeat")
+                await self._store.request(record.id, "repeat", key_of(record))
             if self._wire.loop.time() > deadline:
                 raise TimeoutError(f"the job {record.id!r} starts again when a member has its class and can store it")
             if record.owner == self._host.node.peer_id:

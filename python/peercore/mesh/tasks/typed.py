@@ -175,7 +175,11 @@ def annotation_of(cls: Any, name: str) -> Any:
     names = {key: each for base in cls.__mro__[::-1] for key, each in vars(base).items() if inspect.isclass(each)}
     names |= getattr(owner, "__globals__", None) or vars(sys.modules[owner.__module__])
     alone = SimpleNamespace(__annotations__={name: annotations[name]})
-    return typing.get_type_hints(alone, names, include_extras=True)[name]
+    annotation = typing.get_type_hints(alone, names, include_extras=True)[name]
+    if name == RESULT and inspect.isgeneratorfunction(owner):
+        arguments = typing.get_args(annotation)  # of ``Generator[Yielded, Sent, Returned]``
+        return arguments[2] if len(arguments) == 3 else _NO_ANNOTATION
+    return annotation
 
 
 def _needs_conversion(annotation: Any) -> bool:

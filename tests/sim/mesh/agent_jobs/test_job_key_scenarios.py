@@ -46,13 +46,13 @@ on_both_stores = pytest.mark.parametrize("is_shared", [False, True])
 @simulated
 async def test_only_the_first_job_starts_and_nothing_is_left_behind(team, is_shared):
     steps, one, two = await submitters(team, is_shared)
-    await one.submit(Step("a", fails=9), key="k", delay=timedelta(seconds=5), retries=1, retry_delay=5)
+    await one.submit(Step("a", fails=9), id="a", key="k", delay=timedelta(seconds=5), retries=1, retry_delay=5)
     middle = await two.submit(Step("never"), key="k")
     await two.submit(SlowToStop("b"), key="k", priority=0)
     last = await one.submit(Step("c"), key="k", priority=0)
     assert await middle.cancel()
     await (await two.submit(Step("other"), key="other")).result(timeout=0.2)
-    assert one.overview(10)[-1][-1] == "another job holds its key 'k'"
+    assert one.overview(10)[-1][-1] == "the job 'a' holds its key 'k'"
     assert await last.result(timeout=13) == ["c", "worker", 1]
     assert steps.starts == ["other", "a", "a", "b", "c"]
     await until(lambda: not one._submitter.keys._timer and not two._submitter.keys._timer)
@@ -162,3 +162,40 @@ async def test_an_ephemeral_submitter_maps_in_order_and_is_warned_once(team):
     assert steps.starts == list(range(30))
     [warning] = team.logged(level=logging.WARNING)
     assert "tasks_url" in warning
+
+
+@simulated
+async def test_repetitions_keep_their_order_whichever_owner_acts_first(team):
+    steps, one, two = await submitters(team, is_shared=True)
+    await one.submit(Step("a"), key="k", id="a")
+    await (second := await two.submit(Step("b"), key="k")).result()
+    async with one._store._serving:  # this owner is slow to look
+        repeating = asyncio.ensure_future((await two.get("a")).repeat())
+        await asyncio.sleep(0.1)
+        await second.repeat()
+        await asyncio.sleep(1)
+    await asyncio.gather(repeating, second.result())
+    assert "".join(steps.starts) == "abab"
+
+
+@simulated
+async def test_a_cancellation_right_after_a_crash_waits_for_an_attempt_that_was_not_stored(team):
+    steps, tasks, _ = await submitters(team, is_shared=False)
+    await tasks.submit(SlowToStop("a", waits=True, cleanup_s=3), key="k", id="a")
+    await until(lambda: steps.running)
+    await team.kill("boss")
+    tasks = (await team.restart("boss")).tasks
+    await (await tasks.get("a")).cancel()
+    await tasks.submit(Step("b"), key="k")
+    assert await until(lambda: "b" in steps.starts) > 2.9
+
+
+@simulated
+async def test_many_waiting_keys_do_not_delay_a_handover(team, monkeypatch):
+    monkeypatch.setattr("peercore.mesh.tasks.keys._POLL_SHARE", 2)
+    _, one, two = await submitters(team, is_shared=True)
+    for tasks in one, two:
+        backlog = [await tasks.submit(Step(number), key=str(number), delay=20) for number in range(40)]
+    await one.submit(Step("a"), key="k", delay=1)
+    await (await two.submit(Step("b"), key="k")).result(timeout=1.4)
+    await asyncio.gather(*(job.result(timeout=30) for job in backlog))

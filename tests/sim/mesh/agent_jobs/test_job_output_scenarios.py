@@ -195,3 +195,29 @@ async def test_a_cursor_survives_a_restart_of_the_submitter(team):
         await anext(events)
     boss = await team.restart("boss")
     assert await read(await boss.tasks.get("a"), cursor) == whole(1)[1:]
+
+
+@simulated
+async def test_a_timeout_loses_nothing_and_closing_wakes_a_waiting_reader(team):
+    steps, _ = await talkers(team)
+    events = (await steps.tasks.submit(Talk(pause_s=20))).events()
+    for index in range(3):
+        assert (await anext(events)).index == index
+        with pytest.raises(asyncio.TimeoutError):
+            await asyncio.wait_for(anext(events), 15)
+    waiting = asyncio.ensure_future(anext(events, "end"))
+    await asyncio.sleep(1)
+    await events.aclose()
+    assert await waiting == "end"
+
+
+@simulated
+async def test_a_reader_that_lags_is_still_connected_at_a_shutdown_and_a_dropped_one_is_not(team):
+    steps, worker = await talkers(team, grace=600)
+    job = await steps.tasks.submit(Talk(count=90))
+    await anext(job.events())
+    await anext(events := job.events())
+    await asyncio.sleep(5)
+    assert len(worker.tasks._worker._output._subscriptions) == 1
+    await worker.stop()
+    assert [each.index async for each in events] == list(range(1, 90))

@@ -19,7 +19,7 @@ from peercore.node.ordered import OrderedStream
 
 MESSAGE_TYPE = "peercore.tasks.output.1"
 WINDOW_BYTES = 1 << 20
-"""A subscription is paused once it has been sent this much. Its reader opens a new one when it has caught up."""
+"""A subscription is paused once it has been sent this much. Its reader opens a new one when it has room for more."""
 ITEM_OVERHEAD_BYTES = 48
 """What an item takes in memory beyond its bytes."""
 _BATCH_BYTES = 60_000

@@ -15,21 +15,23 @@ The last four are final.
 
 from __future__ import annotations
 
+import asyncio
 import math
+import weakref
 from collections import deque
-from collections.abc import Callable
 from typing import Any
 
 from peercore.base import randomness
+from peercore.base.log_throttle import LogThrottle
 from peercore.members import Members
-from peercore.mesh.member_list import TASK_OUTPUT
+from peercore.mesh.member_list import TASK_OUTPUT, logger
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.output.channel import ITEM_OVERHEAD_BYTES, WINDOW_BYTES, Channel
 from peercore.mesh.tasks.output.events import Execution
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.wire import SECTION, read_section
 
-KEEP_ALIVE_S = 1.0
+_KEEP_ALIVE_S = 1.0
 _FINAL_STATES = ("ended", "pruned", "unknown", "denied")
 _GOSSIP_S = 2.0
 """How long the membership may take to show a new run of a worker, after the store has shown it."""
@@ -45,12 +47,23 @@ class OutputClient:
         self.store = store
         self.membership = Members.of(host.node)
         self.subscriptions: dict[tuple[str, int], Subscription] = {}  # by the worker's peer id and the number
+        self._log_throttle = LogThrottle(1, 60)
         channel.receivers["items"] = self._on_items
 
     def stop(self) -> None:
-        """Wake the readers, which then find that the mesh has stopped."""
-        for subscription in self.subscriptions.values():
-            subscription.on_change()
+        """Close the subscriptions and wake their readers, which then find that the mesh has stopped."""
+        for subscription in list(self.subscriptions.values()):
+            subscription.close()
+            subscription.state = "paused"  # it resumes if the mesh starts again
+            subscription.changed.set()
+
+    def warn_of_no_route(self, peer_id: str) -> None:
+        """Log that a live worker cannot be reached. The job's owner may reach it, so the job itself runs normally."""
+        if self._log_throttle.admit() is not None:
+            message = (
+                "A job's output is on the worker %s, to which this member cannot connect. Does the mesh need a hub?"
+            )
+            logger.warning(message, self.host.members[peer_id].name)
 
     def run_of(self, peer_id: str) -> bytes | None:
         """Return the last run that a worker has announced."""
@@ -73,7 +86,11 @@ class OutputClient:
 
 
 class Subscription:
-    """Receives the items of one execution from `index` on. Its owner takes them from `items`, and calls `renew`."""
+    """Receives the items of one execution from `index` on.
+
+    It keeps itself alive while the application is busy, and closes once its `reader` is garbage collected. It sets
+    `changed` after each response, and at each keep-alive.
+    """
 
     def __init__(
         self,
@@ -82,7 +99,8 @@ class Subscription:
         job_id: str,
         execution: Execution,
         index: int,
-        on_change: Callable[[], None],
+        reader: object,
+        changed: asyncio.Event,
     ) -> None:
         self._client = client
         self._now = client.channel.wire.loop.time
@@ -90,18 +108,32 @@ class Subscription:
         self._job_id = job_id
         self.execution = execution
         self._index = index  # of the next item to arrive
-        self.on_change = on_change
-        self.items: deque[bytes] = deque()
+        self._reader = weakref.ref(reader)
+        self.changed = changed
+        self._items: deque[bytes] = deque()
+        self._unread_bytes = 0
+        self._timer: asyncio.TimerHandle | None = None
         self.state = "paused"
         self._number = 0
         self._credit = 0
-        self._asked_at = -math.inf
         self.heard_at = -math.inf
         self._silent_since = math.inf  # when the oldest unanswered request was due
 
+    @property
+    def has_items(self) -> bool:
+        """Whether `take` has an item."""
+        return bool(self._items)
+
+    def take(self) -> bytes:
+        """Remove and return the next item."""
+        item = self._items.popleft()
+        self._unread_bytes -= len(item) + ITEM_OVERHEAD_BYTES
+        self.renew()
+        return item
+
     def renew(self) -> None:
-        """Ask for the next window, or send a keep-alive if one is due. Call this only while `items` is empty."""
-        if self.state == "paused":
+        """Ask for the next window if the subscription is paused, unless a whole window is still unread."""
+        if self.state == "paused" and self._unread_bytes < WINDOW_BYTES and self._client.channel.wire.running:
             self.close()
             # A counter would repeat the numbers that the worker still has from this member's previous run.
             self._number = randomness.source.getrandbits(62)
@@ -109,12 +141,20 @@ class Subscription:
             self._credit = WINDOW_BYTES
             self.state = "asking"
             self._ask()
-        elif self.state not in _FINAL_STATES and self._now() >= self._asked_at + KEEP_ALIVE_S:
-            self._ask()
+
+    def _keep_alive(self) -> None:
+        if self._reader() is None:
+            self.close()
+            return
+        if self.is_worker_unreachable() and self._client.may_ask(self._peer_id):
+            self._client.warn_of_no_route(self._peer_id)
+        self._ask()
+        self.renew()
+        self.changed.set()
 
     def _ask(self) -> None:
-        self._asked_at = self._now()
-        self._silent_since = min(self._silent_since, self._asked_at)
+        self._timer = self._client.channel.wire.loop.call_later(_KEEP_ALIVE_S, self._keep_alive)
+        self._silent_since = min(self._silent_since, self._now())
         if self._client.may_ask(self._peer_id):
             generation, attempt, run, serial = self.execution
             key = (self._job_id, generation, attempt)
@@ -123,6 +163,8 @@ class Subscription:
 
     def close(self) -> None:
         """Tell the worker that nothing more is needed. Safe to call more than once."""
+        if self._timer:
+            self._timer.cancel()
         if self._client.subscriptions.pop((self._peer_id, self._number), None) and self._client.may_ask(self._peer_id):
             self._client.channel.send(self._peer_id, "close", self._number)
 
@@ -138,7 +180,8 @@ class Subscription:
             for item in items:
                 if type(item) is not bytes:
                     raise ValueError("an item of a job's output must be a byte string")
-                self.items.append(item)
+                self._items.append(item)
+                self._unread_bytes += len(item) + ITEM_OVERHEAD_BYTES
                 self._index += 1
                 self._credit -= len(item) + ITEM_OVERHEAD_BYTES
             if state in _FINAL_STATES:
@@ -146,7 +189,7 @@ class Subscription:
                 self.close()
             else:
                 self.state = "open" if state == "open" and self._credit > 0 else "paused"
-        self.on_change()
+        self.changed.set()
 
     def has_worker_ended(self) -> bool:
         """Return whether the run that had the items is known to be over."""

@@ -42,9 +42,9 @@ class Execution(NamedTuple):
     run: bytes  # of the worker
     serial: int  # how often that run had executed this attempt before
 
-    def cursor_prefix(self) -> str:
-        """Return the string that becomes a cursor when an item's index is appended."""
-        return f"{self.generation:08x}-{self.attempt}-{self.run.hex()}-{self.serial}-"
+    def cursor(self, index: int) -> str:
+        """Return the cursor of one of its items."""
+        return f"{self.generation:08x}-{self.attempt}-{self.run.hex()}-{self.serial}-{index}"
 
 
 def read_cursor(cursor: str) -> tuple[Execution, int]:

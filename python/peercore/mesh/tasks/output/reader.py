@@ -8,21 +8,25 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from peercore import cbor
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.errors import EventsPruned
 from peercore.mesh.tasks.job_state import JobState, OutputLocation
-from peercore.mesh.tasks.output.client import KEEP_ALIVE_S, OutputClient, Subscription
+from peercore.mesh.tasks.output.client import OutputClient, Subscription
 from peercore.mesh.tasks.output.events import Execution, JobEvent, read_cursor
 
 _LAST_ITEMS_S = 5.0
 """How long a cancelled job's attempt is still read. It usually ends at once, unless no owner can reach its worker."""
 
 
-class Reader:
-    """One call of `Job.events`. `current` returns the job's state, and raises if this member cannot read any more."""
+class Reader(AsyncIterator[JobEvent]):
+    """The iterator of `Job.events`. `current` returns the job's state, and raises if this member cannot read any more.
+
+    It is not a generator, because a cancelled ``anext`` would close that, and the output would then look complete.
+    Servers cancel it routinely, to send a heartbeat after a timeout.
+    """
 
     def __init__(self, client: OutputClient, current: Callable[[], Awaitable[JobState]], after: str | None) -> None:
         self._client = client
@@ -34,35 +38,35 @@ class Reader:
             self._execution, self._index = read_cursor(after)
         self._subscription: Subscription | None = None
         self._final_since = math.inf
-        self._waiter: asyncio.Future[None] | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._changed = asyncio.Event()
+        self._is_closed = False
 
-    async def events(self) -> AsyncGenerator[JobEvent, None]:
-        """Yield the events, as `Job.events` describes."""
-        try:
-            while True:
-                job = await self._current()
-                if (subscription := self._subscription) and subscription.items:
-                    execution = subscription.execution
-                    self._index = self._next_index(execution) - 1
-                    self._execution = execution
-                    prefix = execution.cursor_prefix()
-                    # Items that arrive meanwhile wait for the next turn, so that a newer attempt is noticed.
-                    for _ in range(len(subscription.items)):
-                        self._index += 1
-                        item = cbor.decode(subscription.items.popleft())
-                        yield JobEvent(item, self._index, execution.attempt, f"{prefix}{self._index}")
-                    job = await self._current()
-                self._follow(job)
-                if self._subscription and self._subscription.items:
-                    continue
-                if job.is_final and self._is_complete(job):
-                    return
+    async def __anext__(self) -> JobEvent:
+        while not self._is_closed:
+            if self._subscription and self._subscription.has_items:
+                return self._take(self._subscription)
+            self._changed.clear()
+            job = await self._current()
+            if self._changed.is_set():
+                continue
+            self._follow(job)
+            if job.is_final and self._is_complete(job):
+                await self.aclose()
+            else:
                 await self._wait(job)
-        finally:
-            self._unsubscribe()
-            if self._timer:
-                self._timer.cancel()
+        raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        """End the iteration, also for a task that is waiting in it. Dropping the iterator is enough too."""
+        self._is_closed = True
+        self._unsubscribe()
+        self._changed.set()
+
+    def _take(self, subscription: Subscription) -> JobEvent:
+        execution = subscription.execution
+        self._index = self._next_index(execution)
+        self._execution = execution
+        return JobEvent(cbor.decode(subscription.take()), self._index, execution.attempt, execution.cursor(self._index))
 
     def _next_index(self, execution: Execution) -> int:
         return self._index + 1 if execution == self._execution else 0
@@ -85,7 +89,9 @@ class Reader:
             if self._subscription is None or self._subscription.execution != execution:
                 self._unsubscribe()
                 index = self._next_index(execution)
-                self._subscription = Subscription(self._client, location.peer_id, job.id, execution, index, self._wake)
+                self._subscription = Subscription(
+                    self._client, location.peer_id, job.id, execution, index, self, self._changed
+                )
 
     def _guess_location(self, job: JobState) -> OutputLocation | None:
         """Return where a final job without a stored location may have items nevertheless.
@@ -129,21 +135,18 @@ class Reader:
         raise ConnectionError(f"the output of the job {job.id!r} is on the worker {job.worker}, which is unreachable")
 
     async def _wait(self, job: JobState) -> None:
-        """Wait for items, for a change of the job, or until a keep-alive is due."""
-        loop = asyncio.get_running_loop()
+        """Wait for a change of the subscription or of the job."""
         if self._subscription:
             if self._subscription.state == "denied":
                 name = self._client.host.members.own.name
                 raise NotPermitted(f"the allow= of the worker {job.worker} does not admit {name} for {job.kind} tasks")
             self._subscription.renew()
-            self._timer = self._timer or loop.call_later(KEEP_ALIVE_S, self._on_timer)
-        self._waiter = loop.create_future()
-        await job.changed(self._waiter)
+        job.listeners.append(self._on_job_change)
+        try:
+            await self._changed.wait()
+        finally:
+            if self._on_job_change in job.listeners:
+                job.listeners.remove(self._on_job_change)
 
-    def _on_timer(self) -> None:
-        self._timer = None
-        self._wake()
-
-    def _wake(self) -> None:
-        if self._waiter and not self._waiter.done():
-            self._waiter.set_result(None)
+    def _on_job_change(self, job: JobState) -> None:
+        self._changed.set()

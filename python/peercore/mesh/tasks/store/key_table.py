@@ -109,6 +109,11 @@ class KeyTable:
         rows = self._insert(_INSERT_NEW, list(keys.items()), batch)
         return [*self._lock(distinct), *inserts, rows, self._for_keys(_GRANT, distinct)]
 
+    def around_repeat(self, request: Statement, job_id: str, key: str) -> list[Statement]:
+        """Extend the transaction that asks for a job to be repeated, so that the job gets its row back."""
+        row = self._insert(_INSERT_MISSING, [(job_id, key)])
+        return [*self._lock([key]), request, row, self._for_keys(_GRANT, [key])]
+
     async def update(self, keys: Sequence[str], changes: KeyChanges) -> dict[str, Holder]:
         """Apply changes to at most `MAX_ROWS` keys, and return the holder of each key that has one."""
         await self.create()

@@ -264,10 +264,10 @@ class JobStore:
                     if not future.done():
                         future.set_result(found)
 
-    async def request(self, job_id: str, request: str) -> bool:
+    async def request(self, job_id: str, request: str, key: str | None = None) -> bool:
         """Ask a job's owner to "cancel" or "repeat" it. Return whether its status allows that. Raises OSError."""
         self._check_open()
-        return await self._table.request(job_id, request)
+        return await self._table.request(job_id, request, key)
 
     def hurry(self) -> None:
         """Hand the stored requests to the owner now, and not in the next round."""
