@@ -33,7 +33,7 @@ _WITHOUT_SCHEME = re.compile(
 _FILE_IN_FOLDER = re.compile(r"[^\s;]*[^\s;=]/[^\s;/=]+\.\w+")
 """Real paths that `_WITHOUT_SCHEME` also matches, such as user=alice/queue.db and 10.0.0.1:8000/queue.db."""
 _HOME_VARIABLE = re.compile(r"^\$(?:HOME|\{HOME})(?=/|$)")
-_UNEXPANDED = re.compile(r"\$[A-Za-z_{(][^/]*|~[^/]*(?=/)|~$")
+_UNEXPANDED = re.compile(r"\$[A-Za-z_{(][^/]*|~[^/]+(?=/)")
 """A first component that a shell would have replaced: a variable, or the home folder of a user."""
 
 
@@ -51,7 +51,7 @@ def user_path(name: str, value: str | os.PathLike[str]) -> str:
     """Return the path that the option `name` means by `value`: a leading ``~`` or ``$HOME`` is the home folder.
 
     Raises ValueError for the address of a server, which the error leaves out because it may hold a password, and
-    for a path that begins with another variable or an unknown home folder, unless a folder of that name exists.
+    for a path that begins with another variable or with an unknown user, unless a folder of that name exists.
     """
     path = os.fsdecode(value)
     if is_address(path):
@@ -66,11 +66,9 @@ def user_path(name: str, value: str | os.PathLike[str]) -> str:
         )
         return path
     if (first := _UNEXPANDED.match(expanded)) and not os.path.lexists(first[0]):
-        raise ValueError(f"{name} begins with {first[0]!r}, but {_why_unexpanded(first[0])}; give the full path")
+        cause = "there is no such user" if expanded[0] == "~" else "no variable but $HOME is expanded"
+        raise ValueError(f"{name} begins with {first[0]!r}, but {cause}; give the full path")
+    if expanded.partition("/")[0] == "~" and not os.path.lexists("~"):
+        # This is no error, because programs in such containers work, and find their files again.
+        logger.warning("Using %s, because HOME is not set and this user has no passwd entry", os.path.abspath(expanded))
     return expanded
-
-
-def _why_unexpanded(component: str) -> str:
-    if component == "~":
-        return "HOME is not set and this user has no passwd entry"
-    return "there is no such user" if component.startswith("~") else "no variable but $HOME is expanded"
