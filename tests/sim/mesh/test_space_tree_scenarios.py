@@ -516,7 +516,18 @@ async def test_a_hub_waits_for_a_stopping_worker_as_long_as_its_grace_allows(tea
     assert has_warned(team) == (grace < 20)
 
 
-@pytest.mark.parametrize(("fate", "limit_s"), [("keeps running", 0.5), ("killed", 5), ("frozen", 30)])
+@simulated
+async def test_a_hub_with_a_long_grace_waits_for_a_worker_whose_signal_comes_late(team):
+    hub, worker, job = await start_rendering(team, 20, 40, is_open=False)
+    stopping = asyncio.ensure_future(hub.stop())
+    await asyncio.sleep(1.5)
+    await asyncio.gather(worker.stop(), stopping)
+    await job.result()
+    async with hub:
+        assert "report" in (await hub.space("results")).map("files")
+
+
+@pytest.mark.parametrize(("fate", "limit_s"), [("keeps running", 2.5), ("killed", 5), ("frozen", 30)])
 @simulated
 async def test_a_hub_with_an_endless_grace_waits_only_for_a_handover_that_can_come(team, fate, limit_s):
     hub, worker, _ = await start_rendering(team, 20, math.inf, is_open=False)

@@ -33,6 +33,7 @@ _TIMEOUT_S = 5.0
 _HEAD_START_S = 1.0  # the delay before the next replica is asked in parallel
 _ROUNDS = 2  # a request also fails when its peer has just restarted
 _ANNOUNCEMENT_S = 0.2  # the time to hear from members that have got the same signal
+_LATE_ANNOUNCEMENT_S = 2.0  # the same with a long grace period, since supervisors signal containers one by one
 
 
 class Handover:
@@ -121,13 +122,15 @@ async def wait_for_handovers(peer_ids: Iterable[str], partners: Partners, grace:
     runs at the beginning of a graceful shutdown, while this member still accepts handovers, and before its own.
     `grace` is the option of `Mesh`, and can only extend the wait.
     """
+    timeout = max(_TIMEOUT_S, grace or 0.0)
+    announcement_s = _LATE_ANNOUNCEMENT_S if timeout > _TIMEOUT_S else _ANNOUNCEMENT_S
+    await asyncio.sleep(announcement_s)
     with suppress(asyncio.TimeoutError):
-        await wait_for(_until_closed(set(peer_ids), partners), max(_TIMEOUT_S, grace or 0.0))
+        await wait_for(_until_closed(set(peer_ids), partners), timeout - announcement_s)
 
 
 async def _until_closed(remaining: set[str], partners: Partners) -> None:
     """Wait for each peer that announces its shutdown, including those that do so during the wait."""
-    await asyncio.sleep(_ANNOUNCEMENT_S)
     while stopping := sorted(filter(partners.is_shutting_down, remaining)):
         remaining.difference_update(stopping)
         await asyncio.gather(*map(partners.until_closed, stopping))
