@@ -22,6 +22,7 @@ from peercore.mesh.tasks.store.schedule_table import ScheduleRow, ScheduleTable
 from peercore.mesh.tasks.store.table import JobTable, Record, backend_for
 from peercore.tasks import Task
 from tests.python.queue.test_postgres_deployments import new_database, new_role
+from tests.python.tasks.test_failed_jobs import end, pass_days
 
 SAMPLE = Path(__file__).parents[2] / "data/jobs/schedules_1.sql"
 
@@ -234,3 +235,14 @@ async def test_the_command_lists_the_last_and_the_next_run(meshes, monkeypatch, 
     rows = [re.split("  +", line) for line in (await output_of("schedules")).splitlines()]
     assert rows[1] == ["removed", "Old", "every 1 s", "-", "-", "1970-01-01T00:00:01Z (overdue)"]
     assert rows[2][:5] == ["sweep", "Sweep", "every 0.05 s", sweep["last_job"].removeprefix("sweep@"), "waiting"]
+
+
+@pytest.mark.integration
+async def test_the_command_shows_a_failed_run_that_has_been_archived(meshes):
+    store = (await meshes.found()).tasks._store
+    await end(store, "weekly@friday")
+    await store.schedules.get("weekly")  # creates the table
+    await store.schedules.write(ScheduleRow("weekly", "Add", "every 604800 s", 0, 1000, job="weekly@friday"))
+    await pass_days(store, 3)
+    [weekly] = json.loads(await output_of("schedules --json --home server"))
+    assert weekly["last_status"] == "failed"

@@ -27,13 +27,14 @@ def schedules(
 
     Times are in UTC. A schedule becomes overdue if no running member declares it.
     """
+    from peercore.mesh.tasks.store.archive import Archive
     from peercore.mesh.tasks.store.schedule_table import ScheduleTable
 
     async def run() -> None:
         async with open_jobs(home, tasks_url) as jobs:
-            table = ScheduleTable(jobs)
-            rows = await table.all()
-            statuses = await table.job_statuses()
+            rows = await ScheduleTable(jobs).all()
+            archive = Archive(jobs)
+            statuses = {row.id: await archive.status_of(row.job) for row in rows if row.job}
         if as_json:
             print_json([_as_dict(row, statuses.get(row.id)) for row in rows])
         else:
