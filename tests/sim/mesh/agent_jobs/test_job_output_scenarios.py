@@ -221,3 +221,20 @@ async def test_a_reader_that_lags_is_still_connected_at_a_shutdown_and_a_dropped
     assert len(worker.tasks._worker._output._subscriptions) == 1
     await worker.stop()
     assert [each.index async for each in events] == list(range(1, 90))
+
+
+@simulated
+async def test_a_worker_that_has_restarted_behind_a_partition_is_only_unreachable(team):
+    database = Database(team, await steps_of(team))
+    web, worker = await database.join("web"), await database.join("worker")
+    worker.tasks.serve(Talk)
+    await asyncio.sleep(5)
+    with team.network.cut("web"):
+        worker = await team.restart(worker)
+        worker.tasks.serve(Talk)
+        await (await worker.tasks.submit(Talk(), id="talk")).result()
+        job = await web.tasks.get("talk")
+        with pytest.raises(ConnectionError):
+            await read(job)
+    await asyncio.sleep(30)
+    assert await read(job) == whole(1)

@@ -195,9 +195,12 @@ class Subscription:
         """Return whether the run that had the items is known to be over."""
         if self._client.host.members.is_removed(self._peer_id):
             return True
-        if self._client.run_of(self._peer_id) != self.execution.run:
-            return self._now() >= self._silent_since + _GOSSIP_S
         entry = self._client.membership.get(self._peer_id)
+        if self._client.run_of(self._peer_id) != self.execution.run:
+            # A worker that has restarted behind a partition has a newer run than its record here shows.
+            node = self._client.host.node
+            is_current = entry is None or self._peer_id == node.peer_id or self._peer_id in node.links
+            return is_current and self._now() >= self._silent_since + _GOSSIP_S
         return entry is not None and not entry.is_living and (entry.status == "left" or entry.is_gone)
 
     def is_worker_unreachable(self) -> bool:
