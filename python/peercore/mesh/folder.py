@@ -250,7 +250,8 @@ def _check_logs(path: Path) -> None:
             refusals.append(str(error))
             logs.pop()  # the error names the write-ahead log already
         # A log that passes may still be foreign: a backup made during the crashed run has the same marker.
-        advice = f"may be foreign too. If the backup has {database.name} but not this file, delete"
+        # But the log of a database that was not restored has the only copy of its latest commits.
+        advice = f"may be foreign too. Only if you restored {database.name} without this file, delete"
         suspects += [f"{log} {advice} {log}*" for log in logs if log.exists()]
     if refusals:
         raise OSError("\n".join(refusals + suspects))

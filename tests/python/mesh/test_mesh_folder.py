@@ -202,6 +202,7 @@ async def test_a_backup_over_a_crash_is_refused_with_all_that_is_to_be_deleted(m
     shutil.copy(meshes.root / "restored/jobs.db-wal-mark", meshes.root / "restored/spaces/spaces.db-wal-mark")
     with pytest.raises(OSError, match="another copy") as refusal:
         await meshes.start("restored")
+    assert "Only if you restored spaces.db without this file" in str(refusal.value)
     logs = [Path(each) for each in re.findall(r"delete (\S+)\*", str(refusal.value))]
     assert [each.name for each in logs] == [
         "groups.db-wal",
