@@ -120,11 +120,30 @@ async def test_the_advice_for_a_damaged_message_file_keeps_the_dead_letters(mesh
     await server.stop()
     path = meshes.root / "server/mail/mail.db"
     path.write_bytes(b"damaged" * 100)
-    with pytest.raises(MailboxError, match=r"mail\.db.*move it.*Keep the other files"):
+    with pytest.raises(MailboxError, match=r"move mail\.db\* elsewhere, and then restore.*Keep the other files"):
         await server.start()
     path.rename(meshes.root / "damaged.db")
     await server.start()
     assert len(await server.dead_letters()) == 1
+
+
+async def test_a_backup_can_be_copied_over_damaged_dead_letters_while_the_member_runs(meshes, monkeypatch):
+    monkeypatch.setattr(mail, "_MAINTAIN_S", 0.05)
+    server = await meshes.found()
+    server.on("note", lambda message: 1 / 0)
+    for _ in range(5):
+        await server.send("server", "note", bytes(3000))
+    await server.stop()
+    path = meshes.root / "server/mail/dead_letters.db"
+    backup = path.read_bytes()
+    path.write_bytes(backup[:-4096] + b"x" * 4096)  # the header stays the same, so SQLite sees no change later
+    await server.start()
+    assert server.get_stats()["mail_dead_letters_damaged"]
+
+    with path.open("r+b") as file:
+        file.write(backup)
+    assert len(await server.dead_letters()) == 5
+    await until(lambda: not server.get_stats()["mail_dead_letters_damaged"])
 
 
 @pytest.mark.parametrize("words", ["purge", "list ID", "discard", "discard ID --all", "replay --json", "retrying ID"])
@@ -153,7 +172,9 @@ async def test_the_command_works_whether_or_not_the_member_runs(meshes, monkeypa
     await until(lambda: dead_count(server) == 2)
     await server.stop()
 
-    assert "no dead letter 'typo'" in await error_of(f"dead-letters discard {listed[2]['id']} typo")
+    error = await error_of(f"dead-letters discard {listed[2]['id']} typo")
+    assert "no dead letter 'typo'" in error
+    assert "start the member" in error
     await output_of("dead-letters discard", listed[1]["id"])
     await output_of("dead-letters replay")
     _, row = (await output_of("dead-letters")).splitlines()

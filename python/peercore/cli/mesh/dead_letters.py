@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from peercore.mesh.mail.retry_file import RetryFile, Retrying
 
 _MAX_TYPE_WIDTH = 60
+_IF_RETRYING = ". If the message was being retried, start the member and wait until `dead-letters retrying` lists it"
 
 
 def dead_letters(
@@ -83,11 +84,11 @@ def _files_in(home: Path | None) -> tuple[DeadLetterStore, RetryFile]:
     return DeadLetterStore(path), RetryFile(path)
 
 
-async def _selected(store: DeadLetterStore, ids: list[str] | None) -> list[str]:
+async def _selected(store: DeadLetterStore, ids: list[str] | None, advice: str = "") -> list[str]:
     """Return the given ids, or else all. Raises ValueError for an unknown id, before anything has changed."""
     stored = [letter.id for letter in await store.summaries()]
     if unknown := set(ids or ()).difference(stored):
-        raise ValueError(f"there is no dead letter {min(unknown)!r}")
+        raise ValueError(f"there is no dead letter {min(unknown)!r}{advice}")
     return ids or stored
 
 
@@ -102,7 +103,7 @@ async def _discard(store: DeadLetterStore, retry_file: RetryFile, ids: list[str]
 
     dead = [each for each in ids or () if each not in retrying]
     if dead or not ids:
-        count = await store.discard(await _selected(store, dead))
+        count = await store.discard(await _selected(store, dead, _IF_RETRYING))
         typer.echo(f"Dead letters discarded: {count}")
     if retrying:
         count = await retry_file.request_discard(list(retrying))

@@ -293,7 +293,9 @@ class DeadLetterStore:
                 self.is_damaged |= not is_full(error)
                 raise
             finally:
-                if not self._is_open:  # a handler that stops the mesh can still fail afterwards
+                # SQLite would keep the damaged pages in its cache, even after a backup is copied over the file.
+                has_damaged_file = self.is_damaged and self._database.path is not None
+                if has_damaged_file or not self._is_open:  # a handler that stops the mesh can still fail afterwards
                     self._disconnect()
 
     def _disconnect(self) -> None:

@@ -67,8 +67,8 @@ _BETWEEN_RUNS = (
 )
 _NOT_RUNNING = "the mesh is not running: use `async with Mesh(…)`"
 _IF_DAMAGED = (
-    "If that file is damaged, move it elsewhere together with its -wal and -journal files, or restore it from a "
-    "backup. The messages queued in it are then not delivered from here, and handled ones may be redelivered. "
+    "If that file is damaged, move mail.db* elsewhere, and then restore those files if you have a backup. "
+    "Messages that were queued only in that file are lost, and handled ones may be redelivered. "
     "Keep the other files, since dead_letters.db has the only copy of the dead letters"
 )
 _COUNTERS = "sent received repeats unhandled handlers_failed invalid stored found delivered dropped expired dead purged"
