@@ -35,6 +35,7 @@ from peercore.mesh.tasks.orphaned_jobs import OrphanedJobs
 from peercore.mesh.tasks.output.channel import Channel
 from peercore.mesh.tasks.output.client import OutputClient
 from peercore.mesh.tasks.output.reader import Reader
+from peercore.mesh.tasks.output.server import serve_no_output
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
 from peercore.mesh.tasks.schedules.schedule import Schedule
@@ -259,6 +260,7 @@ class Tasks:
         self._check_loop = mesh.node._runtime.check_loop
         self._wire = Wire(mesh.node, mesh.members)
         self._channel = Channel(self._wire)
+        serve_no_output(self._channel)
         self._output = OutputClient(mesh, self._channel, store)
         self._services: dict[str, Service] = {}
         self._counters = Counter(dict.fromkeys(_COUNTERS, 0))

@@ -195,13 +195,13 @@ class Subscription:
         """Return whether the run that had the items is known to be over."""
         if self._client.host.members.is_removed(self._peer_id):
             return True
+        if self._client.may_ask(self._peer_id):
+            return False  # it will say so itself
         entry = self._client.membership.get(self._peer_id)
-        if self._client.run_of(self._peer_id) != self.execution.run:
-            # A worker that has restarted behind a partition has a newer run than its record here shows.
-            node = self._client.host.node
-            is_current = entry is None or self._peer_id == node.peer_id or self._peer_id in node.links
-            return is_current and self._now() >= self._silent_since + _GOSSIP_S
-        return entry is not None and not entry.is_living and (entry.status == "left" or entry.is_gone)
+        if entry is None or entry.is_living:  # it was forgotten, or rolled back to a release without output
+            return self._now() >= self._silent_since + _GOSSIP_S
+        # A record of another run proves nothing, since the worker may have restarted behind a partition.
+        return self._client.run_of(self._peer_id) == self.execution.run and (entry.status == "left" or entry.is_gone)
 
     def is_worker_unreachable(self) -> bool:
         """Return whether the worker has long been silent. If it is alive and linked, a large item may be in transit."""

@@ -12,7 +12,7 @@ import math
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from peercore.mesh.member_list import MemberList
 from peercore.mesh.tasks.output.buffers import Buffer, BufferName, Buffers
@@ -26,6 +26,24 @@ _DISCOVERY_S = 1.0
 """How long a reader that polls a shared store may take to learn of a new buffer."""
 
 
+class _Request(NamedTuple):
+    """The fields of a "read"."""
+
+    number: int
+    secret: str
+    run: bytes
+    key: Key
+    serial: int
+    start: int
+
+
+def _read_request(fields: list[Any]) -> _Request:
+    match fields:
+        case [int(number), str(secret), bytes(run), key, int(serial), int(start), *_] if start >= 0:
+            return _Request(number, secret, run, read_key(key), serial, start)
+    raise ValueError("malformed request for a job's output")
+
+
 @dataclass(eq=False, slots=True)
 class _Subscription:
     peer_id: str
@@ -34,6 +52,16 @@ class _Subscription:
     index: int  # of the next item to send
     asked_at: float = 0.0
     credit: int = WINDOW_BYTES
+
+
+def serve_no_output(channel: Channel) -> None:
+    """Tell the readers of an earlier run that its items are gone, even if this member is no longer a worker."""
+
+    def on_read(peer_id: str, fields: list[Any]) -> None:
+        request = _read_request(fields)
+        channel.send(peer_id, "items", request.number, request.start, [], "unknown")
+
+    channel.receivers["read"] = on_read
 
 
 class OutputServer:
@@ -79,11 +107,7 @@ class OutputServer:
         self.buffers.expire(math.inf)
 
     def _on_read(self, peer_id: str, fields: list[Any]) -> None:
-        match fields:
-            case [int(number), str(secret), bytes(run), key, int(serial), int(index), *_] if index >= 0:
-                key = read_key(key)
-            case _:
-                raise ValueError("malformed request for a job's output")
+        number, secret, run, key, serial, index = _read_request(fields)
         if (member := self._members.acting(peer_id)) is None:
             return  # its record has yet to arrive, and it will ask again
         name: BufferName = (scope_of(peer_id, secret), key, serial)
