@@ -293,6 +293,34 @@ async def test_fridays_failures_are_listed_shown_and_repeated_on_monday(meshes, 
     assert await (await tasks.get("old")).result() == 7
 
 
+class Post(Task):
+    posted: ClassVar[list[str] | None] = None
+
+    async def process(self):
+        if self.posted is None:
+            raise OSError("the ledger is down")
+        self.posted.append(self.id)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("selection", ["--failed --since 7d", "sunday saturday friday"])
+async def test_archived_and_live_jobs_of_a_key_are_repeated_in_order(meshes, monkeypatch, url, selection):
+    monkeypatch.setenv("PEERCORE_TASKS_URL", url or "")
+    tasks = (await meshes.found(tasks_url=url)).tasks
+    tasks.serve(Post)
+    days = ["friday", "saturday", "sunday"]
+    for day in days:
+        await tasks.submit(Post(), id=day, key="account")
+        await until(lambda: not tasks._submitter.jobs and not tasks._store._changes)
+        if day != "sunday":
+            await pass_days(tasks._store, 1.1)
+
+    monkeypatch.setattr(Post, "posted", [])
+    await run(f"jobs repeat {selection} --home server")
+    await until(lambda: len(Post.posted) == len(days))
+    assert Post.posted == days
+
+
 @pytest.mark.parametrize(
     ("line", "message"),
     [

@@ -167,13 +167,14 @@ async def _request(table: JobTable, archive: Archive, ids: list[str], request: s
     stored = []
     reasons = []
     for job in records:
+        is_restored = False
         if request == "repeat":
             try:
-                await archive.restore(job.id, job.submitted_at)
+                is_restored = await archive.restore(job.id, job.submitted_at)
             except LookupError as error:
                 reasons.append(f"{job.id!r}, because {error}")
                 continue
-        if await table.request(job.id, request, key_of(job) if request == "repeat" else None):
+        if await table.request(job.id, request, key_of(job) if request == "repeat" else None, is_restored=is_restored):
             stored.append(job.id)
         else:
             reasons.append(f"{job.id!r}, whose status is {await table.status_of(job.id) or job.status}")
@@ -192,13 +193,15 @@ async def _repeat_failed(table: JobTable, archive: Archive, within_s: float) -> 
             logger.warning("Skipping %r, because its id was reused", job.id)
             continue
         try:
-            await archive.restore(job.id, job.submitted_at)
+            is_restored = await archive.restore(job.id, job.submitted_at)
         except LookupError as error:
             logger.warning("Skipping %r, because %s", job.id, error)
             continue
         # A long list takes a while, in which somebody else may have repeated this job with success.
         live = (await table.get([job.id])).get(job.id)
-        if live and live.status == "failed" and await table.request(job.id, "repeat", key_of(live)):
+        if live is None or live.status != "failed":
+            continue
+        if await table.request(job.id, "repeat", key_of(live), is_restored=is_restored):
             stored.append(job.id)
     typer.echo(f"{len(stored)} to repeat, {len(failures) - len(stored)} skipped")
     await _wait_for_owners(table, stored)

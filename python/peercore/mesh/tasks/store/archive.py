@@ -220,14 +220,14 @@ class Archive:
 
     # -- restoring
 
-    async def restore(self, job_id: str, submitted_at: float) -> None:
-        """Make a job and its inputs live again, so that the job can take a request. Do nothing if it has no copy.
+    async def restore(self, job_id: str, submitted_at: float) -> bool:
+        """Make a job and its inputs live again, so that the job can take a request. Return whether it has a copy.
 
         Raises LookupError if the id of the job or of an input now belongs to another job.
         """
         rows = await self._select("inputs", "id = ? AND submitted_at = ?", job_id, submitted_at)
         if not rows:
-            return
+            return False
         inputs: dict[str, float] = json.loads(rows[0][0] or "{}")
         needed = {job_id: submitted_at} | inputs
         found = dict(await self._select_ids("id, submitted_at", f"({_IS_LIVE} OR NOT {_IS_HIDDEN})", list(needed)))
@@ -242,6 +242,7 @@ class Archive:
         statements.append(self._insert_live([job_id], settled_at="{age}"))
         statements.append((f"UPDATE {ARCHIVE} SET is_restored = true WHERE id = ? AND mesh = ?", (job_id, self._mesh)))
         await self._backend.run(*statements)
+        return True
 
     def _insert_live(self, ids: Sequence[str], settled_at: str) -> Statement:
         """Return the statement that restores rows unless they are live. `settled_at` is an SQL expression."""

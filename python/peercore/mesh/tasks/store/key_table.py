@@ -29,6 +29,8 @@ _LOCKS = 64
 """Keys share this many advisory locks, which is what PostgreSQL reserves for a transaction by default."""
 _STEP = 2**-10
 """How far a job moves behind another. New jobs have whole numbers as their places, and stay behind both."""
+_RESTORED_LEAD = 2**40
+"""How far ahead of its new number a job from the archive is placed, since it is older than the live jobs."""
 
 # With `mesh = ?` and stale statistics, PostgreSQL would read a whole index.
 _IN_MESH = "mesh || '' = ?"
@@ -40,6 +42,7 @@ _INSERT = f"""INSERT INTO {_TABLE} SELECT mesh, column2, true, number, id FROM (
 _INSERT_NEW = f"""{_INSERT} AND batch = ?
     ON CONFLICT (job, mesh) DO UPDATE SET key = excluded.key, is_waiting = true, place = excluded.place"""
 _INSERT_MISSING = f"{_INSERT} AND {_IS_UNFINISHED} ON CONFLICT DO NOTHING"
+_MOVE_AHEAD = f"UPDATE {_TABLE} SET place = place - {_RESTORED_LEAD} WHERE job = ? AND mesh = ? AND place > 0"
 _DELETE = f"DELETE FROM {_TABLE} WHERE job IN (%s) AND {_IN_MESH} AND NOT EXISTS ({_ITS_JOB} AND {_IS_UNFINISHED})"
 _YIELD = f"""UPDATE {_TABLE} SET is_waiting = true, place = coalesce((
         SELECT max(place) + {_STEP} FROM {_TABLE} AS inputs
@@ -109,10 +112,12 @@ class KeyTable:
         rows = self._insert(_INSERT_NEW, list(keys.items()), batch)
         return [*self._lock(distinct), *inserts, rows, self._for_keys(_GRANT, distinct)]
 
-    def around_repeat(self, request: Statement, job_id: str, key: str) -> list[Statement]:
+    def around_repeat(self, request: Statement, job_id: str, key: str, is_restored: bool) -> list[Statement]:
         """Extend the transaction that asks for a job to be repeated, so that the job gets its row back."""
-        row = self._insert(_INSERT_MISSING, [(job_id, key)])
-        return [*self._lock([key]), request, row, self._for_keys(_GRANT, [key])]
+        writes = [request, self._insert(_INSERT_MISSING, [(job_id, key)])]
+        if is_restored:
+            writes.append((_MOVE_AHEAD, (job_id, self._mesh)))
+        return [*self._lock([key]), *writes, self._for_keys(_GRANT, [key])]
 
     async def update(self, keys: Sequence[str], changes: KeyChanges) -> dict[str, Holder]:
         """Apply changes to at most `MAX_ROWS` keys, and return the holder of each key that has one."""

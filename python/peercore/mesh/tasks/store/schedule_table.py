@@ -26,8 +26,6 @@ _SWAP = f"""INSERT INTO {_TABLE} (mesh, {_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?,
     WHERE {_TABLE}.revision = ?"""
 _AT_REVISION = f"FROM {_TABLE} WHERE mesh = ? AND id = ? AND revision = ?"
 _IS_INSERTED = "SELECT 1 FROM peercore_jobs WHERE id = ? AND mesh = ? AND batch = ?"
-_JOB_STATUSES = f"""SELECT schedules.id, status FROM {_TABLE} AS schedules
-    JOIN peercore_jobs AS jobs ON jobs.id = job AND jobs.mesh = schedules.mesh WHERE schedules.mesh = ?"""
 
 
 class ScheduleRow(NamedTuple):
@@ -83,10 +81,6 @@ class ScheduleTable:
     async def overdue(self, seconds: float) -> list[ScheduleRow]:
         """Return the rows whose next due time passed more than `seconds` ago, by the store's clock."""
         return await self._select("next_ms / 1000 < {cutoff}", seconds) if await self._exists() else []
-
-    async def job_statuses(self) -> dict[str, str]:
-        """Return the status of each schedule's last job by schedule id, unless the job has been deleted."""
-        return dict(await self._backend.run((_JOB_STATUSES, [self._mesh]))) if await self._exists() else {}
 
     async def write(self, row: ScheduleRow) -> bool:
         """Store a row. Return False if another member has written it since it was read."""

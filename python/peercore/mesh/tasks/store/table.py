@@ -232,12 +232,13 @@ class JobTable:
         """Return the number of jobs of each status that occurs."""
         return dict(await self._select("status, count(*)", "true GROUP BY status"))
 
-    async def request(self, job_id: str, request: str, key: str | None = None) -> bool:
+    async def request(self, job_id: str, request: str, key: str | None = None, *, is_restored: bool = False) -> bool:
         """Leave one of `REQUESTS` for the job's owner. Return False unless the job has a status that suits it.
 
         A request to cancel also replaces a request to repeat, whether or not the owner has just acted on that.
 
         For "repeat", pass the job's `key`. The job then regains its place at once, whichever owner acts first.
+        `is_restored` says that it comes from the archive, so that its number is not its original place.
         """
         # Any request counts, since the SELECT comes after the UPDATE and so finds "cancel" where "repeat" was.
         suits = f"status IN ({marks(REQUESTS[request])})" + (" OR request IS NOT NULL" if request == "cancel" else "")
@@ -247,7 +248,7 @@ class JobTable:
         writes: list[Statement] = [update]
         if key:
             await self.keys.create()
-            writes = self.keys.around_repeat(update, job_id, key)
+            writes = self.keys.around_repeat(update, job_id, key, is_restored)
         return bool(await self.backend.run(*writes, (f"SELECT 1 FROM peercore_jobs {condition}", values)))
 
     async def clear_requests(self, records: Sequence[Record]) -> None:
