@@ -43,11 +43,12 @@ Result<void> QueueConnection::ensure_open() {
   if (mode == OpenMode::create && options_.private_file && options_.vfs.empty()) {
     create_private_file(options_.path);
   }
-  auto opened = Database::open(options_.path, mode, options_.vfs);
+  auto vfs = std::make_unique<JournalVfs>(options_.vfs);
+  auto opened = Database::open(options_.path, mode, vfs->name());
   if (!opened) {
     return opened.error();
   }
-  auto open = std::make_unique<Open>(std::move(opened).value(), options_.queue);
+  auto open = std::make_unique<Open>(std::move(vfs), std::move(opened).value(), options_.queue);
   PEERCORE_RETURN_IF_ERROR(set_up(*open));
   open_ = std::move(open);
   return {};
@@ -85,7 +86,7 @@ Result<void> QueueConnection::set_up(Open& open) {
   }
   PEERCORE_RETURN_IF_ERROR(database.begin_write());
   PEERCORE_RETURN_IF_ERROR(create_schema(database));
-  PEERCORE_RETURN_IF_ERROR(database.execute("COMMIT"));
+  PEERCORE_RETURN_IF_ERROR(database.commit());
   database.end_write();
   return {};
 }
@@ -228,7 +229,7 @@ void QueueConnection::keep_reserve() noexcept {
 
 Result<void> QueueConnection::commit() {
   keep_reserve();
-  if (auto done = open_->database.execute("COMMIT"); !done) {
+  if (auto done = open_->database.commit(); !done) {
     roll_back(done.error());
     return done;
   }

@@ -114,12 +114,16 @@ Database::Database(sqlite3* handle, std::string path)
 
 Database::Database(Database&& other) noexcept
     : handle_(std::exchange(other.handle_, nullptr)),
+      begin_(std::exchange(other.begin_, nullptr)),
+      commit_(std::exchange(other.commit_, nullptr)),
       path_(std::move(other.path_)),
       busy_(std::move(other.busy_)),
       guard_(std::move(other.guard_)) {}
 
 Database& Database::operator=(Database&& other) noexcept {
   std::swap(handle_, other.handle_);
+  std::swap(begin_, other.begin_);
+  std::swap(commit_, other.commit_);
   std::swap(path_, other.path_);
   std::swap(busy_, other.busy_);
   std::swap(guard_, other.guard_);
@@ -128,6 +132,8 @@ Database& Database::operator=(Database&& other) noexcept {
 
 Database::~Database() {
   if (handle_ != nullptr) {
+    sqlite3_finalize(begin_);
+    sqlite3_finalize(commit_);
     guard_.before_close();
     sqlite3_close_v2(handle_);
   }
@@ -173,7 +179,7 @@ Result<void> Database::guard(bool is_wal) {
 
 Result<void> Database::begin_write() {
   for (int attempt = 0;; ++attempt) {
-    PEERCORE_RETURN_IF_ERROR(execute("BEGIN IMMEDIATE"));
+    PEERCORE_RETURN_IF_ERROR(execute_cached(begin_, "BEGIN IMMEDIATE"));
     if (guard_.begin_write()) {
       return {};
     }
@@ -183,6 +189,8 @@ Result<void> Database::begin_write() {
     }
   }
 }
+
+Result<void> Database::commit() { return execute_cached(commit_, "COMMIT"); }
 
 // VACUUM begins its own transaction, so only a callback can back up its lock. If that is too late, it starts again.
 Result<void> Database::vacuum() {
@@ -223,6 +231,16 @@ bool Database::wait_busy(int attempts) noexcept {
 
 Result<void> Database::execute(const char* sql) {
   return sqlite3_exec(handle_, sql, nullptr, nullptr, nullptr) == SQLITE_OK ? Result<void>() : error();
+}
+
+Result<void> Database::execute_cached(sqlite3_stmt*& statement, const char* sql) {
+  if (statement == nullptr &&
+      sqlite3_prepare_v3(handle_, sql, -1, SQLITE_PREPARE_PERSISTENT, &statement, nullptr) != SQLITE_OK) {
+    return error();
+  }
+  Result<void> result = sqlite3_step(statement) == SQLITE_DONE ? Result<void>() : error();
+  sqlite3_reset(statement);
+  return result;
 }
 
 Result<std::optional<std::string>> Database::query_text(const char* sql) {

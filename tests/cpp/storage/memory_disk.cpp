@@ -10,9 +10,6 @@ namespace {
 
 using Kind = Operation::Kind;
 
-// SQLite's own file system syncs the folder of these when they are new; the database relies on that of its journal.
-bool is_journal(const std::string& path) { return path.ends_with("-journal") || path.ends_with("-wal"); }
-
 void put(std::string& bytes, const char* from, std::size_t size, std::size_t offset) {
   bytes.resize(std::max(bytes.size(), offset + size));
   bytes.replace(offset, size, from, size);
@@ -50,7 +47,6 @@ int MemoryDisk::open(const std::string& path, bool create, std::shared_ptr<Inode
   file = std::make_shared<Inode>();
   file->id = ++last_file_;
   file->path = path;
-  file->folder_is_stale = is_journal(path);
   files_.emplace(path, file);
   note({Kind::create, file->id, path, 0, {}});
   return SQLITE_OK;
@@ -89,13 +85,13 @@ int MemoryDisk::truncate(Inode& file, std::size_t size) {
   return SQLITE_OK;
 }
 
-int MemoryDisk::sync(Inode& file) {
+int MemoryDisk::sync(Inode& file, bool sync_folder) {
   const std::lock_guard lock(mutex_);
   if (const int failed = fault(Io::sync); failed != SQLITE_OK) {
     return failed;
   }
   note({Kind::sync, file.id, file.path, 0, {}});
-  if (std::exchange(file.folder_is_stale, false)) {
+  if (sync_folder) {
     note({Kind::sync_folder, 0, {}, 0, {}});
   }
   return SQLITE_OK;
@@ -126,6 +122,12 @@ int MemoryDisk::lock() {
 bool MemoryDisk::exists(const std::string& path) const {
   const std::lock_guard lock(mutex_);
   return files_.contains(path);
+}
+
+bool MemoryDisk::has_moved(const Inode& file) const {
+  const std::lock_guard lock(mutex_);
+  const auto found = files_.find(file.path);
+  return found == files_.end() || found->second.get() != &file;
 }
 
 std::size_t MemoryDisk::size(const Inode& file) const {

@@ -64,11 +64,13 @@ class MemoryDisk {
   int read(const Inode& file, char* to, std::size_t size, std::size_t offset);
   int write(Inode& file, const char* from, std::size_t size, std::size_t offset);
   int truncate(Inode& file, std::size_t size);
-  int sync(Inode& file);
+  int sync(Inode& file, bool sync_folder);
   int remove(const std::string& path, bool sync_folder);
   /// Asked before a lock is taken.
   int lock();
   [[nodiscard]] bool exists(const std::string& path) const;
+  /// Whether the file's path names another file, or none.
+  [[nodiscard]] bool has_moved(const Inode& file) const;
   [[nodiscard]] std::size_t size(const Inode& file) const;
 
   // -- what tests do
@@ -117,7 +119,6 @@ struct Inode {
   std::uint64_t id = 0;  ///< 0: nameless
   std::string path;
   std::string bytes;
-  bool folder_is_stale = false;  ///< a journal that was created and not synced since: its sync syncs the folder as well
   FileLocks locks;
 };
 

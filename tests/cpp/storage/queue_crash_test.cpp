@@ -7,6 +7,7 @@
 #include <cstdio>
 #include <cstdlib>
 #include <map>
+#include <memory>
 #include <random>
 #include <string>
 #include <utility>
@@ -121,6 +122,29 @@ class Workload {
         EXPECT_TRUE(client_.wait(tickets.back()));
       }
     }
+    return finish();
+  }
+
+  /// Commits one message at a time. Before every second one, another connection has deleted or replaced the journal.
+  Recorded run_beside_another_writer(bool leaves_journal) {
+    for (int number = 0; number < 6; ++number) {
+      const std::string id = "m" + std::to_string(number);
+      model_.enqueue(id);
+      recorded_.states.push_back(model_.text());
+      EXPECT_TRUE(client_.do_write(enqueue(id)));
+      if (number % 2 == 0) {
+        RawDatabase(kPath, vfs_.name()).rows("INSERT INTO delivery_attempts (message_id) VALUES ('of v1.2')");
+        if (leaves_journal) {  // as a writer does that is killed before its first sync
+          std::shared_ptr<Inode> journal;
+          EXPECT_EQ(disk_.open(std::string(kPath) + "-journal", /*create=*/true, journal), SQLITE_OK);
+        }
+      }
+    }
+    return finish();
+  }
+
+ private:
+  Recorded finish() {
     client_.close();
     for (std::uint64_t ticket = 1; ticket < recorded_.states.size(); ++ticket) {
       recorded_.acknowledged_at.push_back(acknowledged_.at(ticket));
@@ -129,7 +153,6 @@ class Workload {
     return std::move(recorded_);
   }
 
- private:
   EngineOptions options(JournalMode journal) const {
     EngineOptions options;
     options.path = kPath;
@@ -273,6 +296,14 @@ TEST_P(QueueCrash, LosesNothingThatWasAcknowledged) {
 
 INSTANTIATE_TEST_SUITE_P(Journals, QueueCrash, ::testing::Values(JournalMode::as_found, JournalMode::wal),
                          [](const auto& tested) { return tested.param == JournalMode::wal ? "Wal" : "Rollback"; });
+
+TEST(QueueCrashBesideV12, LosesNothingAfterTheJournalWasDeleted) {
+  EXPECT_GE(judge_all(Workload(JournalMode::as_found, 1).run_beside_another_writer(/*leaves_journal=*/false), 1), 500U);
+}
+
+TEST(QueueCrashBesideV12, LosesNothingAfterTheJournalWasReplaced) {
+  EXPECT_GE(judge_all(Workload(JournalMode::as_found, 1).run_beside_another_writer(/*leaves_journal=*/true), 1), 500U);
+}
 
 }  // namespace
 }  // namespace peercore::storage::testing

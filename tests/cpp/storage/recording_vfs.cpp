@@ -26,6 +26,7 @@ struct File {
   unsigned slots_read;
   unsigned slots_written;
   bool shares_memory;
+  bool syncs_folder = false;  // with its next sync
 };
 
 File& file_of(sqlite3_file* handle) noexcept { return *reinterpret_cast<File*>(handle); }
@@ -52,8 +53,12 @@ int truncate(sqlite3_file* handle, sqlite3_int64 size) {
 }
 
 int sync(sqlite3_file* handle, int /*flags*/) {
-  const File& file = file_of(handle);
-  return file.disk->sync(*file.inode);
+  File& file = file_of(handle);
+  const int status = file.disk->sync(*file.inode, file.syncs_folder);
+  if (status == SQLITE_OK) {
+    file.syncs_folder = false;
+  }
+  return status;
 }
 
 int file_size(sqlite3_file* handle, sqlite3_int64* size) {
@@ -62,7 +67,15 @@ int file_size(sqlite3_file* handle, sqlite3_int64* size) {
   return SQLITE_OK;
 }
 
-int file_control(sqlite3_file* /*handle*/, int /*what*/, void* /*argument*/) { return SQLITE_NOTFOUND; }
+int file_control(sqlite3_file* handle, int what, void* argument) {
+  if (what != SQLITE_FCNTL_HAS_MOVED) {
+    return SQLITE_NOTFOUND;
+  }
+  const File& file = file_of(handle);
+  *static_cast<int*>(argument) = file.disk->has_moved(*file.inode) ? 1 : 0;
+  return SQLITE_OK;
+}
+
 int sector_size(sqlite3_file* /*handle*/) { return kSectorBytes; }
 // As SQLite's own file system says by default: a torn write leaves its neighbours alone.
 int characteristics(sqlite3_file* /*handle*/) { return SQLITE_IOCAP_POWERSAFE_OVERWRITE; }
@@ -265,6 +278,9 @@ int open(sqlite3_vfs* vfs, const char* name, sqlite3_file* handle, int flags, in
   }
   const bool temporary = name != nullptr && (flags & SQLITE_OPEN_DELETEONCLOSE) != 0;
   new (handle) File{{&kMethods}, &disk, std::move(inode), temporary ? name : "", SQLITE_LOCK_NONE, 0, 0, false};
+  // As in SQLite's unix VFS, whether or not the file is new. A database relies on the sync for its journal.
+  const bool is_journal = (flags & (SQLITE_OPEN_MAIN_JOURNAL | SQLITE_OPEN_WAL)) != 0;
+  file_of(handle).syncs_folder = is_journal && (flags & SQLITE_OPEN_CREATE) != 0;
   if (opened_as != nullptr) {
     constexpr int kWriting = SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE;
     *opened_as = disk.read_only() ? (flags & ~kWriting) | SQLITE_OPEN_READONLY : flags;

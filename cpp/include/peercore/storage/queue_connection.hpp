@@ -8,6 +8,7 @@
 #include "peercore/queue/queue.hpp"
 #include "peercore/storage/engine_options.hpp"
 #include "peercore/storage/job.hpp"
+#include "peercore/storage/journal_vfs.hpp"
 #include "peercore/storage/lock_fairness.hpp"
 #include "peercore/storage/sqlite.hpp"
 #include "peercore/storage/sqlite_queue_store.hpp"
@@ -55,11 +56,13 @@ class QueueConnection {
  private:
   static constexpr std::int64_t kNeverSeen = -1;
   struct Open {
-    Open(Database opened, const queue::Config& config)
-        : database(std::move(opened)),
+    Open(std::unique_ptr<JournalVfs> vfs_, Database opened, const queue::Config& config)
+        : vfs(std::move(vfs_)),
+          database(std::move(opened)),
           store(database),
           queue(store, config),
           data_version(database, "PRAGMA data_version") {}
+    std::unique_ptr<JournalVfs> vfs;  ///< first, since it must outlive the database
     Database database;
     SqliteQueueStore store;
     queue::Queue queue;

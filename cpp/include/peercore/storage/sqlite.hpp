@@ -65,6 +65,7 @@ class Database {
   [[nodiscard]] Result<void> guard(bool is_wal);
   /// Begins a transaction with the write lock, which the guard backs up until `end_write`.
   [[nodiscard]] Result<void> begin_write();
+  [[nodiscard]] Result<void> commit();
   /// Call it after the commit or rollback. It may be repeated.
   void end_write() noexcept { guard_.end_write(); }
   /// Runs VACUUM, with the same protection.
@@ -93,7 +94,12 @@ class Database {
  private:
   struct Busy;
   Database(sqlite3* handle, std::string path);
+  [[nodiscard]] Result<void> execute_cached(sqlite3_stmt*& statement, const char* sql);
+
   sqlite3* handle_ = nullptr;
+  // Every transaction runs these two, so they are parsed only once. A `Statement` would not survive a move.
+  sqlite3_stmt* begin_ = nullptr;
+  sqlite3_stmt* commit_ = nullptr;
   std::string path_;
   std::unique_ptr<Busy> busy_;
   DatabaseGuard guard_;
