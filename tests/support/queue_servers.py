@@ -44,6 +44,21 @@ def new_schema(server):
     return f"{server.url}?search_path={name}"
 
 
+def new_database(server):
+    """The URL of a new, empty database."""
+    name = f"db_{uuid.uuid4().hex}"
+    sql(server.url, f"CREATE DATABASE {name}")
+    return server.url.removesuffix("postgres") + name
+
+
+def new_role(url, *grants):
+    """The name and the URL of a new user. In `grants` its name is {0}."""
+    name = f"user_{uuid.uuid4().hex}"
+    for statement in ("CREATE ROLE {0} LOGIN", *grants):
+        sql(url, statement.format(name))
+    return name, url.replace("postgres@", f"{name}@")
+
+
 def _on_queue(url, call):
     async def opened():
         async with PersistentOfflineQueue(url) as queue:

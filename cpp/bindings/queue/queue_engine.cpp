@@ -226,9 +226,11 @@ std::optional<queue::Lease> lease_of(const std::string& owner, double lease_s, I
 // peercore.queue.codec has checked the arguments.
 py::tuple enqueue(Engine& engine, LoopIo& io, const MaybeTime& at, std::int64_t ttl_us, std::optional<std::string> id,
                   std::string sender, std::string recipient, std::string type, std::string payload,
-                  std::optional<queue::Scalar> priority, std::optional<queue::Scalar> max_retries) {
+                  std::optional<queue::Scalar> priority, std::optional<queue::Scalar> max_retries,
+                  std::int64_t delay_us) {
   const Instant now = instant_of(at);
-  if (microseconds{ttl_us} > queue::kLatest - now) {
+  const Instant due_at = now + microseconds{delay_us};
+  if (microseconds{ttl_us} > queue::kLatest - due_at) {
     throw_error({Errc::time_out_of_range, {}});
   }
   queue::NewMessage message{id ? std::move(*id) : new_message_id(),
@@ -238,7 +240,8 @@ py::tuple enqueue(Engine& engine, LoopIo& io, const MaybeTime& at, std::int64_t 
                             std::move(payload),
                             std::move(priority),
                             std::move(max_retries),
-                            now + microseconds{ttl_us}};
+                            due_at + microseconds{ttl_us},
+                            delay_us > 0 ? std::optional(due_at) : std::nullopt};
   const py::str stored_id(message.message_id);
   const bool blocks = engine.usable()->options().queue.quota.on_full == queue::OnFull::block;
   const auto called = blocks ? std::optional(steady_clock::now()) : std::nullopt;
@@ -260,6 +263,34 @@ py::tuple import_records(Engine& engine, LoopIo& io, std::vector<std::string> co
   }
   return engine.write(io, [columns = std::move(columns), records = std::move(records), history = std::move(history)](
                               Queue& queue) { return queue.import(columns, records, history); });
+}
+
+// The due retries, and whether scheduled messages are due too. A reader cannot promote those.
+Result<std::pair<std::vector<queue::Message>, bool>> read_due(Queue& queue, std::size_t limit, bool include_offline,
+                                                              Instant now) {
+  auto messages = queue.due(limit, include_offline, now);
+  if (!messages) {
+    return messages.error();
+  }
+  const auto can_promote = queue.can_promote(now);
+  if (!can_promote) {
+    return can_promote.error();
+  }
+  return std::pair(std::move(messages).value(), can_promote.value());
+}
+
+using Totals = std::vector<std::pair<std::string, std::int64_t>>;
+
+Result<Totals> read_totals(Queue& queue) {
+  const auto found = queue.store().stats();
+  if (!found) {
+    return found.error();
+  }
+  const queue::Stats& stats = found.value();
+  return Totals{{"pending", stats.pending},
+                {"delivered", stats.delivered},
+                {"failed", stats.failed},
+                {"scheduled", stats.scheduled}};
 }
 
 py::dict counters_of(const storage::EngineCounters& own, const queue::Counters& rules) {
@@ -325,6 +356,9 @@ using Class = py::class_<Engine>;
           return queue.take_due(max_count, include_offline, lease, now);
         },
         factory);
+  });
+  type.def("promote", [](Engine& engine, LoopIo& io, const MaybeTime& at) {
+    return engine.write(io, [now = instant_of(at)](Queue& queue) { return queue.promote(now); });
   });
   type.def("expire", [](Engine& engine, LoopIo& io, std::size_t limit, const MaybeTime& at) {
     return engine.write(io, [limit, now = instant_of(at)](Queue& queue) { return queue.expire(limit, now); });
@@ -417,7 +451,7 @@ using Class = py::class_<Engine>;
     return engine.read(
         io,
         [=, max_count = bound_of(limit, "limit"), now = instant_of(at)](Queue& queue) {
-          return queue.due(max_count, include_offline, now);
+          return read_due(queue, max_count, include_offline, now);
         },
         factory);
   });
@@ -454,6 +488,7 @@ using Class = py::class_<Engine>;
   type.def("count", [](Engine& engine, LoopIo& io, const py::dict& filter) {
     return engine.read(io, [filter = filter_of(filter)](Queue& queue) { return queue.store().count(filter); });
   });
+  type.def("totals", [](Engine& engine, LoopIo& io) { return engine.read(io, read_totals); });
   type.def("stats", [](Engine& engine, LoopIo& io, const py::object& factory) {
     return engine.read(
         io, [](Queue& queue) { return queue.store().stats(); }, factory);

@@ -35,6 +35,14 @@ Result<Claim> Queue::claim(const ClaimRequest& request, Instant now) {
   PEERCORE_RETURN_IF_ERROR(store_.need_leases());
   const std::string text = to_text(now);
   const Lease lease{request.owner, to_text(now + request.lease)};
+  const auto first_scheduled = store_.first_scheduled();
+  if (!first_scheduled) {
+    return first_scheduled.error();
+  }
+  const std::optional<std::string>& scheduled_at = first_scheduled.value();
+  if (scheduled_at && *scheduled_at <= text) {
+    PEERCORE_RETURN_IF_ERROR(promote(now));
+  }
   Claim claim;
   for (const auto& [recipient, at_once] : request.named) {
     PEERCORE_RETURN_IF_ERROR(claim_recipient(recipient, at_once, request, lease, now, claim));
@@ -51,6 +59,9 @@ Result<Claim> Queue::claim(const ClaimRequest& request, Instant now) {
     return next_due.error();
   }
   claim.next_due = std::move(next_due).value();
+  if (scheduled_at && (!claim.next_due || *scheduled_at < *claim.next_due)) {
+    claim.next_due = scheduled_at;
+  }
   return claim;
 }
 

@@ -33,6 +33,16 @@ std::optional<std::size_t> position_of(const std::vector<std::string>& columns, 
   return found != columns.end() ? std::optional(static_cast<std::size_t>(found - columns.begin())) : std::nullopt;
 }
 
+// When an imported record is due, if it is a scheduled message.
+std::optional<Instant> scheduled_for(const std::vector<std::string>& columns, const Record& record) {
+  const auto status = position_of(columns, "status");
+  if (!status || record[*status].bytes != kScheduled) {
+    return std::nullopt;
+  }
+  const auto due_at = position_of(columns, "next_retry_at");
+  return due_at ? parse_instant(record[*due_at].bytes) : std::nullopt;
+}
+
 }  // namespace
 
 Counters& Counters::operator+=(const Counters& other) noexcept {
@@ -68,7 +78,7 @@ Result<void> Queue::enqueue(const NewMessage& message, Instant now, std::chrono:
   }
   if (room.value() != Room::enough) {
     // What is there already needs no room: nothing is dropped for it.
-    const auto existing = store_.state(message.message_id, false);
+    const auto existing = store_.find(message.message_id);
     if (!existing) {
       return existing.error();
     }
@@ -87,6 +97,9 @@ Result<void> Queue::enqueue(const NewMessage& message, Instant now, std::chrono:
   }
   if (!inserted.value()) {
     return same_content(message);
+  }
+  if (message.due_at) {
+    PEERCORE_RETURN_IF_ERROR(store_.schedule(message.message_id, to_text(*message.due_at)));
   }
   usage_.added(message.recipient_id, message.payload.size());
   if (expires_at < expired_until_) {  // the clock was set back
@@ -410,6 +423,7 @@ Result<std::optional<Message>> Queue::find(const std::string& message_id) {
 
 Result<std::vector<Message>> Queue::take_due(std::size_t limit, bool include_offline, const std::optional<Lease>& lease,
                                              Instant now) {
+  PEERCORE_RETURN_IF_ERROR(promote(now));
   auto messages = due(limit, include_offline, now);
   if (messages && lease) {
     PEERCORE_RETURN_IF_ERROR(lease_all(messages.value(), *lease));
@@ -424,6 +438,8 @@ Result<void> Queue::set_peer(const std::string& peer_id, bool online, Instant no
 Result<std::vector<Message>> Queue::peer_online(const std::string& peer_id, std::size_t limit,
                                                 const std::optional<Lease>& lease, Instant now) {
   PEERCORE_RETURN_IF_ERROR(set_peer(peer_id, true, now));
+  PEERCORE_RETURN_IF_ERROR(promote(now));
+  PEERCORE_RETURN_IF_ERROR(promote(now, peer_id));  // other recipients' messages may have filled the first slice
   const std::string text = to_text(now);
   Selection selected = selection(peer_id, limit, text);
   if (config_.respect_backoff) {
@@ -504,7 +520,9 @@ Result<std::pair<std::int64_t, std::int64_t>> Queue::import(const std::vector<st
     }
     const std::string& message_id = record[id.value_or(0)].bytes;
     if (inserted.value()) {
-      if (const auto attempts = history.find(message_id); attempts != history.end()) {
+      if (const auto due_at = scheduled_for(columns, record)) {
+        PEERCORE_RETURN_IF_ERROR(store_.schedule(message_id, to_text(*due_at)));
+      } else if (const auto attempts = history.find(message_id); attempts != history.end()) {
         for (const auto& [at, error] : attempts->second) {
           PEERCORE_RETURN_IF_ERROR(store_.add_attempt(message_id, at, error));
         }

@@ -108,7 +108,7 @@ Result<void> check_schema(Database& database) {
   }
   const auto other = database.query_text(
       "SELECT name || ' is a ' || type FROM sqlite_master WHERE type <> 'table' AND name IN ('messages', 'peers', "
-      "'delivery_attempts', 'peercore_leases')");
+      "'delivery_attempts', 'peercore_leases', 'peercore_scheduled')");
   if (!other) {
     return other.error();
   }
@@ -140,12 +140,13 @@ Result<SchemaExtras> find_extras(Database& database) {
       exists(database, "SELECT count(*) FROM pragma_table_info('messages') WHERE name = 'failed_at'");
   const auto leases = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'peercore_leases'");
   const auto index = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'idx_peercore_pending'");
-  for (const auto* found : {&failed_at, &leases, &index}) {
+  const auto scheduled = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'peercore_scheduled'");
+  for (const auto* found : {&failed_at, &leases, &index, &scheduled}) {
     if (!*found) {
       return found->error();
     }
   }
-  return SchemaExtras{failed_at.value(), leases.value(), index.value()};
+  return SchemaExtras{failed_at.value(), leases.value(), index.value(), scheduled.value()};
 }
 
 Result<void> add_failed_at(Database& database) {
@@ -164,6 +165,15 @@ Result<void> add_pending_index(Database& database) {
   return database.execute(
       "CREATE INDEX IF NOT EXISTS idx_peercore_pending ON messages(recipient_id, priority, created_at) "
       "WHERE status = 'pending'");
+}
+
+Result<void> add_scheduled(Database& database) {
+  return database.execute(
+      "CREATE TABLE IF NOT EXISTS peercore_scheduled (id INTEGER PRIMARY KEY, message_id TEXT UNIQUE NOT NULL, "
+      "sender_id TEXT NOT NULL, recipient_id TEXT NOT NULL, message_type TEXT NOT NULL, payload TEXT NOT NULL, "
+      "priority INTEGER, max_retries INTEGER, created_at TIMESTAMP, expires_at TIMESTAMP, due_at TEXT NOT NULL); "
+      "CREATE INDEX IF NOT EXISTS idx_peercore_due ON peercore_scheduled(due_at); "
+      "CREATE INDEX IF NOT EXISTS idx_peercore_scheduled ON peercore_scheduled(recipient_id, due_at)");
 }
 
 }  // namespace peercore::storage

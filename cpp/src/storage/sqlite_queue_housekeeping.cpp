@@ -20,6 +20,12 @@ constexpr std::array kImported = {"message_id",  "sender_id",     "recipient_id"
                                   "priority",    "created_at",    "expires_at",   "status",        "retry_count",
                                   "max_retries", "next_retry_at", "delivered_at", "error_message", "failed_at"};
 
+// Stands in for `messages m` in a query of the scheduled messages. It has the columns of kRecordColumns.
+constexpr const char* kScheduledRows =
+    "(SELECT id, message_id, sender_id, recipient_id, message_type, payload, priority, created_at, expires_at, "
+    "'scheduled' AS status, 0, max_retries, due_at, NULL AS delivered_at, NULL, NULL, NULL, NULL "
+    "FROM peercore_scheduled) m";
+
 constexpr std::int64_t kFirstRow = std::numeric_limits<std::int64_t>::min();
 
 // SQLite may copy deleted payloads to the journal and overwrite them, all while it holds the lock.
@@ -76,11 +82,15 @@ MessageState dropped_state(const Statement& row) {
 
 }  // namespace
 
-// Deletes the rows of `messages m` that `clauses` select, and adds them to `deleted`.
+bool SqliteQueueStore::reaches_scheduled(const Filter& filter) const noexcept {
+  return extras_.scheduled && (!filter.status || *filter.status == queue::kScheduled);
+}
+
+// Deletes the rows `m` of the table that `clauses` select, and adds them to `deleted`.
 // The last two parameters of `clauses` are the cursor and the limit of `slice`.
 template <class... Values>
-Result<void> SqliteQueueStore::delete_rows(Deleted& deleted, queue::RowSlice slice, const std::string& clauses,
-                                           const Values&... values) {
+Result<void> SqliteQueueStore::delete_rows(Table table, Deleted& deleted, queue::RowSlice slice,
+                                           const std::string& clauses, const Values&... values) {
   std::vector<std::int64_t> rows;
   std::int64_t bytes = 0;
   const auto note = [&](Statement& row) {
@@ -94,12 +104,14 @@ Result<void> SqliteQueueStore::delete_rows(Deleted& deleted, queue::RowSlice sli
       row.stop();
     }
   };
-  const char* select =
+  std::string select =
       "SELECT id, status = 'pending', status <> 'pending' AND delivered_at IS NOT NULL, "
-      "length(CAST(payload AS BLOB)) FROM messages m";
+      "length(CAST(payload AS BLOB)) FROM ";
+  select += table == Table::messages ? "messages m" : kScheduledRows;
   PEERCORE_RETURN_IF_ERROR(
       statement(select + clauses).for_each(note, values..., slice.after_row, sql_limit(slice.limit)));
-  Statement& remove = statement("DELETE FROM messages WHERE id = ?");
+  Statement& remove = statement(table == Table::messages ? "DELETE FROM messages WHERE id = ?"
+                                                         : "DELETE FROM peercore_scheduled WHERE id = ?");
   for (const std::int64_t row : rows) {
     PEERCORE_RETURN_IF_ERROR(remove.run(row));
   }
@@ -139,7 +151,7 @@ Result<Deleted> SqliteQueueStore::delete_outdated(const queue::Cutoffs& cutoffs,
       "WHEN 'failed' THEN coalesce(delivered_at, " +
       (cutoffs.keep_failed ? "NULL" : failed_at) + ") < ?2 END ORDER BY id LIMIT ?4";
   Deleted deleted;
-  const auto ran = delete_rows(deleted, slice, clauses, cutoffs.expired_before, cutoffs.ended_before);
+  const auto ran = delete_rows(Table::messages, deleted, slice, clauses, cutoffs.expired_before, cutoffs.ended_before);
   return ran ? Result<Deleted>(deleted) : ran.error();
 }
 
@@ -174,11 +186,18 @@ Result<std::vector<queue::Record>> SqliteQueueStore::records(const Filter& filte
       filter.recipient && !filter.status && filter.created_before.empty() && filter.message_ids.empty();
   sql += (only_recipient ? kPageOfRecipient : where(filter)) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
   std::vector<queue::Record> found;
-  const auto ran = for_each_id(filter, [&](const std::string& message_id) {
-    return done(statement(sql).for_each(append_to(found), filter.status, filter.recipient, filter.created_before,
-                                        message_id, after_row, sql_limit(limit)));
-  });
-  if (!filter.message_ids.empty()) {  // each was looked for by itself
+  const auto read = [&](const std::string& query) {
+    return for_each_id(filter, [&](const std::string& message_id) {
+      return done(statement(query).for_each(append_to(found), filter.status, filter.recipient, filter.created_before,
+                                            message_id, after_row, sql_limit(limit)));
+    });
+  };
+  auto ran = read(sql);
+  if (ran && reaches_scheduled(filter)) {
+    ran =
+        read(std::string("SELECT * FROM ") + kScheduledRows + where(filter) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6");
+  }
+  if (!filter.message_ids.empty() || reaches_scheduled(filter)) {  // the rows come from several queries
     std::sort(found.begin(), found.end(), [](const queue::Record& left, const queue::Record& right) {
       return left.front().integer < right.front().integer;
     });
@@ -211,6 +230,11 @@ Result<bool> SqliteQueueStore::insert_record(std::span<const std::string> column
     if (!known || (columns[i] == "failed_at" && record[i].kind == queue::RawValue::Kind::null)) {
       continue;
     }
+    if (columns[i] == "message_id") {
+      if (const auto taken = is_scheduled(record[i].bytes); !taken || taken.value()) {
+        return taken ? Result<bool>(false) : taken;
+      }
+    }
     if (columns[i] == "failed_at") {
       PEERCORE_RETURN_IF_ERROR(need_failed_at());
     }
@@ -226,7 +250,10 @@ Result<bool> SqliteQueueStore::insert_record(std::span<const std::string> column
 
 Result<std::vector<std::pair<std::string, std::int64_t>>> SqliteQueueStore::count(const Filter& filter) {
   std::vector<std::pair<std::string, std::int64_t>> counts;
-  const std::string sql = "SELECT m.status, count(*) FROM messages m" + where(filter) + " GROUP BY m.status";
+  std::string sql = "SELECT m.status, count(*) FROM messages m" + where(filter) + " GROUP BY m.status";
+  if (reaches_scheduled(filter)) {
+    sql += std::string(" UNION ALL SELECT m.status, count(*) FROM ") + kScheduledRows + where(filter) + " GROUP BY 1";
+  }
   const auto ran = for_each_id(filter, [&](const std::string& message_id) {
     return done(statement(sql).for_each(
         [&](Statement& row) {
@@ -245,9 +272,18 @@ Result<std::vector<std::pair<std::string, std::int64_t>>> SqliteQueueStore::coun
 }
 
 Result<Deleted> SqliteQueueStore::erase(const Filter& filter, queue::RowSlice slice) {
-  const std::string clauses = where(filter) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
   Deleted deleted;
-  const auto ran = for_each_id(filter, [&](const std::string& message_id) -> Result<void> {
+  // The cursor belongs to `messages`. It stays where it is until the scheduled messages are gone.
+  if (reaches_scheduled(filter)) {
+    PEERCORE_RETURN_IF_ERROR(erase_from(Table::scheduled, filter, {slice.limit, kFirstRow}, deleted));
+  }
+  PEERCORE_RETURN_IF_ERROR(erase_from(Table::messages, filter, slice, deleted));
+  return deleted;
+}
+
+Result<void> SqliteQueueStore::erase_from(Table table, const Filter& filter, queue::RowSlice slice, Deleted& deleted) {
+  const std::string clauses = where(filter) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
+  return for_each_id(filter, [&](const std::string& message_id) -> Result<void> {
     const bool is_slice_full =
         deleted.more || (deleted.total > 0 && std::cmp_greater_equal(deleted.total, slice.limit));
     if (is_slice_full) {
@@ -256,9 +292,9 @@ Result<Deleted> SqliteQueueStore::erase(const Filter& filter, queue::RowSlice sl
       deleted.last_row = slice.after_row;
       return {};
     }
-    return delete_rows(deleted, slice, clauses, filter.status, filter.recipient, filter.created_before, message_id);
+    return delete_rows(table, deleted, slice, clauses, filter.status, filter.recipient, filter.created_before,
+                       message_id);
   });
-  return ran ? Result<Deleted>(deleted) : ran.error();
 }
 
 Result<std::int64_t> SqliteQueueStore::revive(const Filter& filter, std::string_view expires_at,
@@ -285,33 +321,35 @@ Result<std::int64_t> SqliteQueueStore::revive(const Filter& filter, std::string_
 Result<std::size_t> SqliteQueueStore::row_bound() {
   std::size_t rows = 0;
   // As two sub-queries, each of them reads one end of the table.
-  const auto ran = statement("SELECT coalesce((SELECT max(id) FROM messages) - (SELECT min(id) FROM messages) + 1, 0)")
-                       .for_each([&](Statement& row) { rows = static_cast<std::size_t>(row.integer(0)); });
+  std::string sql = "SELECT coalesce((SELECT max(id) FROM messages) - (SELECT min(id) FROM messages) + 1, 0)";
+  if (extras_.scheduled) {
+    sql += " + coalesce((SELECT max(id) FROM peercore_scheduled) - (SELECT min(id) FROM peercore_scheduled) + 1, 0)";
+  }
+  const auto ran = statement(sql).for_each([&](Statement& row) { rows = static_cast<std::size_t>(row.integer(0)); });
   return ran ? Result<std::size_t>(rows) : ran.error();
 }
 
 Result<Usage> SqliteQueueStore::usage(std::string_view recipient, bool with_bytes) {
-  Usage usage;
-  std::string sql = "SELECT count(*), ";
-  sql += with_bytes ? "coalesce(sum(length(CAST(payload AS BLOB))), 0)" : "0";
-  const auto ran =
-      statement(sql + " FROM messages WHERE recipient_id = ? AND status = 'pending'")
-          .for_each(
-              [&](Statement& row) {
-                usage = {static_cast<std::size_t>(row.integer(0)), static_cast<std::size_t>(row.integer(1))};
-              },
-              recipient);
-  return ran ? Result<Usage>(usage) : ran.error();
+  return count_usage(recipient, with_bytes);
 }
 
-Result<Usage> SqliteQueueStore::total_usage(bool with_bytes) {
+Result<Usage> SqliteQueueStore::total_usage(bool with_bytes) { return count_usage(std::nullopt, with_bytes); }
+
+Result<Usage> SqliteQueueStore::count_usage(std::optional<std::string_view> recipient, bool with_bytes) {
+  std::string select = "SELECT count(*), ";
+  select += with_bytes ? "coalesce(sum(length(CAST(payload AS BLOB))), 0)" : "0";
+  const char* condition = recipient ? "recipient_id = ?1" : "?1 IS NULL";
+  std::string sql = select + " FROM messages WHERE status = 'pending' AND " + condition;
+  if (extras_.scheduled) {
+    sql += " UNION ALL " + select + " FROM peercore_scheduled WHERE " + condition;
+  }
   Usage usage;
-  std::string sql = "SELECT count(*), ";
-  sql += with_bytes ? "coalesce(sum(length(CAST(payload AS BLOB))), 0)" : "0";
-  const auto ran = statement(sql + " FROM messages WHERE status = 'pending'").for_each([&](Statement& row) {
-    usage = {static_cast<std::size_t>(row.integer(0)), static_cast<std::size_t>(row.integer(1))};
-  });
-  return ran ? Result<Usage>(usage) : ran.error();
+  const auto add = [&](Statement& row) {
+    usage.rows += static_cast<std::size_t>(row.integer(0));
+    usage.bytes += static_cast<std::size_t>(row.integer(1));
+  };
+  PEERCORE_RETURN_IF_ERROR(statement(sql).for_each(add, recipient));
+  return usage;
 }
 
 Result<std::optional<MessageState>> SqliteQueueStore::drop_oldest(std::string_view recipient, std::string_view now) {
@@ -331,6 +369,19 @@ Result<std::optional<MessageState>> SqliteQueueStore::drop_oldest(std::string_vi
   const auto found = statement(sql + " AND id >= ?3 ORDER BY id LIMIT 1")
                          .for_each([&](Statement& row) { oldest = dropped_state(row); }, recipient, now,
                                    first_pending_.value_or(kFirstRow));
+  if (found && extras_.scheduled) {
+    std::optional<MessageState> scheduled;
+    sql =
+        "SELECT id, recipient_id, length(CAST(payload AS BLOB)) FROM peercore_scheduled WHERE id = "
+        "(SELECT min(id) FROM peercore_scheduled WHERE ";
+    sql += recipient.empty() ? "?1 = '')" : "recipient_id = ?1)";
+    PEERCORE_RETURN_IF_ERROR(
+        statement(sql).for_each([&](Statement& row) { scheduled = dropped_state(row); }, recipient));
+    if (scheduled && (!oldest || scheduled->row < oldest->row)) {
+      PEERCORE_RETURN_IF_ERROR(drop_scheduled(scheduled->row));
+      return scheduled;
+    }
+  }
   if (!found || !oldest) {
     return found ? Result<std::optional<MessageState>>(std::nullopt) : found.error();
   }

@@ -18,6 +18,10 @@ namespace {
 constexpr const char* kColumns =
     "m.id, m.message_id, m.sender_id, m.recipient_id, m.message_type, m.payload, m.priority, m.created_at, "
     "m.expires_at, m.next_retry_at, m.status, m.retry_count, m.max_retries";
+// A scheduled message, in the order of kColumns.
+constexpr const char* kSelectScheduled =
+    "SELECT id, message_id, sender_id, recipient_id, message_type, payload, priority, created_at, expires_at, due_at, "
+    "'pending', 0, max_retries FROM peercore_scheduled";
 constexpr const char* kOrder = " ORDER BY m.priority, m.created_at, m.id";
 
 // Steps of SQLite's virtual machine beyond which a query is worth an index: a few thousand rows gone through.
@@ -117,6 +121,9 @@ Statement& SqliteQueueStore::statement(std::string_view sql) {
 
 Result<bool> SqliteQueueStore::insert(const queue::NewMessage& message, std::string_view created_at,
                                       std::string_view expires_at) {
+  if (const auto taken = is_scheduled(message.message_id); !taken || taken.value()) {
+    return taken ? Result<bool>(false) : taken;
+  }
   static const std::string sql =
       "INSERT INTO messages (message_id, sender_id, recipient_id, message_type, payload, priority, created_at, "
       "expires_at, max_retries) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (message_id) DO NOTHING";
@@ -136,10 +143,14 @@ Result<std::string> SqliteQueueStore::last_created_at(std::string_view recipient
 
 Result<std::optional<Message>> SqliteQueueStore::find(std::string_view message_id) {
   std::optional<Message> found;
-  const auto ran = statement(std::string("SELECT ") + kColumns + " FROM messages m WHERE m.message_id = ?")
-                       .for_each([&](Statement& row) { found = message_of(row); }, message_id);
+  const auto note = [&](Statement& row) { found = message_of(row); };
+  auto ran = statement(std::string("SELECT ") + kColumns + " FROM messages m WHERE m.message_id = ?")
+                 .for_each(note, message_id);
   if (found && !found->readable) {
     note_unreadable(*found);
+  }
+  if (ran && !found && extras_.scheduled) {  // an unreadable one is reported once it is in the queue
+    ran = statement(std::string(kSelectScheduled) + " WHERE message_id = ?").for_each(note, message_id);
   }
   return ran ? Result<std::optional<Message>>(std::move(found)) : ran.error();
 }
@@ -292,6 +303,77 @@ Result<std::vector<Message>> SqliteQueueStore::dead(std::optional<std::string_vi
   return list(sql, selection);
 }
 
+// ---- scheduled messages
+
+Result<bool> SqliteQueueStore::is_scheduled(std::string_view message_id) {
+  bool found = false;
+  if (extras_.scheduled) {
+    PEERCORE_RETURN_IF_ERROR(statement("SELECT 1 FROM peercore_scheduled WHERE message_id = ?")
+                                 .for_each([&](Statement& /*row*/) { found = true; }, message_id));
+  }
+  return found;
+}
+
+Result<void> SqliteQueueStore::schedule(std::string_view message_id, std::string_view due_at) {
+  if (!extras_.scheduled) {
+    PEERCORE_RETURN_IF_ERROR(add_scheduled(*database_));
+    extras_.scheduled = true;
+  }
+  // If another program has rebuilt `messages` or reset its sequence, it can give out a row id for a second time.
+  PEERCORE_RETURN_IF_ERROR(
+      statement("INSERT INTO peercore_scheduled (id, message_id, sender_id, recipient_id, message_type, payload, "
+                "priority, max_retries, created_at, expires_at, due_at) "
+                "SELECT max(id, coalesce((SELECT max(id) FROM peercore_scheduled), 0) + 1), message_id, sender_id, "
+                "recipient_id, message_type, payload, priority, max_retries, created_at, expires_at, ?2 "
+                "FROM messages WHERE message_id = ?1")
+          .run(message_id, due_at));
+  return done(statement("DELETE FROM messages WHERE message_id = ?").run(message_id));
+}
+
+Result<std::optional<std::string>> SqliteQueueStore::first_scheduled() {
+  std::optional<std::string> found;
+  if (extras_.scheduled) {
+    PEERCORE_RETURN_IF_ERROR(statement("SELECT min(due_at) FROM peercore_scheduled").for_each([&](Statement& row) {
+      found = row.optional_text(0);
+    }));
+  }
+  return found;
+}
+
+Result<std::optional<Message>> SqliteQueueStore::due_scheduled(std::optional<std::string_view> recipient,
+                                                               std::string_view now) {
+  std::optional<Message> found;
+  if (extras_.scheduled) {
+    std::string sql = kSelectScheduled;
+    sql += recipient ? " WHERE recipient_id = ?1 AND due_at <= ?2" : " WHERE due_at <= ?2";
+    PEERCORE_RETURN_IF_ERROR(statement(sql + " ORDER BY due_at, id LIMIT 1")
+                                 .for_each([&](Statement& row) { found = message_of(row); }, recipient, now));
+  }
+  return found;
+}
+
+Result<std::optional<std::int64_t>> SqliteQueueStore::copy_scheduled(const Message& message) {
+  const auto copied =
+      statement(
+          "INSERT INTO messages (message_id, created_at, expires_at, sender_id, recipient_id, message_type, "
+          "payload, priority, max_retries) SELECT ?2, ?3, ?4, sender_id, recipient_id, message_type, payload, "
+          "priority, max_retries FROM peercore_scheduled WHERE id = ?1 ON CONFLICT (message_id) DO NOTHING")
+          .run(message.row, message.message_id, message.created_at, message.expires_at);
+  if (!copied) {
+    return copied.error();
+  }
+  std::optional<std::int64_t> new_row;
+  if (copied.value() > 0) {
+    PEERCORE_RETURN_IF_ERROR(
+        statement("SELECT last_insert_rowid()").for_each([&](Statement& row) { new_row = row.integer(0); }));
+  }
+  return new_row;
+}
+
+Result<void> SqliteQueueStore::drop_scheduled(std::int64_t row) {
+  return done(statement("DELETE FROM peercore_scheduled WHERE id = ?").run(row));
+}
+
 // ---- peers
 
 Result<void> SqliteQueueStore::set_peer(std::string_view peer_id, std::string_view status, std::string_view last_seen) {
@@ -381,6 +463,11 @@ Result<std::optional<std::string>> SqliteQueueStore::next_due(std::string_view n
 
 Result<queue::Stats> SqliteQueueStore::stats() {
   queue::Stats stats;
+  if (extras_.scheduled) {
+    PEERCORE_RETURN_IF_ERROR(statement("SELECT count(*) FROM peercore_scheduled").for_each([&](Statement& row) {
+      stats.scheduled = row.integer(0);
+    }));
+  }
   const auto ran = statement("SELECT recipient_id, status, count(*) FROM messages GROUP BY recipient_id, status")
                        .for_each([&](Statement& row) {
                          const std::int64_t count = row.integer(2);

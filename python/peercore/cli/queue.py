@@ -61,7 +61,7 @@ _FILE_HELP = (
 
 _FILE = argument(_FILE_HELP, metavar="FILE")
 File = Annotated[Text, _FILE]
-Status = Annotated[Text, option("TEXT", "Filter by status: pending, delivered or failed.")]
+Status = Annotated[Text, option("TEXT", "Filter by status: scheduled, pending, delivered or failed.")]
 Recipient = Annotated[Text, option("ID", "Filter by recipient.")]
 _AGE = option("AGE", "Select only messages older than this, such as 90s, 30m, 12h, 7d or 2w.")
 OlderThan = Annotated[Text, _AGE]
@@ -105,6 +105,8 @@ def ls(
     """List messages in insertion order.
 
     The table truncates long values. Use --json to get every column as stored.
+
+    A delayed message is listed as scheduled, and its next try is the time at which it is due.
     """
     file = located(where)
     wanted = Filter(status, recipient, moment_before(older_than), limit)
@@ -198,13 +200,15 @@ def stats(where: File = None, as_json: AsJson = False) -> None:
 async def _counts(file: Location) -> dict[str, Any]:
     async with opened(file, read_only=True) as source:
         found = await source.get_stats()
+        scheduled = await source._count_scheduled()
         oldest = [record async for record in stream(source, Filter("pending", limit=1))]
         size = file.stat().st_size if isinstance(file, Path) else await source._server_bytes()
     known = found.pending + found.delivered + found.failed
     return {
         "file": str(file),
         "bytes": size,
-        "total_messages": found.total_messages,
+        "total_messages": found.total_messages + scheduled,
+        **({"scheduled": scheduled} if scheduled else {}),
         "pending": found.pending,
         "delivered": found.delivered,
         "failed": found.failed,

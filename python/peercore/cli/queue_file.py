@@ -126,7 +126,7 @@ async def resolved(queue: PersistentOfflineQueue, wanted: Filter) -> Filter:
         return wanted  # other programs may have statuses of their own
     if (word := status.strip().lower()) not in STATUSES:
         raise typer.BadParameter(
-            f"{status!r} is not a valid status; use pending, delivered or failed", param_hint="--status"
+            f"{status!r} is not a valid status; use scheduled, pending, delivered or failed", param_hint="--status"
         )
     return wanted._replace(status=STATUSES[word])
 

@@ -266,16 +266,20 @@ class Session:
 
     async def server_time(self) -> datetime:
         """Ask the server for its time. Raises Unavailable if it no longer accepts our writes."""
+        now, _ = await self._server_time_and("NULL")
+        return now
+
+    async def _server_time_and(self, expression: str) -> tuple[datetime, Any]:
+        """Return `server_time` and the value of an SQL expression, in one round trip."""
         asked = time.monotonic()
-        row: tuple[datetime, bool] = await self.connection.fetchrow(_NOW)
-        now, is_read_only = row
+        now, is_read_only, value = await self.connection.fetchrow(f"{_NOW}, ({expression})")
         if is_read_only and not self.read_only:  # a connection that never writes would stay on it for ever
             self.abort()
             raise Unavailable(f"{self.url}: the server has become read-only")
         if (took := time.monotonic() - asked) < 0.1:  # a slow round trip would give an imprecise offset
             self.clock_offset = now.timestamp() - asked - took / 2
         self._last_contact = now
-        return now
+        return now, value
 
 
 def _literal(text: str) -> str:

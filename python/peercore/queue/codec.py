@@ -16,6 +16,7 @@ from datetime import timedelta
 from typing import Any
 
 from peercore import _core
+from peercore.base.options import read_duration
 
 _encode_json = json.JSONEncoder(allow_nan=False).encode
 _encode_compact_json = json.JSONEncoder(allow_nan=False, separators=(",", ":")).encode
@@ -42,6 +43,7 @@ scan: Callable[[str, int], tuple[Any, int]] = vars(
 US_PER_HOUR = 3_600_000_000
 _MAX_US = 2**62
 _MAX_ID_LENGTH = 255
+_MAX_DELAY_DAYS = 366
 # What sqlite3 raises for a value that it cannot bind depends on the version of Python.
 _CannotBind = sqlite3.InterfaceError if sys.version_info < (3, 11) else sqlite3.ProgrammingError
 
@@ -121,6 +123,14 @@ def ttl_us(hours: Any, accept_past: bool) -> int:
     if not -_MAX_US < us < _MAX_US:
         raise OverflowError("date value out of range")
     return us
+
+
+def delay_us(delay: object) -> int:
+    """Convert a delay from seconds or a `timedelta` to microseconds."""
+    seconds = read_duration("delay", delay, allow_zero=True)
+    if seconds > _MAX_DELAY_DAYS * 86_400:
+        raise ValueError(f"delay must be at most a year ({_MAX_DELAY_DAYS} days), got {delay!r}")
+    return round(seconds * 1e6)
 
 
 def days_us(days: Any) -> int:

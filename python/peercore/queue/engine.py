@@ -32,6 +32,7 @@ class NewMessage(NamedTuple):
     payload: str
     priority: int | float | str | None
     max_retries: int | float | None
+    delay_us: int = 0
 
 
 class Filter(TypedDict):
@@ -95,6 +96,12 @@ class Engine(Protocol):
         the pending messages that the watch covers, and an `enqueue` that needs room treats them as this method does.
         """
 
+    def promote(self, at: int | None, /) -> Call[object]:
+        """Move up to 1,000 scheduled messages that are due into the queue, as if they were enqueued now.
+
+        `peer_online`, `take_due` and `claim` begin with this. After that, a claim's `next_due` is in the past.
+        """
+
     def sweep_orphans(self, limit: int, /) -> Call[bool]:
         """Delete the attempts and leases of deleted messages, and return whether more may be left."""
 
@@ -125,12 +132,17 @@ class Engine(Protocol):
 
     # -- reads; `all_pending_rows` and `fetch_any` include the leased messages that `pending_rows` and `fetch` omit
 
+    def due(self, limit: int | None, include_offline: bool, at: int | None, /) -> Call[tuple[Messages, bool]]:
+        """Return the messages whose retry is due, and whether `promote` has anything to do."""
+
+    def totals(self) -> Call[dict[str, int]]:
+        """Return the numbers of pending, delivered, failed and scheduled messages."""
+
     def pending(self, recipient: str, limit: int, at: int | None, /) -> Call[Messages]: ...
     def pending_rows(self, recipient: str, at: int | None, /) -> Call[list[int]]: ...
     def all_pending_rows(self, recipient: str, at: int | None, /) -> Call[list[int]]: ...
     def fetch(self, rows: list[int], at: int | None, /) -> Call[Messages]: ...
     def fetch_any(self, row: int, at: int | None, /) -> Call[Messages]: ...
-    def due(self, limit: int | None, include_offline: bool, at: int | None, /) -> Call[Messages]: ...
     def find(self, message_id: str, /) -> Call[QueuedMessage | None]: ...
     def dead(self, recipient: str | None, limit: int, /) -> Call[Messages]: ...
     def attempts(self, message_id: str, /) -> Call[list[Record]]: ...
@@ -143,7 +155,7 @@ class Engine(Protocol):
     # -- for the metrics
 
     def blocking_open(self) -> BlockingCall[None]: ...
-    def blocking_stats(self) -> BlockingCall[QueueStats]: ...
+    def blocking_totals(self) -> BlockingCall[dict[str, int]]: ...
     def counters(self) -> dict[str, int]: ...
 
     # -- the engine itself

@@ -83,6 +83,7 @@ class FileEngine:
     sweep_orphans = _with_io(QueueEngine.sweep_orphans)
     complete = _with_io(QueueEngine.complete)
     set_peer = _with_io(QueueEngine.set_peer)
+    promote = _with_io(QueueEngine.promote)
     expire = _with_io(QueueEngine.expire)
     cleanup = _with_io(QueueEngine.cleanup)
     purge = _with_io(QueueEngine.purge)
@@ -103,6 +104,7 @@ class FileEngine:
     dead = _with_factory(QueueEngine.dead)
     attempts = _with_io(QueueEngine.attempts)
     count = _with_io(QueueEngine.count)
+    totals = _with_io(QueueEngine.totals)
     stats = _with_factory(QueueEngine.stats)
     close = _with_io(QueueEngine.close)
 
@@ -153,8 +155,8 @@ class FileEngine:
     def blocking_open(self) -> BlockingCall[None]:
         return _PolledCall(self.native.open)
 
-    def blocking_stats(self) -> BlockingCall[QueueStats]:
-        return _PolledCall(lambda io: self.native.stats(io, self.factory))
+    def blocking_totals(self) -> BlockingCall[dict[str, int]]:
+        return _PolledCall(self.native.totals)
 
     def withdraw(self, ticket: int) -> bool:
         return withdraw_queue_call(_running_io(), ticket)

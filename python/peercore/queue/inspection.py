@@ -19,7 +19,7 @@ from peercore.queue.engine import Filter
 from peercore.queue.handle import BEFORE_ALL_ROWS, QueueHandle, logger
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import REPLAY_LIFETIME_S
-from peercore.queue.records import ATTEMPTS, IMPORTED, OFFLINE, Record, attempt, normalized
+from peercore.queue.records import ATTEMPTS, IMPORTED, OFFLINE, SCHEDULED, Record, attempt, normalized
 
 if TYPE_CHECKING:
     from peercore.queue.postgres.engine import PostgresEngine
@@ -51,6 +51,8 @@ class QueueInspection(QueueHandle):
 
         The result is None if there is no such message, or if its row cannot be read. After a cancelled `enqueue`, this
         method tells you whether the message was stored.
+
+        A delayed message has the status ``PENDING``. Until it joins the queue, ``next_retry_at`` is when it is due.
         """
         late_cancel = self._late_cancel
         if late_cancel is not None:
@@ -85,6 +87,9 @@ class QueueInspection(QueueHandle):
 
         Each dict has the columns of the table ``messages`` in their order, followed by ``failed_at``, ``lease_owner``
         and ``lease_until``. A missing value is None. The rows are sorted by their column ``id``.
+
+        A delayed message has the status ``"scheduled"``, and its due time in ``next_retry_at``. It gets a new ``id``
+        when it joins the queue.
 
         Parameters
         ----------
@@ -147,7 +152,8 @@ class QueueInspection(QueueHandle):
         Parameters
         ----------
         status, recipient_id
-            Delete only the messages that match. The status is ``"pending"``, ``"delivered"`` or ``"failed"``.
+            Delete only the messages that match. The status is ``"scheduled"``, ``"pending"``, ``"delivered"`` or
+            ``"failed"``.
         older_than
             Delete only the messages that were created before this time. A time without a time zone is taken as UTC.
         message_ids
@@ -165,7 +171,11 @@ class QueueInspection(QueueHandle):
         counts = await self._read(lambda engine: engine.count(filter_))
         if dry_run:
             return counts
-        return {each: await self._purge({**filter_, "status": each}) for each in counts}
+        statuses = list(counts)
+        if status is None and SCHEDULED in counts:  # in this order, a message that falls due meanwhile cannot escape
+            statuses = list(dict.fromkeys([SCHEDULED, "pending", *counts]))
+        deleted = {each: await self._purge({**filter_, "status": each}) for each in statuses}
+        return {each: count for each, count in deleted.items() if count or each in counts}
 
     async def _purge(self, filter_: Filter) -> int:
         recall = Recall(filter_["recipient_id"], frozenset(filter_["message_ids"]) or None)
@@ -273,6 +283,10 @@ class QueueInspection(QueueHandle):
             return record | {name: value for name, value in history.items() if value}
 
         return with_history
+
+    async def _count_scheduled(self) -> int:
+        """Return the number of delayed messages that have not joined the queue, which `get_stats` leaves out."""
+        return (await self._read(lambda engine: engine.totals()))[SCHEDULED]
 
     async def _server_bytes(self) -> int:
         """Return the size of the tables of a queue that is on PostgreSQL."""

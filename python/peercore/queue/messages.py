@@ -47,7 +47,8 @@ class QueuedMessage:
     max_retries
         The number of failed attempts after which the message is given up.
     next_retry_at
-        When the next attempt is due. None means that no retry is scheduled.
+        When the next attempt is due. None means that no retry is scheduled. For a delayed message that has not joined
+        the queue yet, it is the end of the delay.
     """
 
     message_id: str

@@ -11,6 +11,7 @@ import asyncio
 import random
 import sqlite3
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 from peercore.base.monitored import monitored
@@ -47,7 +48,7 @@ class PersistentOfflineQueue(QueueInspection):
         The SQLite file, or a ``postgresql://`` URL. The file's folder is created at once, and the file by the first
         call. The variable ``PEERCORE_QUEUE_URL`` replaces the default path with a URL.
     max_payload_bytes, max_messages, max_bytes, max_messages_per_recipient, max_bytes_per_recipient
-        The limits on pending messages. None sets no limit.
+        The limits on pending and scheduled messages. None sets no limit.
     on_full
         What `enqueue` does at a limit. ``"error"`` raises `QueueFull`, ``"drop_oldest"`` deletes the oldest message,
         and ``"block"`` waits for room.
@@ -176,6 +177,7 @@ class PersistentOfflineQueue(QueueInspection):
         max_retries: int = 5,
         *,
         message_id: str | None = None,
+        delay: float | timedelta | None = None,
     ) -> str:
         """Store a message and return its id.
 
@@ -196,12 +198,16 @@ class PersistentOfflineQueue(QueueInspection):
         message_id
             An id of 1 to 255 characters. The default is a new UUID4. A repeated call with the same id and content
             succeeds, and stores nothing.
+        delay
+            How long to hold the message back, in seconds or as a `timedelta`, up to a year. Until then it is
+            *scheduled*, and does not block the recipient's other messages. It then joins the queue as if it had just
+            been enqueued, and `ttl_hours` starts to count. A repeated call does not change the delay.
 
         Raises
         ------
         TypeError, ValueError, OverflowError
             The payload is not JSON, contains NaN, or is nested more than 500 levels deep. These errors are also raised
-            if `ttl_hours` is not positive, or reaches past the year 9999.
+            if `ttl_hours` is not positive, or reaches past the year 9999, or if `delay` is out of range.
         PayloadTooLarge
             The payload's JSON text is longer than ``max_payload_bytes``.
         QueueFull
@@ -225,11 +231,12 @@ class PersistentOfflineQueue(QueueInspection):
             codec.payload_text(payload, self._options.compact_json),
             codec.priority(priority),
             codec.max_retries(max_retries),
+            0 if delay is None else codec.delay_us(delay),
         )
         now = self._now_us()
         engine = self._ensure_engine()
         future, ticket = engine.enqueue(message, now)
-        if self._may_have_idle_worker:
+        if self._may_have_idle_worker and not message.delay_us:
             self._share_commit(engine, message)
         try:
             stored = await future
@@ -246,7 +253,7 @@ class PersistentOfflineQueue(QueueInspection):
         """Mark the peer online, and return its first pending messages, by priority and then by age.
 
         The list has at most `online_batch` messages. Use `iter_pending` to get all of them. The messages stay pending.
-        If the queue has `lease_seconds`, they are also leased to the caller.
+        If the queue has `lease_seconds`, they are also leased to the caller. Delayed messages are included once due.
         """
         peer = codec.text(peer_id, "peers.peer_id")
         batch = self._options.online_batch
@@ -301,6 +308,9 @@ class PersistentOfflineQueue(QueueInspection):
         messages too. If the queue has `lease_seconds`, the messages are leased to the caller. A queue with
         ``compat="v1.2"`` ignores both arguments, and returns all due messages of all recipients.
 
+        The call also moves delayed messages that are due into the queue. Like other new messages, they are not
+        included.
+
         Parameters
         ----------
         limit
@@ -317,9 +327,20 @@ class PersistentOfflineQueue(QueueInspection):
                 lambda engine: engine.take_due(limit, include_offline, *leasing, self._now_us())
             )
         else:
-            messages = await self._read(lambda engine: engine.due(limit, include_offline, self._now_us()))
+            messages, can_promote = await self._read(lambda engine: engine.due(limit, include_offline, self._now_us()))
+            if can_promote and not self._options.read_only:
+                await self._promote()
         self._log_unreadable()
         return messages
+
+    async def _promote(self) -> None:
+        """Move due messages into the queue. On a full disk they stay scheduled, so that the caller's retries go on."""
+        try:
+            await self._write(lambda engine: engine.promote(self._now_us()))
+        except sqlite3.Error as error:
+            if not (is_write_failure(error) or is_disk_full(error)):
+                raise
+            logger.warning("%s: delayed messages are due, but cannot be moved into the queue: %s", self._name, error)
 
     async def cleanup_expired(self, max_age_days: int = 7) -> int:
         """Delete the expired messages, and the delivered and failed messages that are older than `max_age_days`.
@@ -359,7 +380,10 @@ class PersistentOfflineQueue(QueueInspection):
         self._notify(None, False)
 
     async def get_stats(self) -> QueueStats:
-        """Return the numbers of messages by status and by recipient. All numbers describe the same moment."""
+        """Return the numbers of messages by status and by recipient. All numbers describe the same moment.
+
+        Delayed messages are not counted until they have joined the queue.
+        """
         return await self._read(lambda engine: engine.stats())
 
     def _outbox_store(self) -> QueueStore:
@@ -395,9 +419,12 @@ class QueueStore:
         self.unwatch = queue._unwatch
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
+        began = self.now()
         claim = Claim(*await self._write(lambda engine: engine.claim(owner, request, self._now_us())))
         if claim.corrupt:
             self._queue._log_unreadable()
+        if claim.next_due is not None and claim.next_due <= began:  # it has promoted messages, for any recipients
+            self._queue._notify(None, False)
         return claim
 
     async def renew(self, owner: str, messages: list[Message], lease_s: float, mark: LeaseMark = "") -> list[str]:

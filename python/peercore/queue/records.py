@@ -25,7 +25,9 @@ ATTEMPTS = "attempts"
 """An exported record has this key if its message has failed attempts."""
 OFFLINE = "recipient_offline"
 """An exported record has this key if its recipient is marked offline."""
-STATUSES = {"pending": "pending", "delivered": "delivered", "failed": "failed", "dead": "failed"}
+SCHEDULED = "scheduled"
+"""The status of a delayed message that has not joined the queue yet. Its ``next_retry_at`` is when it is due."""
+STATUSES = {SCHEDULED: SCHEDULED, "pending": "pending", "delivered": "delivered", "failed": "failed", "dead": "failed"}
 """The words for each status. The metrics call failed messages dead."""
 
 _PAGE_ROWS = 500  # few enough to hold the file's read lock only briefly
@@ -82,6 +84,8 @@ def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Re
         value = row.get(name)
         try:
             result[name] = None if value is None and name != "status" else read(value)
+            if name == "status" and result[name] == SCHEDULED and not str(row.get("next_retry_at") or "").strip():
+                raise ValueError("a scheduled message needs its due time in next_retry_at")
         except (TypeError, ValueError, OverflowError) as error:
             if not (verbatim and (value is None or isinstance(value, (str, bytes, float)) or _is_int64(value))):
                 fault = f"{name} is {reprlib.repr(value)}: {error}"
@@ -163,7 +167,7 @@ def _count(value: Any) -> int:
 def _status(value: Any) -> str:
     word = value.strip().lower() if isinstance(value, str) else ""
     if word not in STATUSES:
-        raise ValueError("expected pending, delivered or failed")
+        raise ValueError("expected scheduled, pending, delivered or failed")
     return STATUSES[word]
 
 

@@ -176,6 +176,59 @@ class FakeStore final : public QueueStore, public FakeTable {
     return found;
   }
 
+  // -- scheduled messages
+  Result<void> schedule(std::string_view message_id, std::string_view due_at) override {
+    if (fails()) {
+      return Errc::store_io;
+    }
+    const auto later =
+        std::find_if(scheduled.begin(), scheduled.end(), [&](const Row& each) { return each.next_retry_at > due_at; });
+    scheduled.insert(later, row(message_id))->next_retry_at = due_at;
+    std::erase_if(rows, [&](const Row& each) { return each.message_id == message_id; });
+    return {};
+  }
+
+  Result<std::optional<std::string>> first_scheduled() override {
+    if (fails()) {
+      return Errc::store_io;
+    }
+    return scheduled.empty() ? std::nullopt : scheduled.front().next_retry_at;
+  }
+
+  Result<std::optional<Message>> due_scheduled(std::optional<std::string_view> recipient,
+                                               std::string_view now) override {
+    if (fails()) {
+      return Errc::store_io;
+    }
+    for (const Row& each : scheduled) {
+      if (each.next_retry_at <= now && (!recipient || each.recipient_id == *recipient)) {
+        return std::optional<Message>(each);
+      }
+    }
+    return std::optional<Message>();
+  }
+
+  Result<std::optional<std::int64_t>> copy_scheduled(const Message& message) override {
+    if (fails()) {
+      return Errc::store_io;
+    }
+    if (has(message.message_id)) {
+      return std::optional<std::int64_t>();
+    }
+    Row& copy = rows.emplace_back(Row{message, {}, {}, {}});
+    copy.row = ++last_row_;
+    copy.next_retry_at.reset();
+    return std::optional(copy.row);
+  }
+
+  Result<void> drop_scheduled(std::int64_t number) override {
+    if (fails()) {
+      return Errc::store_io;
+    }
+    std::erase_if(scheduled, [&](const Row& each) { return each.row == number; });
+    return {};
+  }
+
   // -- peers and delivery
   Result<void> set_peer(std::string_view peer_id, std::string_view status, std::string_view last_seen) override {
     if (fails()) {

@@ -25,7 +25,8 @@ struct Row : Message {
 /// to.
 class FakeTable {
  public:
-  std::vector<Row> rows;  ///< by ascending id
+  std::vector<Row> rows;       ///< by ascending id
+  std::vector<Row> scheduled;  ///< by due time; only the methods for scheduled messages see them
   std::map<std::string, std::pair<std::string, std::string>> peers;
   std::map<std::int64_t, Lease> leases;
   std::vector<std::pair<std::string, Attempt>> tried;

@@ -6,13 +6,12 @@ import itertools
 import signal
 import socket
 import sqlite3
-import uuid
 from pathlib import Path
 
 import asyncpg
 import pytest
 from queue_files import put
-from queue_servers import pgbouncer, sql, standby_of
+from queue_servers import new_database, new_role, pgbouncer, sql, standby_of
 from stream_proxy import proxy_to
 from waiting import until
 
@@ -32,20 +31,6 @@ def wall_clock():
 
 def through(pooler, url):
     return f"{pooler.url}?{url.partition('?')[2]}"
-
-
-def new_database(server):
-    name = f"db_{uuid.uuid4().hex}"
-    sql(server.url, f"CREATE DATABASE {name}")
-    return server.url.removesuffix("postgres") + name
-
-
-def new_role(url, *grants):
-    """The name and the URL of a new user. In `grants` its name is {0}."""
-    name = f"user_{uuid.uuid4().hex}"
-    for statement in ("CREATE ROLE {0} LOGIN", *grants):
-        sql(url, statement.format(name))
-    return name, url.replace("postgres@", f"{name}@")
 
 
 def load_tables_of_0_6_0(url):
@@ -92,6 +77,7 @@ async def test_nothing_stays_on_the_connections_of_a_transaction_pooler(postgres
         ARRAY(SELECT objid FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid())"""
     with pgbouncer(postgres_server, "transaction", "default_pool_size = 1") as pooler:
         application = await asyncpg.connect(pooler.url, statement_cache_size=0)
+        await application.execute("DO 'BEGIN END'")  # the first use of PL/pgSQL adds its defaults to pg_settings
         before = await application.fetchrow(state)
         queue = open_queue(through(pooler, queue_url) + "&options=-c%20work_mem=5MB")
         await use(queue)

@@ -51,7 +51,7 @@ class Program:
         frequent = [self.enqueue, self.enqueue, self.fail, self.claim]
         rare = [self.deliver, self.set_peer, self.peer_online, self.take_due, self.renew, self.release, self.postpone]
         rare += [self.delete, self.replay, self.import_record, self.list_messages, self.inspect, self.expire]
-        step = pick(3 * frequent + rare)
+        step = pick([*3 * frequent, *rare, self.promote])
         try:
             result = await step()
         except (MessageIdConflict, QueueFull) as error:
@@ -64,8 +64,12 @@ class Program:
         pick = self.dice.choice
         ttl, priority = pick([100, 10_000]) * SECOND, pick([1, 5, 5, 1.5, "high", None])
         message = NewMessage(ttl, self.id, "alice", self.peer, "note", '{"n": 1}', priority, pick([1, 3, 9]))
+        message = message._replace(delay_us=pick([0, 0, 0, 2, 200]) * SECOND)
         future, ticket = self.engine.enqueue(message, self.at)
         return await future, self.engine.withdraw(ticket)
+
+    async def promote(self):
+        await self.engine.promote(self.at)[0]
 
     async def deliver(self):
         had_lease = await self.engine.complete(self.id, self.owner, self.at)[0]
@@ -116,7 +120,7 @@ class Program:
     async def delete(self):
         if self.flag:
             return await self.engine.cleanup(60 * SECOND, self.at, BEFORE_ALL_ROWS, 1000)[0]
-        filter_ = ALL_ROWS | {"status": self.dice.choice(["pending", "failed"]), "recipient_id": self.peer}
+        filter_ = ALL_ROWS | {"status": self.dice.choice(["pending", "failed", "scheduled"]), "recipient_id": self.peer}
         return await self.engine.purge(filter_, BEFORE_ALL_ROWS, 1000)[0]
 
     async def expire(self):
@@ -134,6 +138,7 @@ class Program:
         time = datetime.fromtimestamp(self.at // SECOND, timezone.utc).isoformat(" ")
         record = {"message_id": self.id, "sender_id": "alice", "recipient_id": self.peer, "message_type": "note"}
         record |= {"payload": '{"n": 1}' if self.flag else "{damaged", "created_at": time[:19], "verbatim": True}
+        record |= self.dice.choice([{}, {"status": "scheduled", "next_retry_at": self.at + 50 * SECOND}])
         values = list(normalized(record).values())
         return await self.engine.import_records(list(IMPORTED), [values], {self.id: [(time, "earlier")]})[0]
 
@@ -157,6 +162,7 @@ class Program:
             {row["id"]: row["status"] for row in await engine.peer_records()[0]},
             await engine.count(ALL_ROWS | {"created_before": self.at - 50 * SECOND})[0],
             await engine.stats()[0],
+            await engine.totals()[0],
         )
 
     async def end(self):
@@ -165,7 +171,7 @@ class Program:
         return (
             await engine.compact()[0],
             engine.blocking_open().result(TIMEOUT_S),
-            engine.blocking_stats().result(TIMEOUT_S),
+            engine.blocking_totals().result(TIMEOUT_S),
             set(engine.take_unreadable()),
             {name: count for name, count in engine.counters().items() if name not in COUNTERS_OF_COMMITS},
             await engine.close()[0],

@@ -36,6 +36,7 @@ async def file(tmp_path):
         failed = await queue.enqueue("alice", "bob", "note", {}, max_retries=1)
         await queue.mark_failed(failed, "no route")
         await queue.enqueue("alice", "bob", "note", {"n": 1})
+        await queue.enqueue("alice", "bob", "note", {"n": 2}, delay=3600)
         await queue.mark_peer_online("bob")
     return path
 

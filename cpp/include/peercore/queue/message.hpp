@@ -6,6 +6,7 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <variant>
 #include <vector>
 
@@ -20,6 +21,10 @@ enum class Status : std::uint8_t {
   other,      ///< Any text but v1.2's three. Such rows are counted in the total and left alone.
 };
 
+/// The status of a delayed message in filters, counts and raw rows, until it is due. Status keeps to v1.2's values, so
+/// as a Message it is `pending`. In both forms, `next_retry_at` is the time at which it is due.
+inline constexpr std::string_view kScheduled = "scheduled";
+
 /// What `priority` and `max_retries` hold. v1.2 hands them to SQLite as given, so 1.5, infinity and "high" occur.
 using Scalar = std::variant<std::int64_t, double, std::string>;
 
@@ -33,6 +38,7 @@ struct NewMessage {
   std::optional<Scalar> priority;
   std::optional<Scalar> max_retries;
   Instant expires_at;
+  std::optional<Instant> due_at{};  ///< set for a delayed message, whose time to live is `expires_at - due_at`
 };
 
 /// A row as the lists return it. Times are the stored text, nothing where the column is NULL.
@@ -70,6 +76,7 @@ struct Stats {
   std::int64_t delivered = 0;
   std::int64_t failed = 0;
   std::map<std::string, std::int64_t> by_recipient;
+  std::int64_t scheduled = 0;  ///< not part of any other count
 };
 
 /// What one slice of a cleanup or a purge has deleted.

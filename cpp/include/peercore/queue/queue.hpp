@@ -65,7 +65,9 @@ struct Claim {
   std::vector<Message> messages;
   std::vector<std::string> unreadable;  ///< ids of messages that were given up because their row cannot be read
   std::string cursor;                   ///< `after` of the next claim; empty once all recipients were looked at
-  std::optional<std::string> next_due;  ///< when the earliest message that is not due yet will be
+  /// When the earliest message that is not due yet will be. It has passed if the claim promoted messages, since those
+  /// may be for recipients that it did not look at.
+  std::optional<std::string> next_due;
   /// Ids of those of `messages` that a worker may have been sending when it died. The caller marks each lease with
   /// `renew` before it sends the message. True: crashes have used up its attempts, and it is to be given up unsent.
   std::vector<std::pair<std::string, bool>> suspects;
@@ -84,6 +86,9 @@ class Queue {
   static constexpr std::size_t kMaxLookedAt = 1024;
   /// Expired messages deleted at once to make room.
   static constexpr std::size_t kMaxExpired = 1000;
+  /// Scheduled messages that are promoted at once, and the bytes of payload after which no more are.
+  static constexpr std::size_t kMaxPromoted = 1000;
+  static constexpr std::size_t kMaxPromotedBytes = 8 << 20U;
   /// Rows that are counted in a millisecond or two.
   static constexpr std::size_t kQuicklyCounted = 100'000;
   /// Workers that one message may kill while it is sent alone, however many retries it is allowed.
@@ -145,6 +150,13 @@ class Queue {
                                                                      const std::vector<Record>& records,
                                                                      const History& history = {});
 
+  // -- scheduled messages
+  /// Moves a slice of the due ones into the queue, as if they were enqueued now. `claim`, `peer_online` and `take_due`
+  /// begin with this. If an older release has reused an id, an identical message is dropped, and any other becomes a
+  /// dead letter under a new id.
+  [[nodiscard]] Result<void> promote(Instant now, std::optional<std::string_view> recipient = {});
+  [[nodiscard]] Result<bool> can_promote(Instant now);
+
   // -- delivery
   [[nodiscard]] Result<Claim> claim(const ClaimRequest& request, Instant now);
   /// Prolongs what `owner` still holds of these; returns those. A `mark` replaces each lease's mark. If a lease
@@ -196,6 +208,8 @@ class Queue {
 
   [[nodiscard]] Result<std::string> creation_time(const std::string& recipient, Instant now);
   [[nodiscard]] Result<void> same_content(const NewMessage& message);
+  [[nodiscard]] Result<void> promote_one(Message message, Instant now);
+  [[nodiscard]] Result<void> resolve_reused_id(Message message, Instant now);
   [[nodiscard]] Result<void> make_room(const NewMessage& message, const std::string& now);
   [[nodiscard]] Result<bool> drop_expired_before(const std::string& now);
   [[nodiscard]] bool is_expiry_watched() const;

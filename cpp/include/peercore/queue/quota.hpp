@@ -19,7 +19,7 @@ enum class OnFull : std::uint8_t {
   block,        ///< refused here; the driver keeps it and tries again when room was made
 };
 
-/// Bounds on pending messages. Delivered and failed ones do not count: cleanup removes those by age.
+/// Bounds on pending and scheduled messages. Delivered and failed ones do not count: cleanup removes those by age.
 struct Quota {
   std::size_t max_payload_bytes = Limits{}.max_queue_payload_bytes;
   std::size_t max_rows_per_recipient = Limits{}.max_queue_rows_per_recipient;
@@ -38,7 +38,7 @@ struct Quota {
   [[nodiscard]] Result<void> validate() const;
 };
 
-/// Pending messages and the bytes of their payloads.
+/// Pending and scheduled messages, and the bytes of their payloads.
 struct Usage {
   std::size_t rows = 0;
   std::size_t bytes = 0;

@@ -132,6 +132,21 @@ class QueueStore {
   virtual Result<std::vector<Message>> due(const Selection& selection, bool include_offline) = 0;
   virtual Result<std::vector<Message>> dead(std::optional<std::string_view> recipient, std::size_t limit) = 0;
 
+  // -- scheduled messages
+  // They are kept apart from the queue, where older releases would send them early. Of the other methods, only these
+  // see them: the two inserts, `find`, `stats`, `records`, `count`, `erase`, `drop_oldest` and those that count usage.
+  /// Takes a message that was just inserted out of the queue. It keeps its row id.
+  virtual Result<void> schedule(std::string_view message_id, std::string_view due_at) = 0;
+  /// The earliest time at which one is due, which may have passed.
+  virtual Result<std::optional<std::string>> first_scheduled() = 0;
+  /// The one that has been due for longest, of one recipient or of all.
+  virtual Result<std::optional<Message>> due_scheduled(std::optional<std::string_view> recipient,
+                                                       std::string_view now) = 0;
+  /// Copies scheduled row `message.row` into the queue, with the id, creation time and expiry of `message`. Returns the
+  /// new row, or nothing if the queue has that id already.
+  virtual Result<std::optional<std::int64_t>> copy_scheduled(const Message& message) = 0;
+  virtual Result<void> drop_scheduled(std::int64_t row) = 0;
+
   // -- peers
   virtual Result<void> set_peer(std::string_view peer_id, std::string_view status, std::string_view last_seen) = 0;
 
@@ -180,7 +195,7 @@ class QueueStore {
   virtual Result<std::size_t> row_bound() = 0;
   virtual Result<Usage> usage(std::string_view recipient, bool with_bytes) = 0;
   virtual Result<Usage> total_usage(bool with_bytes) = 0;
-  /// Deletes the oldest pending message (of `recipient`, or of all when empty) that is not leased at `now`.
+  /// Deletes the oldest pending or scheduled message (of `recipient`, or of all if empty) not leased at `now`.
   virtual Result<std::optional<MessageState>> drop_oldest(std::string_view recipient, std::string_view now) = 0;
   /// Deletes at most `limit` pending messages that expire at `since` or later, and before `now`.
   virtual Result<std::vector<MessageState>> drop_expired(std::string_view since, std::string_view now,

@@ -13,6 +13,7 @@ struct SchemaExtras {
   bool failed_at = false;      ///< column messages.failed_at
   bool leases = false;         ///< table peercore_leases
   bool pending_index = false;  ///< index idx_peercore_pending
+  bool scheduled = false;      ///< table peercore_scheduled
 };
 
 /// Errc::store_schema when the file's tables are not v1.2's, or a later version's. Reads only. A file without the
@@ -27,5 +28,6 @@ struct SchemaExtras {
 [[nodiscard]] Result<void> add_failed_at(Database& database);
 [[nodiscard]] Result<void> add_leases(Database& database);
 [[nodiscard]] Result<void> add_pending_index(Database& database);
+[[nodiscard]] Result<void> add_scheduled(Database& database);
 
 }  // namespace peercore::storage

@@ -57,6 +57,13 @@ class SqliteQueueStore final : public queue::QueueStore {
   Result<std::vector<queue::Message>> due(const queue::Selection& selection, bool include_offline) override;
   Result<std::vector<queue::Message>> dead(std::optional<std::string_view> recipient, std::size_t limit) override;
 
+  Result<void> schedule(std::string_view message_id, std::string_view due_at) override;
+  Result<std::optional<std::string>> first_scheduled() override;
+  Result<std::optional<queue::Message>> due_scheduled(std::optional<std::string_view> recipient,
+                                                      std::string_view now) override;
+  Result<std::optional<std::int64_t>> copy_scheduled(const queue::Message& message) override;
+  Result<void> drop_scheduled(std::int64_t row) override;
+
   Result<void> set_peer(std::string_view peer_id, std::string_view status, std::string_view last_seen) override;
 
   Result<std::optional<std::string>> next_recipient(std::optional<std::string_view> after) override;
@@ -94,12 +101,20 @@ class SqliteQueueStore final : public queue::QueueStore {
                                                         std::size_t limit) override;
 
  private:
+  enum class Table : std::uint8_t { messages, scheduled };
+
   [[nodiscard]] Statement& statement(std::string_view sql);
   [[nodiscard]] std::string selected(const char* from) const;
   [[nodiscard]] Result<std::vector<queue::Message>> list(const std::string& sql, const queue::Selection& selection);
   template <class... Values>
-  [[nodiscard]] Result<void> delete_rows(queue::Deleted& deleted, queue::RowSlice slice, const std::string& clauses,
-                                         const Values&... values);
+  [[nodiscard]] Result<void> delete_rows(Table table, queue::Deleted& deleted, queue::RowSlice slice,
+                                         const std::string& clauses, const Values&... values);
+  [[nodiscard]] Result<void> erase_from(Table table, const queue::Filter& filter, queue::RowSlice slice,
+                                        queue::Deleted& deleted);
+  [[nodiscard]] Result<queue::Usage> count_usage(std::optional<std::string_view> recipient, bool with_bytes);
+  /// Whether the filter can match a scheduled message.
+  [[nodiscard]] bool reaches_scheduled(const queue::Filter& filter) const noexcept;
+  [[nodiscard]] Result<bool> is_scheduled(std::string_view message_id);
   void note_unreadable(const queue::Message& message);
   [[nodiscard]] Result<void> need_failed_at();
 

@@ -13,6 +13,9 @@ A message takes these steps:
    concurrent workers apart.
 4. `writes` records the delivery, schedules a retry, or marks the message as failed. It also cleans up old rows.
 
+A delayed message waits in the table of `scheduled` after step 2, until `promotion` moves it into the queue. `extras`
+creates that table, and the SQL function with which an application does step 2 in its own transaction.
+
 `reads` has the queries that change nothing. They use a separate connection, so they do not wait behind writes.
 
 Terms:

@@ -3,13 +3,13 @@
 Counting the pending messages under a lock is too slow for every batch, so `enqueue` has two paths. Each new message
 uses up a row id, which lets `_insert_far_from_limits` work out the highest id at which no limit can have been reached
 (`last_free_id`). Up to that id, it inserts without a lock. All remaining messages go to `_admit`, which takes the lock,
-checks for duplicates, counts, and applies the ``on_full`` policy.
+checks for duplicates, counts, and applies the ``on_full`` policy. Scheduled messages count like pending ones.
 """
 
 from __future__ import annotations
 
+import functools
 import math
-import re
 import time
 from dataclasses import dataclass
 from datetime import datetime
@@ -18,7 +18,7 @@ from typing import Any
 from peercore.queue.engine import NewMessage
 from peercore.queue.errors import MessageIdConflict, PayloadTooLarge, QueueFull
 from peercore.queue.options import QueueOptions
-from peercore.queue.postgres import rows, writes
+from peercore.queue.postgres import rows, scheduled, writes
 from peercore.queue.postgres.rows import MAX_EXACT, MAX_KEY
 from peercore.queue.postgres.session import QueueSession
 
@@ -26,39 +26,76 @@ _EXACT_LIMIT = 100_000
 """Limits up to this many messages are enforced exactly. Concurrent batches may overshoot a larger limit."""
 _RECOUNT_S = 10.0  # the pause between full counts, or one full recipient would cause a count for every batch
 _MAX_EXPIRED = 1000  # how many expired messages one statement deletes to make room
-_FIELDS = ("message_id", "sender_id", "recipient_id", "message_type", "payload", "priority", "max_retries")
+_FIELDS = rows.CONTENT_FIELDS
 # Positions in `_FIELDS` and in `StoredValues`.
 _ID = 0
 _RECIPIENT = 2
 _PAYLOAD = 4
-_STRING_OR_SPACE = re.compile(r'("[^"\\]*(?:\\.[^"\\]*)*")|\s+')
+_ORIGINALS = 8
+_DELAY = 10
 
 StoredValues = tuple[Any, ...]
-"""The stored values of `_FIELDS`, then `priority_tie`, `originals`, and the microseconds to live."""
+"""The stored values of `_FIELDS`, then `priority_tie`, `originals`, and the microseconds to expiry and of delay."""
 
-# $1 is the time, $2 the precision of `created_at`, and $3 the highest row id at which to insert. $4 and $5 are the
-# notification. The remaining parameters are one array for each item of `StoredValues`.
-_INSERT = f"""
-WITH room AS (SELECT coalesce((SELECT max(id) FROM peercore_messages), 0) <= $3::bigint AS is_left),
-stored AS (
-    INSERT INTO peercore_messages ({", ".join(_FIELDS)}, priority_tie, originals, created_at, expires_at)
-    SELECT {", ".join(_FIELDS)}, priority_tie, originals, date_trunc($2, now),
-        now + ttl / 1000000 * interval '1 s' + ttl % 1000000 * interval '1 us'
-    FROM coalesce($1, statement_timestamp()) now, unnest(
-        $6::text[], $7::text[], $8::text[], $9::text[], $10::text[], $11::float8[], $12::float8[], $13::bytea[],
-        $14::text[], $15::bigint[]) new({", ".join(_FIELDS)}, priority_tie, originals, ttl)
-    WHERE (SELECT is_left FROM room)
-    ON CONFLICT (message_id) DO NOTHING RETURNING message_id)
-SELECT is_left, ARRAY(SELECT message_id FROM stored), pg_notify($4, $5) FROM room"""
-_ID_SPAN = "SELECT coalesce(min(id), 1), coalesce(max(id), 0) FROM peercore_messages"
+_PENDING = "peercore_messages WHERE status = 'pending'"
+_UNLEASED = "(lease_until IS NULL OR lease_until <= $1)"
 _DELETE = """DELETE FROM peercore_messages WHERE id = ANY(ARRAY(
     SELECT id FROM peercore_messages WHERE status = 'pending' AND {} FOR UPDATE SKIP LOCKED))
     RETURNING recipient_id, octet_length(payload)"""
+# Deletes the oldest scheduled message, unless a pending one without a lease is older.
+_DROP_SCHEDULED = f"""DELETE FROM peercore_scheduled WHERE message_id = (
+        SELECT message_id FROM peercore_scheduled WHERE {{0}} ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)
+    AND id < ALL(SELECT id FROM {_PENDING} AND {_UNLEASED} AND {{0}} ORDER BY id LIMIT 1)
+    RETURNING recipient_id, octet_length(payload)"""
+
+
+def _id_bounds(with_scheduled: bool) -> tuple[str, str]:
+    """Return the expressions for the lowest and the highest row id."""
+    tables = ["peercore_messages", "peercore_scheduled"] if with_scheduled else ["peercore_messages"]
+    lowest = ", ".join(f"(SELECT min(id) FROM {table})" for table in tables)
+    highest = ", ".join(f"(SELECT max(id) FROM {table})" for table in tables)
+    return f"coalesce(least({lowest}), 1)", f"coalesce(greatest({highest}), 0)"
+
+
+async def _id_span(db: QueueSession) -> tuple[int, int]:
+    lowest, highest = _id_bounds(db.has_scheduled_table)
+    first, last = await db.connection.fetchrow(f"SELECT {lowest}, {highest}")
+    return first, last
+
+
+def _select_counted(db: QueueSession, columns: str, clauses: str = "") -> str:
+    """Return a FROM item that runs a query on the pending messages, and again on the scheduled ones."""
+    sources = [_PENDING, "peercore_scheduled WHERE true"] if db.has_scheduled_table else [_PENDING]
+    return "(" + " UNION ALL ".join(f"SELECT {columns} FROM {source} {clauses}" for source in sources) + ") counted"
+
+
+@functools.cache
+def _insert_sql(with_scheduled: bool) -> str:
+    """Return the statement that inserts a batch.
+
+    $1 is the time, $2 the precision of `created_at`, and $3 the highest row id at which to insert. $4 and $5 are the
+    notification. The remaining parameters are one array for each item of `StoredValues`. That of the delays
+    may be empty.
+    """
+    columns = ", ".join([*_FIELDS, "priority_tie", "originals"])
+    _, highest_id = _id_bounds(with_scheduled)
+    return f"""WITH room AS (SELECT {highest_id} <= $3::bigint AS is_left),
+    stored AS (
+        INSERT INTO peercore_messages ({columns}, created_at, expires_at, next_retry_at)
+        SELECT {columns}, date_trunc($2, now), now + ttl / 1000000 * interval '1 s' + ttl % 1000000 * interval '1 us',
+            now + nullif(delay, 0) * interval '1 us'
+        FROM coalesce($1, statement_timestamp()) now, unnest(
+            $6::text[], $7::text[], $8::text[], $9::text[], $10::text[], $11::float8[], $12::float8[], $13::bytea[],
+            $14::text[], $15::bigint[], $16::bigint[]) new({columns}, ttl, delay)
+        WHERE (SELECT is_left FROM room) AND {scheduled.IS_ID_FREE if with_scheduled else "true"}
+        ON CONFLICT (message_id) DO NOTHING RETURNING message_id)
+    SELECT is_left, ARRAY(SELECT message_id FROM stored), pg_notify($4, $5) FROM room"""
 
 
 def to_stored(options: QueueOptions, now_s: float, message_id: str, new: NewMessage) -> StoredValues:
     """Return the values that are stored for a new message. Raises OverflowError and PayloadTooLarge."""
-    ttl_us, _, sender, recipient, kind, payload, priority, retries = new
+    ttl_us, _, sender, recipient, kind, payload, priority, retries, delay_us = new
+    ttl_us += delay_us
     if not -62135510400 < now_s + ttl_us / 1e6 < 253402300799:  # the years 1 to 9999
         raise OverflowError("date value out of range")
     if len(payload) > (options.max_payload_bytes or math.inf):
@@ -72,15 +109,20 @@ def to_stored(options: QueueOptions, now_s: float, message_id: str, new: NewMess
         and 0 < len(recipient) <= MAX_KEY
         and "\0" not in f"{message_id}{sender}{recipient}{kind}"
     ):
-        return (*values, b"", None, ttl_us)  # what the next line gives, in a tenth of the time
-    return (*rows.to_row(dict(zip(_FIELDS, values, strict=True))).values(), ttl_us)
+        return (*values, b"", None, ttl_us, delay_us)  # what the next line gives, in a tenth of the time
+    return (*rows.to_row(dict(zip(_FIELDS, values, strict=True))).values(), ttl_us, delay_us)
 
 
 async def enqueue(db: QueueSession, batch: list[tuple[StoredValues, int | None]]) -> list[Exception | None]:
     """Store messages with different ids, and return the error of each one that is refused."""
     messages = [message for message, _ in batch]
     at = batch[-1][1]
-    stored = await _insert_far_from_limits(db, messages, at)
+    if any(message[_DELAY] for message in messages):
+        await scheduled.require_table(db)
+        async with db.transaction():
+            stored = await _insert_far_from_limits(db, messages, at)
+    else:
+        stored = await _insert_far_from_limits(db, messages, at)
     refused: dict[str, Exception] = {}
     if len(stored) < len(messages):
         async with db.transaction():
@@ -91,13 +133,22 @@ async def enqueue(db: QueueSession, batch: list[tuple[StoredValues, int | None]]
 async def _insert(
     db: QueueSession, messages: list[StoredValues], at: int | None, max_id: int = 2**62
 ) -> set[str] | None:
-    """Return the ids of the messages that were new; None, with nothing stored, if row ids have passed `max_id`."""
+    """Return the ids of the messages that were new; None, with nothing stored, if row ids have passed `max_id`.
+
+    If any message has a delay, a transaction must be open.
+    """
     columns = list(zip(*messages, strict=True))
-    unit = "microseconds" if db.options.precise_created_at else "second"
+    if not any(columns[_DELAY]):
+        columns[_DELAY] = ()  # saves sending and reading a zero for each message
     announcement = db.announcement(set(columns[_RECIPIENT]))
-    has_room, stored, _ = await db.connection.fetchrow(_INSERT, rows.instant(at), unit, max_id, *announcement, *columns)
+    has_room, inserted, _ = await db.connection.fetchrow(
+        _insert_sql(db.has_scheduled_table), rows.instant(at), db.created_at_unit, max_id, *announcement, *columns
+    )
+    stored = set(inserted)
+    if columns[_DELAY]:
+        stored -= await scheduled.schedule(db, stored & {message[_ID] for message in messages if message[_DELAY]})
     db.counted["enqueued"] += len(stored)
-    return set(stored) if has_room else None
+    return stored if has_room else None
 
 
 async def _insert_far_from_limits(db: QueueSession, messages: list[StoredValues], at: int | None) -> set[str]:
@@ -111,12 +162,13 @@ async def _insert_far_from_limits(db: QueueSession, messages: list[StoredValues]
         return set()
     if db.last_free_id and (stored := await _insert(db, messages, at, db.last_free_id - len(messages))) is not None:
         return stored
-    first, last = await db.connection.fetchrow(_ID_SPAN)
+    first, last = await _id_span(db)
     room = min(in_all, for_one) - (last - first + 1)
     if room < _EXACT_LIMIT and time.monotonic() >= db.recount_at:
+        counts = _select_counted(db, "recipient_id, count(*)", "GROUP BY recipient_id")
         total, largest = await db.connection.fetchrow(
-            """SELECT coalesce(sum(count), 0)::bigint, coalesce(max(count), 0)
-            FROM (SELECT count(*) FROM peercore_messages WHERE status = 'pending' GROUP BY recipient_id) each"""
+            f"""SELECT coalesce(sum(count), 0)::bigint, coalesce(max(count), 0)::bigint
+            FROM (SELECT sum(count) AS count FROM {counts} GROUP BY recipient_id) each"""
         )
         room = min(in_all - total, for_one - largest)
         if room < _EXACT_LIMIT:
@@ -131,7 +183,8 @@ async def _admit(db: QueueSession, messages: list[StoredValues], at: int | None)
     refused: dict[str, Exception] = {}
     if not (new := await _without_known(db, messages, refused)):
         return refused
-    quota = _Quota(db, await db.now(at))
+    now, first_due = await db.now_and_first_scheduled(at)
+    quota = _Quota(db, now, has_scheduled=first_due is not None or any(message[_DELAY] for message in new))
     await quota.count({message[_RECIPIENT] for message in new})
     admitted: list[StoredValues] = []
 
@@ -172,16 +225,13 @@ async def _without_known(
     """Return the messages whose ids are new. Of the others, those with other content are added to `refused`."""
     if not messages:
         return []
-    sql = "SELECT * FROM peercore_messages WHERE message_id = ANY($1)"
+    sql = f"SELECT * FROM {await scheduled.source(db)} WHERE message_id = ANY($1)"
     known = {row["message_id"]: row for row in await db.connection.fetch(sql, [each[_ID] for each in messages])}
     for message in messages:
         if (row := known.get(message[_ID])) is None:
             continue
         here = _record(message)
-        there = rows.to_record(row)
-        if all(here[name] == there[name] for name in _FIELDS if name != "payload") and _is_same_json(
-            here["payload"], rows.text_of(row, "payload")
-        ):
+        if rows.has_content(row, here):
             db.counted["duplicates"] += 1
         else:
             refused[message[_ID]] = MessageIdConflict(f"message id {here['message_id']} is taken by another message")
@@ -190,12 +240,7 @@ async def _without_known(
 
 def _record(message: StoredValues) -> dict[str, Any]:
     """Return a message's fields by name, with the values from its `originals` restored."""
-    return {**dict(zip(_FIELDS, message, strict=False)), **rows.originals_in(message[-2])}
-
-
-def _is_same_json(new: str, stored: str) -> bool:
-    """Whether they differ only in the white space between their tokens."""
-    return new == stored or _STRING_OR_SPACE.sub(r"\1", new) == _STRING_OR_SPACE.sub(r"\1", stored)
+    return {**dict(zip(_FIELDS, message, strict=False)), **rows.originals_in(message[_ORIGINALS])}
 
 
 @dataclass
@@ -210,8 +255,9 @@ class _Usage:
 class _Quota:
     """Counts the pending messages against the limits, in all and for some recipients, during one transaction."""
 
-    def __init__(self, db: QueueSession, now: datetime) -> None:
+    def __init__(self, db: QueueSession, now: datetime, has_scheduled: bool = False) -> None:
         self._db = db
+        self._has_scheduled = has_scheduled
         self._now = now
         self._total = _Usage()
         self._recipients: dict[str, _Usage] = {}
@@ -222,15 +268,17 @@ class _Quota:
         """Load the usage of `recipients`, and that of the whole queue if it may be near a limit."""
         options = self._db.options
         connection = self._db.connection
-        sql = "SELECT count(*), {} FROM peercore_messages WHERE status = 'pending'"
-        with_bytes = sql.format("coalesce(sum(octet_length(payload)), 0)")
-        without = sql.format("0")
-        first, last = await connection.fetchrow(_ID_SPAN)
+        first, last = await _id_span(self._db)
         if options.max_bytes or last - first + _EXACT_LIMIT >= (options.max_messages or math.inf):
-            self._total = _Usage(*await connection.fetchrow(with_bytes if options.max_bytes else without))
-        each = with_bytes if options.max_bytes_per_recipient else without
-        sql = f"SELECT name, used.* FROM unnest($1::text[]) name, LATERAL ({each} AND recipient_id = name) used"
+            self._total = _Usage(*await connection.fetchrow(self._usage_sql(bool(options.max_bytes))))
+        each = self._usage_sql(bool(options.max_bytes_per_recipient), "AND recipient_id = name")
+        sql = f"SELECT name, used.* FROM unnest($1::text[]) name, LATERAL ({each}) used"
         self._recipients = {name: _Usage(*used) for name, *used in await connection.fetch(sql, recipients)}
+
+    def _usage_sql(self, with_bytes: bool, condition: str = "") -> str:
+        size = "coalesce(sum(octet_length(payload)), 0)" if with_bytes else "0"
+        counts = _select_counted(self._db, f"count(*), {size} AS size", condition)
+        return f"SELECT sum(count)::bigint, sum(size)::bigint FROM {counts}"
 
     def add(self, recipient: str, messages: int, size: int) -> None:
         for usage in (self._total, self._recipients.get(recipient, _Usage())):
@@ -246,22 +294,26 @@ class _Quota:
 
     async def make_room(self, recipient: str, size: int) -> str:
         """Remove expired messages, and the oldest if that is the policy. Return the limit still `exceeded`, or ""."""
-        unleased = "(lease_until IS NULL OR lease_until <= $1)"
         while full := self.exceeded(recipient, size):
             if self._may_have_expired:
                 self._may_have_expired = await self._remove_expired()
                 continue
-            condition, values = (
-                (f"{unleased} AND recipient_id = $2", [recipient]) if full == "recipient" else (unleased, [])
-            )
             if self._db.options.on_full != "drop_oldest":
                 break
             self._leased = self._leased or await self._count_leased()
             if still_full := self._leased.exceeded(recipient, size):
                 return still_full  # drop nothing for a message that is refused anyway
-            if not await self._delete("dropped_oldest", f"{condition} ORDER BY id LIMIT 1", *values):
+            if not await self._drop_oldest(recipient if full == "recipient" else None):
                 break
         return full
+
+    async def _drop_oldest(self, recipient: str | None) -> bool:
+        """Delete the oldest message without a lease, of one recipient or of all. Return whether there was one."""
+        condition, values = ("true", []) if recipient is None else ("recipient_id = $2", [recipient])
+        if self._has_scheduled and await self._delete("dropped_oldest", _DROP_SCHEDULED.format(condition), *values):
+            return True
+        sql = _DELETE.format(f"{_UNLEASED} AND {condition} ORDER BY id LIMIT 1")
+        return await self._delete("dropped_oldest", sql, *values) > 0
 
     async def _remove_expired(self) -> bool:
         """Delete some expired messages, or make dead letters of the watched ones. Return whether more may be left."""
@@ -269,7 +321,7 @@ class _Quota:
         for row in dead:
             self.add(row["recipient_id"], -1, -row["size"])
         is_expired, watched = writes.deletable_expired(self._db)
-        deleted = await self._delete("cleaned_expired", f"{is_expired} LIMIT {_MAX_EXPIRED}", watched)
+        deleted = await self._delete("cleaned_expired", _DELETE.format(f"{is_expired} LIMIT {_MAX_EXPIRED}"), watched)
         return _MAX_EXPIRED in (len(dead), deleted)
 
     async def _count_leased(self) -> _Quota:
@@ -282,8 +334,8 @@ class _Quota:
             leased.add(*row)
         return leased
 
-    async def _delete(self, counter: str, condition: str, *values: Any) -> int:
-        deleted = await self._db.connection.fetch(_DELETE.format(condition), self._now, *values)
+    async def _delete(self, counter: str, sql: str, *values: Any) -> int:
+        deleted = await self._db.connection.fetch(sql, self._now, *values)
         for recipient, size in deleted:
             self.add(recipient, -1, -size)
         self._db.counted[counter] += len(deleted)

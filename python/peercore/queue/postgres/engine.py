@@ -31,9 +31,8 @@ from peercore.outbox.store import Generation, Verdict
 from peercore.postgres.libpq import ServerUrl
 from peercore.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable, check_real_threads
 from peercore.queue.engine import BlockingCall, Call, NewMessage
-from peercore.queue.messages import QueueStats
 from peercore.queue.options import QueueOptions
-from peercore.queue.postgres import admission, leases, reads, writes
+from peercore.queue.postgres import admission, leases, promotion, reads, writes
 from peercore.queue.postgres.session import QueueSession
 
 logger = get_logger("services.persistent_offline_queue")
@@ -141,6 +140,7 @@ class PostgresEngine:
     open = _method(_Kind.CHECK, writes.check)
     sweep_orphans = _method(_Kind.CHECK, writes.sweep_orphans)
     set_peer = _method(_Kind.WRITE, writes.set_peer)
+    promote = _method(_Kind.WRITE, promotion.promote)
     expire = _method(_Kind.WRITE, writes.expire)
     cleanup = _method(_Kind.WRITE, writes.cleanup)
     purge = _method(_Kind.WRITE, writes.purge)
@@ -165,6 +165,7 @@ class PostgresEngine:
     attempt_records = _method(_Kind.READ, reads.attempt_records)
     peer_records = _method(_Kind.READ, reads.peer_records)
     count = _method(_Kind.READ, reads.count)
+    totals = _method(_Kind.READ, reads.totals)
     stats = _method(_Kind.READ, reads.stats)
     size = _method(_Kind.READ, reads.size)
 
@@ -202,8 +203,8 @@ class PostgresEngine:
     def blocking_open(self) -> BlockingCall[None]:
         return self._start_blocking(_Kind.CHECK, writes.check)
 
-    def blocking_stats(self) -> BlockingCall[QueueStats]:
-        return self._start_blocking(_Kind.READ, reads.stats)
+    def blocking_totals(self) -> BlockingCall[dict[str, int]]:
+        return self._start_blocking(_Kind.READ, reads.totals)
 
     def blocking_size(self) -> BlockingCall[int]:
         return self._start_blocking(_Kind.READ, reads.size)

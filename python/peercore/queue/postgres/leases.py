@@ -17,7 +17,7 @@ from typing import Any
 from peercore import _core
 from peercore.outbox.store import ALONE, SUSPECT, Claim, ClaimRequest, LeaseMark
 from peercore.queue.engine import Messages
-from peercore.queue.postgres import reads, rows, writes
+from peercore.queue.postgres import promotion, reads, rows, writes
 from peercore.queue.postgres.reads import AVAILABLE
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
 from peercore.queue.postgres.session import QueueSession
@@ -74,9 +74,9 @@ async def _lease(db: QueueSession, found: list[Any], owner: str, lease_s: float,
 
 
 async def peer_online(db: QueueSession, peer: str, limit: int, owner: str, lease_s: float, at: int | None) -> Messages:
+    now = await promotion.promote(db, at, peer)
     async with db.transaction():
         await writes.set_peer(db, peer, True, at)
-        now = await db.now(at)
         found = await reads.select_pending(db, peer, limit, now, only_due=db.options.respect_backoff, lock=bool(owner))
         await _lease(db, found, owner, lease_s, now)
         await db.announce([rows.key(peer)])
@@ -86,8 +86,8 @@ async def peer_online(db: QueueSession, peer: str, limit: int, owner: str, lease
 async def take_due(
     db: QueueSession, limit: int | None, include_offline: bool, owner: str, lease_s: float, at: int | None
 ) -> Messages:
+    now = await promotion.promote(db, at)
     async with db.transaction():
-        now = await db.now(at)
         found = await reads.select_due(db, limit, include_offline, now, lock=True)
         await _lease(db, found, owner, lease_s, now)
     return db.messages(found)
@@ -96,7 +96,9 @@ async def take_due(
 async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | None) -> Claim:
     lease_s, recipients, per_recipient, after, named, in_order, excluded, due_by_s = request
     due_by = {rows.key(name): rows.shifted(rows.EPOCH, seconds) for name, seconds in due_by_s.items()}
-    now = await db.now(at)
+    now, first_scheduled = await db.now_and_first_scheduled(at)
+    if first_scheduled is not None and first_scheduled <= now and not await promotion.promote_slice(db, now):
+        first_scheduled = rows.shifted(now, _CONTENDED_S)
     cursor = ""
     common = (*reads.available(db, now), now, in_order)
     await db.extend_leases_after_outage()
@@ -122,6 +124,8 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
         await _lease(db, marked, owner + SUSPECT, lease_s, now)
         sql = "SELECT min(next_retry_at) FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $1"
         next_due = await db.connection.fetchval(sql, now)
+    if first_scheduled is not None:
+        next_due = min(next_due or rows.LATEST, first_scheduled)
     # The transaction that held a lock may claim nothing, and then sends no notification. Look again soon.
     if any(step["is_locked"] is False for step in steps) or any(row["id"] is None for row in found):
         next_due = min(next_due or rows.LATEST, rows.shifted(now, _CONTENDED_S))

@@ -13,10 +13,10 @@ from typing import Any
 
 from peercore.queue.engine import Filter, Messages
 from peercore.queue.messages import QueuedMessage, QueueStats
-from peercore.queue.postgres import rows
+from peercore.queue.postgres import rows, scheduled
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
 from peercore.queue.postgres.session import QueueSession
-from peercore.queue.records import Record
+from peercore.queue.records import SCHEDULED, Record
 
 NO_LIMIT = 2**62
 NOT_OFFLINE = "NOT EXISTS (SELECT FROM peercore_peers WHERE peer_id = recipient_id AND status = 'offline')"
@@ -89,8 +89,10 @@ async def pending(db: QueueSession, recipient: str, limit: int, at: int | None) 
     return db.messages(await select_pending(db, recipient, limit, await db.now(at)))
 
 
-async def due(db: QueueSession, limit: int | None, include_offline: bool, at: int | None) -> Messages:
-    return db.messages(await select_due(db, limit, include_offline, await db.now(at)))
+async def due(db: QueueSession, limit: int | None, include_offline: bool, at: int | None) -> tuple[Messages, bool]:
+    now, first_scheduled = await db.now_and_first_scheduled(at)
+    can_promote = first_scheduled is not None and first_scheduled <= now
+    return db.messages(await select_due(db, limit, include_offline, now)), can_promote
 
 
 async def pending_rows(db: QueueSession, recipient: str, at: int | None, also_leased: bool = False) -> list[int]:
@@ -114,7 +116,17 @@ async def fetch_any(db: QueueSession, row: int, at: int | None) -> Messages:
 
 
 async def find(db: QueueSession, message_id: str) -> QueuedMessage | None:
-    return next(iter(db.messages(await _select(db, "message_id = $1", [_key(message_id)], 1))), None)
+    sql = "SELECT * FROM {} WHERE message_id = $1"
+    row = await db.connection.fetchrow(sql.format("peercore_messages"), _key(message_id))  # quicker to plan than both
+    is_readable = db.is_readable
+    if row is None and await db.find_scheduled_table():
+        row = await db.connection.fetchrow(sql.format(scheduled.BOTH_TABLES), _key(message_id))
+        if row is not None and row["status"] == SCHEDULED:
+            row = {**row, "status": "pending"}  # `MessageStatus` keeps to v1.2's values
+            is_readable = rows.is_readable  # an unreadable one is reported once it is in the queue
+    if row is None or not (is_readable(row) or db.options.raise_on_corrupt):
+        return None
+    return rows.to_message(row, db.options.text_timestamps)
 
 
 async def dead(db: QueueSession, recipient: str | None, limit: int) -> Messages:
@@ -134,7 +146,8 @@ async def attempts(db: QueueSession, message_id: str) -> list[dict[str, Any]]:
 
 async def records(db: QueueSession, filter_: Filter, after_id: int, limit: int) -> list[Record]:
     condition, values = where(filter_)
-    sql = f"SELECT * FROM peercore_messages WHERE {condition} AND id > ${len(values) + 1} ORDER BY id"
+    source = await scheduled.source(db, filter_["status"])
+    sql = f"SELECT * FROM {source} WHERE {condition} AND id > ${len(values) + 1} ORDER BY id"
     found = await db.connection.fetch(
         f"{sql} LIMIT ${len(values) + 2}", *values, after_id, min(_count(limit), NO_LIMIT)
     )
@@ -162,8 +175,14 @@ async def peer_records(db: QueueSession) -> list[Record]:
 
 async def count(db: QueueSession, filter_: Filter) -> dict[str, int]:
     condition, values = where(filter_)
-    sql = f"SELECT status, count(*) FROM peercore_messages WHERE {condition} GROUP BY status ORDER BY status"
+    source = await scheduled.source(db, filter_["status"])
+    sql = f"SELECT status, count(*) FROM {source} WHERE {condition} GROUP BY status ORDER BY status"
     return dict(await db.connection.fetch(sql, *values))
+
+
+async def totals(db: QueueSession) -> dict[str, int]:
+    counts = await count(db, Filter(status=None, recipient_id=None, created_before=None, message_ids=[]))
+    return {status: counts.get(status, 0) for status in ("pending", "delivered", "failed", SCHEDULED)}
 
 
 async def stats(db: QueueSession) -> QueueStats:
@@ -180,9 +199,11 @@ async def stats(db: QueueSession) -> QueueStats:
 
 async def size(db: QueueSession) -> int:
     """Return the bytes of the tables with their indexes."""
-    sql = """SELECT sum(pg_total_relation_size(name))::bigint
-        FROM unnest('{peercore_messages,peercore_attempts,peercore_peers}'::regclass[]) name"""
-    return int(await db.connection.fetchval(sql))
+    tables = ["peercore_messages", "peercore_attempts", "peercore_peers"]
+    if await db.find_scheduled_table():
+        tables.append("peercore_scheduled")
+    sql = "SELECT sum(pg_total_relation_size(name::regclass))::bigint FROM unnest($1::text[]) name"
+    return int(await db.connection.fetchval(sql, tables))
 
 
 def _key(value: Any) -> str:

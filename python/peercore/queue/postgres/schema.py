@@ -18,7 +18,7 @@ logger = get_logger("services.persistent_offline_queue")
 
 VERSION = 1
 
-_CREATION_LOCK = 0x70656572636F7265  # "peercore"
+CREATION_LOCK = 0x70656572636F7265  # "peercore"
 # Logical replication rejects updates of a table without a replica identity. A primary key would serve only if every
 # subscriber's table had it too.
 _REPLICA_IDENTITY = "ALTER TABLE peercore_queue REPLICA IDENTITY FULL"
@@ -109,7 +109,7 @@ async def open_tables(db: Session, was_open: bool) -> tuple[int, str]:
                 f"{name}: no schema on the search path {path} exists for this user; create one, or grant USAGE on it"
             )
         async with db.transaction():
-            await connection.execute(f"SET LOCAL lock_timeout = 0; SELECT pg_advisory_xact_lock({_CREATION_LOCK})")
+            await connection.execute(f"SET LOCAL lock_timeout = 0; SELECT pg_advisory_xact_lock({CREATION_LOCK})")
             if (queue := _choose(db, others := await connection.fetch(_FIND))) is None:
                 await connection.execute(_TABLES)
                 queue = _choose(db, await connection.fetch(_FIND))

@@ -13,10 +13,10 @@ from collections.abc import Collection, Iterable
 from datetime import datetime
 
 from peercore.postgres.server import Server
-from peercore.postgres.session import Session
+from peercore.postgres.session import Session, logger
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import QueueOptions
-from peercore.queue.postgres import rows, schema
+from peercore.queue.postgres import extras, rows, schema
 
 _MAX_NOTIFY_BYTES = 7900  # PostgreSQL's limit is 8000
 _MAX_UNREADABLE = 10_000
@@ -27,6 +27,7 @@ _WRITER_SETTINGS = {
     "plan_cache_mode": "force_generic_plan",
     **dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_hashjoin", "enable_mergejoin"), "off"),
 }
+_FIRST_SCHEDULED = "SELECT min(due_at) FROM peercore_scheduled"
 _HAS_RESTARTED = "SELECT true FROM peercore_queue WHERE server_started <> pg_postmaster_start_time()"
 _RECORD_RESTART = """UPDATE peercore_queue SET server_started = pg_postmaster_start_time()
     WHERE server_started <> pg_postmaster_start_time() RETURNING true"""
@@ -47,6 +48,9 @@ class QueueSession(Session):
         self.options = options
         self._writes = writes
         self.queue_id = 0  # the OID of `peercore_queue`, which identifies the queue's locks and channel
+        self.created_at_unit = "microseconds" if options.precise_created_at else "second"  # for date_trunc
+        self.has_scheduled_table = False  # whether this user could use it at the last check
+        self._may_use_scheduled = extras.may_use_table(options.read_only)
         self.counted: Counter[str] = Counter()  # the current operation's events, which the engine adds up
         self.expired: list[str] = []  # the ids that the engine reports to the `ExpiryWatch` after the current operation
         self.unreadable: dict[int, str] = {}  # message ids by row id
@@ -68,6 +72,22 @@ class QueueSession(Session):
             await self._run_optional(schema.add_replica_identity(self), "prepare its tables for logical replication")
             await self.run(self._advance_sequences("id", "peercore_messages", "peercore_attempts"))
             await self._run_optional(self._record_restart(), "extend the leases after the server's restart")
+            await self._run_optional(extras.create(self), "create peercore_scheduled and peercore_enqueue")
+        await self.run(self._open_scheduled_table())
+
+    async def _open_scheduled_table(self) -> None:
+        may_use = await self.connection.fetchval(self._may_use_scheduled)
+        self.has_scheduled_table = bool(may_use)
+        if self._writes and may_use is False:
+            logger.warning("%s: this user lacks rights on peercore_scheduled, and ignores delayed messages", self.url)
+        if self._writes and may_use and not self.options.read_only:
+            await extras.advance_sequence(self)
+
+    async def find_scheduled_table(self) -> bool:
+        """Return whether the table of scheduled messages can be used. Another user may add it at any time."""
+        if not self.has_scheduled_table:
+            self.has_scheduled_table = bool(await self.connection.fetchval(self._may_use_scheduled))
+        return self.has_scheduled_table
 
     async def _record_restart(self) -> None:
         """Extend all leases if this is the first session to notice that the server has restarted."""
@@ -80,6 +100,16 @@ class QueueSession(Session):
     async def now(self, given_us: int | None) -> datetime:
         """Return the time of the queue's `clock` if it has one, else the server's: those of hosts may differ."""
         return rows.instant(given_us) or await self.server_time()
+
+    async def now_and_first_scheduled(self, given_us: int | None) -> tuple[datetime, datetime | None]:
+        """Return `now`, and when the first scheduled message is due, in one round trip."""
+        first_due = None
+        if not self.has_scheduled_table:
+            now, may_use = await self._server_time_and(self._may_use_scheduled)
+            self.has_scheduled_table = bool(may_use)
+        if self.has_scheduled_table:
+            now, first_due = await self._server_time_and(_FIRST_SCHEDULED)
+        return rows.instant(given_us) or now, first_due
 
     async def extend_leases_after_outage(self) -> None:
         """Give the owners of leases time to renew them, which they could not while the server was away."""

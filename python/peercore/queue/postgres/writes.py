@@ -16,9 +16,10 @@ from peercore.base.backoff import backoff_delay
 from peercore.outbox.store import ALONE, SUSPECT, Generation, Verdict
 from peercore.queue.engine import Attempts, Deleted, Filter
 from peercore.queue.errors import MessageIdConflict
-from peercore.queue.postgres import reads, rows
+from peercore.queue.postgres import reads, rows, scheduled
 from peercore.queue.postgres.session import QueueSession
 from peercore.queue.postponement import MAX_DELAY_S
+from peercore.queue.records import SCHEDULED
 
 _UNLEASED = "lease_owner = NULL, lease_until = NULL"
 _ADD_ATTEMPT = "INSERT INTO peercore_attempts (message, attempted_at, error_message) VALUES ($1, $2, $3)"
@@ -219,13 +220,22 @@ async def purge(db: QueueSession, filter_: Filter, after_row: int, limit: int) -
     """Delete up to `limit` matching messages.
 
     The first call has a negative `after_row`, and may use any index. Later calls continue one scan of the primary key,
-    so that they do not read the remaining rows again and again.
+    so that they do not read the remaining rows again and again. Scheduled messages go first, if the filter has
+    their status.
     """
     condition, values = reads.where(filter_)
+    count = 0
+    if filter_["status"] == SCHEDULED and await db.find_scheduled_table():
+        sql = f"""DELETE FROM peercore_scheduled WHERE message_id = ANY(ARRAY(
+            SELECT message_id FROM ({scheduled.ROWS}) each WHERE {condition} LIMIT ${len(values) + 1} FOR UPDATE))"""
+        count = changed(await db.connection.execute(sql, *values, limit))
+        if count == limit:
+            return count, 0, after_row
     if walks := after_row >= 0:
         values.append(after_row)
         condition = f"({condition}) IS TRUE AND id > ${len(values)} ORDER BY id"  # IS TRUE rules out the other indexes
-    count, last_row = await _delete(db, condition, values, limit)
+    deleted, last_row = await _delete(db, condition, values, limit - count)
+    count += deleted
     cursor = last_row if walks else 0
     return count, count if filter_["status"] == "pending" else 0, None if count < limit else cursor
 
@@ -265,19 +275,31 @@ async def import_records(
     new = [rows.to_row(dict(zip(names, each, strict=True))) for each in values]
     types = {**{name: rows.COLUMNS[name][0] for name in names}, "priority_tie": "bytea", "originals": "text"}
     arrays = ", ".join(f"${number}::{kind}[]" for number, kind in enumerate(types.values(), 1))
-    sql = f"INSERT INTO peercore_messages ({', '.join(types)}) SELECT * FROM unnest({arrays})"
+    columns = ", ".join(types)
+    sql = f"INSERT INTO peercore_messages ({columns}) SELECT * FROM unnest({arrays}) new({columns})"
+    if await db.find_scheduled_table():
+        sql += f" WHERE {scheduled.IS_ID_FREE}"
     async with db.transaction():
         added = await db.connection.fetch(
-            f"{sql} ON CONFLICT (message_id) DO NOTHING RETURNING id, message_id",
+            f"{sql} ON CONFLICT (message_id) DO NOTHING RETURNING id, message_id, status, next_retry_at",
             *([row[name] for row in new] for name in types),
         )
+        row_ids = {row["message_id"]: row["id"] for row in added}
         by_key = {rows.key(message_id): each for message_id, each in attempts.items()}
         await db.connection.executemany(
             _ADD_ATTEMPT,
-            [(row_id, rows.time_of(at), error.encode()) for row_id, key in added for at, error in by_key.get(key, ())],
+            [
+                (row_id, rows.time_of(at), error.encode())
+                for key, row_id in row_ids.items()
+                for at, error in by_key.get(key, ())
+            ],
         )
-        if len(added) < len(new):
-            sql = "SELECT * FROM peercore_messages WHERE message_id = ANY($1)"
+        count = len(added)
+        if delayed := {row["message_id"] for row in added if row["status"] == SCHEDULED and row["next_retry_at"]}:
+            await scheduled.require_table(db)
+            count -= len(await scheduled.schedule(db, delayed))
+        if count < len(new):
+            sql = f"SELECT * FROM {await scheduled.source(db)} WHERE message_id = ANY($1)"
             known = {row["message_id"]: row for row in await db.connection.fetch(sql, [r["message_id"] for r in new])}
             for row in new:
                 there = known.get(row["message_id"], row)
@@ -286,12 +308,16 @@ async def import_records(
                         taken = rows.text_of(row, "message_id")
                         raise MessageIdConflict(f"message id {taken} is taken by another message")
         await db.announce(None)
-    return len(added), len(new) - len(added)
+    return count, len(new) - count
 
 
 async def compact(db: QueueSession) -> None:
     # VACUUM FULL does the same, but not in a transaction, and skips the tables of another owner without an error.
-    for table in ("peercore_messages", "peercore_attempts"):
+    tables = ["peercore_messages", "peercore_attempts"]
+    is_owner = "SELECT pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = 'peercore_scheduled'::regclass"
+    if await db.find_scheduled_table() and await db.connection.fetchval(is_owner):  # another user may have added it
+        tables.append("peercore_scheduled")
+    for table in tables:
         await db.connection.execute(f"CLUSTER {table} USING {table}_pkey; ANALYZE {table}")
 
 
