@@ -85,7 +85,8 @@ app.add_typer(space.app, name="space")
 
 @app.callback(cls=_Commands)
 def _log_to_stderr(context: typer.Context) -> None:
-    logging.basicConfig(format=f"{PROGRAM} mesh {context.invoked_subcommand}: %(message)s")
+    if context.invoked_subcommand != "worker":  # which lets its task module configure logging first
+        logging.basicConfig(format=f"{PROGRAM} mesh {context.invoked_subcommand}: %(message)s")
 
 
 def _check_uses(text: str) -> None:
@@ -160,7 +161,8 @@ def up(
         option(
             "SECONDS",
             "The graceful shutdown timeout, in seconds. After Ctrl-C or SIGTERM, the member rejects new calls and "
-            "waits this long for running ones. Default: 2.",
+            "waits this long for running ones. Default: 2. Give a hub longer than its workers, so that it can store "
+            "their last writes.",
             not_negative,
         ),
     ] = None,

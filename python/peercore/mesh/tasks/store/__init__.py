@@ -6,12 +6,14 @@ that several members share. One job passes through these files:
 1. The submitter calls `JobStore.add` (store.py), which batches concurrent writes into one transaction.
 2. table.py builds the SQL for the tables in schema.py. With a folder, spec_files.py moves a large job to a file.
 3. A backend, sqlite.py or postgres.py, runs the transaction off the event loop.
-4. `JobStore.save` writes each later change. A day after the job is settled, its row is deleted.
+4. `JobStore.save` writes each later change. A day after the job is settled, its row is deleted. If it has failed,
+   archive.py keeps a copy for the command line.
 5. After a restart, the store hands the unsettled jobs back to the submitter. With PostgreSQL, another member takes them
    over if the submitter stays away (takeover.py).
 
-schedule_table.py stores the state of periodic tasks. docs/internals/formats/jobs.md defines the tables, which older
-releases, back to 0.7.0, may share. The files use these terms:
+schedule_table.py stores the state of periodic tasks, and key_table.py the order of the jobs that share a key.
+docs/internals/formats/jobs.md defines the tables, which older releases, back to 0.7.0, may share. The files use these
+terms:
 
 - owner: the member that schedules a job. Only the owner may update the job's state.
 - request: "cancel" or "repeat", which anyone may write into a job's row for the owner to carry out.

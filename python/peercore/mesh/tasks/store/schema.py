@@ -7,7 +7,7 @@ describes each column.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
 VERSION = 1
@@ -24,6 +24,12 @@ TABLES = (
 
 ADD_EXTRA = "ALTER TABLE peercore_jobs ADD COLUMN extra {blob}"
 """Adds a column that 0.7.0 lacks. `VERSION` stays the same, because 0.7.0 names the columns that it uses."""
+
+ARCHIVE = "peercore_failed_jobs"
+"""The table that archive.py creates. Older releases ignore it, so `VERSION` stays the same."""
+
+MAX_ROWS = 256
+"""The maximum number of rows in one statement."""
 
 Statement = tuple[str, Sequence[Any]]
 """SQL and its parameters."""
@@ -43,6 +49,8 @@ class Backend(Protocol):
     """Whether the table has the `extra` column. A PostgreSQL role may lack the permission to add it."""
     has_returning: bool
     """Whether to use RETURNING, which saves a round trip. SQLite has none to save, and lacks it before 3.35."""
+    has_advisory_locks: bool
+    """Whether transactions run concurrently, and can exclude each other with PostgreSQL's advisory locks."""
     connections: int
     """How often it has connected. A new connection may lead to a server that lacks the last commits."""
 
@@ -51,7 +59,10 @@ class Backend(Protocol):
         """Whether it may hold jobs. If not, the first `run` makes it."""
 
     async def run(self, *statements: Statement) -> list[Any]:
-        """Run a transaction after all earlier ones, and return the rows of its last statement. Raises OSError."""
+        """Run a transaction after all earlier ones, and return the rows of its last statement.
+
+        Raises OSError, which is a PermissionError if a PostgreSQL role lacks a privilege.
+        """
 
     async def read(self, query: Statement) -> list[Any]:
         """Return the rows of a SELECT, which may overtake the transactions that have not returned. Raises OSError."""
@@ -67,6 +78,11 @@ class Backend(Protocol):
 
     async def close(self) -> None:
         """Release the file or the connection. A later `run` opens it again."""
+
+
+def batches(items: Sequence[Any], size: int = MAX_ROWS) -> Iterator[Sequence[Any]]:
+    """Split items into slices of at most `size`."""
+    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 def marks(values: Sequence[object]) -> str:

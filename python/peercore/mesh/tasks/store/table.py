@@ -13,12 +13,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from peercore.base import randomness
-from peercore.mesh.tasks.store.schema import Backend, Statement, marks
+from peercore.mesh.tasks.store.key_table import KeyTable
+from peercore.mesh.tasks.store.schema import MAX_ROWS, Backend, Statement, batches, marks
 from peercore.mesh.tasks.store.spec_files import SpecFiles
 from peercore.mesh.tasks.store.sqlite import Sqlite
 
-MAX_ROWS = 256
-"""The maximum number of rows in one statement."""
 KEEP_S = 86400
 """How long a settled job is kept."""
 SUMMARY = ("id", "kind", "status", "attempt", "worker", "progress", "request", "submitted_at")
@@ -26,6 +25,8 @@ REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "canc
 """What an owner can be asked to do, and to jobs of which status."""
 TYPED = "+typed"
 """Ends the `kind` of a job with typed values. So 0.7.0 neither takes the job over nor finds a worker for it."""
+KEYED = "+keyed"
+"""Follows the class name of a job with a key. It has the same effect on 0.10.0, which would ignore the key."""
 
 # In the order of the fields of `Record`. A takeover makes `batch` negative (see takeover.py).
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
@@ -40,7 +41,7 @@ _UPDATE = """UPDATE peercore_jobs SET status = column2, state = column3, outcome
     worker = column6, progress = column7, settled_at = CASE WHEN column8 THEN {age} END
     FROM (VALUES %s) AS changes WHERE id = column1 AND mesh || owner = ?"""
 _UPDATE_ROW = "(?, ?, CAST(? AS {blob}), CAST(? AS {blob}), CAST(? AS bigint), ?, CAST(? AS float8), CAST(? AS bool))"
-_EXPIRED = "settled_at < {cutoff} AND request IS NULL"
+_EXPIRED = "settled_at < ? AND request IS NULL"
 _PRUNE_INPUTS = f"""DELETE FROM peercore_job_inputs AS inputs WHERE NOT EXISTS (
     SELECT 1 FROM peercore_jobs WHERE id = job AND mesh = inputs.mesh AND ({_EXPIRED}) IS NOT TRUE)"""
 _PRUNABLE = f"""SELECT number FROM peercore_jobs AS jobs WHERE {_EXPIRED} AND NOT EXISTS (
@@ -53,7 +54,7 @@ class Record(NamedTuple):
     Attributes
     ----------
     id, kind, spec, extra
-        They never change. `kind` is the name of the task's class, and may end with `TYPED`.
+        They never change. `kind` is the name of the task's class, and may be followed by `KEYED` and `TYPED`.
     worker
         The name of the member that has the latest attempt.
     is_settled
@@ -62,6 +63,8 @@ class Record(NamedTuple):
         The store sets these: a peer id, one of `REQUESTS`, and Unix time.
     is_taken
         The job has been taken over from the member that stored it.
+    key
+        The job's key, which an insert adds to the `KeyTable`. It is not read back, since `extra` has it too.
     """
 
     id: str
@@ -79,11 +82,12 @@ class Record(NamedTuple):
     submitted_at: float = 0.0
     is_taken: bool = False
     extra: bytes | None = None
+    key: str | None = None
 
 
 def class_name(kind: str) -> str:
     """Return the name of the class in a stored `kind`."""
-    return kind.removesuffix(TYPED)
+    return kind.removesuffix(TYPED).removesuffix(KEYED)
 
 
 def backend_for(folder: Path | None, url: str | None) -> Backend:
@@ -102,19 +106,20 @@ class JobTable:
         self.backend = backend
         self.mesh = mesh_id[:8].hex()
         self.owner = owner
-        self._files = SpecFiles(backend, backend.folder) if isinstance(backend, Sqlite) and backend.folder else None
+        self.keys = KeyTable(backend, self.mesh, owner)
+        self.files = SpecFiles(backend, backend.folder) if isinstance(backend, Sqlite) and backend.folder else None
 
     async def insert(self, records: Sequence[Record], inputs: Mapping[str, Sequence[str]]) -> dict[str, Record]:
         """Store waiting jobs with the ids of their inputs. Return the stored jobs that had one of the ids already."""
         specs = [each.spec for each in records]
-        if self._files is None or not self._files.are_needed(specs):
+        if self.files is None or not self.files.are_needed(specs):
             found = await self._insert(records, specs, inputs)
             return await self._records_of(found) if found else {}
-        async with self._files.put(specs) as specs:
+        async with self.files.put(specs) as specs:
             found = await self._insert(records, specs, inputs)
         # Outside the block, where an error would delete the files of the rows that are now stored.
         existing = await self._records_of(found)
-        await self._files.delete([spec for job, spec in zip(records, specs, strict=True) if job.id in existing])
+        await self.files.delete([spec for job, spec in zip(records, specs, strict=True) if job.id in existing])
         return existing
 
     async def _insert(
@@ -140,7 +145,10 @@ class JobTable:
             *_multi_row_statements(_INSERT_INPUTS, "(?, ?, ?)", edges),
             *_multi_row_statements(_INSERT % column, _INSERT_ROW % placeholder, rows),
         ]
-        if self.backend.has_returning:
+        if keys := {job.id: job.key for job in records if job.key}:
+            await self.keys.create()
+            writes = self.keys.around_insert(writes, keys, batch)
+        elif self.backend.has_returning:
             # Usually all ids are new, and the SELECT can be skipped.
             conflicts = len(ids) - len(await self._ids_changed_by(writes))
             found = await self.backend.run(select_existing) if conflicts else []
@@ -190,6 +198,15 @@ class JobTable:
             rows += await self._select("id, owner", f"id IN ({marks(chunk)})", *chunk)
         return dict(rows)
 
+    async def status_of(self, job_id: str) -> str | None:
+        """Return a job's status if it exists, without reading its spec and its outcome."""
+        rows = await self._select("status", "id = ?", job_id)
+        return str(rows[0][0]) if rows else None
+
+    async def requested(self) -> set[str]:
+        """Return the ids of the jobs that have a pending request, whoever owns them."""
+        return {job_id for (job_id,) in await self._select("id", "request IS NOT NULL")}
+
     async def own_sizes(self, *, requested: bool) -> dict[str, int]:
         """Return the size in bytes of each of this member's unsettled jobs, by id and in order of submission.
 
@@ -237,30 +254,31 @@ class JobTable:
         delete = "DELETE FROM peercore_jobs WHERE id IN (%s) AND mesh = ?"
         await self.backend.run(*_multi_row_statements(delete, "?", [(each,) for each in ids], self.mesh))
 
-    async def prune(self) -> None:
-        """Delete the jobs that were settled a day ago, except for the inputs of younger ones."""
-        await self.backend.run((_PRUNE_INPUTS, [KEEP_S]))
-        delete = f"DELETE FROM peercore_jobs WHERE number IN ({_PRUNABLE}) AND {_EXPIRED}", [KEEP_S, KEEP_S]
-        while await self.backend.run(delete, (f"SELECT 1 WHERE EXISTS ({_PRUNABLE})", [KEEP_S])):
+    async def cutoff(self) -> float:
+        """Return the stored time before which a settled job has expired."""
+        [(cutoff,)] = await self.backend.run(("SELECT {cutoff}", [KEEP_S]))
+        return float(cutoff)
+
+    async def prune(self, cutoff: float) -> None:
+        """Delete the jobs that were settled before `cutoff`, except for the inputs of younger ones."""
+        await self.backend.run((_PRUNE_INPUTS, [cutoff]))
+        delete = f"DELETE FROM peercore_jobs WHERE number IN ({_PRUNABLE}) AND {_EXPIRED}", [cutoff, cutoff]
+        while await self.backend.run(delete, (f"SELECT 1 WHERE EXISTS ({_PRUNABLE})", [cutoff])):
             pass  # short transactions, so that other writes get their turn
-        if self._files:
-            await self._files.prune()
+        if self.files:
+            await self.files.prune()
+        await self.keys.prune()
 
     async def _records_of(self, rows: list[Any]) -> dict[str, Record]:
         records = [Record(*row) for row in rows]
-        if self._files:
-            records = [each._replace(spec=await self._files.get(each.spec)) for each in records]
+        if self.files:
+            records = [each._replace(spec=await self.files.get(each.spec)) for each in records]
         return {each.id: each for each in records}
 
     async def _select(self, columns: str, condition: str, *values: object, may_overtake: bool = False) -> list[Any]:
         query = f"SELECT {columns} FROM peercore_jobs WHERE mesh = ? AND {condition}"
         run = self.backend.read if may_overtake else self.backend.run
         return await run((query, (self.mesh, *values))) if self.backend.exists else []
-
-
-def batches(items: Sequence[Any]) -> Iterator[Sequence[Any]]:
-    """Split items into slices of at most `MAX_ROWS`."""
-    return (items[start : start + MAX_ROWS] for start in range(0, len(items), MAX_ROWS))
 
 
 def _multi_row_statements(
