@@ -71,7 +71,8 @@ class JournalVfs::JournalHandle {
 
 class JournalVfs::Shim {
  public:
-  Shim(sqlite3_vfs& base, const char* name) : base_(base), synced_(base) {
+  Shim(sqlite3_vfs& base, const char* name, WalBuffer& wal_buffer)
+      : base_(base), wal_buffer_(wal_buffer), synced_(base) {
     vfs_.iVersion = 1;
     vfs_.szOsFile = base.szOsFile;
     vfs_.mxPathname = base.mxPathname;
@@ -112,10 +113,12 @@ class JournalVfs::Shim {
     if ((flags & SQLITE_OPEN_MAIN_JOURNAL) != 0 && (flags & SQLITE_OPEN_CREATE) != 0) {
       return self.open_journal(path, file, flags, opened_as);
     }
-    if ((flags & SQLITE_OPEN_WAL) != 0) {
+    const int status = self.base_.xOpen(&self.base_, path, file, flags, opened_as);
+    if (status == SQLITE_OK && (flags & SQLITE_OPEN_WAL) != 0) {
+      self.wal_buffer_.attach(*file);
       self.synced_.close();  // the database has no rollback journal any more
     }
-    return self.base_.xOpen(&self.base_, path, file, flags, opened_as);
+    return status;
   }
 
   // The connection has the write lock, so no other one can replace the journal until the transaction ends.
@@ -158,6 +161,7 @@ class JournalVfs::Shim {
   }
 
   sqlite3_vfs& base_;
+  WalBuffer& wal_buffer_;
   sqlite3_vfs vfs_{};
   SyncHook hook_{};
   JournalHandle synced_;  // between calls, open only on a journal whose directory entry is on disk
@@ -167,7 +171,7 @@ JournalVfs::JournalVfs(const std::string& base) : name_(base) {
   static std::atomic<std::uint64_t> last_number{0};
   if (sqlite3_vfs* found = sqlite3_vfs_find(base.empty() ? nullptr : base.c_str())) {
     name_ = "peercore-journal-" + std::to_string(++last_number);
-    shim_ = std::make_unique<Shim>(*found, name_.c_str());
+    shim_ = std::make_unique<Shim>(*found, name_.c_str(), wal_buffer_);
   }
 }
 

@@ -57,6 +57,7 @@ Result<void> QueueConnection::ensure_open() {
 Result<void> QueueConnection::set_up(Open& open) {
   Database& database = open.database;
   database.set_busy_timeout(options_.busy_timeout, busy_waits_);
+  // `WalBuffer` also relies on FULL.
   const std::string pragmas = "PRAGMA synchronous = FULL; PRAGMA temp_store = MEMORY; PRAGMA cache_size = -" +
                               std::to_string(options_.cache_bytes / 1024) +
                               (role_ == Role::reader ? "; PRAGMA query_only = ON" : "");
@@ -229,7 +230,11 @@ void QueueConnection::keep_reserve() noexcept {
 
 Result<void> QueueConnection::commit() {
   keep_reserve();
-  if (auto done = open_->database.commit(); !done) {
+  WalBuffer& buffer = open_->vfs->wal_buffer();
+  buffer.begin_commit();
+  auto done = open_->database.commit();
+  buffer.end_commit();
+  if (!done) {
     roll_back(done.error());
     return done;
   }

@@ -9,6 +9,7 @@ namespace {
 using Kind = Operation::Kind;
 
 constexpr std::size_t kDiskSector = 512;
+constexpr std::size_t kCachePage = 4096;
 
 // The first `size` bytes of a write, or a truncation.
 void apply(std::string& bytes, const Operation& operation, std::size_t size) {
@@ -24,6 +25,16 @@ void apply(std::string& bytes, const Operation& operation, std::size_t size) {
 std::size_t part_of(std::size_t size, std::mt19937& random) {
   const std::size_t part = random() % (size + 1);
   return random() % 2 == 0 ? part : part / kDiskSector * kDiskSector;
+}
+
+// The pages of one long write can reach the disk in any order.
+void apply_some_pages(std::string& bytes, const Operation& write, std::mt19937& random) {
+  for (std::size_t start = 0; start < write.bytes.size(); start += kCachePage) {
+    if (random() % 4 != 0) {
+      const Operation page{Kind::write, write.file, {}, write.offset + start, write.bytes.substr(start, kCachePage)};
+      apply(bytes, page, page.bytes.size());
+    }
+  }
 }
 
 }  // namespace
@@ -73,6 +84,10 @@ void CrashImages::apply_pending(std::string& bytes, const std::vector<std::size_
     } else if (unsynced == Unsynced::mixed) {
       const auto fate = random() % 4;
       if (fate == 0) {
+        continue;
+      }
+      if (fate == 1 && size > kCachePage) {
+        apply_some_pages(bytes, operation, random);
         continue;
       }
       size = fate == 1 ? part_of(size, random) : size;

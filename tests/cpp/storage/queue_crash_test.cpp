@@ -284,7 +284,8 @@ std::size_t judge_all(const Recorded& recorded, std::uint32_t seed) {
 class QueueCrash : public ::testing::TestWithParam<JournalMode> {};
 
 TEST_P(QueueCrash, LosesNothingThatWasAcknowledged) {
-  const int runs = soak() ? 50 : 2;
+  const int quick_runs = GetParam() == JournalMode::wal ? 6 : 2;  // a commit to a WAL has few operations to cut at
+  const int runs = soak() ? 50 : quick_runs;
   const std::uint32_t first = soak() ? std::random_device{}() : 1;
   std::size_t judged = 0;
   for (std::uint32_t seed = first; seed < first + static_cast<std::uint32_t>(runs) && !HasFailure(); ++seed) {

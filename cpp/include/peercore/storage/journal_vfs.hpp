@@ -3,6 +3,8 @@
 #include <memory>
 #include <string>
 
+#include "peercore/storage/wal_buffer.hpp"
+
 namespace peercore::storage {
 
 /// An SQLite VFS that syncs the directory once for each rollback journal, instead of once for each commit.
@@ -23,11 +25,14 @@ class JournalVfs {
 
   /// The name to open the connection with. If SQLite does not know `base`, this is `base`, so that opening reports it.
   [[nodiscard]] const std::string& name() const noexcept { return name_; }
+  /// The buffer that this VFS attaches to a write-ahead log.
+  [[nodiscard]] WalBuffer& wal_buffer() noexcept { return wal_buffer_; }
 
  private:
   class JournalHandle;
   class Shim;
   std::string name_;
+  WalBuffer wal_buffer_;
   std::unique_ptr<Shim> shim_;
 };
 
