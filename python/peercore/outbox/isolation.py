@@ -8,6 +8,10 @@ serve all of them. After the halt:
 - Repeat suspects take turns of up to 10 s, while other messages are sent as usual. A suspect that outlasts its turn is
   *cleared*: it stays in flight, and loses the mark.
 
+Each isolated send costs two commits that nothing else shares, and a worker that prefetched leaves several suspects for
+each slot. So even during the halt, only a limited number of first-time suspects are isolated. If the poison message is
+among the others, it crashes the process once more, and is then a repeat suspect.
+
 `Schedule` calls `decide` before a send, and reports its start and its end.
 """
 
@@ -22,6 +26,8 @@ _MAX_ALONE_S = 10.0
 """The length of a halt, and of a repeat suspect's turn."""
 _RECOVERY_GAP_S = 60.0
 """A suspect that comes this long after the previous one is taken to be from another crash, and gets a new halt."""
+_MIN_ISOLATED = 16
+"""A halt isolates one first-time suspect for each slot, but at least this many."""
 
 
 class Decision(enum.Enum):
@@ -35,18 +41,24 @@ class Decision(enum.Enum):
 class Isolation:
     """The state of the recovery from crashes. Times are seconds on the store's clock."""
 
-    def __init__(self) -> None:
+    def __init__(self, concurrency: int) -> None:
         self.isolated: Lease | None = None  # the suspect that is in flight with the mark
         self._isolated_at = -math.inf
         self._halt_began = -math.inf
         self._last_suspect_at = -math.inf
+        self._max_isolated = max(concurrency, _MIN_ISOLATED)
+        self._isolated_count = 0  # the first-time suspects that the latest halt has isolated
 
     def decide(self, lease: Lease, now: float, last_start: float | None) -> Decision:
         """Decide about a waiting lease. `last_start` is when the latest send began, or None if none is in flight."""
         if lease.alone:
             if not _is_within(_RECOVERY_GAP_S, self._last_suspect_at, now):
                 self._halt_began = now
+                self._isolated_count = 0
             self._last_suspect_at = now
+            lease.alone = lease.repeat_suspect or self._isolated_count < self._max_isolated
+        if not lease.alone and self.isolated is None:
+            return Decision.SEND
         if _is_within(_MAX_ALONE_S, self._halt_began, now):
             # Sends that have run for a long time are unlikely to crash the process, or to end soon.
             if last_start is not None and _is_within(_MAX_ALONE_S, last_start, now):
@@ -64,6 +76,8 @@ class Isolation:
         if suspect.alone:
             self.isolated = suspect
             self._isolated_at = now
+            if not suspect.repeat_suspect:
+                self._isolated_count += 1
         return cleared
 
     def finished(self, lease: Lease) -> None:

@@ -17,7 +17,7 @@ MAX_WAIT_S = 0.25
 _FAST_SEND_S = 0.01
 _RECIPIENTS_PER_FAST_SEND = 4
 _MAX_EXTRA_RECIPIENTS = 48
-"""After a crash, each claimed recipient's first message is resent alone, so prefetching more would slow recovery."""
+"""After a crash, each claimed recipient's first message is a suspect, so prefetching more would slow recovery."""
 
 
 class Prefetch:

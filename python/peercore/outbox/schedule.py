@@ -85,7 +85,7 @@ class Schedule:
         self.prefetch = Prefetch(per_recipient)
         self.holds = Holds(concurrency)
         self.rounds = Rounds()
-        self._isolation = Isolation()
+        self._isolation = Isolation(concurrency)
         self._recording = 0
         self.leases: dict[Lease, None] = {}  # an ordered set
         self._recipients: defaultdict[str, _Recipient] = defaultdict(_Recipient)

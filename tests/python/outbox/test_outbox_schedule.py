@@ -505,6 +505,36 @@ def test_a_suspect_is_sent_alone_but_a_send_that_hangs_blocks_nothing():
     assert ids(start(schedule, NOW + 10)) == ["c1"]
 
 
+def recover(schedule, count, now=NOW, repeat_suspects=()):
+    """Deliver one suspect each to `count` recipients, and return the sends that were in flight together."""
+    found = [FakeMessage(str(number), str(number)) for number in range(count)]
+    suspects = [(each.message_id, False) for each in found]
+    schedule.rescan()
+    schedule.begin_claim()
+    schedule.claimed(Claim(found, "", None, (), suspects, repeat_suspects), owner="me", until=now + 30, now=now)
+    groups = []
+    while sent := start(schedule, now):
+        groups.append(sent)
+        for lease in sent:
+            schedule.finished(lease, Outcome.DONE)
+    return groups
+
+
+@pytest.mark.parametrize(("concurrency", "isolated"), [(4, 16), (20, 20)])
+def test_each_crash_isolates_a_limited_number_of_first_time_suspects(concurrency, isolated):
+    schedule = make(concurrency, per_recipient=16)
+    for now in (NOW, NOW + 100):
+        groups = recover(schedule, isolated + concurrency, now)
+        assert [[lease.alone for lease in sent] for sent in groups] == [[True]] * isolated + [[False] * concurrency]
+        assert all(lease.suspect for lease in groups[-1])
+
+
+def test_a_repeat_suspect_is_isolated_beyond_that_limit():
+    groups = recover(make(per_recipient=16), 21, repeat_suspects=["18"])
+    assert [ids(sent) for sent in groups[16:]] == [["16", "17"], ["18"], ["19", "20"]]
+    assert groups[17][0].alone
+
+
 # -- leases
 
 

@@ -28,6 +28,8 @@ from queue_servers import records_of
 from stack_process import run_code
 from waiting import until
 
+from peercore.outbox.store import ClaimRequest
+from peercore.queue.offline_queue import QueueStore
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 
 
@@ -391,6 +393,21 @@ async def test_a_poison_message_is_isolated_in_an_unordered_backlog(open_queue, 
         process = await asyncio.create_subprocess_exec(sys.executable, "-c", code, str(queue_path), "none", str(start))
         await process.wait()
     assert [message.message_id for message in await queue.dead_letters()] == [ids[9]]
+    assert (await queue.get_stats()).delivered == 39
+
+
+@pytest.mark.integration
+async def test_a_poison_message_is_found_among_more_suspects_than_are_isolated(open_queue, queue_path):
+    queue = open_queue(clock=None)
+    ids = await asyncio.gather(*(put(queue, f"{n:02}", {"fatal": n == 30}, max_retries=1) for n in range(40)))
+    await QueueStore(queue).claim("crashed", ClaimRequest(30, len(ids), 1, "", {}, True))
+    code = textwrap.dedent(POISONED.format(exit="os._exit"))
+    ends = []
+    for start in "123":  # with other suspects, alone, and not again
+        process = await asyncio.create_subprocess_exec(sys.executable, "-c", code, str(queue_path), "recipient", start)
+        ends.append(await process.wait())
+    assert ends == [70, 70, 0]
+    assert [message.message_id for message in await queue.dead_letters()] == [ids[30]]
     assert (await queue.get_stats()).delivered == 39
 
 
