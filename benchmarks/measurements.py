@@ -82,6 +82,7 @@ SUBJECTS = {
             "durable enqueue, 100 waiting, rollback journal",
             "durable enqueue, one at a time, rollback journal",
             "other libraries, rollback journal",
+            "localqueue",
             "a worker's syncs",
             "PostgreSQL",
         ),

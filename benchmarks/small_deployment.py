@@ -15,7 +15,7 @@ PARTS = {
     "message_router": ("ten agents",),
     "persistent_offline_queue": ("a worker's syncs",),
 }
-FLOORS = {"upload": 0.75, "response.read()": 1.6, "broadcast": 2.5, "one message through": 0.75, "one message each": 15}
+FLOORS = {"upload": 0.75, "response.read()": 1.6, "broadcast": 2.5, "one message through": 1, "one message each": 15}
 FLOORS |= {"MULTICAST: 10 agents, 2 match": 1, "ANYCAST: 10 agents, 2 match": 1}
 """The lowest acceptable ratios, by the beginning of a row's name."""
 

@@ -9,10 +9,10 @@ from peercore.bench.persistent_offline_queue import JOURNALS, enqueue_name
 from peercore.bench.queue_sides import WAITING, WAL, Contender, QueueBench, together
 from peercore.bench.report import Row
 
-FSYNCS_PER_COMMIT = {"delete": 5, "wal": 1}
-"""Here and of group commit by hand, with synchronous=FULL: rollback journal twice, its folder, the database, and the
-journal's overwritten header; or the WAL, of which a checkpoint, once per 1000 pages, takes two more. Counted with
-strace on SQLite 3.40."""
+FSYNCS_PER_COMMIT = {"delete": 4, "wal": 1}
+"""peercore's syncs per commit: the rollback journal twice, the database, and the journal's overwritten header; or the
+WAL, of which a checkpoint, once per 1000 pages, takes three more. A connection's first commit also syncs the directory.
+Counted with strace on SQLite 3.40."""
 FSYNCS_V1_2 = {"delete": 4, "wal": 5}
 """The syncs per commit in v1.2, which closes the file each time. It removes the rollback journal without syncing the
 folder, so a power loss can undo the commit. In WAL mode it has the only connection, so closing runs a checkpoint."""

@@ -14,17 +14,22 @@ from benchmarks.persistent_offline_queue.load import lag_row, large_rows
 from benchmarks.persistent_offline_queue.postgres import postgres_rows
 from benchmarks.persistent_offline_queue.rivals import (
     LITEQUEUE,
+    LOCALQUEUE,
+    LOCALQUEUE_BLOCKING,
     PERSIST_QUEUE,
     PERSIST_QUEUE_ASYNC,
     litequeue,
+    localqueue,
     persist_queue,
     persist_queue_async,
+    put_each_in_thread,
+    put_each_now,
 )
 from benchmarks.persistent_offline_queue.worker_syncs import sync_rows
 from peercore.bench import persistent_offline_queue as shipped
 from peercore.bench.harness import Parts
 from peercore.bench.persistent_offline_queue import JOURNALS, UNIT, enqueue_name
-from peercore.bench.queue_sides import DELETE, WAITING, QueueBench, enqueue_timed
+from peercore.bench.queue_sides import DELETE, WAITING, WAL, QueueBench, enqueue_timed
 from peercore.bench.report import Curve, Row, compared
 from peercore.bench.rounds import divided, interleave, middle
 
@@ -48,6 +53,16 @@ def rival_rows(bench: QueueBench, journal: str) -> list[Row]:
     return [
         compared(enqueue_name(journal, WAITING), name, samples, unit=UNIT, note=notes.get(name, "")) for name in rivals
     ]
+
+
+def localqueue_rows(bench: QueueBench) -> list[Row]:
+    """One caller in WAL mode, compared with localqueue in a thread and on the event loop."""
+    # Enough for several checkpoints on each side. Until the first one the WAL grows, which makes its syncs slower.
+    messages = bench.scale.pick(2_000, 20)
+    works = {LOCALQUEUE: put_each_in_thread, LOCALQUEUE_BLOCKING: put_each_now}
+    rivals = [localqueue(name, work, messages) for name, work in works.items()]
+    samples = bench.measured([bench.service(bench.native, WAL, messages, waiting=1), *filter(None, rivals)])
+    return [compared(enqueue_name(WAL, 1), name, samples, unit=UNIT) for name in works]
 
 
 def not_durable_rows(bench: QueueBench) -> list[Row]:
@@ -83,6 +98,7 @@ BENCH = shipped.BENCH
 PARTS: Parts = {
     **shipped.PARTS,
     **{f"other libraries, {name}": partial(rival_rows, journal=journal) for journal, name in JOURNALS.items()},
+    "localqueue": localqueue_rows,
     "litequeue": not_durable_rows,
     "commits": commit_rows,
     "curves": curves,

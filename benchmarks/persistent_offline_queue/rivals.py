@@ -1,18 +1,21 @@
-"""Other packages' queues as contenders, where they are installed, each with its own defaults."""
+"""Other packages' queues as contenders, where they are installed, with their defaults unless noted."""
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from peercore.bench.harness import installed
-from peercore.bench.queue_sides import DELETE, WAL, Contender, QueueBench, message
+from peercore.bench.queue_sides import DELETE, WAL, Contender, QueueBench, Work, message
 
 PERSIST_QUEUE = "persist-queue"
 PERSIST_QUEUE_ASYNC = "persist-queue, asyncio"
 LITEQUEUE = "litequeue"
+LOCALQUEUE = "localqueue, asyncio.to_thread"
+LOCALQUEUE_BLOCKING = "localqueue, blocking"
 
 _FILE = "rival.db"
 
@@ -27,6 +30,12 @@ async def put_each_now(queue: Any, numbers: Sequence[int]) -> None:
     """The same with a synchronous queue: no other task runs, which is the best case for it."""
     for number in numbers:
         queue.put(message(number))
+
+
+async def put_each_in_thread(queue: Any, numbers: Sequence[int]) -> None:
+    """The same with a synchronous queue that must not block the event loop."""
+    for number in numbers:
+        await asyncio.to_thread(queue.put, message(number))
 
 
 async def put_each_text(queue: Any, numbers: Sequence[int]) -> None:
@@ -70,6 +79,19 @@ def persist_queue_async(bench: QueueBench) -> Contender | None:
     count = "SELECT COUNT(*), COUNT(DISTINCT data) FROM queue"
     messages = bench.messages(batched=False)
     return Contender(PERSIST_QUEUE_ASYNC, DELETE, open_, put_each, _close_async, messages, file=_FILE, count=count)
+
+
+def localqueue(name: str, work: Work, messages: int) -> Contender | None:
+    """`SimpleQueue` with one caller, in its durable mode, which is not the default: WAL with synchronous=FULL."""
+    package = installed("localqueue")
+    if package is None:
+        return None
+
+    async def open_(path: Path) -> Any:
+        return package.SimpleQueue(str(path.parent), durability=package.DurabilityMode.DURABLE)
+
+    count = "SELECT COUNT(*), COUNT(DISTINCT payload) FROM messages"
+    return Contender(name, WAL, open_, work, _close, messages, waiting=1, file="localqueue.db", count=count)
 
 
 def litequeue(bench: QueueBench) -> Contender | None:

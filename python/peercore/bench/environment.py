@@ -26,6 +26,7 @@ PACKAGES = (
     "dramatiq",
     "aiosqlite",
     "litequeue",
+    "localqueue",
     "aiohttp",
     "aiosonic",
     "wreq",
