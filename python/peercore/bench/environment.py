@@ -24,6 +24,7 @@ PACKAGES = (
     "persist-queue",
     "celery",
     "dramatiq",
+    "dbos",
     "aiosqlite",
     "litequeue",
     "localqueue",
