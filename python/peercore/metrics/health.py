@@ -116,7 +116,9 @@ def _not_written(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
 @_rule(DEGRADED, "queue")
 def _long_backlog(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """pending messages reach 80 % of `max_messages`"""
-    yield from _nearly_full("messages are pending", figures["messages"].get("pending", 0), figures["max_messages"])
+    scheduled = figures["messages"].get("scheduled", 0)
+    what = "messages are pending or scheduled" if scheduled else "messages are pending"
+    yield from _nearly_full(what, figures["messages"].get("pending", 0) + scheduled, figures["max_messages"])
 
 
 @_rule(DEGRADED, "queue")

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from peercore.queue.engine import BlockingCall, Engine
-    from peercore.queue.messages import QueueStats
     from peercore.queue.postgres.engine import PostgresEngine
 
 _TIMEOUT_S = 0.5
@@ -31,7 +30,7 @@ class FileCounts:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._call: BlockingCall[QueueStats] | None = None
+        self._call: BlockingCall[dict[str, int]] | None = None
         self._started_at = self._next_count_at = 0.0
         self._last: dict[str, int] = {}
 
@@ -50,7 +49,7 @@ class FileCounts:
             if time.monotonic() < self._next_count_at:
                 return self._last
             self._started_at = time.monotonic()
-            self._call = engine.blocking_stats()
+            self._call = engine.blocking_totals()
         try:
             found = self._call.result(_TIMEOUT_S)
         except TimeoutError:
@@ -63,7 +62,9 @@ class FileCounts:
         self._call = None
         took = time.monotonic() - self._started_at
         self._next_count_at = time.monotonic() + _PAUSE_FACTOR * took if took > _SLOW_S else 0.0
-        self._last = {"pending": found.pending, "delivered": found.delivered, "failed": found.failed}
+        if not found["scheduled"] and "scheduled" not in self._last:  # a queue without delays gets no such series
+            del found["scheduled"]
+        self._last = found
         return self._last
 
 

@@ -129,6 +129,15 @@ async def test_messages_in_a_queue_are_counted_without_its_event_loop(tmp_path: 
         assert await asyncio.to_thread(count, "pending") == 2
 
 
+async def test_scheduled_messages_are_counted_and_fill_the_queue(tmp_path: Path) -> None:
+    registry = CollectorRegistry()
+    async with PersistentOfflineQueue(str(tmp_path / "queue.db"), max_messages=1) as queue:
+        await queue.enqueue("a", "b", "note", {}, delay=3600)
+        monitor = metrics.register(registry, orders=queue)
+        assert registry.get_sample_value("peercore_queue_messages", {"queue": "orders", "status": "scheduled"}) == 1
+        assert "pending or scheduled (limit 1)" in str(monitor.health())
+
+
 def test_what_is_dropped_elsewhere_is_forgotten() -> None:
     registry, limiter = CollectorRegistry(), TokenBucketRateLimiter()
     monitor = metrics.register(registry, api=limiter)
