@@ -116,17 +116,25 @@ async def fetch_any(db: QueueSession, row: int, at: int | None) -> Messages:
 
 
 async def find(db: QueueSession, message_id: str) -> QueuedMessage | None:
-    sql = "SELECT * FROM {} WHERE message_id = $1"
-    row = await db.connection.fetchrow(sql.format("peercore_messages"), _key(message_id))  # quicker to plan than both
-    is_readable = db.is_readable
-    if row is None and await db.find_scheduled_table():
-        row = await db.connection.fetchrow(sql.format(scheduled.BOTH_TABLES), _key(message_id))
-        if row is not None and row["status"] == SCHEDULED:
-            row = {**row, "status": "pending"}  # `MessageStatus` keeps to v1.2's values
-            is_readable = rows.is_readable  # an unreadable one is reported once it is in the queue
-    if row is None or not (is_readable(row) or db.options.raise_on_corrupt):
+    # A query of both tables takes much longer to plan, so it is made only if it can find something.
+    is_scheduled = "EXISTS (SELECT FROM peercore_scheduled WHERE message_id = $1)" if db.has_scheduled_table else "true"
+    sql = f"""SELECT *, {is_scheduled} AS may_be_scheduled
+        FROM (SELECT) one LEFT JOIN peercore_messages ON message_id = $1"""
+    row = await db.connection.fetchrow(sql, _key(message_id))
+    if row["id"] is None:
+        return await _find_scheduled(db, message_id) if row["may_be_scheduled"] else None
+    return db.messages([row])[0] if db.is_readable(row) or db.options.raise_on_corrupt else None
+
+
+async def _find_scheduled(db: QueueSession, message_id: str) -> QueuedMessage | None:
+    """Find a message even if it has just been promoted. An unreadable one is reported once it is in the queue."""
+    if not await db.find_scheduled_table():
         return None
-    return rows.to_message(row, db.options.text_timestamps)
+    row = await db.connection.fetchrow(f"SELECT * FROM {scheduled.BOTH_TABLES} WHERE message_id = $1", _key(message_id))
+    if row is None or not (rows.is_readable(row) or db.options.raise_on_corrupt):
+        return None
+    status = "pending" if row["status"] == SCHEDULED else row["status"]  # `MessageStatus` keeps to v1.2's values
+    return rows.to_message({**row, "status": status}, db.options.text_timestamps)
 
 
 async def dead(db: QueueSession, recipient: str | None, limit: int) -> Messages:
