@@ -55,10 +55,11 @@ class DeliveryWorker:
 
     A message can crash the process that sends it. So after a worker has died, the next worker records each of its
     messages before it sends the recipient's next one, and treats a recipient's first such message as suspect. It sends
-    suspects one at a time, and holds back all other messages for up to 10 s in total. After that, it isolates only the
-    suspects that were in flight during a second crash, and only from each other. A death counts as a failed attempt
-    only for the suspect that is isolated. The fifth such death makes the message a dead letter, even if its
-    ``max_retries`` is higher. With ``order="none"``, a worker with a backlog keeps its concurrency after one crash.
+    up to ``max(concurrency, 16)`` suspects one at a time, and holds back all other messages for up to 10 s in total.
+    After that, it isolates only the suspects that were in flight during a second crash, and only from each other. A
+    death counts as a failed attempt only for the suspect that is isolated. The fifth such death makes the message a
+    dead letter, even if its ``max_retries`` is higher. With ``order="none"``, a worker with a backlog keeps its
+    concurrency after one crash.
 
     While the queue's file is locked or its server is unreachable, the worker keeps trying. It logs the beginning and
     the end of the outage. On a full disk the worker keeps delivering, and records the results when there is room again.
