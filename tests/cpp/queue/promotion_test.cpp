@@ -14,7 +14,7 @@ using testing::kNow;
 
 constexpr Instant kDue = kNow + 1h;
 
-struct Rules {
+struct DelayRules {
   void schedule(const std::string& id, const std::string& payload = "{}") {
     ASSERT_TRUE(queue.enqueue({id, "alice", "bob", "note", payload, 5, 5, kDue + 1h, kDue}, kNow));
   }
@@ -28,7 +28,7 @@ struct Rules {
 };
 
 TEST(Promotion, BeginsExactlyAtTheDueTime) {
-  Rules rules;
+  DelayRules rules;
   rules.schedule("a");
   EXPECT_FALSE(rules.queue.can_promote(kDue - 1us).value());
   EXPECT_TRUE(rules.queue.can_promote(kDue).value());
@@ -37,7 +37,7 @@ TEST(Promotion, BeginsExactlyAtTheDueTime) {
 }
 
 TEST(Promotion, ALargePayloadEndsTheSlice) {
-  Rules rules;
+  DelayRules rules;
   rules.schedule("large", '"' + std::string(Queue::kMaxPromotedBytes, 'x') + '"');
   rules.schedule("small");
   ASSERT_TRUE(rules.queue.promote(kDue));
@@ -47,7 +47,7 @@ TEST(Promotion, ALargePayloadEndsTheSlice) {
 
 TEST(Promotion, ReportsEveryErrorOfTheStore) {
   for (std::size_t call = 0;; ++call) {
-    Rules rules;
+    DelayRules rules;
     rules.schedule("other", "1");
     rules.schedule("same");
     rules.schedule("free");
