@@ -52,8 +52,9 @@ _DROP_SCHEDULED = f"""DELETE FROM peercore_scheduled WHERE message_id = (
 def _id_bounds(with_scheduled: bool) -> tuple[str, str]:
     """Return the expressions for the lowest and the highest row id."""
     tables = ["peercore_messages", "peercore_scheduled"] if with_scheduled else ["peercore_messages"]
-    lowest = ", ".join(f"(SELECT min(id) FROM {table})" for table in tables)
-    highest = ", ".join(f"(SELECT max(id) FROM {table})" for table in tables)
+    # min() and max() take longer to plan, which a pooler makes the server do for each insert.
+    lowest = ", ".join(f"(SELECT id FROM {table} ORDER BY id LIMIT 1)" for table in tables)
+    highest = ", ".join(f"(SELECT id FROM {table} ORDER BY id DESC LIMIT 1)" for table in tables)
     return f"coalesce(least({lowest}), 1)", f"coalesce(greatest({highest}), 0)"
 
 
@@ -70,7 +71,7 @@ def _select_counted(db: QueueSession, columns: str, clauses: str = "") -> str:
 
 
 @functools.cache
-def _insert_sql(with_scheduled: bool) -> str:
+def _insert_sql(has_scheduled_table: bool, if_unused: bool) -> str:
     """Return the statement that inserts a batch.
 
     $1 is the time, $2 the precision of `created_at`, and $3 the highest row id at which to insert. $4 and $5 are the
@@ -78,8 +79,10 @@ def _insert_sql(with_scheduled: bool) -> str:
     may be empty.
     """
     columns = ", ".join([*_FIELDS, "priority_tie", "originals"])
+    with_scheduled = has_scheduled_table and not if_unused
+    condition = scheduled.IS_UNUSED if if_unused else "true"
     _, highest_id = _id_bounds(with_scheduled)
-    return f"""WITH room AS (SELECT {highest_id} <= $3::bigint AS is_left),
+    return f"""WITH room AS (SELECT {highest_id} <= $3::bigint AND {condition} AS is_left),
     stored AS (
         INSERT INTO peercore_messages ({columns}, created_at, expires_at, next_retry_at)
         SELECT {columns}, date_trunc($2, now), now + ttl / 1000000 * interval '1 s' + ttl % 1000000 * interval '1 us',
@@ -131,18 +134,20 @@ async def enqueue(db: QueueSession, batch: list[tuple[StoredValues, int | None]]
 
 
 async def _insert(
-    db: QueueSession, messages: list[StoredValues], at: int | None, max_id: int = 2**62
+    db: QueueSession, messages: list[StoredValues], at: int | None, max_id: int = 2**62, if_unused: bool = False
 ) -> set[str] | None:
     """Return the ids of the messages that were new; None, with nothing stored, if row ids have passed `max_id`.
 
+    `if_unused` selects a cheaper statement, which also gives None if the table of scheduled messages is in use.
     If any message has a delay, a transaction must be open.
     """
     columns = list(zip(*messages, strict=True))
     if not any(columns[_DELAY]):
         columns[_DELAY] = ()  # saves sending and reading a zero for each message
     announcement = db.announcement(set(columns[_RECIPIENT]))
+    sql = _insert_sql(db.has_scheduled_table, if_unused)
     has_room, inserted, _ = await db.connection.fetchrow(
-        _insert_sql(db.has_scheduled_table), rows.instant(at), db.created_at_unit, max_id, *announcement, *columns
+        sql, rows.instant(at), db.created_at_unit, max_id, *announcement, *columns
     )
     stored = set(inserted)
     if columns[_DELAY]:
@@ -160,8 +165,11 @@ async def _insert_far_from_limits(db: QueueSession, messages: list[StoredValues]
     )
     if options.max_bytes or options.max_bytes_per_recipient or min(in_all, for_one) <= _EXACT_LIMIT:
         return set()
-    if db.last_free_id and (stored := await _insert(db, messages, at, db.last_free_id - len(messages))) is not None:
-        return stored
+    if db.last_free_id:
+        stored = await _insert(db, messages, at, db.last_free_id - len(messages), db.is_scheduled_unused)
+        if stored is not None:
+            return stored
+    db.is_scheduled_unused = db.has_scheduled_table and await db.connection.fetchval(f"SELECT {scheduled.IS_UNUSED}")
     first, last = await _id_span(db)
     room = min(in_all, for_one) - (last - first + 1)
     if room < _EXACT_LIMIT and time.monotonic() >= db.recount_at:

@@ -116,9 +116,9 @@ async def fetch_any(db: QueueSession, row: int, at: int | None) -> Messages:
 
 
 async def find(db: QueueSession, message_id: str) -> QueuedMessage | None:
-    # A query of both tables takes much longer to plan, so it is made only if it can find something.
-    is_scheduled = "EXISTS (SELECT FROM peercore_scheduled WHERE message_id = $1)" if db.has_scheduled_table else "true"
-    sql = f"""SELECT *, {is_scheduled} AS may_be_scheduled
+    # A query of both tables takes much longer to plan, so it is made only if the second one is in use.
+    is_unused = scheduled.IS_UNUSED if db.has_scheduled_table else "false"
+    sql = f"""SELECT *, id IS NULL AND NOT {is_unused} AS may_be_scheduled
         FROM (SELECT) one LEFT JOIN peercore_messages ON message_id = $1"""
     row = await db.connection.fetchrow(sql, _key(message_id))
     if row["id"] is None:

@@ -24,6 +24,8 @@ ROWS = f"""SELECT {_COMMON}, '{SCHEDULED}'::text COLLATE "C" AS status, 0::bigin
 BOTH_TABLES = f"""(SELECT {_COMMON}, status, retry_count, next_retry_at, delivered_at, error_message, failed_at,
     lease_owner, lease_until FROM peercore_messages UNION ALL {ROWS}) stored"""
 """Stands in for `peercore_messages`. Two separate queries could both miss a message that is being promoted."""
+IS_UNUSED = "pg_relation_size('peercore_scheduled', 'main') = 0"
+"""True only if the table is empty, as in a queue that never delays. This is much cheaper to plan than a subquery."""
 IS_ID_FREE = """(NOT EXISTS (SELECT FROM peercore_scheduled)
     OR NOT EXISTS (SELECT FROM peercore_scheduled WHERE message_id = new.message_id OFFSET 0))"""
 """Whether no scheduled message has the id of the row ``new``. OFFSET keeps the planner from hashing the whole table."""

@@ -55,6 +55,7 @@ class QueueSession(Session):
         self.expired: list[str] = []  # the ids that the engine reports to the `ExpiryWatch` after the current operation
         self.unreadable: dict[int, str] = {}  # message ids by row id
         self.last_free_id = 0  # `admission` may insert up to this row id without checking limits; 0 if unknown
+        self.is_scheduled_unused = False  # `scheduled.IS_UNUSED` when `last_free_id` was set
         self.recount_at = 0.0  # the monotonic time before which `admission` does not count all rows again
 
     @property
