@@ -190,7 +190,8 @@ async def test_published_tables_work_after_a_restart(postgres_server, open_queue
     await use(open_queue(url))
     assert sql(url, "SELECT id, status, payload, originals FROM peercore_messages ORDER BY id") == before
     assert sql(url, "SELECT version, server_started = pg_postmaster_start_time() FROM peercore_queue") == [(1, True)]
-    assert caplog.messages == []
+    assert len(caplog.messages) == (1 if made_by == "0.6.0" else 0)
+    assert all("adding the table peercore_scheduled" in text for text in caplog.messages)
 
 
 async def test_a_user_who_may_not_migrate_published_tables_is_warned_and_goes_on(postgres_server, open_queue, caplog):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from importlib import resources
 
-from peercore.postgres.session import Session
+from peercore.postgres.session import Session, logger
 from peercore.queue.postgres.schema import CREATION_LOCK
 
 REMEDY = (
@@ -22,12 +22,19 @@ _STATE = """SELECT quote_ident(nspname) AS schema, has_schema_privilege(n.oid, '
         EXISTS (SELECT FROM pg_proc WHERE proname = 'peercore_enqueue' AND pronamespace = n.oid
             AND format('search_path=%I, pg_temp', nspname) = ANY(proconfig)) AS has_function
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = 'peercore_queue'::regclass"""
-# Workers and backups that run as other users need the new table too. Row-level security narrows the rights on
-# `peercore_messages`, so a copy of those would give away too much.
+# Default privileges may open a new table to users who have been locked out of the queue.
+_REVOKES = """SELECT DISTINCT format('REVOKE ALL ON peercore_scheduled FROM %s',
+        CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
+    FROM pg_class, aclexplode(relacl) WHERE oid = 'peercore_scheduled'::regclass AND grantee <> relowner"""
+# Workers and backups that run as other users need the new table too. If row-level security narrows a user's rights on
+# `peercore_messages`, a copy of those would give away too much.
 _GRANTS = """SELECT format('GRANT %s ON peercore_scheduled TO %s', privilege_type,
         CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
     FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
-    WHERE oid = 'peercore_messages'::regclass AND NOT relrowsecurity"""
+    WHERE oid = 'peercore_messages'::regclass
+        AND (NOT relrowsecurity OR grantee = relowner OR grantee IN (SELECT oid FROM pg_roles WHERE rolbypassrls))"""
+_PUBLICATIONS = """SELECT string_agg(quote_ident(pubname), ', ') FROM pg_publication_tables
+    WHERE schemaname = current_schema() AND tablename = 'peercore_messages'"""
 _IS_SEQUENCE_BEHIND = """SELECT CASE
     WHEN has_sequence_privilege(name, 'UPDATE') AND has_sequence_privilege(name, 'SELECT')
     THEN (SELECT max(id) FROM peercore_scheduled) > coalesce(pg_sequence_last_value(name::regclass), 0) END
@@ -61,10 +68,24 @@ async def create(db: Session) -> None:
         state = await connection.fetchrow(_STATE)
         await connection.execute(f"SET LOCAL search_path = {state['schema']}, pg_temp")  # the function keeps this path
         if not state["has_table"]:
-            grants = [grant for (grant,) in await connection.fetch(_GRANTS)]
-            await connection.execute(";".join([statements("peercore_scheduled"), *grants]))
+            await _create_table(db)
         if not state["has_function"]:
             await connection.execute(statements("peercore_enqueue"))
+
+
+async def _create_table(db: Session) -> None:
+    connection = db.connection
+    await connection.execute(statements("peercore_scheduled"))
+    for query in (_REVOKES, _GRANTS):
+        for (statement,) in await connection.fetch(query):
+            await connection.execute(statement)
+    if publications := await connection.fetchval(_PUBLICATIONS):
+        logger.warning(
+            "%s: adding the table peercore_scheduled to a queue that is published in %s. Before you delay a message, "
+            "create the table on each subscriber, make sure that it is published, and refresh the subscriptions.",
+            db.url,
+            publications,
+        )
 
 
 async def advance_sequence(db: Session) -> None:

@@ -2,7 +2,9 @@ CREATE OR REPLACE FUNCTION peercore_enqueue(
     sender_id text, recipient_id text, message_type text, payload json,
     priority float8 DEFAULT 5, ttl_hours float8 DEFAULT 72, max_retries float8 DEFAULT 5,
     message_id text DEFAULT NULL, delay float8 DEFAULT NULL
-) RETURNS text LANGUAGE plpgsql SECURITY INVOKER SET search_path FROM CURRENT AS $function$
+) RETURNS text LANGUAGE plpgsql SECURITY INVOKER SET search_path FROM CURRENT
+-- A connection keeps the plans that it made while the tables were empty, and would scan them on every call.
+SET enable_seqscan = off AS $function$
 #variable_conflict use_column
 DECLARE
     string_pattern CONSTANT text := $$"(?:[^"\\]|\\.)*"$$;

@@ -201,6 +201,13 @@ async def test_an_open_transaction_with_the_id_of_a_due_message_blocks_no_other(
     assert await queue.purge() == {"pending": 3}
 
 
+async def test_a_connection_that_has_seen_empty_tables_does_not_scan_them(app):
+    await app.execute("VACUUM ANALYZE peercore_messages, peercore_scheduled, peercore_attempts")
+    async with app.transaction():
+        await app.execute("SELECT peercore_enqueue('a', 'b', 'c', '1', delay => n % 2) FROM generate_series(1, 50) n")
+        assert await app.fetchval("SELECT sum(seq_tup_read) FROM pg_stat_xact_user_tables") == 0
+
+
 async def test_bad_arguments_are_named(queue, app):
     too_large = json.dumps("x" * (DEFAULT_MAX_PAYLOAD_BYTES - 1))
     bad_values = {
@@ -263,6 +270,26 @@ async def test_without_the_right_to_create_only_delays_fail_until_the_owner_come
         sql(url, "SELECT peercore_enqueue('alice', 'bob', 'note', '2', delay => 0.01)")
         await until(lambda: sent == [1, 2])
     assert caplog.messages == []
+
+
+@pytest.mark.parametrize(
+    "lock_out", ["ALTER TABLE peercore_messages ENABLE ROW LEVEL SECURITY", "REVOKE ALL ON peercore_messages FROM {0}"]
+)
+async def test_an_upgrade_admits_backups_but_no_user_who_was_locked_out(older_database, open_queue, lock_out):
+    _, visitor = new_role(older_database, ALL_RIGHTS, "ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO {0}", lock_out)
+    _, backup = new_role(older_database, "ALTER ROLE {0} BYPASSRLS", "GRANT SELECT ON peercore_messages TO {0}")
+    await put(open_queue(older_database), payload=1, delay=DAY)
+    assert sql(backup, "SELECT payload FROM peercore_scheduled") == [("1",)]
+    with pytest.raises(asyncpg.InsufficientPrivilegeError):
+        sql(visitor, "SELECT payload FROM peercore_scheduled")
+
+
+@pytest.mark.parametrize("tables", ["ALL TABLES", "TABLE peercore_messages"])
+async def test_an_upgrade_warns_that_subscribers_need_the_new_table(older_database, open_queue, caplog, tables):
+    sql(older_database, f"CREATE PUBLICATION reports FOR {tables}")
+    for _ in range(2):
+        await open_queue(older_database).initialize()
+    assert caplog.text.count("published in reports") == 1
 
 
 async def test_the_statements_of_the_manual_add_both_features(older_database, open_queue, caplog):
