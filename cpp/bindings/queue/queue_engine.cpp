@@ -324,14 +324,17 @@ using Class = py::class_<Engine>;
   type.def("set_peer", [](Engine& engine, LoopIo& io, const std::string& peer, bool online, const MaybeTime& at) {
     return engine.write(io, [=, now = instant_of(at)](Queue& queue) { return queue.set_peer(peer, online, now); });
   });
-  type.def("peer_online", [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& peer,
-                             std::size_t limit, const std::string& owner, double lease_s, const MaybeTime& at) {
-    const Instant now = instant_of(at);
-    return engine.write(
-        io,
-        [=, lease = lease_of(owner, lease_s, now)](Queue& queue) { return queue.peer_online(peer, limit, lease, now); },
-        factory);
-  });
+  type.def("peer_online",
+           [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& peer, std::size_t limit,
+              const std::string& owner, double lease_s, const MaybeTime& at, bool promotes) {
+             const Instant now = instant_of(at);
+             return engine.write(
+                 io,
+                 [=, lease = lease_of(owner, lease_s, now)](Queue& queue) {
+                   return queue.peer_online(peer, limit, lease, now, promotes);
+                 },
+                 factory);
+           });
   type.def("mark_delivered", [](Engine& engine, LoopIo& io, const std::string& id, const MaybeTime& at,
                                 const MaybeGeneration& generation) {
     return engine.write(
@@ -347,16 +350,17 @@ using Class = py::class_<Engine>;
                  },
                  py::bool_(as_text));
            });
-  type.def("take_due", [](Engine& engine, LoopIo& io, const py::object& factory, const py::object& limit,
-                          bool include_offline, const std::string& owner, double lease_s, const MaybeTime& at) {
-    const Instant now = instant_of(at);
-    return engine.write(
-        io,
-        [=, max_count = bound_of(limit, "limit"), lease = lease_of(owner, lease_s, now)](Queue& queue) {
-          return queue.take_due(max_count, include_offline, lease, now);
-        },
-        factory);
-  });
+  type.def("take_due",
+           [](Engine& engine, LoopIo& io, const py::object& factory, const py::object& limit, bool include_offline,
+              const std::string& owner, double lease_s, const MaybeTime& at, bool promotes) {
+             const Instant now = instant_of(at);
+             return engine.write(
+                 io,
+                 [=, max_count = bound_of(limit, "limit"), lease = lease_of(owner, lease_s, now)](Queue& queue) {
+                   return queue.take_due(max_count, include_offline, lease, now, promotes);
+                 },
+                 factory);
+           });
   type.def("promote", [](Engine& engine, LoopIo& io, const MaybeTime& at) {
     return engine.write(io, [now = instant_of(at)](Queue& queue) { return queue.promote(now); });
   });
@@ -535,6 +539,7 @@ using Class = py::class_<Engine>;
     return counters_of(engine.usable()->counters(), engine.usable()->queue_counters());
   });
   type.def("take_unreadable", [](const Engine& engine) { return engine.usable()->take_unreadable(); });
+  type.def("take_displaced", [](const Engine& engine) { return engine.usable()->take_displaced(); });
   type.def("pause", [](const Engine& engine) {
     // Kept alive while the GIL is released. NOLINTNEXTLINE(performance-unnecessary-copy-initialization)
     const std::shared_ptr<storage::QueueEngine> core = engine.usable();

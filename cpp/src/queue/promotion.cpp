@@ -73,6 +73,7 @@ Result<void> Queue::resolve_reused_id(Message message, Instant now) {
     }
     if (const auto row = copied.value()) {
       const MessageState state{*row, Status::pending, message.recipient_id, 0, {}, message.payload.size()};
+      ++unsettled_.displaced;
       return fail(state, message.message_id, is_duplicate.error().detail, now);
     }
   }

@@ -56,6 +56,7 @@ Counters& Counters::operator+=(const Counters& other) noexcept {
   cleaned_expired += other.cleaned_expired;
   cleaned_delivered += other.cleaned_delivered;
   cleaned_failed += other.cleaned_failed;
+  displaced += other.displaced;
   return *this;
 }
 
@@ -422,8 +423,10 @@ Result<std::optional<Message>> Queue::find(const std::string& message_id) {
 }
 
 Result<std::vector<Message>> Queue::take_due(std::size_t limit, bool include_offline, const std::optional<Lease>& lease,
-                                             Instant now) {
-  PEERCORE_RETURN_IF_ERROR(promote(now));
+                                             Instant now, bool promotes) {
+  if (promotes) {
+    PEERCORE_RETURN_IF_ERROR(promote(now));
+  }
   auto messages = due(limit, include_offline, now);
   if (messages && lease) {
     PEERCORE_RETURN_IF_ERROR(lease_all(messages.value(), *lease));
@@ -436,10 +439,12 @@ Result<void> Queue::set_peer(const std::string& peer_id, bool online, Instant no
 }
 
 Result<std::vector<Message>> Queue::peer_online(const std::string& peer_id, std::size_t limit,
-                                                const std::optional<Lease>& lease, Instant now) {
+                                                const std::optional<Lease>& lease, Instant now, bool promotes) {
   PEERCORE_RETURN_IF_ERROR(set_peer(peer_id, true, now));
-  PEERCORE_RETURN_IF_ERROR(promote(now));
-  PEERCORE_RETURN_IF_ERROR(promote(now, peer_id));  // other recipients' messages may have filled the first slice
+  if (promotes) {
+    PEERCORE_RETURN_IF_ERROR(promote(now));
+    PEERCORE_RETURN_IF_ERROR(promote(now, peer_id));  // other recipients' messages may have filled the first slice
+  }
   const std::string text = to_text(now);
   Selection selected = selection(peer_id, limit, text);
   if (config_.respect_backoff) {

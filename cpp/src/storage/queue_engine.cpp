@@ -185,6 +185,11 @@ std::vector<std::string> QueueEngine::take_unreadable() {
   return std::exchange(unreadable_ids_, {});
 }
 
+std::uint64_t QueueEngine::take_displaced() {
+  const MutexLock lock(mutex_);
+  return queue_counters_.displaced - std::exchange(reported_displaced_, queue_counters_.displaced);
+}
+
 void QueueEngine::record_unreadable(QueueConnection& connection) {
   for (auto& [row, message_id] : connection.take_unreadable()) {
     const MutexLock lock(mutex_);

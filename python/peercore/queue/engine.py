@@ -120,9 +120,11 @@ class Engine(Protocol):
 
     # -- writes of leases
 
-    def peer_online(self, peer: str, limit: int, owner: str, lease_s: float, at: int | None, /) -> Call[Messages]: ...
+    def peer_online(
+        self, peer: str, limit: int, owner: str, lease_s: float, at: int | None, promotes: bool, /
+    ) -> Call[Messages]: ...
     def take_due(
-        self, limit: int | None, include_offline: bool, owner: str, lease_s: float, at: int | None, /
+        self, limit: int | None, include_offline: bool, owner: str, lease_s: float, at: int | None, promotes: bool, /
     ) -> Call[Messages]: ...
     def claim(self, owner: str, request: ClaimRequest, at: int | None, /) -> Call[ClaimFields]: ...
     def renew(
@@ -171,6 +173,9 @@ class Engine(Protocol):
 
     def take_unreadable(self) -> Iterable[str]:
         """Return the ids of the unreadable messages that were found, each only once."""
+
+    def take_displaced(self) -> int:
+        """Return how many scheduled messages have become dead letters since the last call, as their ids were taken."""
 
     def close(self) -> Call[None]:
         """Finish the calls that were made, and disconnect."""

@@ -77,6 +77,7 @@ class FileEngine:
         self.factory = MessageFactory(QueuedMessage, MessageStatus, QueueStats, codec.scan, options.text_timestamps)
         self.counters = native.counters
         self.take_unreadable = native.take_unreadable
+        self.take_displaced = native.take_displaced
         self.finish = native.finish
 
     open = _with_io(QueueEngine.open)

@@ -302,6 +302,17 @@ class QueueHandle:
                 extra={"message_id": message_id},
             )
 
+    def _log_displaced(self) -> None:
+        """Log the dead letters that promotions have made, which no worker reports."""
+        engine = self._engine
+        if engine is not None and (count := engine.take_displaced()):
+            logger.warning(
+                "%s: %d delayed message(s) became dead letters because other messages have taken their ids. "
+                "Their new ids end with ~ and a number.",
+                self._name,
+                count,
+            )
+
     def _watch(self, callback: Watcher) -> None:
         """Call `callback(recipient_id, online)` on the running loop when a message is stored or a peer is online.
 

@@ -17,7 +17,7 @@ from typing import Any
 from peercore.base.monitored import monitored
 from peercore.outbox.store import Claim, ClaimRequest, Generation, LeaseMark, Message, SendResult, Verdict, generation
 from peercore.queue import codec
-from peercore.queue.engine import NewMessage
+from peercore.queue.engine import Call, Engine, Messages, NewMessage
 from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
 from peercore.queue.inspection import QueueInspection
@@ -32,6 +32,8 @@ from peercore.queue.options import (
     QueueOptions,
     new_owner,
 )
+
+_CANNOT_PROMOTE = "%s: delayed messages are due, but cannot be moved into the queue: %s"
 
 
 @monitored
@@ -257,8 +259,9 @@ class PersistentOfflineQueue(QueueInspection):
         """
         peer = codec.text(peer_id, "peers.peer_id")
         batch = self._options.online_batch
-        messages = await self._write(
-            lambda engine: engine.peer_online(peer, batch, self._lease_owner, self._lease_s, self._now_us())
+        leasing = (self._lease_owner, self._lease_s)
+        messages = await self._promote_and_take(
+            lambda engine, promotes: engine.peer_online(peer, batch, *leasing, self._now_us(), promotes)
         )
         self._log_unreadable()
         if self._watchers:
@@ -323,8 +326,8 @@ class PersistentOfflineQueue(QueueInspection):
             include_offline = True
         if self._lease_owner:
             leasing = (self._lease_owner, self._lease_s)
-            messages = await self._write(
-                lambda engine: engine.take_due(limit, include_offline, *leasing, self._now_us())
+            messages = await self._promote_and_take(
+                lambda engine, promotes: engine.take_due(limit, include_offline, *leasing, self._now_us(), promotes)
             )
         else:
             messages, can_promote = await self._read(lambda engine: engine.due(limit, include_offline, self._now_us()))
@@ -340,7 +343,20 @@ class PersistentOfflineQueue(QueueInspection):
         except sqlite3.Error as error:
             if not (is_write_failure(error) or is_disk_full(error)):
                 raise
-            logger.warning("%s: delayed messages are due, but cannot be moved into the queue: %s", self._name, error)
+            logger.warning(_CANNOT_PROMOTE, self._name, error)
+        self._log_displaced()
+
+    async def _promote_and_take(self, take: Callable[[Engine, bool], Call[Messages]]) -> Messages:
+        """Run `take(engine, promotes)`. On a full disk, repeat it without promoting, so that the backlog can drain."""
+        try:
+            messages = await self._write(lambda engine: take(engine, True))
+        except sqlite3.Error as error:
+            if not (is_write_failure(error) or is_disk_full(error)) or not await self._count_scheduled():
+                raise
+            messages = await self._write(lambda engine: take(engine, False))
+            logger.warning(_CANNOT_PROMOTE, self._name, error)
+        self._log_displaced()
+        return messages
 
     async def cleanup_expired(self, max_age_days: int = 7) -> int:
         """Delete the expired messages, and the delivered and failed messages that are older than `max_age_days`.
@@ -423,6 +439,7 @@ class QueueStore:
         claim = Claim(*await self._write(lambda engine: engine.claim(owner, request, self._now_us())))
         if claim.corrupt:
             self._queue._log_unreadable()
+        self._queue._log_displaced()
         if claim.next_due is not None and claim.next_due <= began:  # it has promoted messages, for any recipients
             self._queue._notify(None, False)
         return claim

@@ -140,6 +140,22 @@ async def test_a_delivery_on_a_full_disk_is_recorded_although_send_has_changed_t
         assert worker.stats()["delivered"] == (await queue.get_stats()).delivered == 1
 
 
+@pytest.mark.parametrize("lease_seconds", [None, 30])
+async def test_due_messages_do_not_hide_the_backlog_on_a_full_disk(disk, open_queue, wall_clock, caplog, lease_seconds):
+    async with open_queue(disk.folder / "q.db", lease_seconds=lease_seconds) as queue:
+        waiting = await queue.enqueue("s", "a", "t", {})
+        await queue.mark_peer_online("a")
+        await queue.mark_failed(failed := await queue.enqueue("s", "b", "t", {}), "busy")
+        delayed = [await queue.enqueue("s", "c", "t", "x" * 20_000, delay=1) for _ in range(30)]
+        disk.fill()
+        wall_clock.advance(60)
+        assert [message.message_id for message in await queue.mark_peer_online("a")] == [waiting]
+        assert [message.message_id for message in await queue.get_messages_for_retry()] == [failed]
+        assert "cannot be moved" in caplog.text
+        disk.free()
+        assert [message.message_id for message in await queue.mark_peer_online("c")] == delayed
+
+
 async def test_deleting_makes_room_on_a_full_disk(disk):
     async with PersistentOfflineQueue(str(disk.folder / "q.db")) as queue:
         await store(queue, 5, size=200_000)

@@ -88,10 +88,11 @@ class Program:
         return await self.engine.set_peer(self.peer, self.flag, self.at)[0]
 
     async def peer_online(self):
-        return await self.engine.peer_online(self.peer, self.limit, self.owner if self.flag else "", 30, self.at)[0]
+        owner = self.owner if self.flag else ""
+        return await self.engine.peer_online(self.peer, self.limit, owner, 30, self.at, True)[0]
 
     async def take_due(self):
-        return await self.engine.take_due(self.limit, self.flag, self.owner, 30, self.at)[0]
+        return await self.engine.take_due(self.limit, self.flag, self.owner, 30, self.at, True)[0]
 
     async def claim(self):
         """Follow a scan to its end, since the engines may pause it at different recipients."""
@@ -173,6 +174,7 @@ class Program:
             engine.blocking_open().result(TIMEOUT_S),
             engine.blocking_totals().result(TIMEOUT_S),
             set(engine.take_unreadable()),
+            engine.take_displaced(),
             {name: count for name, count in engine.counters().items() if name not in COUNTERS_OF_COMMITS},
             await engine.close()[0],
         )

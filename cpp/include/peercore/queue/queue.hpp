@@ -31,6 +31,7 @@ struct Counters {
   std::uint64_t cleaned_expired = 0;
   std::uint64_t cleaned_delivered = 0;
   std::uint64_t cleaned_failed = 0;
+  std::uint64_t displaced = 0;  ///< scheduled messages that became dead letters because their id was taken
 
   Counters& operator+=(const Counters& other) noexcept;
 };
@@ -111,8 +112,10 @@ class Queue {
   [[nodiscard]] Result<bool> drop_expired();
   [[nodiscard]] Result<void> set_peer(const std::string& peer_id, bool online, Instant now);
   /// Marks the peer online and returns its first pending messages, leased if `lease` is given.
+  /// `promotes` first moves due scheduled messages into the queue, which needs room on the disk.
   [[nodiscard]] Result<std::vector<Message>> peer_online(const std::string& peer_id, std::size_t limit,
-                                                         const std::optional<Lease>& lease, Instant now);
+                                                         const std::optional<Lease>& lease, Instant now,
+                                                         bool promotes = true);
   /// False for an unknown id. A late acknowledgement is true: it also turns a failed message into a delivered one.
   /// With an `owner`, it does nothing and returns false unless the message has that owner's lease, expired or not.
   /// With a `generation`, this method and the next two treat a message of any other generation as unknown.
@@ -128,9 +131,10 @@ class Queue {
   [[nodiscard]] Result<bool> postpone(const std::string& message_id, const std::string& owner,
                                       std::chrono::microseconds delay, Instant now,
                                       const std::optional<Generation>& generation = {});
-  /// Messages whose retry is due, leased when a lease is given.
+  /// Messages whose retry is due, leased when a lease is given. `promotes` is as for `peer_online`.
   [[nodiscard]] Result<std::vector<Message>> take_due(std::size_t limit, bool include_offline,
-                                                      const std::optional<Lease>& lease, Instant now);
+                                                      const std::optional<Lease>& lease, Instant now,
+                                                      bool promotes = true);
   /// Makes dead letters of the expired messages of watched recipients (see ExpiryWatch), unless they are leased. Looks
   /// at `limit` messages; call again while it returns true.
   [[nodiscard]] Result<bool> expire(std::size_t limit, Instant now);

@@ -74,6 +74,8 @@ class QueueEngine {
   /// Message ids of unreadable rows that were met for the first time since the last call.
   [[nodiscard]] std::vector<std::string> take_unreadable();
   static constexpr std::size_t kMaxUnreadable = 10'000;
+  /// How much `Counters::displaced` has grown since the last call.
+  [[nodiscard]] std::uint64_t take_displaced();
 
   [[nodiscard]] EngineCounters counters() const;
   [[nodiscard]] queue::Counters queue_counters() const;
@@ -131,6 +133,7 @@ class QueueEngine {
   queue::Counters queue_counters_ PEERCORE_GUARDED_BY(mutex_);
   std::unordered_set<std::int64_t> unreadable_rows_ PEERCORE_GUARDED_BY(mutex_);
   std::vector<std::string> unreadable_ids_ PEERCORE_GUARDED_BY(mutex_);
+  std::uint64_t reported_displaced_ PEERCORE_GUARDED_BY(mutex_) = 0;
   std::thread writer_thread_ PEERCORE_GUARDED_BY(mutex_);
   std::vector<std::thread> reader_threads_ PEERCORE_GUARDED_BY(mutex_);
   std::atomic<bool> index_wanted_{false};  ///< a reader asks the writer to create the index for listings

@@ -124,6 +124,7 @@ class PostgresEngine:
         self._counters = Counter(dict.fromkeys(_core.QUEUE_COUNTERS, 0))
         self._reported: set[int] = set()  # unreadable rows
         self._unreported: deque[str] = deque()
+        self._displaced: deque[int] = deque()  # the counts that `take_displaced` has yet to return
         self._waking_loop: asyncio.AbstractEventLoop | None = None
         self._listens = asyncio.Event()
         self._is_closing = self._is_forked = self._login_was_refused = False
@@ -267,6 +268,13 @@ class PostgresEngine:
             while True:
                 yield self._unreported.popleft()
 
+    def take_displaced(self) -> int:
+        count = 0
+        with contextlib.suppress(IndexError):
+            while True:
+                count += self._displaced.popleft()
+        return count
+
     def close(self) -> Call[None]:
         self._stop()
         return asyncio.wrap_future(self._closed), None
@@ -407,6 +415,8 @@ class PostgresEngine:
 
     def _update_counters(self, session: QueueSession, committed_calls: int) -> None:
         counters = self._counters
+        if displaced := session.counted.pop("displaced", 0):
+            self._displaced.append(displaced)
         counters.update(session.counted)
         counters["commits"] += committed_calls > 0
         counters["largest_batch"] = max(counters["largest_batch"], committed_calls)

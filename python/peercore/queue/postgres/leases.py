@@ -73,8 +73,10 @@ async def _lease(db: QueueSession, found: list[Any], owner: str, lease_s: float,
         await db.connection.execute(sql, [row["id"] for row in found], owner, rows.shifted(now, lease_s))
 
 
-async def peer_online(db: QueueSession, peer: str, limit: int, owner: str, lease_s: float, at: int | None) -> Messages:
-    now = await promotion.promote(db, at, peer)
+async def peer_online(
+    db: QueueSession, peer: str, limit: int, owner: str, lease_s: float, at: int | None, promotes: bool
+) -> Messages:
+    now = await promotion.promote(db, at, peer) if promotes else await db.now(at)
     async with db.transaction():
         await writes.set_peer(db, peer, True, at)
         found = await reads.select_pending(db, peer, limit, now, only_due=db.options.respect_backoff, lock=bool(owner))
@@ -84,9 +86,15 @@ async def peer_online(db: QueueSession, peer: str, limit: int, owner: str, lease
 
 
 async def take_due(
-    db: QueueSession, limit: int | None, include_offline: bool, owner: str, lease_s: float, at: int | None
+    db: QueueSession,
+    limit: int | None,
+    include_offline: bool,
+    owner: str,
+    lease_s: float,
+    at: int | None,
+    promotes: bool,
 ) -> Messages:
-    now = await promotion.promote(db, at)
+    now = await promotion.promote(db, at) if promotes else await db.now(at)
     async with db.transaction():
         found = await reads.select_due(db, limit, include_offline, now, lock=True)
         await _lease(db, found, owner, lease_s, now)

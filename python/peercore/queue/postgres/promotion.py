@@ -103,3 +103,4 @@ async def _resolve_reused_id(db: QueueSession, key: str, now: datetime) -> None:
         renamed = rows.to_row(content)
         copies = await _copy(db, [key], now, renamed["message_id"], renamed["originals"])
     await writes.give_up(db, [(copies[0], f"message id {record['message_id']} is taken by another message")], now)
+    db.counted["displaced"] += 1

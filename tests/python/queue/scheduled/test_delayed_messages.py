@@ -127,6 +127,15 @@ async def test_the_delay_is_not_part_of_the_content(open_queue):
     assert (found.status, found.next_retry_at) == (MessageStatus.PENDING, moment(NOW + 366 * DAY))
 
 
+async def test_a_running_queue_notices_the_first_delayed_message_of_another(queue, open_queue):
+    await put(queue)
+    assert await queue.find("a") is None
+    await put(open_queue(), message_id="a", delay=DAY)
+    assert await queue.find("a") is not None
+    with pytest.raises(MessageIdConflict):
+        await put(queue, message_id="a", payload="other")
+
+
 async def test_an_id_that_an_older_release_has_reused_blocks_nothing(open_queue, queue_path, wall_clock):
     queue, long_id = open_queue(), "x" * 255
     for message_id in ("other", long_id, "same", "free"):
@@ -141,6 +150,21 @@ async def test_an_id_that_an_older_release_has_reused_blocks_nothing(open_queue,
     assert "id other is taken" in (await queue.attempts("other~1~1"))[0]["error_message"]
     assert (queue.counters["dead"], queue.counters["duplicates"]) == (2, 1)
     assert await queue.records(status="scheduled") == []
+
+
+async def run_worker(queue):
+    async with DeliveryWorker(queue, lambda _: True) as worker:
+        await worker.idle()
+
+
+@pytest.mark.parametrize("promote", [online, run_worker, lambda queue: queue.get_messages_for_retry()])
+async def test_a_dead_letter_from_a_reused_id_is_logged_once(queue, queue_path, wall_clock, caplog, promote):
+    await put(queue, message_id="a", delay=1)
+    await reuse_id(queue, queue_path, "a", "older")
+    wall_clock.advance(1)
+    for _ in range(2):
+        await promote(queue)
+        assert caplog.text.count("1 delayed message(s) became dead letters") == 1
 
 
 @pytest.mark.parametrize(
