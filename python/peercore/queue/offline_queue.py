@@ -11,12 +11,13 @@ import asyncio
 import random
 import sqlite3
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 from peercore.base.monitored import monitored
 from peercore.outbox.store import Claim, ClaimRequest, Generation, LeaseMark, Message, SendResult, Verdict, generation
 from peercore.queue import codec
-from peercore.queue.engine import NewMessage
+from peercore.queue.engine import Call, Engine, Messages, NewMessage
 from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
 from peercore.queue.inspection import QueueInspection
@@ -31,6 +32,8 @@ from peercore.queue.options import (
     QueueOptions,
     new_owner,
 )
+
+_CANNOT_PROMOTE = "%s: delayed messages are due, but cannot be moved into the queue: %s"
 
 
 @monitored
@@ -47,7 +50,7 @@ class PersistentOfflineQueue(QueueInspection):
         The SQLite file, or a ``postgresql://`` URL. The file's folder is created at once, and the file by the first
         call. The variable ``PEERCORE_QUEUE_URL`` replaces the default path with a URL.
     max_payload_bytes, max_messages, max_bytes, max_messages_per_recipient, max_bytes_per_recipient
-        The limits on pending messages. None sets no limit.
+        The limits on pending and scheduled messages. None sets no limit.
     on_full
         What `enqueue` does at a limit. ``"error"`` raises `QueueFull`, ``"drop_oldest"`` deletes the oldest message,
         and ``"block"`` waits for room.
@@ -176,6 +179,7 @@ class PersistentOfflineQueue(QueueInspection):
         max_retries: int = 5,
         *,
         message_id: str | None = None,
+        delay: float | timedelta | None = None,
     ) -> str:
         """Store a message and return its id.
 
@@ -196,12 +200,16 @@ class PersistentOfflineQueue(QueueInspection):
         message_id
             An id of 1 to 255 characters. The default is a new UUID4. A repeated call with the same id and content
             succeeds, and stores nothing.
+        delay
+            How long to hold the message back, in seconds or as a `timedelta`, up to a year. Until then it is
+            *scheduled*, and does not block the recipient's other messages. It then joins the queue as if it had just
+            been enqueued, and `ttl_hours` starts to count. A repeated call does not change the delay.
 
         Raises
         ------
         TypeError, ValueError, OverflowError
             The payload is not JSON, contains NaN, or is nested more than 500 levels deep. These errors are also raised
-            if `ttl_hours` is not positive, or reaches past the year 9999.
+            if `ttl_hours` is not positive, or reaches past the year 9999, or if `delay` is out of range.
         PayloadTooLarge
             The payload's JSON text is longer than ``max_payload_bytes``.
         QueueFull
@@ -225,11 +233,12 @@ class PersistentOfflineQueue(QueueInspection):
             codec.payload_text(payload, self._options.compact_json),
             codec.priority(priority),
             codec.max_retries(max_retries),
+            0 if delay is None else codec.delay_us(delay),
         )
         now = self._now_us()
         engine = self._ensure_engine()
         future, ticket = engine.enqueue(message, now)
-        if self._may_have_idle_worker:
+        if self._may_have_idle_worker and not message.delay_us:
             self._share_commit(engine, message)
         try:
             stored = await future
@@ -246,12 +255,13 @@ class PersistentOfflineQueue(QueueInspection):
         """Mark the peer online, and return its first pending messages, by priority and then by age.
 
         The list has at most `online_batch` messages. Use `iter_pending` to get all of them. The messages stay pending.
-        If the queue has `lease_seconds`, they are also leased to the caller.
+        If the queue has `lease_seconds`, they are also leased to the caller. Delayed messages are included once due.
         """
         peer = codec.text(peer_id, "peers.peer_id")
         batch = self._options.online_batch
-        messages = await self._write(
-            lambda engine: engine.peer_online(peer, batch, self._lease_owner, self._lease_s, self._now_us())
+        leasing = (self._lease_owner, self._lease_s)
+        messages = await self._promote_and_take(
+            lambda engine, promotes: engine.peer_online(peer, batch, *leasing, self._now_us(), promotes)
         )
         self._log_unreadable()
         if self._watchers:
@@ -301,6 +311,9 @@ class PersistentOfflineQueue(QueueInspection):
         messages too. If the queue has `lease_seconds`, the messages are leased to the caller. A queue with
         ``compat="v1.2"`` ignores both arguments, and returns all due messages of all recipients.
 
+        The call also moves delayed messages that are due into the queue. Like other new messages, they are not
+        included.
+
         Parameters
         ----------
         limit
@@ -313,12 +326,36 @@ class PersistentOfflineQueue(QueueInspection):
             include_offline = True
         if self._lease_owner:
             leasing = (self._lease_owner, self._lease_s)
-            messages = await self._write(
-                lambda engine: engine.take_due(limit, include_offline, *leasing, self._now_us())
+            messages = await self._promote_and_take(
+                lambda engine, promotes: engine.take_due(limit, include_offline, *leasing, self._now_us(), promotes)
             )
         else:
-            messages = await self._read(lambda engine: engine.due(limit, include_offline, self._now_us()))
+            messages, can_promote = await self._read(lambda engine: engine.due(limit, include_offline, self._now_us()))
+            if can_promote and not self._options.read_only:
+                await self._promote()
         self._log_unreadable()
+        return messages
+
+    async def _promote(self) -> None:
+        """Move due messages into the queue. On a full disk they stay scheduled, so that the caller's retries go on."""
+        try:
+            await self._write(lambda engine: engine.promote(self._now_us()))
+        except sqlite3.Error as error:
+            if not (is_write_failure(error) or is_disk_full(error)):
+                raise
+            logger.warning(_CANNOT_PROMOTE, self._name, error)
+        self._log_displaced()
+
+    async def _promote_and_take(self, take: Callable[[Engine, bool], Call[Messages]]) -> Messages:
+        """Run `take(engine, promotes)`. On a full disk, repeat it without promoting, so that the backlog can drain."""
+        try:
+            messages = await self._write(lambda engine: take(engine, True))
+        except sqlite3.Error as error:
+            if not (is_write_failure(error) or is_disk_full(error)) or not await self._count_scheduled():
+                raise
+            messages = await self._write(lambda engine: take(engine, False))
+            logger.warning(_CANNOT_PROMOTE, self._name, error)
+        self._log_displaced()
         return messages
 
     async def cleanup_expired(self, max_age_days: int = 7) -> int:
@@ -359,7 +396,10 @@ class PersistentOfflineQueue(QueueInspection):
         self._notify(None, False)
 
     async def get_stats(self) -> QueueStats:
-        """Return the numbers of messages by status and by recipient. All numbers describe the same moment."""
+        """Return the numbers of messages by status and by recipient. All numbers describe the same moment.
+
+        Delayed messages are not counted until they have joined the queue.
+        """
         return await self._read(lambda engine: engine.stats())
 
     def _outbox_store(self) -> QueueStore:
@@ -395,9 +435,13 @@ class QueueStore:
         self.unwatch = queue._unwatch
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
+        began = self.now()
         claim = Claim(*await self._write(lambda engine: engine.claim(owner, request, self._now_us())))
         if claim.corrupt:
             self._queue._log_unreadable()
+        self._queue._log_displaced()
+        if claim.next_due is not None and claim.next_due <= began:  # it has promoted messages, for any recipients
+            self._queue._notify(None, False)
         return claim
 
     async def renew(self, owner: str, messages: list[Message], lease_s: float, mark: LeaseMark = "") -> list[str]:

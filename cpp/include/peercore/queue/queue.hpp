@@ -31,6 +31,7 @@ struct Counters {
   std::uint64_t cleaned_expired = 0;
   std::uint64_t cleaned_delivered = 0;
   std::uint64_t cleaned_failed = 0;
+  std::uint64_t displaced = 0;  ///< scheduled messages that became dead letters because their id was taken
 
   Counters& operator+=(const Counters& other) noexcept;
 };
@@ -65,7 +66,9 @@ struct Claim {
   std::vector<Message> messages;
   std::vector<std::string> unreadable;  ///< ids of messages that were given up because their row cannot be read
   std::string cursor;                   ///< `after` of the next claim; empty once all recipients were looked at
-  std::optional<std::string> next_due;  ///< when the earliest message that is not due yet will be
+  /// When the earliest message that is not due yet will be. It has passed if the claim promoted messages, since those
+  /// may be for recipients that it did not look at.
+  std::optional<std::string> next_due;
   /// Ids of those of `messages` that a worker may have been sending when it died. The caller marks each lease with
   /// `renew` before it sends the message. True: crashes have used up its attempts, and it is to be given up unsent.
   std::vector<std::pair<std::string, bool>> suspects;
@@ -84,6 +87,9 @@ class Queue {
   static constexpr std::size_t kMaxLookedAt = 1024;
   /// Expired messages deleted at once to make room.
   static constexpr std::size_t kMaxExpired = 1000;
+  /// Scheduled messages that are promoted at once, and the bytes of payload after which no more are.
+  static constexpr std::size_t kMaxPromoted = 1000;
+  static constexpr std::size_t kMaxPromotedBytes = 8 << 20U;
   /// Rows that are counted in a millisecond or two.
   static constexpr std::size_t kQuicklyCounted = 100'000;
   /// Workers that one message may kill while it is sent alone, however many retries it is allowed.
@@ -106,8 +112,10 @@ class Queue {
   [[nodiscard]] Result<bool> drop_expired();
   [[nodiscard]] Result<void> set_peer(const std::string& peer_id, bool online, Instant now);
   /// Marks the peer online and returns its first pending messages, leased if `lease` is given.
+  /// `promotes` first moves due scheduled messages into the queue, which needs room on the disk.
   [[nodiscard]] Result<std::vector<Message>> peer_online(const std::string& peer_id, std::size_t limit,
-                                                         const std::optional<Lease>& lease, Instant now);
+                                                         const std::optional<Lease>& lease, Instant now,
+                                                         bool promotes = true);
   /// False for an unknown id. A late acknowledgement is true: it also turns a failed message into a delivered one.
   /// With an `owner`, it does nothing and returns false unless the message has that owner's lease, expired or not.
   /// With a `generation`, this method and the next two treat a message of any other generation as unknown.
@@ -123,9 +131,10 @@ class Queue {
   [[nodiscard]] Result<bool> postpone(const std::string& message_id, const std::string& owner,
                                       std::chrono::microseconds delay, Instant now,
                                       const std::optional<Generation>& generation = {});
-  /// Messages whose retry is due, leased when a lease is given.
+  /// Messages whose retry is due, leased when a lease is given. `promotes` is as for `peer_online`.
   [[nodiscard]] Result<std::vector<Message>> take_due(std::size_t limit, bool include_offline,
-                                                      const std::optional<Lease>& lease, Instant now);
+                                                      const std::optional<Lease>& lease, Instant now,
+                                                      bool promotes = true);
   /// Makes dead letters of the expired messages of watched recipients (see ExpiryWatch), unless they are leased. Looks
   /// at `limit` messages; call again while it returns true.
   [[nodiscard]] Result<bool> expire(std::size_t limit, Instant now);
@@ -144,6 +153,13 @@ class Queue {
   [[nodiscard]] Result<std::pair<std::int64_t, std::int64_t>> import(const std::vector<std::string>& columns,
                                                                      const std::vector<Record>& records,
                                                                      const History& history = {});
+
+  // -- scheduled messages
+  /// Moves a slice of the due ones into the queue, as if they were enqueued now. `claim`, `peer_online` and `take_due`
+  /// begin with this. If an older release has reused an id, an identical message is dropped, and any other becomes a
+  /// dead letter under a new id.
+  [[nodiscard]] Result<void> promote(Instant now, std::optional<std::string_view> recipient = {});
+  [[nodiscard]] Result<bool> can_promote(Instant now);
 
   // -- delivery
   [[nodiscard]] Result<Claim> claim(const ClaimRequest& request, Instant now);
@@ -196,6 +212,8 @@ class Queue {
 
   [[nodiscard]] Result<std::string> creation_time(const std::string& recipient, Instant now);
   [[nodiscard]] Result<void> same_content(const NewMessage& message);
+  [[nodiscard]] Result<void> promote_one(Message message, Instant now);
+  [[nodiscard]] Result<void> resolve_reused_id(Message message, Instant now);
   [[nodiscard]] Result<void> make_room(const NewMessage& message, const std::string& now);
   [[nodiscard]] Result<bool> drop_expired_before(const std::string& now);
   [[nodiscard]] bool is_expiry_watched() const;
