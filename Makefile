@@ -159,6 +159,7 @@ test-lowest: test-package deps $(STAMPS)/extra-lowest  ## the tests of the extra
 	@.ci/lowest $(WORKERS) $(PYTEST_ARGS)
 
 test-outside: test-package deps build/outside/installed $(STAMPS)/libp2p-venv  ## with Node, Chromium, ntfy, libp2p
+test-outside: $(STAMPS)/extra-examples,typecheck
 	@.ci/install-debian chromium
 	$(call step,Tests with programs of others)
 	$(VENV_PYTHON) -m pytest $(call marked,outside) -m "outside and not libp2p" $(PYTEST_ARGS)
