@@ -231,6 +231,19 @@ async def test_a_role_without_create_still_prunes_and_is_told_what_to_run(open_s
     assert await fail_and_prune() == ["bill"]
 
 
+@pytest.mark.integration
+@pytest.mark.parametrize(("tables", "kept"), [("ALL TABLES", []), ("TABLE peercore_jobs", ["bill"])])
+async def test_the_archive_is_not_added_to_a_publication(open_store, postgres_server, caplog, tables, kept):
+    url = new_database(postgres_server)
+    store = await open_store(url)
+    sql(url, f"CREATE PUBLICATION reports FOR {tables}")
+    await end(store, "bill")
+    await age(store, 2)
+    await store._prune()
+    assert await listed(store) == kept
+    assert ("publication reports" in caplog.text) == (not kept)
+
+
 async def test_the_sample_table_is_restored(open_store, tmp_path):
     with closing(sqlite3.connect(tmp_path / "jobs.db")) as db:
         for name in ("sqlite_1.sql", "failed_jobs_1.sql"):

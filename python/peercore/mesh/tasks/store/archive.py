@@ -123,7 +123,7 @@ class Archive:
         try:
             # PostgreSQL requires the CREATE privilege even if IF NOT EXISTS would make the statement do nothing.
             if not await self._backend.has_table(ARCHIVE):
-                await self._backend.create_table(_CREATE)
+                await self._backend.create_table(_CREATE, unless_published=True)
             expire = f"DELETE FROM {ARCHIVE} WHERE kept_from < {{cutoff}}", [KEEP_FAILED_S]
             if expired := await self._backend.run(expire, (_MARK_REUSED, ()), (_TO_COPY, [cutoff])):
                 await self._add(sorted(expired), await self._read_inputs(cutoff))

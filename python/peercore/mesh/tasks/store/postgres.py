@@ -47,6 +47,10 @@ _CREATION_LOCK = int.from_bytes(b"peerjobs", "big")
 # Not to_regclass(), whose cache may not know yet what another session has just made.
 _HAS_TABLE = "SELECT true FROM pg_tables WHERE tablename = ? AND schemaname = ANY(current_schemas(false))"
 _HAS_EXTRA = "SELECT true FROM pg_attribute WHERE attrelid = 'peercore_jobs'::regclass AND attname = 'extra'"
+# Those that include the jobs without naming their table: FOR ALL TABLES, or FOR TABLES IN SCHEMA.
+_IMPLICIT_PUBLICATIONS = """SELECT pubname FROM pg_publication AS publication JOIN pg_publication_tables USING (pubname)
+    WHERE tablename = 'peercore_jobs' AND schemaname = ANY(current_schemas(false)) AND NOT EXISTS (
+        SELECT FROM pg_publication_rel WHERE prpubid = publication.oid AND prrelid = 'peercore_jobs'::regclass)"""
 _MISSING_GRANT = """SELECT format('GRANT USAGE ON SEQUENCE %s TO %I', sequence, current_user)
     FROM pg_attribute, pg_get_serial_sequence('peercore_jobs', 'number') AS sequence
     WHERE attrelid = 'peercore_jobs'::regclass AND attname = 'number' AND attidentity = ''
@@ -172,8 +176,11 @@ class Postgres:
         """See `Backend`."""
         return bool(await self.run((_HAS_TABLE, [name])))
 
-    async def create_table(self, sql: str) -> None:
+    async def create_table(self, sql: str, *, unless_published: bool = False) -> None:
         """See `Backend`."""
+        if unless_published and (publications := await self.run((_IMPLICIT_PUBLICATIONS, ()))):
+            remedy = f"run `{_translated(sql)}` on each subscriber and then here"
+            raise PermissionError(f"the publication {publications[0][0]} would include a new table, so {remedy}")
         # Without the lock, concurrent statements collide in the system catalog despite IF NOT EXISTS.
         lock = f"SELECT pg_advisory_xact_lock({_CREATION_LOCK})"
         try:

@@ -70,8 +70,12 @@ class Backend(Protocol):
     async def has_table(self, name: str) -> bool:
         """Return whether a table exists. Raises OSError."""
 
-    async def create_table(self, sql: str) -> None:
-        """Run a CREATE TABLE IF NOT EXISTS, which other members may be running too. Raises OSError."""
+    async def create_table(self, sql: str, *, unless_published: bool = False) -> None:
+        """Run a CREATE TABLE IF NOT EXISTS, which other members may be running too. Raises OSError.
+
+        With `unless_published`, raise PermissionError if logical replication would publish the table. Its first row
+        would stop every subscriber that lacks it, which a mere upgrade must not do.
+        """
 
     def save_clock(self, max_lag_s: float = math.inf) -> None:
         """Persist the clock behind ``{age}``, as `AgeClock.save` does. The command line never calls this."""
