@@ -16,6 +16,7 @@ from typer.testing import CliRunner
 from waiting import until
 
 from peercore.base import clock
+from peercore.base.waiting import end_task
 from peercore.cli.mesh.commands import app
 from peercore.mesh.tasks.store import JobStore, Record, archive
 from peercore.tasks import Task
@@ -62,6 +63,9 @@ async def end(store, job_id, status="failed", after=(), spec=b"spec", outcome=b"
 
 
 async def age(store, days):
+    # Real jobs cannot age in the middle of a member's own pruning.
+    if pruning := store._tasks.get(store._prune_periodically):
+        await end_task(pruning)
     seconds = days * DAY
     await store._backend.run(("UPDATE peercore_jobs SET settled_at = settled_at - ?", [seconds]))
     if await store._backend.has_table("peercore_failed_jobs"):

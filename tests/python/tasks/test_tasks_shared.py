@@ -141,9 +141,9 @@ async def test_another_members_job_is_repeated(team, join):
 
 
 async def test_a_lost_request_is_made_again(team, join, monkeypatch):
-    async def lose_every_other(job_id, request):
+    async def lose_every_other(job_id, request, key=None):
         requests.append(request)
-        return len(requests) % 2 == 1 or await store_request(job_id, request)
+        return len(requests) % 2 == 1 or await store_request(job_id, request, key)
 
     monkeypatch.setattr(tasks, "_CANCEL_AGAIN_S", 0.3)
     owner, admin = await join("owner"), await join("admin")

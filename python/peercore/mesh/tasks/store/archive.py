@@ -47,6 +47,7 @@ _SAME_JOB = f"{_SAME_ID} AND live.submitted_at = kept.submitted_at"
 _IS_HIDDEN = f"EXISTS (SELECT 1 FROM peercore_jobs AS live WHERE {_SAME_ID})"
 _IS_LIVE = f"EXISTS (SELECT 1 FROM peercore_jobs AS live WHERE {_SAME_JOB})"
 _IS_FAILURE = "status = 'failed' AND NOT is_restored"
+_ANY_FAILURE = "SELECT 1 FROM peercore_jobs WHERE status = 'failed' LIMIT 1"
 _MARK_REUSED = f"UPDATE {ARCHIVE} AS kept SET is_reused = true WHERE NOT is_reused AND {_IS_HIDDEN} AND NOT {_IS_LIVE}"
 # The expired jobs that have failed or have a copy, unless that copy is complete and up to date.
 _TO_COPY = f"""SELECT live.settled_at, live.number FROM peercore_jobs AS live LEFT JOIN {ARCHIVE} AS kept ON {_SAME_JOB}
@@ -123,6 +124,9 @@ class Archive:
         try:
             # PostgreSQL requires the CREATE privilege even if IF NOT EXISTS would make the statement do nothing.
             if not await self._backend.has_table(ARCHIVE):
+                # Any failure counts, so that a missing privilege is logged a day before it causes a loss.
+                if not await self._backend.run((_ANY_FAILURE, ())):
+                    return
                 await self._backend.create_table(_CREATE, unless_published=True)
             expire = f"DELETE FROM {ARCHIVE} WHERE kept_from < {{cutoff}}", [KEEP_FAILED_S]
             if expired := await self._backend.run(expire, (_MARK_REUSED, ()), (_TO_COPY, [cutoff])):
