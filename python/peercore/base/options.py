@@ -86,10 +86,11 @@ def read_count(name: str, value: Any) -> int:
 
 def read_duration(name: str, value: object, *, allow_zero: bool = False, allow_infinite: bool = False) -> float:
     """As `check_seconds`, but also accept a timedelta."""
-    seconds = value.total_seconds() if isinstance(value, timedelta) else value
-    if not isinstance(seconds, (int, float)):
-        raise TypeError(f"{name} must be a number of seconds or a timedelta, got {value!r}")
-    return check_seconds(name, seconds, allow_zero=allow_zero, allow_infinite=allow_infinite)
+    if not isinstance(value, (int, float)):
+        if not isinstance(value, timedelta):
+            raise TypeError(f"{name} must be a number of seconds or a timedelta, got {value!r}")
+        value = value.total_seconds()
+    return check_seconds(name, value, allow_zero=allow_zero, allow_infinite=allow_infinite)
 
 
 def read_timeout(value: Any, name: str = "timeout") -> float:

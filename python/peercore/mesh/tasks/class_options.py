@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-from weakref import WeakSet
+from functools import lru_cache
 
 from peercore.mesh.member_list import logger
 
 _OPTIONS = ("priority", "retries", "retry_delay", "timeout", "delay", "needs", "where", "after", "key")
-_checked: WeakSet[type] = WeakSet()
 
 
+@lru_cache(maxsize=1024)
 def warn_of_class_options(cls: type) -> None:
     """Log once for each class. This runs at first use, since logging is rarely configured during an import."""
-    if cls in _checked:
-        return
-    _checked.add(cls)
     fields = {each.name for each in dataclasses.fields(cls)} if dataclasses.is_dataclass(cls) else set()
     for name in _OPTIONS:
         value = inspect.getattr_static(cls, name, None)

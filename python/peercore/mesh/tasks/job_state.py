@@ -117,10 +117,6 @@ class StoredState(NamedTuple):
     placement: Sequence[Any] | None  # the fields of a `Placement`
     output: Sequence[Any] | None = None  # the fields of an `OutputLocation`
 
-    def encode(self) -> bytes:
-        """Return the value of the column."""
-        return cbor.encode(self if self.output else self[:-1])
-
     @classmethod
     def decode(cls, stored: bytes) -> StoredState:
         """Read the column, and skip the fields of a later release. Raises ValueError."""
@@ -232,18 +228,17 @@ class JobState:
 
     def record(self, *, has_spec: bool = False, is_settled: bool = False) -> Record:
         """Return the job as a row for the store. Only an insert needs `has_spec`, since the spec never changes."""
-        # This runs several times per job. Calling a class with keywords builds a dict, which `__new__` avoids.
-        state = StoredState.__new__(
-            StoredState,
-            generation=self.generation,
-            failures=self.failures,
-            last_failed=self.last_failed,
-            deaths=self.deaths,
-            delay=self.delay,
-            due_at=self.due_at,
-            allowed=None if self.allowed is None else sorted(self.allowed),
-            placement=self.placement,
-            output=self.output,
+        # This runs several times per job, so it builds the fields of a `StoredState` as a plain tuple. Calling a class
+        # with keywords builds a dict, which `__new__` avoids.
+        state = (
+            self.generation,
+            self.failures,
+            self.last_failed,
+            self.deaths,
+            self.delay,
+            self.due_at,
+            None if self.allowed is None else sorted(self.allowed),
+            self.placement,
         )
         kind = self.kind if self.spec.key is None else self.kind + KEYED
         return Record.__new__(
@@ -253,7 +248,7 @@ class JobState:
             spec=self.spec.encode() if has_spec else b"",
             extra=self.spec.encode_extra() if has_spec else None,
             status=self.status,
-            state=state.encode(),
+            state=cbor.encode((*state, self.output) if self.output else state),
             outcome=self.outcome,
             attempt=self.attempt,
             worker=self.worker,

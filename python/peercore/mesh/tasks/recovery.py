@@ -26,6 +26,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from weakref import WeakValueDictionary
 
+from peercore import cbor
 from peercore.base.waiting import poll_until
 from peercore.members import Members
 from peercore.mesh.member_list import Member, logger
@@ -300,4 +301,4 @@ def _as_followed(record: Record) -> Record:
     if not _is_to_repeat(record):
         return record
     state = StoredState.decode(record.state)._replace(output=None)
-    return record._replace(status="waiting", state=state.encode(), outcome=None, progress=None)
+    return record._replace(status="waiting", state=cbor.encode(state), outcome=None, progress=None)

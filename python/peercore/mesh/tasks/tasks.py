@@ -390,7 +390,7 @@ class Tasks:
             check_int("max_tasks_per_child", max_tasks_per_child)
             if location is None:
                 raise ValueError("max_tasks_per_child requires processes=True")
-        warn_of_class_options(cls)
+        warn_of_class_options(cls)  # type: ignore[arg-type]  # mypy takes this class for unhashable
         service = Service(cls, concurrency, self._read_allow(allow), grace, location, max_tasks_per_child)
         self._services[route_of(cls.__name__)] = service
         if self._submitter and self._submitter.is_open:
@@ -499,7 +499,7 @@ class Tasks:
         if after != ():
             job.inputs = await recovery.latest([await self._read_input(each) for each in after])
             job.spec = job.spec._replace(after=tuple(each.id for each in job.inputs))
-        if seconds := read_duration("delay", delay, allow_zero=True):
+        if delay != 0 and (seconds := read_duration("delay", delay, allow_zero=True)):
             job.postpone(seconds)
         if key is not None:
             job.spec = job.spec._replace(key=_check_id(key, "key"))
@@ -775,7 +775,7 @@ def _new_job(
 ) -> JobState:
     """Check the options that `submit` and `schedule` share, and return a job that is not stored yet."""
     cls = type(task)
-    warn_of_class_options(cls)
+    warn_of_class_options(cls)  # type: ignore[arg-type]  # mypy takes this class for unhashable
     fields, shape = encode_fields(task)
     # This runs for every job. Calling the class with keywords would build a dict, which `__new__` avoids.
     spec = Spec.__new__(

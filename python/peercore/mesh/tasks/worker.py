@@ -454,7 +454,7 @@ class Worker:
             await attempt.run(partial(self._perform, client, attempt, request, trace))
         assert attempt.status != "running", "every attempt ends with a report"
         del self.working[attempt]
-        if waiter := self._awaited.pop(attempt, None):
+        if self._awaited and (waiter := self._awaited.pop(attempt, None)):
             waiter.send("exited", attempt.key)
         self._demands[attempt.demand] -= 1
         if not self._demands[attempt.demand]:
