@@ -118,13 +118,13 @@ async def test_an_older_owner_takes_retry_later_and_do_not_retry_for_ordinary_fa
 
 async def test_retry_delay_works_with_an_older_worker_and_after_a_rollback(team):
     remaining = "mesh.tasks._submitter.jobs['a'].remaining_delay()"
-    worker = await team.start(LAST, "worker", create=True)
+    worker = await team.start("0.9.0", "worker", create=True)
     owner = await team.join(NEW, "owner", worker)
     await worker.ask(serve_raising("OSError()"))
     await owner.ask("mesh.tasks.submit(Double(4), id='a', where='worker', retries=1, retry_delay=1000)")
     await owner.until(f"{remaining} > 600")
     await owner.stop()
-    owner = await team.start(LAST, "owner")
+    owner = await team.start("0.9.0", "owner")
     assert await owner.ask(remaining) > 600
 
 
