@@ -63,7 +63,13 @@ async def test_the_most_recently_used_connections_stay(nginx_server: Nginx, limi
 
 
 async def test_a_pool_on_another_loop_gives_up_its_connections(nginx_server: Nginx, limit: int) -> None:
+    async def visit_in_turns(first_loop: asyncio.AbstractEventLoop) -> None:
+        for peer in range(2 * limit):
+            await visit(there, nginx_server.url, range(peer, peer + 1), NATIVE)
+            # A loop keeps its connections while it does not run, and a busy machine may not schedule its thread.
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(asyncio.sleep(0), first_loop))
+
     async with make_manager() as here, make_manager() as there:
         await visit(here, nginx_server.url, range(limit), NATIVE)
-        await asyncio.to_thread(asyncio.run, visit(there, nginx_server.url, range(2 * limit), NATIVE))
+        await asyncio.to_thread(asyncio.run, visit_in_turns(asyncio.get_running_loop()))
         assert sum(each["connections"]["idle"] for each in here.snapshot().values()) == 0
