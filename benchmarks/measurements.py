@@ -127,7 +127,7 @@ SUBJECTS = {
         "CPU time excludes the clients and the stdio server.",
         left_out=("/mcp/MEMBER",),
     ),
-    "tasks": Subject("Tasks", ("many", "single", "killed", "processes"), _TASKS),
+    "tasks": Subject("Tasks", ("many", "single", "killed", "processes", "tokens", "keys"), _TASKS),
     "spaces": Subject("Spaces", note=_SPACES),
     "topics": Subject("Topics", ("over TCP",), "The alternatives do not encrypt. Times are per message in a burst."),
     "groups": Subject("Groups", note="The alternative only encrypts and signs for each member; it sends nothing."),
