@@ -73,7 +73,7 @@ class Folder:
             raise ValueError("the state directory is an empty string: pass a path, or None for an ephemeral member")
         if _LIKE_A_TICKET.search(str(path)):
             raise ValueError("the state directory looks like a ticket: pass a ticket as join=")
-        self.path = None if path is None else Path(user_path("folder", path)).absolute()
+        self.path = None if path is None else Path(user_path("the state directory", path)).absolute()
         if not may_be_new:
             exists = self.path is not None and any((self.path / each).exists() for each in (_KEY, _DATABASE))
             if not exists:
@@ -90,7 +90,7 @@ class Folder:
 
     def without_mesh(self) -> ValueError:
         """Return the error for a start that neither creates a mesh nor joins one."""
-        what = "an ephemeral member" if self.path is None else f"the folder {self.path}"
+        what = "an ephemeral member" if self.path is None else f"the state directory {self.path}"
         return ValueError(
             f"{what} belongs to no mesh: specify the state directory of an existing member (--home), "
             "give a ticket as join= (--join), or create a new mesh with create=True (--create)"
