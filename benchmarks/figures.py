@@ -34,19 +34,19 @@ README = Path("README.md")
 MEASUREMENTS = Path("docs/reference/measurements.md")
 PLOT = Path("docs/reference/services.png")
 START, END = "<!-- figures -->", "<!-- /figures -->"
-"""The README's tables are between these lines."""
+"""The README's table is between these lines."""
 
 
 class Alternatives(NamedTuple):
-    """A row of the README's second table, which shows the fastest of several alternatives.
+    """The other libraries that a row of the README's table compares with. It shows only the fastest.
 
-    `row` is the name of their rows in the report, and `prefixes` are the beginnings of their own names.
+    `row` is the name of their rows in the report, and `prefixes` are the beginnings of their own names. `remark` is
+    appended to the name, for a comparison that uses another call than the table's row.
     """
 
-    label: str
-    component: str
     row: str
     prefixes: tuple[str, ...]
+    remark: str = ""
 
 
 def _bar(label: str, new_label: str) -> Headline:
@@ -54,22 +54,23 @@ def _bar(label: str, new_label: str) -> Headline:
 
 
 _SEARCH = _bar("find_by_capability among 10,000", "Registry: `find_by_capability`, 10,000 agents")
+_CHECK = _bar("check_rate_limit", "Rate limiter: `check_rate_limit`")
 _GET = _bar("HTTP get, 50 in flight", "Pool: `get`, 50 concurrent")
 _ENQUEUE = _bar("durable enqueue, 100 at once", "Queue: durable `enqueue`, 100 concurrent")
 HEADLINES = (
     _bar("a whole FastAPI server", "**Whole FastAPI server**: a rate-limited registry lookup"),
     _SEARCH,
     _bar("route_message to a peer", "Router: `route_message` to a peer"),
-    _bar("check_rate_limit", "Rate limiter: `check_rate_limit`"),
+    _CHECK,
     _GET,
     _ENQUEUE,
 )
-ALTERNATIVES = (
-    Alternatives(_SEARCH.label, _SEARCH.component, _SEARCH.row, ("dict index",)),
-    Alternatives("Rate limiter: `allow`", "rate_limiter", "allow, warm cache", ("rust-py-rate-limit", "aiolimiter")),
-    Alternatives(_GET.label, _GET.component, _GET.row, ("aiohttp", "aiosonic", "wreq")),
-    Alternatives(_ENQUEUE.label, _ENQUEUE.component, _ENQUEUE.row, ("persist-queue", "group commit")),
-)
+ALTERNATIVES = {
+    _SEARCH.label: Alternatives(_SEARCH.row, ("dict index",)),
+    _CHECK.label: Alternatives("allow, warm cache", ("rust-py-rate-limit", "aiolimiter"), ", for `allow`"),
+    _GET.label: Alternatives(_GET.row, ("aiohttp", "aiosonic", "wreq")),
+    _ENQUEUE.label: Alternatives(_ENQUEUE.row, ("persist-queue", "group commit")),
+}
 
 
 def record() -> Report:
@@ -111,24 +112,32 @@ def _speedup(row: Row) -> float:
     return row.ratio.median
 
 
-def _results(row: Row) -> tuple[str, str, str]:
-    return figure(row.theirs, row.unit), figure(row.ours, row.unit), f"{times(_speedup(row))}×"
+def _over_fastest(report: Report, alternatives: Alternatives | None) -> str:
+    """Return the speedup over the fastest alternative, without times: they are from other rounds than the row's."""
+    if alternatives is None:
+        return ""
+    rows = [
+        row for row in report.rows if row.name == alternatives.row and row.opponent.startswith(alternatives.prefixes)
+    ]
+    if not rows:
+        raise ValueError(f"the report has no figure for the alternatives to {alternatives.row}")
+    fastest = min(rows, key=_speedup)
+    return f"{times(_speedup(fastest))}× ({fastest.opponent}{alternatives.remark})"
 
 
-def _baseline_table(report: Report) -> str:
-    lines = [(row.name, *_results(row)) for row in _rows(report, HEADLINES)]
-    return markdown_table(("Time per call", "Baseline", "peercore", "Speedup"), lines)
-
-
-def _alternatives_table(report: Report) -> str:
-    lines = []
-    for each in ALTERNATIVES:
-        rows = [row for row in report.rows if row.name == each.row and row.opponent.startswith(each.prefixes)]
-        if not rows:
-            raise ValueError(f"the report has no figure for the alternatives to {each.row}")
-        fastest = min(rows, key=_speedup)
-        lines.append((each.label, fastest.opponent, *_results(fastest)))
-    return markdown_table(("Time per call", "Fastest alternative measured", "Theirs", "peercore", "Speedup"), lines)
+def _table(report: Report) -> str:
+    lines = [
+        (
+            row.name,
+            figure(row.theirs, row.unit),
+            figure(row.ours, row.unit),
+            f"{times(_speedup(row))}×",
+            _over_fastest(report, ALTERNATIVES.get(row.name)),
+        )
+        for row in _rows(report, HEADLINES)
+    ]
+    headings = ("Time per call", "Baseline", "peercore", "Speedup", "Over the fastest alternative measured")
+    return markdown_table(headings, lines)
 
 
 def caption(report: Report) -> str:
@@ -153,7 +162,7 @@ def update(root: Path, source: Path | None = None) -> Report:
     if report.quick:
         raise ValueError("a quick run's figures are not to be quoted")
     _rows(report, BARS)
-    table = f"{START}\n{_baseline_table(report)}\n\n{_alternatives_table(report)}\n{END}"
+    table = f"{START}\n{_table(report)}\n{END}"
     readme, places = re.subn(f"(?s){START}.*?{END}", lambda _: table, (root / README).read_text(encoding="utf-8"))
     if places != 1:
         raise ValueError(f"{README} must have {START} and {END} once, not {places} times")

@@ -35,7 +35,7 @@ _ONE = "GET small JSON, one at a time, p50"
 BARS = (
     Headline(f"{_FIND} among 10,000", _REGISTRY, f"{_FIND}, 10,000 entries, 200 hits", part=_FIND),
     Headline("on_gossip with 100 newer entries", _REGISTRY, "on_gossip, 100 newer entries", part="on_gossip"),
-    Headline("route_message to 10 of 10,000", _ROUTER, "MULTICAST: 10,000 agents, 10 match", part="by capability"),
+    Headline("MULTICAST among 10,000 agents", _ROUTER, "MULTICAST: 10,000 agents, 10 match", part="by capability"),
     Headline("route_message to a peer", _ROUTER, "route_message to a peer"),
     Headline("check_rate_limit", _LIMITER, "check_rate_limit, all admitted"),
     Headline("a whole FastAPI server", _LIMITER, _SERVER, part="whole server"),

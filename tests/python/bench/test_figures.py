@@ -55,7 +55,7 @@ def test_the_readme_names_the_fastest_alternative(copy: Path) -> None:
     rows = json.loads(texts(ROOT)[0])["rows"]
     faster = {"theirs": 6.0, "ours": 12.0, "ratio": {"median": 0.5, "low": 0.4, "high": 0.6}}
     update(copy, report(copy, rows=[row | faster if row["opponent"] == "aiosonic" else row for row in rows]))
-    assert " | aiosonic | 6.00 µs | 12.0 µs | 0.50× |" in texts(copy)[1]
+    assert " | 0.50× (aiosonic) |" in texts(copy)[1]
 
 
 def test_the_plot_is_of_the_recorded_run() -> None:
