@@ -85,9 +85,9 @@ class AgeClock:
             if moves and _STEP_S < lead <= wall - reading + _STEP_S:
                 for move in moves:
                     db.execute(move, (lead, wall))
-                reading = reading + lead
+                reading += lead
+                since += lead
                 lead = 0.0
-                since = since + lead
                 db.execute(_WRITE, (self._name, reading, lead, since))
             return reading, lead, since, newest(db)
 

@@ -108,6 +108,16 @@ async def test_a_run_with_a_clock_that_was_ahead_ages_nothing_for_good(team, wri
 
 
 @simulated
+async def test_a_start_with_a_clock_that_was_ahead_stays_in_doubt_when_the_stored_times_are_shifted(team):
+    ann = await team.start("ann", create=True)
+    await (await ann.space("log")).append("old")
+    ann = await play(team, ann, ["stop", YEAR, "start", YEAR, "stop", "start", "stop", -2 * YEAR, "start"])
+    log = await ann.space("log", keep=KEEP)
+    await asyncio.sleep(KEEP - MARGIN)
+    assert [each.kind for each in log.history()] == ["old"]
+
+
+@simulated
 async def test_a_clock_that_is_behind_at_every_start_counts_the_runs_of_a_member_that_is_killed(team):
     ann = await team.start("ann", create=True)
     await (await ann.space("log", keep=KEEP)).append("old")
