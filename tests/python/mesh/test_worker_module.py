@@ -47,6 +47,8 @@ class LogOrder(Task):
         ("shop/eu/tasks.py", "from .. import prices", ["__init__.py", "eu/__init__.py"], "shop.eu.tasks"),
         ("shop/eu/../eu/tasks.py", "import shop.prices", [], "shop.eu.tasks"),
         ("shop/__init__.py", "import shop.prices", [], "shop"),
+        ("shop/queue.py", "import shop.prices", ["__init__.py"], "shop.queue"),
+        ("shop/tasks.py", "import wave; wave.open; import shop.wave", ["__init__.py", "wave.py"], "shop.tasks"),
     ],
 )
 def test_a_file_is_imported_within_its_package_only_if_it_needs_that(tmp_path, path, statement, others, name):
@@ -55,6 +57,15 @@ def test_a_file_is_imported_within_its_package_only_if_it_needs_that(tmp_path, p
         (tmp_path / "shop" / other).touch()
     (tmp_path / path).write_text(statement + TASK)
     assert subprocess.check_output([sys.executable, "-c", IMPORT, path], text=True).strip() == name
+
+
+async def test_a_missing_dependency_is_not_blamed_on_a_neighbouring_file(tmp_path):
+    (tmp_path / "shop").mkdir()
+    for name in ("__init__.py", "prices.py"):
+        (tmp_path / "shop" / name).touch()
+    (tmp_path / "shop/tasks.py").write_text("import prices, not_installed" + TASK)
+    _, _, errors = await run("worker shop/tasks.py")
+    assert "No module named 'not_installed'" in errors
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import importlib
 import os
 import sys
+from importlib.machinery import PathFinder
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, cast
@@ -44,20 +45,34 @@ def _import_file(given: str) -> ModuleType:
         raise _missing(given)
     normalized = Path(os.path.normpath(path))
     package = _outermost_package(normalized)
+    if package and path.stem in sys.modules:  # the name of a file such as shop/email.py is taken
+        return _import_in_package(normalized, package, given)
+
     earlier = set(sys.modules)
     try:
         module = _import_from(path.parent, path.stem, given)
-    except ImportError as error:
-        package = _package_needed(normalized, error) or package
+    except (ImportError, AttributeError) as error:  # the latter if shop/redis.py hides the library that it wraps
+        if isinstance(error, ImportError):
+            package = _package_needed(normalized, error) or package
         if package is None:
             raise
+        first_error = error
     else:
         if package:
             sys.path.append(str(package.parent))  # a task may import its package only when it runs
         return module
 
     _forget_directory(path.parent, earlier)
-    name = ".".join(normalized.relative_to(package.parent).with_suffix("").parts)
+    try:
+        return _import_in_package(normalized, package, given)
+    except ModuleNotFoundError as error:
+        if error.name and PathFinder.find_spec(error.name, [str(path.parent)]):
+            raise first_error from None  # the file imports its neighbours as a script does, so this was the real cause
+        raise
+
+
+def _import_in_package(path: Path, package: Path, given: str) -> ModuleType:
+    name = ".".join(path.relative_to(package.parent).with_suffix("").parts)
     return _import_from(package.parent, name.removesuffix(".__init__"), given)
 
 
