@@ -18,6 +18,7 @@ from waiting import until
 from peercore.base import clock
 from peercore.base.waiting import end_task
 from peercore.cli.mesh.commands import app
+from peercore.cli.mesh.jobs import _repeat_failed
 from peercore.mesh.tasks.store import JobStore, Record, archive
 from peercore.tasks import Task
 from tests.python.mesh.test_job_store import Owner
@@ -308,6 +309,22 @@ async def test_fridays_failures_are_listed_shown_and_repeated_on_monday(meshes, 
         await tasks.get("old")
     await run("jobs repeat old")
     assert await (await tasks.get("old")).result() == 7
+
+
+async def test_a_job_that_another_command_has_just_repeated_runs_only_once(store, monkeypatch, capsys):
+    async def get_and_then_succeed(ids):
+        records = await get(ids)
+        await store._backend.run(("UPDATE peercore_jobs SET status = 'done', request = NULL", ()))
+        return records
+
+    table = store._table
+    get = table.get
+    await end(store, "bill")
+    await table.request("bill", "repeat")
+    monkeypatch.setattr(table, "get", get_and_then_succeed)
+    await _repeat_failed(table, store.archive, DAY)
+    assert await table.requested() == set()
+    assert capsys.readouterr().out == "1 to repeat, 0 skipped\n"
 
 
 class Post(Task):

@@ -201,7 +201,8 @@ async def _repeat_failed(table: JobTable, archive: Archive, within_s: float) -> 
         live = (await table.get([job.id])).get(job.id)
         if live is None or live.status != "failed":
             continue
-        if await table.request(job.id, "repeat", key_of(live), is_restored=is_restored):
+        # A job that has its request already may be done before a second one is stored, and would then run twice.
+        if live.request == "repeat" or await table.request(job.id, "repeat", key_of(live), is_restored=is_restored):
             stored.append(job.id)
     typer.echo(f"{len(stored)} to repeat, {len(failures) - len(stored)} skipped")
     await _wait_for_owners(table, stored)
