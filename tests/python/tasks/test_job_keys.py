@@ -85,6 +85,23 @@ async def test_a_role_without_the_table_is_told_what_to_run_and_its_other_jobs_w
     assert team.starts == ["plain", "c"]
 
 
+async def test_the_first_submissions_share_one_timeout_during_an_outage(team, monkeypatch):
+    tries = []
+
+    async def time_out(name):
+        tries.append(name)
+        await asyncio.sleep(0)
+        raise OSError("no response")
+
+    await team.worker()
+    with monkeypatch.context() as outage:
+        outage.setattr(team.tasks._store._backend, "has_table", time_out)
+        errors = await asyncio.gather(*(team.submit(name, key=name) for name in "abc"), return_exceptions=True)
+    assert (list(map(str, errors)), len(tries)) == (["no response"] * 3, 1)
+    await team.run("d", key="a")
+    assert team.starts == ["d"]
+
+
 async def test_the_sample_is_read():
     backend = backend_for(None, None)
     try:

@@ -86,25 +86,39 @@ class KeyTable:
         self._owner = owner
         self._checked_connection: int | None = None  # a failover may lose the table
         self._creating = asyncio.Lock()
+        self._failure: OSError | None = None  # the latest of `create`
 
     async def create(self) -> None:
-        """Create the table if necessary, and check that it is accessible. Concurrent calls return in order."""
+        """Create the table if necessary, and check that it is accessible. Concurrent calls return in order.
+
+        They also share a failure. During an outage, each would otherwise wait for the timeouts of all before it.
+        """
+        earlier_failure = self._failure
         async with self._creating:
             if self._checked_connection == self._backend.connections:
                 return
-            # PostgreSQL requires the CREATE privilege even if IF NOT EXISTS would make the statement do nothing.
-            if not await self._backend.has_table(_TABLE):
-                await self._backend.create_table(_CREATE)
-            # Without this check, a missing privilege would also fail the jobs that share a transaction with a key.
-            await self._backend.run(
-                (f"INSERT INTO {_TABLE} SELECT * FROM {_TABLE} WHERE false", ()),
-                (f"UPDATE {_TABLE} SET place = 0 WHERE false", ()),
-                (f"DELETE FROM {_TABLE} WHERE false", ()),
-            )
-            if not self._backend.has_extra:
-                add_column = ADD_EXTRA.format(blob="bytea")
-                raise OSError(f"a job cannot have a key until the table's owner has run `{add_column}`")
+            if self._failure and self._failure is not earlier_failure:
+                raise self._failure
+            try:
+                await self._create()
+            except OSError as error:
+                self._failure = error
+                raise
             self._checked_connection = self._backend.connections
+
+    async def _create(self) -> None:
+        # PostgreSQL requires the CREATE privilege even if IF NOT EXISTS would make the statement do nothing.
+        if not await self._backend.has_table(_TABLE):
+            await self._backend.create_table(_CREATE)
+        # Without this check, a missing privilege would also fail the jobs that share a transaction with a key.
+        await self._backend.run(
+            (f"INSERT INTO {_TABLE} SELECT * FROM {_TABLE} WHERE false", ()),
+            (f"UPDATE {_TABLE} SET place = 0 WHERE false", ()),
+            (f"DELETE FROM {_TABLE} WHERE false", ()),
+        )
+        if not self._backend.has_extra:
+            add_column = ADD_EXTRA.format(blob="bytea")
+            raise OSError(f"a job cannot have a key until the table's owner has run `{add_column}`")
 
     def around_insert(self, inserts: list[Statement], keys: Mapping[str, str], batch: int) -> list[Statement]:
         """Extend the transaction that inserts a `batch` of jobs, so that the new ones get rows. `keys` is by job id."""
