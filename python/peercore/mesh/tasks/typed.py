@@ -16,7 +16,7 @@ import datetime
 import inspect
 import sys
 import typing
-from collections.abc import Awaitable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
@@ -176,7 +176,8 @@ def annotation_of(cls: Any, name: str) -> Any:
     names |= getattr(owner, "__globals__", None) or vars(sys.modules[owner.__module__])
     alone = SimpleNamespace(__annotations__={name: annotations[name]})
     annotation = typing.get_type_hints(alone, names, include_extras=True)[name]
-    if name == RESULT and inspect.isgeneratorfunction(owner):
+    is_iterator = (typing.get_origin(annotation) or annotation) in (Generator, Iterator, Iterable)
+    if is_iterator and inspect.isgeneratorfunction(owner):
         arguments = typing.get_args(annotation)  # of ``Generator[Yielded, Sent, Returned]``
         return arguments[2] if len(arguments) == 3 else _NO_ANNOTATION
     return annotation
