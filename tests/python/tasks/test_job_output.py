@@ -1,5 +1,7 @@
 """Emitting from threads and child processes, the name `emit`, and untrusted cursors and frames."""
 
+import asyncio
+import functools
 import itertools
 import random
 import threading
@@ -38,6 +40,33 @@ async def test_a_generator_returns_a_typed_result(team):
 
     team.tasks.serve(Price)
     assert await (await team.tasks.submit(Price())).result() == Decimal("1.5")
+
+
+async def test_a_decorator_that_collects_a_generator_keeps_its_typed_result(team):
+    def as_list(method):
+        return functools.wraps(method)(lambda self: list(method(self)))
+
+    class Prices(Task):
+        @as_list
+        def process(self) -> list[Decimal]:
+            yield Decimal("1.5")
+
+    team.tasks.serve(Prices)
+    assert await (await team.tasks.submit(Prices())).result() == [Decimal("1.5")]
+
+
+async def test_an_async_generator_sees_a_cancellation_that_arrives_at_its_yield(team):
+    class Impatient(Task):
+        async def process(self):
+            try:
+                asyncio.current_task().cancel()  # as `asyncio.timeout` does
+                yield "token"
+            except asyncio.CancelledError:
+                yield "out of time"
+
+    team.tasks.serve(Impatient)
+    job = await team.tasks.submit(Impatient())
+    assert (await items_of(job), job.status) == (["token", "out of time"], "done")
 
 
 def test_a_sync_mesh_resumes_and_a_cancellation_closes_the_generator(tmp_path):

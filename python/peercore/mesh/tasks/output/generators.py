@@ -6,6 +6,7 @@ because the task may have an `emit` of its own.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Generator
 from contextlib import aclosing, closing
 from inspect import isawaitable
@@ -28,9 +29,20 @@ def call_process(task: BaseTask) -> Any:
 
 
 async def _emit_async(task: BaseTask, items: AsyncGenerator[Any, None]) -> None:
+    """Pass a cancellation on to the generator, whose own ``asyncio.timeout`` or task group may have caused it."""
     async with aclosing(items):
-        async for item in items:
-            await BaseTask.emit(task, item)
+        next_item = anext(items)
+        while True:
+            try:
+                item = await next_item
+            except StopAsyncIteration:
+                return
+            try:
+                await BaseTask.emit(task, item)
+            except asyncio.CancelledError as cancellation:
+                next_item = items.athrow(cancellation)
+            else:
+                next_item = anext(items)
 
 
 def _emit_sync(task: BaseTask, items: Generator[Any, None, Any]) -> Any:
