@@ -105,7 +105,8 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
     lease_s, recipients, per_recipient, after, named, in_order, excluded, due_by_s = request
     due_by = {rows.key(name): rows.shifted(rows.EPOCH, seconds) for name, seconds in due_by_s.items()}
     now, first_scheduled = await db.now_and_first_scheduled(at)
-    if first_scheduled is not None and first_scheduled <= now and not await promotion.promote_slice(db, now):
+    can_promote = first_scheduled is not None and first_scheduled <= now
+    if can_promote and not await promotion.promote_slice(db, at, waits=False):
         first_scheduled = rows.shifted(now, _CONTENDED_S)
     cursor = ""
     common = (*reads.available(db, now), now, in_order)

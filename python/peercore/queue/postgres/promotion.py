@@ -3,6 +3,9 @@
 Older releases do not see the scheduled messages, so they may have reused an id. An identical message is then dropped,
 and any other becomes a dead letter under a new id. An application's transaction may also hold the id uncommitted, for
 any length of time. Such a message stays scheduled meanwhile, and the others go ahead.
+
+Promotions take turns under an advisory lock. All idle workers wake at a due time, and if each took a share of the due
+messages, a recipient's later ones could commit first.
 """
 
 from __future__ import annotations
@@ -18,6 +21,9 @@ from peercore.queue.postgres.session import QueueSession
 _MAX_PROMOTED = 1000
 _ID_LOCK_TIMEOUT = "10ms"
 
+# Each of these returns the time at which it got the lock, so that a later turn stamps a later `created_at`.
+_TAKE_TURN = "SELECT clock_timestamp() WHERE pg_advisory_xact_lock($1::bigint) IS NOT NULL"
+_TRY_TURN = "SELECT clock_timestamp() WHERE pg_try_advisory_xact_lock($1::bigint)"
 _LOCK_DUE = f"""SELECT message_id, recipient_id FROM peercore_scheduled WHERE due_at <= $1 {{}}
     ORDER BY due_at, id LIMIT {_MAX_PROMOTED} FOR UPDATE SKIP LOCKED"""
 # $2 is the time, and $3 the precision of `created_at`. $4 and $5 give a single message a new id and new `originals`.
@@ -35,19 +41,25 @@ async def promote(db: QueueSession, at: int | None, recipient: str | None = None
     """Promote a slice of the due messages, and another of `recipient`'s. Return the time."""
     now, first_due = await db.now_and_first_scheduled(at)
     if first_due is not None and first_due <= now:
-        await promote_slice(db, now)
+        await promote_slice(db, at, waits=True)
         if recipient is not None:
-            await promote_slice(db, now, recipient)
+            await promote_slice(db, at, recipient, waits=True)
     return now
 
 
-async def promote_slice(db: QueueSession, now: datetime, recipient: str | None = None) -> int:
-    """Promote the messages that have been due for longest, and return their number. Locked ones are skipped."""
+async def promote_slice(db: QueueSession, at: int | None, recipient: str | None = None, *, waits: bool) -> int:
+    """Promote the messages that have been due for longest, and return their number. Locked ones are skipped.
+
+    If another promotion is under way, this `waits` for it, or else does nothing.
+    """
     connection = db.connection
     condition, values = ("", []) if recipient is None else ("AND recipient_id = $2", [rows.key(recipient)])
     async with db.transaction():
         # Wait for the table with the usual timeout, so that the short one applies only to ids.
         await connection.execute("LOCK peercore_messages IN ROW EXCLUSIVE MODE")
+        if (turn_began := await connection.fetchval(_TAKE_TURN if waits else _TRY_TURN, -db.queue_id)) is None:
+            return 0
+        now = rows.instant(at) or turn_began
         if not (due := await connection.fetch(_LOCK_DUE.format(condition), now, *values)):
             return 0
         usual_timeout = await connection.fetchval("SHOW lock_timeout")

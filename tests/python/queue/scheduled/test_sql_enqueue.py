@@ -201,6 +201,28 @@ async def test_an_open_transaction_with_the_id_of_a_due_message_blocks_no_other(
     assert await queue.purge() == {"pending": 3}
 
 
+async def test_a_slow_move_is_not_overtaken_by_another_workers(queue, queue_url, open_queue, app):
+    await app.execute("""
+        CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
+            AS $$BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN OLD; END$$;
+        CREATE TRIGGER stall BEFORE DELETE ON peercore_scheduled FOR EACH ROW WHEN (OLD.payload = '1')
+            EXECUTE FUNCTION stall()""")
+    await enqueue(app, payload="1", delay=HOUR)
+    await enqueue(app, payload="2", delay=DAY)
+    sent = []
+    earlier, later = (open_queue(clock=lambda ahead=ahead: time.time() + ahead) for ahead in (HOUR, DAY))
+    await app.execute("SELECT pg_advisory_lock(1)")
+    slow = asyncio.ensure_future(earlier.get_messages_for_retry())
+    await until(lambda: sql(queue_url, "SELECT FROM pg_locks WHERE NOT granted"))
+    await put(queue, "carol", payload="not delayed")
+    async with collecting(later, sent):
+        await until(lambda: "not delayed" in sent)
+        await app.execute("SELECT pg_advisory_unlock(1)")
+        await slow
+        await until(lambda: len(sent) == 3)
+    assert sent == ["not delayed", 1, 2]
+
+
 async def test_a_connection_that_has_seen_empty_tables_does_not_scan_them(app):
     await app.execute("VACUUM ANALYZE peercore_messages, peercore_scheduled, peercore_attempts")
     async with app.transaction():
