@@ -364,6 +364,9 @@ using Class = py::class_<Engine>;
   type.def("promote", [](Engine& engine, LoopIo& io, const MaybeTime& at) {
     return engine.write(io, [now = instant_of(at)](Queue& queue) { return queue.promote(now); });
   });
+  type.def("promote_next", [](Engine& engine, LoopIo& io, const MaybeTime& at) {
+    return engine.write(io, [now = instant_of(at)](Queue& queue) { return queue.promote_next(now); });
+  });
   type.def("expire", [](Engine& engine, LoopIo& io, std::size_t limit, const MaybeTime& at) {
     return engine.write(io, [limit, now = instant_of(at)](Queue& queue) { return queue.expire(limit, now); });
   });

@@ -31,6 +31,18 @@ Result<void> Queue::promote(Instant now, std::optional<std::string_view> recipie
   return {};
 }
 
+Result<bool> Queue::promote_next(Instant now) {
+  auto message = store_.due_scheduled(std::nullopt, to_text(now));
+  if (!message) {
+    return message.error();
+  }
+  if (!message.value()) {
+    return false;
+  }
+  PEERCORE_RETURN_IF_ERROR(promote_one(*std::move(message).value(), now));
+  return true;
+}
+
 // The message has counted towards the quota since it was enqueued, so it needs no room.
 Result<void> Queue::promote_one(Message message, Instant now) {
   auto created_at = creation_time(message.recipient_id, now);

@@ -117,6 +117,10 @@ class FileEngine:
         # The engine holds back its commit from the creation of a `QueueBurst` until its `end`.
         asyncio.get_running_loop().call_soon(QueueBurst(self.native).end)
 
+    def promote_next(self, at: int | None) -> Call[bool]:
+        """Like `promote`, but move only one message. The result is False if none is due."""
+        return self.native.promote_next(_running_io(), at)
+
     def mark_delivered(self, message_id: str, at: int | None, generation: Generation | None = None) -> Call[bool]:
         return self.native.mark_delivered(_running_io(), message_id, at, generation and _as_text(generation))
 

@@ -12,13 +12,14 @@ import random
 import sqlite3
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Any
+from typing import Any, cast
 
 from peercore.base.monitored import monitored
 from peercore.outbox.store import Claim, ClaimRequest, Generation, LeaseMark, Message, SendResult, Verdict, generation
 from peercore.queue import codec
 from peercore.queue.engine import Call, Engine, Messages, NewMessage
 from peercore.queue.errors import is_disk_full, is_write_failure
+from peercore.queue.file_engine import FileEngine
 from peercore.queue.handle import logger
 from peercore.queue.inspection import QueueInspection
 from peercore.queue.location import DEFAULT_PATH
@@ -34,6 +35,7 @@ from peercore.queue.options import (
 )
 
 _CANNOT_PROMOTE = "%s: delayed messages are due, but cannot be moved into the queue: %s"
+_MAX_PROMOTED_SINGLY = 100  # each takes a commit, for which the caller waits
 
 
 @monitored
@@ -337,14 +339,35 @@ class PersistentOfflineQueue(QueueInspection):
         return messages
 
     async def _promote(self) -> None:
-        """Move due messages into the queue. On a full disk they stay scheduled, so that the caller's retries go on."""
+        """Move due messages into the queue. A full disk is no error, so that the caller's retries go on."""
         try:
             await self._write(lambda engine: engine.promote(self._now_us()))
         except sqlite3.Error as error:
             if not (is_write_failure(error) or is_disk_full(error)):
                 raise
-            logger.warning(_CANNOT_PROMOTE, self._name, error)
+            if not await self._promote_singly():
+                logger.warning(_CANNOT_PROMOTE, self._name, error)
         self._log_displaced()
+
+    async def _promote_singly(self) -> int:
+        """Move some due messages of a file on a full disk, each in its own transaction, and return their number.
+
+        Deleting messages makes room inside the file, but not for a journal as large as that of a whole slice.
+        """
+        if not isinstance(self._engine, FileEngine):
+            return 0
+        count = 0
+        try:
+            _, is_due = await self._read(lambda engine: engine.due(1, True, self._now_us()))
+            while is_due and count < _MAX_PROMOTED_SINGLY:
+                is_due = await self._write(lambda engine: cast(FileEngine, engine).promote_next(self._now_us()))
+                count += is_due
+        except sqlite3.Error as error:
+            if not is_write_failure(error):
+                raise
+        if count:
+            self._notify(None, False)
+        return count
 
     async def _promote_and_take(self, take: Callable[[Engine, bool], Call[Messages]]) -> Messages:
         """Run `take(engine, promotes)`. On a full disk, repeat it without promoting, so that the backlog can drain."""
@@ -353,8 +376,9 @@ class PersistentOfflineQueue(QueueInspection):
         except sqlite3.Error as error:
             if not (is_write_failure(error) or is_disk_full(error)) or not await self._count_scheduled():
                 raise
+            if not await self._promote_singly():
+                logger.warning(_CANNOT_PROMOTE, self._name, error)
             messages = await self._write(lambda engine: take(engine, False))
-            logger.warning(_CANNOT_PROMOTE, self._name, error)
         self._log_displaced()
         return messages
 
@@ -436,7 +460,12 @@ class QueueStore:
 
     async def claim(self, owner: str, request: ClaimRequest) -> Claim:
         began = self.now()
-        claim = Claim(*await self._write(lambda engine: engine.claim(owner, request, self._now_us())))
+        try:
+            claim = Claim(*await self._write(lambda engine: engine.claim(owner, request, self._now_us())))
+        except sqlite3.Error as error:
+            if is_write_failure(error):  # `FullDiskStore` goes on with reads, which see no scheduled messages
+                await self._queue._promote_singly()
+            raise
         if claim.corrupt:
             self._queue._log_unreadable()
         self._queue._log_displaced()

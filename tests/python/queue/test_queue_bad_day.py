@@ -156,6 +156,25 @@ async def test_due_messages_do_not_hide_the_backlog_on_a_full_disk(disk, open_qu
         assert [message.message_id for message in await queue.mark_peer_online("c")] == delayed
 
 
+@pytest.mark.parametrize("mover", ["worker", "mark_peer_online", "get_messages_for_retry"])
+async def test_deleting_makes_room_for_a_crowd_of_due_messages(disk, open_queue, wall_clock, mover):
+    async with open_queue(disk.folder / "q.db") as queue:
+        await store(queue, 20, "a", size=10_000)
+        delayed = await asyncio.gather(*(queue.enqueue("s", "b", "t", "x" * 1500, delay=1) for _ in range(250)))
+        disk.fill()
+        await queue.purge(recipient_id="a")
+        wall_clock.advance(1)
+        sent = []
+        if mover == "worker":
+            async with DeliveryWorker(queue, lambda m: not sent.append(m.message_id), poll_interval=3600) as worker:
+                await worker.idle()
+        else:
+            for _ in range(3):
+                await (queue.mark_peer_online("b") if mover == "mark_peer_online" else queue.get_messages_for_retry())
+            sent = [message.message_id async for message in queue.iter_pending("b")]
+        assert sent == delayed
+
+
 async def test_deleting_makes_room_on_a_full_disk(disk):
     async with PersistentOfflineQueue(str(disk.folder / "q.db")) as queue:
         await store(queue, 5, size=200_000)

@@ -159,6 +159,8 @@ class Queue {
   /// begin with this. If an older release has reused an id, an identical message is dropped, and any other becomes a
   /// dead letter under a new id.
   [[nodiscard]] Result<void> promote(Instant now, std::optional<std::string_view> recipient = {});
+  /// Moves only the one that has been due for longest, and returns false if none is due.
+  [[nodiscard]] Result<bool> promote_next(Instant now);
   [[nodiscard]] Result<bool> can_promote(Instant now);
 
   // -- delivery

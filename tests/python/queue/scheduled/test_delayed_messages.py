@@ -240,6 +240,7 @@ async def test_retries_are_returned_although_a_full_disk_stops_the_move(queue, w
     await queue.mark_failed(failed := await put(queue), "busy")
     wall_clock.advance(2)
     monkeypatch.setattr(queue._engine, "promote", fail)
+    monkeypatch.setattr(queue._engine, "promote_next", fail, raising=False)  # only a file has it
     assert [message.message_id for message in await queue.get_messages_for_retry()] == [failed]
     assert "disk is full" in caplog.text
 
