@@ -375,6 +375,31 @@ async def test_a_replay_that_waits_for_its_senders_turn_holds_no_slot(team, monk
     await until(lambda: not count(ann, "dead_letters"))
 
 
+@simulated
+async def test_replays_run_between_the_attempts_of_a_new_message_that_depends_on_them(team):
+    ann, ben = await pair(team)
+    fail(team, ben, [DoNotRetry] * 2)
+    for number in range(2):
+        await ann.send("ben", "order", number)
+    events = collect(ben)
+
+    @ben.on("order")
+    async def order(message):
+        await asyncio.sleep(7)
+        events.append(message.payload)
+
+    @ben.on("payment")
+    def payment(message):
+        if events != [0, 1]:
+            raise RetryLater(1)
+        events.append("payment")
+
+    await asyncio.gather(ann.send("ben", "payment"), ann.send("ben", "note", "note"))
+    await ben.replay()
+    await until(lambda: events == [0, 1, "payment", "note"])
+    expect_failures(team, 2)
+
+
 @pytest.mark.parametrize(("delay", "expected"), [(5, [0, 0, 1, 2]), (20, [0, 1, 2, 0])])
 @simulated
 async def test_only_a_lasting_failure_reorders_a_senders_replays(team, delay, expected):

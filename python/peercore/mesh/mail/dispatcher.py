@@ -3,10 +3,10 @@
 Handlers can fail, hang, crash the process or stop the mesh, and none of that may lose or reorder messages. `Inbox`
 passes new messages to the `Dispatcher`, and `Replayer` passes dead letters.
 
-A message is retried in place. It keeps its sender's turn and stays unacknowledged, so that to its sender and to hubs
-the retries look like one slow handler. Each attempt has a task of its own, and only those tasks count as running
-handlers. The wait between two attempts therefore neither delays a shutdown nor counts towards the message's crashes.
-A replay is acknowledged already, and gives up the turn between its attempts.
+A new message is retried in place. It stays unacknowledged, and `Inbox` holds back the later ones, so that to its sender
+and to hubs the retries look like one slow handler. Each attempt has a task of its own, and only those tasks count as
+running handlers. The wait between two attempts therefore neither delays a shutdown nor counts towards the message's
+crashes. Nor does it hold the sender's *turn*, so a failing replay and a failing new message never block each other.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import inspect
 import math
 from collections import Counter
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -109,7 +109,7 @@ class _RetryEntry(NamedTuple):
 class Dispatcher:
     """Holds a member's handlers and runs them.
 
-    Callers hold the sender's `turn` lock during `start`, `finish` and `attempt`.
+    Callers hold the sender's `turn` lock during `start`, `finish` and `attempt`, but not during `retry`.
 
     Attributes
     ----------
@@ -250,23 +250,21 @@ class Dispatcher:
         task = delivery.attempt = start_eagerly(self._run_handler(delivery), self._protocol.node._runtime.loop)
         return task.done() and not task.cancelled() and task.exception() is None and task.result() is None
 
-    async def finish(self, delivery: Delivery, may_begin: Callable[[], bool] = lambda: True) -> Unfinished | None:
-        """Run all remaining attempts. Return None once the message is handled or stored as a dead letter.
+    async def finish(self, delivery: Delivery, may_begin: Callable[[], bool]) -> Unfinished | Retry | None:
+        """Complete the first attempt. Return None if the message is handled or stored as a dead letter.
 
-        `may_begin` can call off a first attempt that has had to wait.
+        `may_begin` can call off an attempt that has had to wait.
         """
         if delivery.attempt is None:
-            result = await self.attempt(delivery, may_begin)
-        else:
-            result = await self._result_of(delivery, delivery.attempt)
-        return await self.retry(delivery, result) if isinstance(result, Retry) else result
+            return await self.attempt(delivery, may_begin)
+        return await self._result_of(delivery, delivery.attempt)
 
     async def retry(
-        self, delivery: Delivery, first: Retry, turn: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
+        self, delivery: Delivery, first: Retry, turn: Callable[[], AbstractAsyncContextManager[None]]
     ) -> Unfinished | None:
         """Run the attempts that follow a first failure, and return as `finish` does.
 
-        A caller that does not hold the sender's turn passes `turn`, which acquires it for each attempt.
+        `turn` acquires the sender's turn for each attempt.
         """
         message_id = delivery.message.id
         since = clock.monotonic()

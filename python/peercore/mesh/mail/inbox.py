@@ -19,17 +19,20 @@ A sender's next letter stays queued until this one is marked, so a crash redeliv
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
 
 from peercore import cbor
 from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.mailbox.envelope import MailMessage
-from peercore.mesh.mail.dispatcher import Delivery, Dispatcher, Unfinished
+from peercore.mesh.mail.dispatcher import Delivery, Dispatcher, Retry, Unfinished
 from peercore.mesh.mail.letter import Letter, Serial, open_letter
 
 if TYPE_CHECKING:
@@ -53,7 +56,14 @@ class _Batch:
     verdicts: list[Any] = field(default_factory=list)
     reported: int = 0  # how many of the verdicts have been sent ahead
     is_abandoned: bool = False  # the holder no longer waits for the response, or has made a newer offer
-    has_turn: bool = False  # the batch has acquired its sender's lock, so a handler may be running
+    has_begun: bool = False  # the batch has had its sender's turn, so a handler may be running
+    turn: asyncio.Lock | None = None  # that lock, while the batch holds it
+
+    def release_turn(self) -> None:
+        """Release the sender's turn, if the batch holds it."""
+        if self.turn is not None:
+            self.turn.release()
+            self.turn = None
 
     def report_progress(self) -> None:
         """Send the verdicts that the holder has not received yet."""
@@ -76,6 +86,8 @@ class Inbox:
         self._counts = counts
         # Each offer in progress, with the task that processes it and the future that its response waits for.
         self._batches: dict[_Batch, tuple[asyncio.Task[Any], asyncio.Future[Any]]] = {}
+        # By sender. Unlike the sender's turn, which replays need too, a batch keeps this lock between retries.
+        self._order_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._throttle = LogThrottle(10, 60.0)
 
     @property
@@ -123,7 +135,7 @@ class Inbox:
             return ["taken", batch.verdicts, await response]
         finally:
             batch.is_abandoned = True
-            if not (batch.has_turn or self._protocol.has_outlived_its_loop):
+            if not (batch.has_begun or self._protocol.has_outlived_its_loop):
                 work.cancel()  # or abandoned offers would pile up behind a message that is retried for hours
 
     async def receive_one(self, holder: str, skipped_in: bytes | None, sealed: bytes | None) -> Any:
@@ -143,30 +155,47 @@ class Inbox:
 
     async def _process_batch(self, batch: _Batch, items: list[Any]) -> list[Any] | None:
         """Add a verdict on each letter to the batch. Return the response that ends the batch early, if any."""
-        async with self._dispatcher.turn(batch.sender):
-            batch.has_turn = True
-            await self._dispatcher.until_ready(batch.sender)
-            pause_at = clock.monotonic() + _TIME_SLICE_S
-            for item in items:
-                if ending := self._reason_to_stop(batch):
-                    return ending
-                verdict = self._process_letter(batch, item)
-                if type(verdict) is Delivery:
-                    batch.report_progress()
-                    unfinished = await self._dispatcher.finish(verdict, lambda: not self._reason_to_stop(batch))
-                    if unfinished is None:
-                        verdict = True
-                    elif unfinished is Unfinished.SKIPPED:
-                        verdict = self._skip(batch)
-                    else:
-                        return self._reason_to_stop(batch) or ["invalid", "the delivery was interrupted"]
-                batch.verdicts.append(verdict)
+        async with self._order_locks.setdefault(batch.sender, asyncio.Lock()):
+            try:
+                pause_at = math.inf
+                for item in items:
+                    if batch.turn is None:
+                        await self._acquire_turn(batch)
+                        pause_at = clock.monotonic() + _TIME_SLICE_S
+                    if ending := self._reason_to_stop(batch):
+                        return ending
+                    verdict = self._process_letter(batch, item)
+                    if type(verdict) is Delivery:
+                        unfinished = await self._finish(batch, verdict)
+                        if unfinished is Unfinished.INTERRUPTED:
+                            return self._reason_to_stop(batch) or ["invalid", "the delivery was interrupted"]
+                        verdict = True if unfinished is None else self._skip(batch)
+                    batch.verdicts.append(verdict)
 
-                if clock.monotonic() > pause_at and item is not items[-1]:
-                    batch.report_progress()
-                    await asyncio.sleep(0)
-                    pause_at = clock.monotonic() + _TIME_SLICE_S
+                    if clock.monotonic() > pause_at and item is not items[-1]:
+                        batch.report_progress()
+                        await asyncio.sleep(0)
+                        pause_at = clock.monotonic() + _TIME_SLICE_S
+            finally:
+                batch.release_turn()
         return None
+
+    async def _acquire_turn(self, batch: _Batch) -> None:
+        batch.report_progress()
+        turn = self._dispatcher.turn(batch.sender)
+        await turn.acquire()
+        batch.turn = turn
+        batch.has_begun = True
+        await self._dispatcher.until_ready(batch.sender)
+
+    async def _finish(self, batch: _Batch, delivery: Delivery) -> Unfinished | None:
+        """Run a letter's remaining attempts. Replays can run between them, since the letter may depend on one."""
+        batch.report_progress()
+        result = await self._dispatcher.finish(delivery, lambda: not self._reason_to_stop(batch))
+        if not isinstance(result, Retry):
+            return result
+        batch.release_turn()
+        return await self._dispatcher.retry(delivery, result, partial(self._dispatcher.turn, batch.sender))
 
     def _reason_to_stop(self, batch: _Batch) -> list[Any] | None:
         """Return the response that ends a batch, if its next letter must not be handled."""

@@ -145,7 +145,7 @@ class Replayer:
         """Hold a slot and the sender's turn for one attempt.
 
         Waiting for a slot with the turn would block new messages. Waiting for the turn with a slot would block other
-        replays for as long as a new message is retried. This waits for each alternately, until the other is free too.
+        replays behind a slow handler of new messages. This waits for each alternately, until the other is free too.
         """
         sender_id = sender_of(letter.id)
         awaited: asyncio.Lock | asyncio.Semaphore = self._dispatcher.turn(sender_id)
