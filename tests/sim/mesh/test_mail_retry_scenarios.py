@@ -540,3 +540,27 @@ async def test_refused_messages_are_offered_again_only_when_there_is_room(team, 
     await ben.discard([letter.id for letter in letters])
     assert state() == (0, 0)
     expect_failures(team, 3)
+
+
+@simulated
+async def test_room_that_is_freed_bit_by_bit_does_not_starve_new_messages(team, monkeypatch):
+    monkeypatch.setattr(dead_letters, "MAX_COUNT", 40)
+    ann, ben = await pair(team)
+    fail(team, ben, [DoNotRetry] * 100)
+    notes = collect(ben)
+    await asyncio.gather(*(ann.send("ben", "order", bytes(20_000)) for _ in range(100)))
+    await asyncio.sleep(5)
+
+    async def discard_each():
+        for letter in await ben.dead_letters():
+            await ben.discard([letter.id])
+            await asyncio.sleep(0.5)
+
+    with team.slow("ann", bytes_per_s=500_000):
+        discards = asyncio.ensure_future(discard_each())
+        await asyncio.sleep(4)
+        await ann.send("ben", "note", wait=False)
+        await until(lambda: notes, within=5)
+        await discards
+    await until(lambda: count(ann) == 20)
+    expect_failures(team, 100)

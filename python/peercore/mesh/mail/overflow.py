@@ -5,6 +5,9 @@ them, ahead of their newer messages, so the `Dispatcher` changes the epoch only 
 
 - The number or the size of the dead letters has fallen.
 - After a disk error, a trial write has succeeded. There is one such *probe* each minute.
+
+Each change sends the holders back to the first refused message. While room is freed bit by bit, they would never reach
+their newer messages, so the epoch does not change again until they have finished.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ if TYPE_CHECKING:
     from peercore.mailbox.envelope import MailMessage
 
 _PROBE_INTERVAL_S = 60.0
+_QUIET_S = 1.0  # after this time without a repeated refusal, the holders are taken to have finished
 _MAX_FAILURES = 20_000
 
 
@@ -47,6 +51,7 @@ class Overflow:
         # Both describe the refusals since `check_for_room` last found room, and are None if there was no such refusal.
         self._peak_usage: Usage | None = None
         self._write_error: _WriteError | None = None
+        self._refused_again_at = -math.inf
 
     @property
     def is_full(self) -> bool:
@@ -68,6 +73,7 @@ class Overflow:
         was_refused = message.id in self.failures
         if was_refused and not self._may_fit(size):  # room for one message must not cost thousands of transactions
             self._note_usage()
+            self._refused_again_at = clock.monotonic()
             return False
         try:
             await self._dead_letters.add(message.id, message.sender, message.type, payload, failure)
@@ -84,7 +90,7 @@ class Overflow:
 
     async def check_for_room(self) -> bool:
         """Return whether the refused messages should be offered again. Call this after each refresh of the store."""
-        if (peak := self._peak_usage) is None:
+        if (peak := self._peak_usage) is None or clock.monotonic() < self._refused_again_at + _QUIET_S:
             return False
         usage = self._dead_letters.usage
         if usage.letters < peak.letters or usage.size < peak.size or await self._probe_if_due():
