@@ -477,9 +477,9 @@ async def test_a_discard_lets_the_running_attempt_end_and_leaves_no_dead_letter(
     expect_failures(team, 1)
 
 
-@pytest.mark.parametrize("is_from_command", [False, True])
+@pytest.mark.parametrize("source", ["method", "command", "command with damaged dead letters"])
 @simulated
-async def test_a_discard_survives_a_loss_of_power(team, is_from_command):
+async def test_a_discard_survives_a_loss_of_power(team, source):
     ann, ben = await pair(team)
     fail(team, ben, [RetryLater(600)])
     await ann.send("ben", "order", bytes(100_000))
@@ -491,11 +491,13 @@ async def test_a_discard_survives_a_loss_of_power(team, is_from_command):
 
     ((message_id, payload),) = query("SELECT id, payload FROM retrying")
     assert payload == b""
-    if is_from_command:
-        query("UPDATE retrying SET discard = 1")
-    else:
+    if source == "method":
         await ben.discard([message_id])
+    else:
+        query("UPDATE retrying SET discard = 1")
     await team.kill(ben, loses_power=True)
+    if "damaged" in source:
+        (team.folder(ben) / "mail/dead_letters.db").write_bytes(b"damaged" * 100)
     ben = await team.restart(ben)
     attempts = fail(team, ben, [])
     await until(lambda: not count(ann))

@@ -405,7 +405,10 @@ class Mail(Protocol):
                 # Since it was listed, a message may have become a dead letter, or a restart may have ended its retries.
                 for message_id in discarded:
                     self._store.note_received(sender_of(message_id), Serial.of(message_id))
-                await self._discard(discarded)
+                try:
+                    await self._discard(discarded)
+                except OSError as error:  # a damaged dead letter store must not freeze the list
+                    logger.warning("The discarded messages are acknowledged, but any dead letters remain: %s", error)
             await self._retry_file.publish(self.dispatcher.retrying(), discarded)
         except (OSError, ValueError) as error:
             if self._throttle.admit() is not None:
