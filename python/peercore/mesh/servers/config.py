@@ -221,7 +221,7 @@ class _EntryReader:
         entry = self._entry
         self._check_keys()
         if given.get("oauth", False) is not False or given.get("auth"):
-            raise ValueError('it needs OAuth; give a token in "headers" instead')
+            raise ValueError('it needs OAuth; give a token in "headers", or run it through mcp-remote')
         if given.get("sandboxEnabled", given.get("sandbox")):
             raise ValueError("it needs a sandbox")
 
