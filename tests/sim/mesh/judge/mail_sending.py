@@ -115,6 +115,8 @@ def _judge_storage(post: Post, message: Message) -> Iterator[Finding]:
     if not message.app.host.folder:
         yield Finding("mail-at-hub", any(hub is not message.to.host for hub in post.hubs()), [message])
     held = [each for each in post.beside(message) if each.has_succeeded and each.ended < ended < each.handled_at]
+    # A poison message leaves the quota as a dead letter, although none of its runs is final.
+    held = [each for each in held if not (post.may_be_skipped(each) and each.runs[-1].ended < ended)]
     held = [message, *(each for each in held if not (post.may_be_dropped(each, ended) or post.is_undone(each)))]
     share = max(len(held) / post.max_messages, sum(each.length for each in held) / post.max_bytes)
     if share > _NEARLY_FULL:
