@@ -61,7 +61,9 @@ and dramatiq use Redis without persistence, and one thread submits their jobs.
 
 - Celery uses its default settings: one child process per core, each running one task at a time.
 - dramatiq uses 100 threads. Its worker polls less often while idle, so an extra task wakes it before each sample.
-- The 50 ms tasks are pure Python, and two run at a time."""
+- The 50 ms tasks are pure Python, and two run at a time.
+- CPU per token counts the worker and the reader.
+- DBOS runs in one process, with a partitioned queue on SQLite. It syncs every commit, and polls every 0.25 s."""
 
 _METHODS = """This benchmark calls every public method, on services with default settings and 1,000 agents, keys, peers
 or messages. Of the {compared} calls that the baseline also has, {slower} are slower in peercore. The table shows the
@@ -88,7 +90,8 @@ SUBJECTS = {
         ),
         "Every queue here syncs a message to disk before acknowledging it. *100 waiting* means 100 concurrent\n"
         "callers, which share one commit in peercore. The row with 1,000 recipients is a best case, with concurrent\n"
-        "enqueues and sends that return immediately.",
+        "enqueues and sends that return immediately. localqueue runs in its durable mode, which is not its default.\n"
+        "Its blocking call stalls the event loop during the sync.",
         ("delivery from PostgreSQL",),
     ),
     "distributed_registry": Subject(
