@@ -27,8 +27,8 @@ class Network:
         self.stack = stack
         self.seeds: list[str] = []
 
-    async def ours(self, host: str = "127.0.0.1") -> Dht:
-        node = await self.stack.enter_async_context(Dht(str(Address(host, 0)), self.seeds))
+    async def ours(self, host: str = "127.0.0.1", port: int = 0) -> Dht:
+        node = await self.stack.enter_async_context(Dht(str(Address(host, port)), self.seeds))
         self.seeds = self.seeds or [node.address]
         return node
 

@@ -51,7 +51,7 @@ class V12Server:
 
 
 @asynccontextmanager
-async def v12_server(kind: str, **bursts: int) -> AsyncIterator[V12Server]:
+async def v12_server(kind: str, port: int = 0, **bursts: int) -> AsyncIterator[V12Server]:
     server = V12Server(kind, **bursts)
-    async with serving(server) as server.url:
+    async with serving(server, port) as server.url:
         yield server

@@ -21,6 +21,7 @@ from dht_nodes import ANY_PORT, network
 from waiting import SAFETY_S, until
 
 from benchmarks.namespaces import hosts
+from benchmarks.servers import free_port
 from peercore.dht import Dht, dht
 from peercore.dht.addresses import read_address
 
@@ -238,7 +239,7 @@ async def test_a_thousand_calls_at_once_and_cancelled_ones() -> None:
 
 async def test_stopping_fails_waiting_calls_and_frees_the_port() -> None:
     async with network() as net:
-        seed, node = await net.ours(), await net.ours()
+        seed, node = await net.ours(port=free_port()), await net.ours(port=free_port())
         with pytest.raises(OSError, match=f"cannot listen on {node.address}"):
             await Dht(node.address).start()
         await seed.stop()

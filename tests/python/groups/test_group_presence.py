@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from node_pairs import identity
+from ports import reusable_address
 from waiting import until
 
 from peercore import cbor
@@ -19,10 +20,11 @@ DATA = Path(__file__).parents[2] / "data"
 
 
 async def test_after_all_were_down_one_old_address_is_enough(start, tmp_path):
-    ann, ben, cat = [await start(number, tmp_path / str(number)) for number in (1, 2, 3)]
+    address = reusable_address()
+    ann, ben = await start(1, tmp_path / "1"), await start(2, tmp_path / "2")
+    cat = await start(3, tmp_path / "3", address)
     await ann.create(ben, cat)
     await until(lambda: ben.has_located_all)
-    address = cat.node.addresses[0]
     await asyncio.gather(ann.stop(), ben.stop(), cat.stop())
     ann, ben = await start(1, tmp_path / "1"), await start(2, tmp_path / "2")
     cat = await start(3, tmp_path / "3", address)
@@ -31,8 +33,9 @@ async def test_after_all_were_down_one_old_address_is_enough(start, tmp_path):
 
 
 async def test_a_newcomer_finds_a_member_that_was_away_while_all_it_knew_have_gone(start, tmp_path):
-    ann, ben, cat = await start(1), await start(2, tmp_path / "ben"), await start(3, tmp_path / "cat")
-    team, address = await ann.create(ben), ben.node.addresses[0]
+    address = reusable_address()
+    ann, ben, cat = await start(1), await start(2, tmp_path / "ben", address), await start(3, tmp_path / "cat")
+    team = await ann.create(ben)
     await ben.stop()
     await cat.groups.join(team.invite())
     await asyncio.gather(ann.stop(), cat.stop())

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from node_pairs import identity
+from ports import reusable_address
 from waiting import SAFETY_S, until
 
 from peercore import Node
@@ -135,7 +136,8 @@ async def test_async_handlers_run_one_after_the_other_and_may_fail_or_send(start
 
 
 async def test_a_member_that_was_away_gets_all_it_missed_across_changes_and_restarts(start, tmp_path):
-    ann, ben, cat = await start(1, tmp_path / "ann"), await start(2, tmp_path / "ben"), await start(3)
+    address = reusable_address()
+    ann, ben, cat = await start(1, tmp_path / "ann", address), await start(2, tmp_path / "ben"), await start(3)
     team = await ann.create(ben, cat)
     await delivered(await team.send(0))
     await ben.stop()
@@ -143,7 +145,6 @@ async def test_a_member_that_was_away_gets_all_it_missed_across_changes_and_rest
     await team.remove(cat.id)
     await team.send(bytes(2_500_000))
     assert {stat.S_IMODE(path.stat().st_mode) for path in (tmp_path / "ann").iterdir()} == {0o600}
-    address = ann.node.addresses[0]
     await ann.stop()
     with pytest.raises(NodeClosed):
         await team.send("closed")
@@ -155,10 +156,10 @@ async def test_a_member_that_was_away_gets_all_it_missed_across_changes_and_rest
 
 
 async def test_a_member_without_a_directory_gets_its_group_back_and_is_heard(start):
-    ann, ben = await start(1), await start(2)
+    address = reusable_address()
+    ann, ben = await start(1), await start(2, None, address)
     team = await ann.create(ben)
     await delivered(await ben.team.send("first"))
-    address = ben.node.addresses[0]
     await ben.stop()
     ben = await start(2, None, address)
     assert await delivered(await team.send("hello")) == {ben.id}

@@ -14,6 +14,7 @@ from clock_warnings import forget_clock_warnings
 from stack_process import python
 from v12_dht import OldNode, request
 
+from benchmarks.servers import free_port
 from peercore.base.eager_task import start_eagerly
 from peercore.http_dht import contacts, lookup, wire
 from peercore.services import dht, dht_node
@@ -215,7 +216,7 @@ async def test_a_contact_moves_only_when_its_old_address_is_dead(network):
 
 
 async def test_a_new_id_at_an_address_replaces_the_old(network):
-    seed, first = await network.nodes(2)
+    seed, first = await network.node(), await network.node(port=free_port())
     await first.stop()
     second = await network.node(port=first.port)
     await network.until(lambda: [each.node_id for each in seed.routing_table.get_all_nodes()] == [second.node_id])
@@ -223,7 +224,7 @@ async def test_a_new_id_at_an_address_replaces_the_old(network):
 
 async def test_a_seed_that_starts_later_is_joined(network, monkeypatch):
     monkeypatch.setattr(dht_node, "_REJOIN_S", 0.01)
-    seed = await network.node()
+    seed = await network.node(port=free_port())
     await seed.stop()
     joiner = await network.node()
     await seed.start()
@@ -285,7 +286,7 @@ async def test_a_damaged_file_is_kept_aside(network, tmp_path, caplog, text):
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_the_file_survives_a_full_disk(network, tmp_path, caplog, is_damaged):
-    node = await network.node(NodeID(1))
+    node = await network.node(NodeID(1), free_port())
     await node.store(b"k", b"v")
     await node.stop()
     (file,) = tmp_path.glob("data/dht/*")

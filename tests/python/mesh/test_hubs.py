@@ -6,6 +6,7 @@ import socket
 from contextlib import ExitStack
 
 import pytest
+from ports import reusable_address
 from waiting import until
 
 from benchmarks.node.nat import MIDDLE, ORDINARY, SYMMETRIC, Machine, internet
@@ -60,8 +61,9 @@ async def test_the_restart_of_a_hub_changes_no_record_of_a_member(meshes, monkey
         return member.get_stats()["hubs_reservations"]
 
     monkeypatch.setattr(hubs, "first_to_respond", equally_near)
-    by_folder = {"server": (founder := await meshes.found(hub=True))}
-    by_folder |= {name: await meshes.join(founder, name, hub=True) for name in "bc"[: count - 1]}
+    by_folder = {"server": (founder := await meshes.found(hub=True, listen=reusable_address()))}
+    for name in "bc"[: count - 1]:
+        by_folder[name] = await meshes.join(founder, name, hub=True, listen=reusable_address())
     member, held = await meshes.join(founder, "member"), min(count, 2)
     await until(lambda: reservations() == held and member.get_stats()["hubs_living"] == count)
     record = record_of(member)
@@ -89,9 +91,9 @@ async def test_a_member_that_loses_both_of_its_hubs_waits_for_neither(meshes, mo
 
 async def test_a_new_hub_keeps_the_address_that_it_has_taken_over(meshes):
     founder = await meshes.found()
-    old = await meshes.join(founder, "old", hub=True)
+    address = reusable_address()
+    old = await meshes.join(founder, "old", hub=True, listen=address)
     await until(lambda: relays_of(founder) == at(old))
-    address = old.addresses[0]
     await old.stop()
     new = await meshes.join(founder, "new", hub=True, listen=address)
     await until(lambda: new.node.get_stats()["relay_reservations"] and founder.get_stats()["hubs_reservations"])
@@ -101,7 +103,7 @@ async def test_a_new_hub_keeps_the_address_that_it_has_taken_over(meshes):
 
 async def test_members_return_to_a_hub_after_a_long_absence(meshes, monkeypatch):
     monkeypatch.setattr(hubs, "ABSENCE_S", 0.05)
-    hub = await meshes.found(hub=True)
+    hub = await meshes.found(hub=True, listen=reusable_address())
     one, other = [echoing(await meshes.join(hub, name, listen=None)) for name in ("one", "other")]
     assert await reaches(one, other)
     await hub.stop()

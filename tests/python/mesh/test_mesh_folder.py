@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from ports import reusable_address
 from privileges import run_privileged
 from waiting import until
 
@@ -41,16 +42,19 @@ async def test_the_folder_is_private_and_for_one_mesh_at_a_time(meshes):
 
 
 async def test_a_member_keeps_its_port_and_is_found_when_it_cannot(meshes):
-    server = await meshes.found()
+    server = await meshes.found(listen=reusable_address())
     laptop, addresses = await meshes.join(server, "laptop"), server.addresses
     await server.stop()
     with pytest.raises(NodeClosed):
         await server.invite()
-    async with server:
-        assert server.addresses == addresses
+    server = await meshes.start("server")
+    assert server.addresses == addresses
+    await server.stop()
     with socket.create_server(("127.0.0.1", int(addresses[0].rpartition(":")[2]))):
-        assert (await meshes.start("server")).members["laptop"].status == "alive"
+        server = await meshes.start("server")
+        assert server.members["laptop"].status == "alive"
         await until(lambda: laptop.members["server"].status == "alive")
+    assert f"tcp://127.0.0.1:{(await server._folder.settings())['port']}" == server.addresses[0] != addresses[0]
 
 
 async def test_what_a_command_does_without_a_running_member_holds(meshes):

@@ -4,6 +4,7 @@ import socket
 from ipaddress import ip_interface
 
 import pytest
+from ports import reusable_address
 
 from peercore import Mesh
 from peercore.base.url import parse_url
@@ -25,14 +26,14 @@ def listens_at(host, port):
 
 @pytest.mark.parametrize(("options", "has_ipv6"), [({}, True), ({"listen": "tcp://0.0.0.0:0"}, False)])
 async def test_only_the_default_includes_ipv6_and_keeps_the_port_of_an_earlier_run(tmp_path, options, has_ipv6):
-    async with Mesh(tmp_path, create=True, listen="tcp://127.0.0.1:0") as mesh:
+    async with Mesh(tmp_path, create=True, listen=reusable_address()) as mesh:
         port = port_of(mesh)
     async with Mesh(tmp_path, **options) as mesh:
         assert (listens_at("127.0.0.1", port), listens_at("::1", port)) == (True, has_ipv6)
 
 
 async def test_a_member_keeps_its_port_if_only_ipv6_is_taken_there(tmp_path):
-    async with Mesh(tmp_path, create=True) as mesh:
+    async with Mesh(tmp_path, create=True, listen=reusable_address()) as mesh:
         port = port_of(mesh)
     with socket.create_server(("::1", port), family=socket.AF_INET6):
         async with Mesh(tmp_path) as mesh:

@@ -4,6 +4,7 @@ import socket
 import sys
 
 import pytest
+from ports import reusable_address
 from waiting import until
 
 from peercore import Mesh
@@ -11,7 +12,7 @@ from peercore.mesh.ticket import Ticket
 
 
 async def test_quic_has_the_port_of_tcp_and_comes_last(meshes):
-    server = await meshes.found(listen=["tcp://127.0.0.1:0", "ws://127.0.0.1:0"], advertise="tcp://127.0.0.1:1")
+    server = await meshes.found(listen=[reusable_address(), "ws://127.0.0.1:0"], advertise="tcp://127.0.0.1:1")
     outside, tcp, _, quic = addresses = server.addresses
     assert (outside, quic) == ("tcp://127.0.0.1:1", tcp.replace("tcp", "quic"))
     assert Ticket.read(await server.invite()).contacts == {server.node.peer_id: addresses}

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from node_pairs import identity
+from ports import reusable_address
 from stream_proxy import proxy_to
 from waiting import until
 
@@ -31,7 +32,7 @@ BOB = identity(2)
 
 @pytest.fixture
 def relay() -> Iterator[Relay]:
-    with Relay(allow=[BOB.peer_id]) as made:
+    with Relay(reusable_address(), allow=[BOB.peer_id]) as made:
         yield made
 
 

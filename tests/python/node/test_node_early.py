@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from node_pairs import identity, pair
+from ports import reusable_address
 from waiting import until
 
 from peercore import Identity, Node
@@ -30,7 +31,7 @@ async def test_a_restarted_node_misses_nothing_of_a_busy_peer() -> None:
                 if number % 10 == 0:
                     await asyncio.sleep(0.001)
 
-        async with Node(identity(2)) as other:
+        async with Node(identity(2), reusable_address()) as other:
             other.on("number", lambda message: got.append(message.payload))
             (address,) = other.addresses
             busy.add_peer(other.peer_id, address)

@@ -10,6 +10,7 @@ import pytest
 from node_pairs import identity, serving
 from waiting import until
 
+from benchmarks.servers import free_port
 from peercore import Node
 from peercore.asgi import MessageApplication
 from peercore.node import errors
@@ -146,7 +147,7 @@ async def test_a_url_leads_to_whoever_is_there_now():
 
 async def test_a_peer_that_had_a_link_is_waited_for():
     async with Node(identity(1), None, give_up_after=10) as node:
-        async with Node(identity(2)) as other, serving(other.asgi_app()) as url:
+        async with Node(identity(2)) as other, serving(other.asgi_app(), free_port()) as url:
             node.add_peer(other.peer_id, url)
             assert await node.send(other.peer_id, "note")
         with pytest.raises(asyncio.TimeoutError):

@@ -11,9 +11,11 @@ from urllib.parse import urlsplit
 
 import pytest
 from node_pairs import identity, serving
+from ports import reusable_address
 from queue_files import HOUR
 from waiting import until
 
+from benchmarks.servers import free_port
 from peercore import Node
 from peercore.asgi import MessageApplication
 from peercore.node import errors
@@ -28,7 +30,7 @@ def _probe_often(monkeypatch):
 async def test_messages_for_a_peer_that_is_away_arrive_later_in_order(tmp_path):
     queue = PersistentOfflineQueue(str(tmp_path / "queue.db"))
     async with Node(identity(1), queue_policy="spill", queue=queue, give_up_after=0.2) as node:
-        async with Node(identity(2)) as other:
+        async with Node(identity(2), reusable_address()) as other:
             address = other.addresses[0]
             other.on("note", lambda message: None)
             node.add_peer(other.peer_id, address)
@@ -152,7 +154,7 @@ async def test_a_service_that_is_back_is_not_kept_waiting_either_and_its_final_r
             return 404, {}
 
     async with Node(identity(1), None, queue_policy="spill", queue=queue, give_up_after=0.05) as node:
-        async with serving(OldService()) as url:
+        async with serving(OldService(), free_port()) as url:
             pass
         node.add_peer("old", url)
         assert await node.send("old", "note", 1) is False
@@ -176,7 +178,7 @@ async def test_what_cannot_be_sent_at_all_is_a_dead_letter_and_holds_back_nothin
         await send({"type": "http.response.body", "body": b""})
 
     async with Node(identity(1), None, queue_policy="spill", queue=queue) as node:
-        async with serving(service) as url:
+        async with serving(service, free_port()) as url:
             pass
         node.add_peer("old", url)
         assert await node.send("old", "note", 1) is False

@@ -10,6 +10,7 @@ from node_pairs import identity, serving
 from v12_servers import SERVERS, V12Server, v12_server
 from waiting import until
 
+from benchmarks.servers import free_port
 from peercore import Node
 from peercore.asgi import MessageApplication
 from peercore.node import chunks, errors, http_peers
@@ -36,7 +37,7 @@ async def test_both_servers_accept_any_payload_as_an_object(node, kind):
 
 
 async def test_a_server_that_was_down_at_first_gets_an_object_too(node):
-    async with v12_server("api") as old:
+    async with v12_server("api", free_port()) as old:
         node.add_peer("old", old.url)
     with pytest.raises(errors.LinkLost):
         await node.send("old", "note")

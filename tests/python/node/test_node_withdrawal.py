@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 from node_pairs import identity, pair
 from onion_nodes import network
+from ports import reusable_address
 from waiting import until
 
 from peercore import Node
@@ -23,11 +24,6 @@ def recording(node):
     return ran
 
 
-async def restart_in_place(node, address):
-    node._listen = [address]
-    await node.start()
-
-
 async def give_up(how, request):
     if how == "timeout":
         with pytest.raises((asyncio.TimeoutError, Unconfirmed)):
@@ -40,8 +36,9 @@ async def give_up(how, request):
 @pytest.mark.parametrize("how", ["timeout", "cancellation"])
 @pytest.mark.parametrize("linked_before", [False, True])
 async def test_while_the_peer_is_down(how, linked_before):
-    async with pair() as (left, right):
+    async with Node(identity(1)) as left, Node(identity(2), reusable_address()) as right:
         ran, peer, address = recording(right), right.peer_id, right.addresses[0]
+        left.add_peer(peer, address)
         if linked_before:
             await left.dial(address, peer)
         await right.stop()
@@ -51,7 +48,7 @@ async def test_while_the_peer_is_down(how, linked_before):
         for payload, priority in [(1, "urgent"), *((each, "normal") for each in payloads)]:
             await give_up(how, partial(left.request, peer, "charge", payload, priority=priority))
         sent = left.post(peer, "note", "sent")
-        await restart_in_place(right, address)
+        await right.start()
         await asyncio.gather(kept, sent)
         await until(lambda: not left.get_stats()["waiting_bytes"])
         assert ran == ["kept", "sent"]
@@ -78,14 +75,14 @@ async def test_beside_messages_that_wait_on_disk(tmp_path):
     queue = PersistentOfflineQueue(str(tmp_path / "spill.db"))
     async with (
         Node(identity(1), queue_policy="spill", queue=queue, give_up_after=0.2) as left,
-        Node(identity(2)) as right,
+        Node(identity(2), reusable_address()) as right,
     ):
         ran, peer, address = recording(right), right.peer_id, right.addresses[0]
         left.add_peer(peer, address)
         await right.stop()
         assert not await left.send(peer, "note", "from disk")
         await give_up("timeout", partial(left.request, peer, "charge", "late"))
-        await restart_in_place(right, address)
+        await right.start()
         await until(lambda: ran and not left.get_stats()["waiting_bytes"])
         assert ran == ["from disk"]
     await queue.close()
@@ -95,7 +92,7 @@ async def test_beside_messages_that_wait_on_disk(tmp_path):
 @pytest.mark.parametrize("way", ["packets", "paced packets", "circuit"])
 async def test_while_the_first_relay_is_down(how, way):
     async with network(3) as (alice, bob, relay):
-        ran, address, path = recording(bob), relay.addresses[0], [relay.peer_id]
+        ran, path = recording(bob), [relay.peer_id]
         if way == "paced packets":
             alice.onion.keep_pace(100)
         await relay.stop()
@@ -107,7 +104,7 @@ async def test_while_the_first_relay_is_down(how, way):
                 return alice.onion.request(bob.peer_id, "charge", payload, path=path, timeout=timeout)
 
             await give_up(how, partial(ask, "late"))
-            await restart_in_place(relay, address)
+            await relay.start()
             await ask("wanted", 30)
         assert ran == ["wanted"]
 

@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from node_pairs import identity
 from node_process import NodeProcess
+from ports import reusable_address
 from stack_process import run_code
 from waiting import until
 
@@ -54,7 +55,7 @@ async def test_a_relay_that_comes_back():
         got = []
         right.on("note", lambda message: got.append(message.payload))
         peers = {right.peer_id: right.addresses[0]}
-        with Relay(peers=peers) as relay:
+        with Relay(reusable_address(), peers) as relay:
             address = relay.addresses[0]
             left.add_peer(right.peer_id, address)
             assert await left.send(right.peer_id, "note", 0)

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from node_pairs import identity
 from onion_nodes import introduce, network
+from ports import reusable_address
 from waiting import until
 
 from peercore import Node
@@ -277,7 +278,7 @@ async def test_only_relays_have_circuits_over_them() -> None:
 
 @pytest.mark.usefixtures("hasty")
 async def test_a_peer_that_restarts_is_found_with_its_new_key() -> None:
-    async with network(3) as nodes, Node(identity(9)) as before:
+    async with network(3) as nodes, Node(identity(9), reusable_address()) as before:
         introduce([*nodes, before])
         before.on("echo", lambda message: message.payload)
         async with nodes[0].onion.open_circuit(before.peer_id, hops=2) as circuit:

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 from node_pairs import identity
+from ports import reusable_address
 from registry_baseline import baseline
 from router_peers import Peers, router_for
 from waiting import until
@@ -23,7 +24,7 @@ NOWHERE = "127.0.0.1:1"
 @contextlib.asynccontextmanager
 async def member(number, seed=None, agent=None):
     """A node that gossips and has registered its address, under its own id or that of an agent."""
-    async with Node(identity(number)) as node:
+    async with Node(identity(number), reusable_address()) as node:
         registry = DistributedRegistry(node.peer_id, transport=node, gossip_interval=0.01)
         await registry.register_local(agent or node.peer_id, "node", node.addresses[0], ["member"])
         if seed is not None:

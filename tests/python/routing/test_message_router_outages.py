@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 from manual_clock import ManualClock
 from node_pairs import identity
+from ports import reusable_address
 from router_peers import Peers, hang, refuse, router_for
 from v12_servers import v12_server
 from waiting import until
@@ -103,7 +104,7 @@ async def caller(tmp_path):
 
 @contextlib.asynccontextmanager
 async def running_agent(caller):
-    async with Node(identity(2)) as agent:
+    async with Node(identity(2), reusable_address()) as agent:
         agent.on("message", lambda _: None)
         caller.registry.register(AGENT, "Agent", agent.addresses[0], ["cap"])
         yield agent

@@ -23,6 +23,7 @@ from aioquic.quic.connection import QuicConnection
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from node_pairs import identity
+from ports import reusable_address
 from stream_proxy import Ledger
 from waiting import until
 
@@ -503,7 +504,7 @@ def test_qh3_reads_ephemeral_certificates_of_every_length() -> None:
 async def test_a_forked_child_does_not_keep_the_port() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        async with echoing() as node:
+        async with echoing(reusable_address("quic")) as node:
             address = node.addresses[0]
             if (child := os.fork()) == 0:
                 ours.close()
