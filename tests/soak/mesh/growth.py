@@ -30,7 +30,8 @@ BY_DESIGN = {
     "files_mib": {"events": 0.001, "jobs": 0.001},
     "spaces/spaces.db:event_batches": {"events": 1},  # nobody prunes the log
     "spaces/spaces.db:event_tips": {"starts": 1},
-    "spaces/spaces.db:state_batches": {"starts": 1, "successions": 8},  # the keys of removed members stay
+    # Each run leaves its share of a counter and its last batch. The keys of removed members stay.
+    "spaces/spaces.db:state_batches": {"starts": 2, "successions": 8},
     "spaces/spaces.db:authors": {"successions": 1},
     "mail/mail.db:handled": {"starts": 2 * len(SEATS), "events": 0.01},  # a row for 1,024 letters of one session
     "jobs.db:peercore_jobs": {"jobs": 1},  # a job is kept for a day
