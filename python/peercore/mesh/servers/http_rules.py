@@ -132,5 +132,7 @@ async def read_body(response: Any) -> bytes:
 
 def describe(status: int) -> str:
     """Return the text for a response with an HTTP error."""
-    hint = ': it needs a valid token in "headers", and OAuth is not supported' if status == 401 else ""
-    return f"the server has responded with HTTP {status}{hint}"
+    text = f"the server has responded with HTTP {status}"
+    if status == 401:
+        return f'{text}: it needs a valid token in "headers". Run an MCP server that needs OAuth through mcp-remote'
+    return text
