@@ -62,6 +62,8 @@ export CMAKE_CXX_LINKER_LAUNCHER := $(CURDIR)/.ci/cached-link
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # Whatever the environment says. Otherwise every process of a test would compile the package again.
 export PYTHONDONTWRITEBYTECODE :=
+# The order of sets decides what happens in a simulated scenario, which would otherwise fail by chance.
+test-python test-integration-python test-long: export PYTHONHASHSEED := 0
 
 export VENV := build/venv
 STAMPS := build/stamps

@@ -22,6 +22,10 @@ from privileges import skip_unprivileged
 # The extension reads this when it is imported, here and in the programs that tests start.
 os.environ["PEERCORE_ASSERTIONS"] = "1"
 
+# make fixes the hashes of pytest's workers. The programs that tests start must still disagree about them, as users' do.
+if "PYTEST_XDIST_WORKER" in os.environ:
+    os.environ.pop("PYTHONHASHSEED", None)
+
 collect_ignore = ["data"]  # the example stack there has tests of its own, which python/test_example_stack.py runs
 
 # By default Hypothesis fails an example that takes 200 ms, as any example can on a busy machine or under an emulator.

@@ -445,7 +445,8 @@ async def test_members_that_all_stop_do_not_wait_for_each_other(team):
     await asyncio.gather(*(holders.write(name, name) for name in holders.members))
     begun = team.now
     await asyncio.gather(*(member.stop() for member in holders.members.values()))
-    assert team.now - begun < 1
+    # A member that asks one which has just exited gives their link 2 s to come back. The handover's timeout is 5 s.
+    assert team.now - begun < 2.5
     assert not has_warned(team)
 
 
