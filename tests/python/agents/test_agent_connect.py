@@ -11,6 +11,7 @@ import mcp_example
 import pytest
 from agent_mesh import Probe, next_json, node_command, process
 from mcp_types import ElicitResult
+from ports import reusable_address
 from stream_proxy import proxy_to
 from waiting import until
 
@@ -60,7 +61,7 @@ async def test_a_restart_fails_only_the_running_call(start_node, mode, is_stdio)
         begun.set()
 
     key, begun = Identity.create(), asyncio.Event()
-    address = (far := await start("tcp://127.0.0.1:0")).address
+    address = (far := await start(reusable_address())).address
     host = mcp.StdioServerParameters(
         command=CONNECT[0], args=["-c", PATIENT, *CONNECT[3:], f"{key.peer_id}:a", "--bootstrap", address]
     )

@@ -18,6 +18,7 @@ import pytest
 import umsgpack
 from clock_warnings import forget_clock_warnings
 from dht_nodes import ANY_PORT, network
+from ports import reusable_address
 from waiting import SAFETY_S, until
 
 from benchmarks.namespaces import hosts
@@ -195,8 +196,7 @@ async def test_a_silent_seed_is_named_though_another_works(caplog: pytest.LogCap
     with socket.socket(type=socket.SOCK_DGRAM) as silent:
         silent.bind(("127.0.0.1", 0))
         dead = [f"udp://{host}:{silent.getsockname()[1]}" for host in ("127.0.0.1", "localhost")]
-        async with Dht(ANY_PORT) as earlier:
-            own = earlier.address
+        own = reusable_address("udp")
         async with Dht(ANY_PORT) as seed, Dht(own.replace("127.0.0.1", listen), [own, seed.address, *dead]):
             await until(lambda: dead[-1] in caplog.text)
     assert re.findall(r"seed (\S+) does not respond", caplog.text) == dead

@@ -23,6 +23,7 @@ from starlette.responses import RedirectResponse, Response
 from test_http_a2a import Executor
 from waiting import until
 
+from benchmarks.servers import free_port
 from peercore import Mesh
 from peercore.agents import RpcError
 
@@ -84,7 +85,7 @@ async def test_calls_and_sessions_outlive_a_restart(meshes, caplog, path, mode):
 
     caplog.set_level(logging.INFO)
     async with AsyncExitStack() as first:
-        port = await first.enter_async_context(listening(app()))
+        port = await first.enter_async_context(listening(app(), free_port()))
         mesh = await member_with(meshes, port, path)
         async with Client(mesh.mcp_transport("add"), mode=mode, elicitation_callback=elicit) as client:
             assert (await client.call_tool("welcome")).content[0].text == "Welcome Ann"

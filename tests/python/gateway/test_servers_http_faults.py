@@ -21,6 +21,7 @@ from test_http_a2a import Executor
 from test_servers_http import ADD, elicit, listening, member_with
 from waiting import until
 
+from benchmarks.servers import free_port
 from peercore.agents import RpcError
 from peercore.mesh.servers import http_a2a, http_mcp, http_rules
 
@@ -263,7 +264,7 @@ async def test_an_idle_subscription_is_restored_after_a_restart(meshes, path):
 
     news, subscribe = [], mcp_types.SubscribeRequest(params={"uri": "note://a"})
     async with AsyncExitStack() as first:
-        port = await first.enter_async_context(listening(app()))
+        port = await first.enter_async_context(listening(app(), free_port()))
         async with client_of(await member_with(meshes, port, path), news) as client:
             await client.session.send_request(subscribe, mcp_types.EmptyResult)
             await first.aclose()

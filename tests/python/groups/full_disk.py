@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from node_pairs import identity
+from ports import reusable_address
 from waiting import until
 
 from peercore.groups import GroupError
@@ -21,8 +22,9 @@ def fill(path):
 
 
 async def main(disk, other_disk):
-    ann, ben, cat = [await each.start() for each in (Member(1, disk), Member(2), Member(3, other_disk))]
-    team, address = await ann.create(ben, cat), ann.node.addresses[0]
+    address = reusable_address()
+    ann, ben, cat = [await each.start() for each in (Member(1, disk, address), Member(2), Member(3, other_disk))]
+    team = await ann.create(ben, cat)
     await team.add(ben.id, "admin")
     await cat.stop()
     await team.send("stored")

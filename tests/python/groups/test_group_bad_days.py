@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from node_pairs import identity
+from ports import reusable_address
 from privileges import run_privileged
 from waiting import SAFETY_S, until
 
@@ -50,7 +51,9 @@ async def test_messages_wait_for_a_handler_and_are_pending_until_it_has_run(star
 
 @pytest.mark.parametrize("leaves", [False, True])
 async def test_a_member_gets_what_a_gone_sender_said_from_another_that_has_restarted(start, tmp_path, leaves):
-    ann, ben, cat = await start(1, tmp_path / "ann"), await start(2, tmp_path / "ben"), await start(3, tmp_path / "cat")
+    address = reusable_address()
+    ann = await start(1, tmp_path / "ann", address)
+    ben, cat = await start(2, tmp_path / "ben"), await start(3, tmp_path / "cat")
     await ann.create(ben, cat)
     await delivered(await cat.team.send("all have this"))
     await ben.stop()
@@ -62,7 +65,6 @@ async def test_a_member_gets_what_a_gone_sender_said_from_another_that_has_resta
         cat = await start(3, tmp_path / "cat")
     if leaves:
         await cat.team.leave()
-    address = ann.node.addresses[0]
     await cat.stop()
     await ann.stop()
     ann, ben = await start(1, tmp_path / "ann", address), await start(2, tmp_path / "ben")
@@ -103,10 +105,11 @@ async def test_a_newcomer_gets_copies_of_a_sender_that_has_restarted(start, tmp_
 
 
 async def test_a_token_that_was_revoked_while_its_inviter_was_away_admits_only_members(start, tmp_path):
-    ann, ben, cat = await start(1, tmp_path), await start(2), await start(3)
+    address = reusable_address()
+    ann, ben, cat = await start(1, tmp_path, address), await start(2), await start(3)
     team = await ann.create(ben)
     await team.add(ben.id, "admin")
-    token, address = team.invite(), ann.node.addresses[0]
+    token = team.invite()
     await ann.stop()
     await ben.team.revoke(token)
     joining = asyncio.create_task(cat.groups.join(token))
@@ -172,7 +175,8 @@ def test_a_full_disk_refuses_changes_and_still_delivers(disk):
 @pytest.mark.parametrize("compact_after", [1, 1000])
 async def test_a_token_ends_when_it_is_revoked_or_its_holder_is_demoted(start, tmp_path, monkeypatch, compact_after):
     monkeypatch.setattr(history, "COMPACT_AFTER", compact_after)
-    ann, ben, cat = await start(1, tmp_path), await start(2), await start(3)
+    address = reusable_address()
+    ann, ben, cat = await start(1, tmp_path, address), await start(2), await start(3)
     team = await ann.create()
     used, unused, revoked, good = (team.invite(role="admin") for _ in range(4))
     await ben.groups.join(used)
@@ -183,7 +187,6 @@ async def test_a_token_ends_when_it_is_revoked_or_its_holder_is_demoted(start, t
         await ben.team.revoke(good)
     await ben.team.leave()
     await until(lambda: team.members == {ann.id: "owner"})
-    address = ann.node.addresses[0]
     await ann.stop()
     ann = await start(1, tmp_path, address)
     for member, token in [(ben, used), (ben, unused), (cat, used), (cat, revoked)]:

@@ -9,6 +9,7 @@ import sys
 import pytest
 from agent_mesh import next_json
 from mesh_commands import MESH, ending, error_of, output_of, own_folders, run, started  # noqa: F401
+from ports import reusable_address
 from waiting import SAFETY_S, until
 
 from peercore import Mesh, __version__, cli
@@ -30,7 +31,7 @@ def refusal_of(line, capsys):
 
 async def test_a_server_is_served_called_listed_and_connected():
     mcp = pytest.importorskip("mcp", reason="it needs Python 3.11")
-    found = f"{UP} --home server --create --name server"
+    found = f"up --listen {reusable_address()} --home server --create --name server"
     async with started(found, "--serve", f"time={TIME}") as server:
         ready = await next_json(server)
         ticket = ready.pop("ticket")
@@ -51,7 +52,7 @@ async def test_a_server_is_served_called_listed_and_connected():
 @pytest.mark.slow
 async def test_connect_outlives_a_restart_of_the_server():
     mcp = pytest.importorskip("mcp", reason="it needs Python 3.11")
-    up = (f"{UP} --home server --create --name server", "--serve", f"time={TIME}")
+    up = (f"up --listen {reusable_address()} --home server --create --name server", "--serve", f"time={TIME}")
     async with started(*up) as server:
         ticket = {"PEERCORE_TICKET": (await next_json(server))["ticket"]}
         host = mcp.StdioServerParameters(command=MESH[0], args=[*MESH[1:], "connect", "server:time"], env=ticket)

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from ports import reusable_address
 from waiting import until
 
 from peercore import Identity, Mesh, Node, cbor
@@ -52,7 +53,7 @@ async def test_a_stranger_gets_no_link_and_nothing_for_its_knocks(meshes):
 
 
 async def test_uses_are_counted_among_joiners_at_once_and_across_a_restart(meshes):
-    server = await meshes.found()
+    server = await meshes.found(listen=reusable_address())
     ticket = await server.invite(uses=2)
     await server.stop()
     with pytest.raises(ConnectionError, match="its inviter"):
@@ -138,7 +139,7 @@ async def test_who_may_invite_and_remove(meshes):
 
 
 async def test_an_admin_without_a_folder_stays_listed_and_can_be_removed_with_its_tickets(meshes):
-    server = await meshes.found(hub=True)
+    server = await meshes.found(hub=True, listen=reusable_address())
     async with Mesh(None, join=await server.invite("admin", admin=True), listen=None) as admin:
         ticket = await admin.invite(uses=None)
     await server.stop()

@@ -4,6 +4,7 @@ import asyncio
 import random
 
 import pytest
+from ports import reusable_address
 from small_disk import small_disk
 from waiting import until
 
@@ -43,7 +44,7 @@ async def pair(meshes):
 @pytest.fixture
 async def asleep(meshes):
     """A hub and ann, while ben sleeps."""
-    hub = await meshes.found("hub", hub=True)
+    hub = await meshes.found("hub", hub=True, listen=reusable_address())
     ann, ben = await meshes.join(hub, "ann"), await meshes.join(hub, "ben")
     await sees(ann, "ben")
     await ben.stop()

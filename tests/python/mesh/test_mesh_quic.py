@@ -42,7 +42,7 @@ async def test_a_member_joins_and_calls_where_only_udp_gets_through(meshes, monk
 
 @pytest.mark.integration
 async def test_a_taken_port_causes_a_warning(meshes, caplog):
-    server = await meshes.found()
+    server = await meshes.found(listen=reusable_address())
     tcp, quic = server.addresses
     await server.stop()
     with socket.socket(type=socket.SOCK_DGRAM) as other:

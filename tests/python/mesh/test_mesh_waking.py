@@ -7,6 +7,7 @@ import os
 import ssl
 
 import pytest
+from ports import reusable_address
 from push_service import CONTENT, Browser, PushService, decode
 from waiting import until
 
@@ -41,7 +42,9 @@ class Team:
         self.meshes, self.service, self.got = meshes, push_service, []
 
     async def start(self):
-        self.hub = await self.meshes.found("hub", hub=True, push_origins=[self.service.origin])
+        self.hub = await self.meshes.found(
+            "hub", hub=True, listen=reusable_address(), push_origins=[self.service.origin]
+        )
         self.ann, phone = await self.meshes.join(self.hub, "ann"), await self.meshes.join(self.hub, "phone")
         self.subscription = self.service.subscribe(phone.push_key)
         await phone.stop()

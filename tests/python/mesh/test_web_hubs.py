@@ -4,10 +4,10 @@ import asyncio
 import os
 
 import pytest
+from ports import reusable_address
 from waiting import until
 from web_proxies import behind_nginx, office_proxy  # noqa: F401
 
-from benchmarks.servers import free_port
 from peercore import Identity, Node
 from peercore.base.url import parse_url
 from peercore.mesh import hubs
@@ -39,14 +39,10 @@ async def found_behind(meshes, listen, outside):
     return hub
 
 
-def free_address():
-    return f"ws://127.0.0.1:{free_port()}"
-
-
 @pytest.mark.integration
-@pytest.mark.parametrize("listen", [WS, "wss://127.0.0.1:0"])
-async def test_members_that_only_dial_call_invite_and_return_after_a_restart(meshes, listen):
-    hub = await meshes.found(hub=True, listen=listen)
+@pytest.mark.parametrize("scheme", ["ws", "wss"])
+async def test_members_that_only_dial_call_invite_and_return_after_a_restart(meshes, scheme):
+    hub = await meshes.found(hub=True, listen=reusable_address(scheme))
     one, (address,) = await meshes.join(hub, "one", admin=True, listen=None), hub.addresses
     await until(lambda: one.addresses == [f"relay+{address}"])
     other = await hidden(meshes, one, "other")
@@ -64,7 +60,7 @@ async def test_members_that_only_dial_call_invite_and_return_after_a_restart(mes
 async def test_behind_nginx_below_a_path_idle_links_stay_and_mail_waits(meshes, monkeypatch):
     monkeypatch.setattr(websocket, "PING_INTERVAL_S", 0.2)
     monkeypatch.setattr(reservation, "PING_INTERVAL_S", 1)
-    with behind_nginx(inside := free_address(), "proxy_http_version 1.1; proxy_read_timeout 3s;") as front:
+    with behind_nginx(inside := reusable_address("ws"), "proxy_http_version 1.1; proxy_read_timeout 3s;") as front:
         hub = await found_behind(meshes, inside, outside := f"wss://127.0.0.1:{front.tls_port}/agents/a@b")
         one, other = [await hidden(meshes, hub, name) for name in ("one", "other")]
         assert await echoes(one, other)
@@ -82,7 +78,7 @@ async def test_behind_nginx_below_a_path_idle_links_stay_and_mail_waits(meshes, 
 
 @pytest.mark.integration
 async def test_a_mesh_in_an_office_outlasts_a_restart_of_its_proxy(meshes, proxy):
-    inside = free_address()
+    inside = reusable_address("ws")
     hub = await found_behind(meshes, inside, inside.replace("127.0.0.1", "hub.test"))
     one, other = [await hidden(meshes, hub, name) for name in ("one", "other")]
     assert await echoes(one, other)

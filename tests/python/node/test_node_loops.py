@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 import uvloop
 from node_pairs import identity, pair
+from ports import reusable_address
 from waiting import until
 
 from peercore import Node
@@ -108,12 +109,11 @@ def test_a_node_may_go_on_on_another_loop_when_its_own_was_closed(stopped: bool)
     async def hang(_: Any) -> None:
         await asyncio.get_running_loop().create_future()
 
-    async def begin() -> str:
+    async def begin() -> None:
         await node.start()
         async with Node(identity(2)) as other:
             await other.send(await other.dial(node.addresses[0]), "hang")
         await until(lambda: node.get_stats()["handlers_running"])
-        return node.addresses[0]
 
     async def go_on() -> None:
         if stopped:
@@ -124,11 +124,11 @@ def test_a_node_may_go_on_on_another_loop_when_its_own_was_closed(stopped: bool)
             assert await other.request(await other.dial(node.addresses[0]), "echo", 1) == 1
         await asyncio.wait_for(node.stop(), 3)
 
-    node = Node(identity(1))
+    node = Node(identity(1), reusable_address())
     node.on("hang", hang)
     node.on("echo", lambda message: message.payload)
     loop = asyncio.new_event_loop()
-    node._listen = [loop.run_until_complete(begin())]
+    loop.run_until_complete(begin())
     loop.close()
     asyncio.run(go_on())
 
@@ -167,7 +167,7 @@ def test_the_port_of_a_dropped_node_is_free_for_the_next_one() -> None:
         await node.start()
         return node.addresses[0]
 
-    address = asyncio.run(listen("tcp://127.0.0.1:0"))
+    address = asyncio.run(listen(reusable_address()))
     gc.collect()
     assert asyncio.run(listen(address)) == address
 

@@ -10,8 +10,10 @@ from contextlib import ExitStack
 import pytest
 from node_pairs import identity
 from node_process import NodeProcess
+from ports import reusable_address
 from waiting import until
 
+from benchmarks.servers import free_port
 from peercore import Node
 from peercore.node import errors
 
@@ -29,7 +31,7 @@ async def test_two_processes_ask_each_other():
 
 
 async def test_a_killed_peer_is_found_again_and_gets_what_it_had_not_acknowledged():
-    with NodeProcess(2) as other:
+    with NodeProcess(2, reusable_address()) as other:
         async with Node(identity(1)) as node:
             node.add_peer(other.peer_id, other.address)
             assert await node.send(other.peer_id, "line", 0)
@@ -84,7 +86,7 @@ async def test_a_peer_that_stands_still_is_given_up():
 async def test_eight_nodes_of_which_one_stands_still_and_one_is_killed(host):
     count = 300
     with ExitStack() as stack:
-        others = [stack.enter_context(NodeProcess(number, f"tcp://{host}:0")) for number in range(2, 10)]
+        others = [stack.enter_context(NodeProcess(number, f"tcp://{host}:{free_port()}")) for number in range(2, 10)]
         addresses = {each.peer_id: each.address for each in others}
         still, killed = others[2], others[5]
         async with Node(identity(1), None) as node:

@@ -52,7 +52,7 @@ async def test_messages_for_a_peer_that_is_away_arrive_later_in_order(tmp_path):
 async def test_what_waits_on_disk_outlives_the_node(request, where):
     path = str(request.getfixturevalue(where))
     got = []
-    async with Node(identity(2)) as other:
+    async with Node(identity(2), reusable_address()) as other:
         other.on("note", lambda message: got.append(message.payload))
         address = other.addresses[0]
     queue = PersistentOfflineQueue(path)

@@ -19,6 +19,7 @@ from websockets.asyncio.client import connect
 from websockets.asyncio.server import serve
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
+from benchmarks.servers import free_port
 from peercore import Node
 from peercore.bench.certificates import Authority
 from peercore.transports import websocket
@@ -89,7 +90,7 @@ async def test_in_uvicorn_behind_nginx(left, right):
 
 async def test_a_restart_of_uvicorn_loses_nothing(left, right):
     async with contextlib.AsyncExitStack() as first:
-        url = await first.enter_async_context(serving(right.asgi_app()))
+        url = await first.enter_async_context(serving(right.asgi_app(), free_port()))
         left.add_peer(right.peer_id, url.replace("http", "ws", 1) + "/link")
         async with contextlib.AsyncExitStack() as second, Ledger(left, right) as ledger:
             await first.aclose()
