@@ -123,6 +123,14 @@ def free_port() -> int:
     raise OSError(f"found no free loopback port from {_PORTS[0]} to {_PORTS[-1]}")
 
 
+def reusable_address(scheme: str = "tcp") -> str:
+    """Return a loopback address for a listener that is stopped and started again.
+
+    A port that the system chose for port 0 can go to any other socket in between, also that of a parallel test.
+    """
+    return f"{scheme}://127.0.0.1:{free_port()}"
+
+
 def program(name: str, *folders: Path) -> str:
     """Return the path of a program, which may be outside an ordinary user's PATH. Raises FileNotFoundError."""
     path = os.pathsep.join([*map(str, folders), os.environ.get("PATH", ""), "/usr/sbin"])

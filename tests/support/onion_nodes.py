@@ -6,8 +6,8 @@ import contextlib
 from collections.abc import AsyncIterator, Iterable
 
 from node_pairs import identity
-from ports import reusable_address
 
+from benchmarks.servers import reusable_address
 from peercore import Node
 
 

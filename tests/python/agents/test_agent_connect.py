@@ -11,10 +11,10 @@ import mcp_example
 import pytest
 from agent_mesh import Probe, next_json, node_command, process
 from mcp_types import ElicitResult
-from ports import reusable_address
 from stream_proxy import proxy_to
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Identity
 from peercore.agents import rpc
 from peercore.agents.bridge import Bridge

@@ -18,11 +18,10 @@ import pytest
 import umsgpack
 from clock_warnings import forget_clock_warnings
 from dht_nodes import ANY_PORT, network
-from ports import reusable_address
 from waiting import SAFETY_S, until
 
 from benchmarks.namespaces import hosts
-from benchmarks.servers import free_port
+from benchmarks.servers import free_port, reusable_address
 from peercore.dht import Dht, dht
 from peercore.dht.addresses import read_address
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 from node_pairs import identity
-from ports import reusable_address
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore.groups import GroupError
 from tests.python.groups.members import Member, delivered
 

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 from node_pairs import identity
-from ports import reusable_address
 from privileges import run_privileged
 from waiting import SAFETY_S, until
 
+from benchmarks.servers import reusable_address
 from peercore import Node
 from peercore.groups import (
     GroupError,

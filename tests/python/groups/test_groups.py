@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 from node_pairs import identity
-from ports import reusable_address
 from waiting import SAFETY_S, until
 
+from benchmarks.servers import reusable_address
 from peercore import Node
 from peercore.groups import GroupError, Groups, InvalidToken, NotAMember, NotPermitted, records
 from peercore.groups.sending import Batch

@@ -6,10 +6,10 @@ import socket
 from contextlib import ExitStack
 
 import pytest
-from ports import reusable_address
 from waiting import until
 
 from benchmarks.node.nat import MIDDLE, ORDINARY, SYMMETRIC, Machine, internet
+from benchmarks.servers import reusable_address
 from peercore import Mesh, Relay
 from peercore.members import Members
 from peercore.mesh import hubs

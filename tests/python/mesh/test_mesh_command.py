@@ -9,9 +9,9 @@ import sys
 import pytest
 from agent_mesh import next_json
 from mesh_commands import MESH, ending, error_of, output_of, own_folders, run, started  # noqa: F401
-from ports import reusable_address
 from waiting import SAFETY_S, until
 
+from benchmarks.servers import reusable_address
 from peercore import Mesh, __version__, cli
 from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.ticket import Ticket

@@ -11,10 +11,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from ports import reusable_address
 from privileges import run_privileged
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Mesh
 from peercore.errors import InvalidTicket, NodeClosed
 from peercore.identity import Identity

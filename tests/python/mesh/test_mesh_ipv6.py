@@ -4,8 +4,8 @@ import socket
 from ipaddress import ip_interface
 
 import pytest
-from ports import reusable_address
 
+from benchmarks.servers import reusable_address
 from peercore import Mesh
 from peercore.base.url import parse_url
 from peercore.mesh import mesh as mesh_module

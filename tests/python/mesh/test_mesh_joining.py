@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from ports import reusable_address
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Identity, Mesh, Node, cbor
 from peercore.errors import InvalidTicket, NotPermitted, RpcError, UnknownPeer
 from peercore.mesh.delegated import DelegatedMesh

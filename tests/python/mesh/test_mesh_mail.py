@@ -4,10 +4,10 @@ import asyncio
 import random
 
 import pytest
-from ports import reusable_address
 from small_disk import small_disk
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore.errors import MailboxFull
 from peercore.mesh.mail import route
 from peercore.mesh.mail.letter import REQUEST_TYPE

@@ -4,9 +4,9 @@ import socket
 import sys
 
 import pytest
-from ports import reusable_address
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Mesh
 from peercore.mesh.ticket import Ticket
 

@@ -7,10 +7,10 @@ import os
 import ssl
 
 import pytest
-from ports import reusable_address
 from push_service import CONTENT, Browser, PushService, decode
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Mesh
 from peercore.errors import NotAllowed
 from peercore.mesh.mail import mail, route

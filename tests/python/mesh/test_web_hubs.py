@@ -4,10 +4,10 @@ import asyncio
 import os
 
 import pytest
-from ports import reusable_address
 from waiting import until
 from web_proxies import behind_nginx, office_proxy  # noqa: F401
 
+from benchmarks.servers import reusable_address
 from peercore import Identity, Node
 from peercore.base.url import parse_url
 from peercore.mesh import hubs

@@ -16,11 +16,10 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from node_pairs import identity
-from ports import reusable_address
 from stream_proxy import proxy_to
 from waiting import until
 
-from benchmarks.servers import free_port
+from benchmarks.servers import free_port, reusable_address
 from peercore import Node, Relay
 from peercore.base.url import parse_url
 from peercore.node.errors import HandshakeError

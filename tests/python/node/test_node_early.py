@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 from node_pairs import identity, pair
-from ports import reusable_address
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Identity, Node
 from peercore.node import handlers
 from peercore.node.errors import RequestFailed

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 import uvloop
 from node_pairs import identity, pair
-from ports import reusable_address
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Node
 from peercore.node import errors
 

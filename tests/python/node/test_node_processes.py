@@ -10,10 +10,9 @@ from contextlib import ExitStack
 import pytest
 from node_pairs import identity
 from node_process import NodeProcess
-from ports import reusable_address
 from waiting import until
 
-from benchmarks.servers import free_port
+from benchmarks.servers import free_port, reusable_address
 from peercore import Node
 from peercore.node import errors
 

@@ -11,11 +11,10 @@ from urllib.parse import urlsplit
 
 import pytest
 from node_pairs import identity, serving
-from ports import reusable_address
 from queue_files import HOUR
 from waiting import until
 
-from benchmarks.servers import free_port
+from benchmarks.servers import free_port, reusable_address
 from peercore import Node
 from peercore.asgi import MessageApplication
 from peercore.node import errors

@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 from node_pairs import identity, pair
 from onion_nodes import network
-from ports import reusable_address
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Node
 from peercore.node.errors import Unconfirmed
 from peercore.queue.offline_queue import PersistentOfflineQueue

@@ -15,10 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from node_pairs import identity
 from node_process import NodeProcess
-from ports import reusable_address
 from stack_process import run_code
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Node, Relay
 from peercore.node import errors
 

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from node_pairs import identity
 from onion_nodes import introduce, network
-from ports import reusable_address
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Node
 from peercore.node.errors import MessageTooLarge, NodeClosed, RequestFailed, TooFewRelays, Unconfirmed, UnknownPeer
 from peercore.onion import circuit as circuit_module

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 from node_pairs import identity
-from ports import reusable_address
 from registry_baseline import baseline
 from router_peers import Peers, router_for
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Node
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.multi_hop_router import MultiHopRouter

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 import pytest
 from manual_clock import ManualClock
 from node_pairs import identity
-from ports import reusable_address
 from router_peers import Peers, hang, refuse, router_for
 from v12_servers import v12_server
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Node
 from peercore.routing import added_peers
 from peercore.services.distributed_registry import DistributedRegistry

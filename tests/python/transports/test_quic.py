@@ -23,10 +23,10 @@ from aioquic.quic.connection import QuicConnection
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from node_pairs import identity
-from ports import reusable_address
 from stream_proxy import Ledger
 from waiting import until
 
+from benchmarks.servers import reusable_address
 from peercore import Node, _core
 from peercore.pool.errors import PeerConnectError
 from peercore.transports import Stream
