@@ -263,7 +263,9 @@ endif
 sanitize-python: test-package $(STAMPS)/sanitized-package
 	@.ci/sanitize-python $(PYTEST_ARGS)
 
-sanitize-changed:  ## the quick tests under ASAN, for each component whose bindings have not passed it as they are
+sanitize-changed:  ## the sanitizers and a short fuzz run, for the C++ code that has not passed them as it is
+	@.ci/unless-passed --parts $(PARTS) -- make sanitize-address sanitize-thread
+	@.ci/unless-passed --parts $(filter tests/fuzz/%,$(PARTS)) -- make fuzz FUZZ_S=5
 	@$(foreach each,$(BINDINGS), \
 	  .ci/unless-passed --bindings $(each) make sanitize-python SANITIZED='$(call tests_of,$(each))' \
 	    PYTEST_ARGS='-m "$(QUICK) and not rss"';)

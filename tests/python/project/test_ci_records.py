@@ -174,6 +174,12 @@ def test_the_quick_tests_run_first(clone, arguments):
     assert run_ci(clone, *arguments, failing="test") == (1, ["prepare-ci", "test"])
 
 
+def test_only_the_release_check_sanitizes_and_fuzzes(clone):
+    slow = {"sanitize-address", "sanitize-python", "fuzz"}
+    assert slow.isdisjoint(run_ci(clone)[1])
+    assert slow <= set(run_ci(clone, "--release")[1])
+
+
 def test_a_release_check_resumes_at_the_stage_that_failed(clone):
     _, until_failure = run_ci(clone, "--release", failing="bench-guard")
     code, resumed = run_ci(clone, "--release")

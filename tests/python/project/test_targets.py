@@ -78,8 +78,7 @@ def test_every_simulation_and_fuzzer_is_built():
         assert path.name.removesuffix("_fuzz.cpp") in re.split(r"[\s()]", path.with_name("CMakeLists.txt").read_text())
 
 
-def test_ci_sanitizes_every_folder_of_bindings_with_tests_that_exist():
-    assert re.search(r"^ *stage \S+ make sanitize-changed$", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+def test_sanitize_changed_covers_every_folder_of_bindings_with_tests_that_exist():
     printed = subprocess.check_output(["make", "-n", "sanitize-changed"], cwd=ROOT, env={"PATH": os.environ["PATH"]})
     tests = dict(re.findall(r"--bindings (\w+) make sanitize-python SANITIZED='(.*?)'", printed.decode()))
     assert tests.keys() == {path.parent.name for path in ROOT.glob("cpp/bindings/*/*.cpp")}
