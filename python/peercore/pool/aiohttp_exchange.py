@@ -134,8 +134,8 @@ class AiohttpExchange:
         if peer.closed:
             raise RuntimeError("the connections to this peer were closed")
         options["timeout"] = aiohttp.ClientTimeout(**call.timeouts._replace(total=total)._asdict())
-        url, socket_path = _address(peer, call)
-        if defaults := call.applicable_defaults(peer.defaults.headers):
+        url, socket_path = _address(call)
+        if defaults := call.applicable_defaults():
             _add_default_headers(options, defaults, url)
         if any(name.lower() == "authorization" for name, _ in (*call.headers, *defaults)):
             # The header replaces credentials in the URL, as in the native client. aiohttp rejects having both.
@@ -186,17 +186,18 @@ async def require_aiohttp(options: frozenset[str]) -> Any:
     return aiohttp
 
 
-def _address(peer: Peer, call: Call) -> tuple[URL, str]:
+def _address(call: Call) -> tuple[URL, str]:
     """Return the URL as aiohttp takes it, and the path of the Unix socket, "" for a peer that is not on one."""
     from yarl import URL
 
-    parts = parse_url(peer.config.base_url)
-    root = peer.config.base_url.removesuffix(parts.rest)
+    base_url = call.registration.config.base_url
+    parts = parse_url(base_url)
+    root = base_url.removesuffix(parts.rest)
     if parts.unix_path:
         root = f"http://{parts.userinfo}{'@' if parts.userinfo else ''}localhost"
     if call.single_post:
         return URL(f"{URL(root)}{call.path}", encoded=True), parts.unix_path
     # The native client adds no slash for an empty path. Giving a peer a proxy must not change its URLs.
-    needs_no_slash = ("/",) if peer.defaults.proxy is None else ("/", "", "?", "#")
+    needs_no_slash = ("/",) if call.registration.proxy is None else ("/", "", "?", "#")
     separator = "" if call.path[:1] in needs_no_slash else "/"
     return URL(root + parts.rest + separator + call.path), parts.unix_path

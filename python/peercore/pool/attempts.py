@@ -99,6 +99,7 @@ async def perform(
                 metrics.record_failure()
                 raise _public_error(peer, error) from None
             metrics.record_retry()
+            call.bind(peer.registration)  # a retry follows a new URL, API key or proxy
     finally:
         for file in call.body.files:
             file.end_upload(sent=call.sent)
@@ -261,7 +262,7 @@ async def attempt(
         peer.through_aiohttp += 1
         return foreign, await foreign.send(peer, call, _left(ends))
     hop = _Hop(peer, call, native)
-    if first is not None or native is peer.native or call.lease is not None:
+    if first is not None or native is call.registration.native or call.lease is not None:
         return await _send_and_follow(hop, first, ends)
     # Other TLS settings have their own connections, but share the peer's max_connections.
     slot = peer.reserve(call, _left(ends))
@@ -329,7 +330,7 @@ async def _connections(peer: Peer, call: Call) -> _core.HttpPeer:
     except ValueError as error:
         if peer.tls_for(call):  # the certificates may be what is wrong
             raise
-        raise (await import_errors()).InvalidAddress(str(error), peer.config.base_url) from None
+        raise (await import_errors()).InvalidAddress(str(error), call.registration.config.base_url) from None
 
 
 class _Hop:
@@ -345,9 +346,8 @@ class _Hop:
         self.headers = call.headers
         self.body = call.body
         self.cookies = call.given.get("cookies")
-        # These are read for each attempt, because registering the peer again can change its URL and its API key.
-        # They stay out of `headers`, which responses and errors expose.
-        self.default_headers = call.applicable_defaults(peer.defaults.headers)
+        # These stay out of `headers`, which responses and errors expose.
+        self.default_headers = call.applicable_defaults()
         self.history: tuple[PooledResponse, ...] = ()
 
     def info(self, exchange: _core.HttpExchange) -> RequestInfo:

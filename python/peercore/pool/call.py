@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from peercore import _core
 from peercore.pool.body import Body, body_of
+from peercore.pool.registration import Registration
 
 IDEMPOTENT = frozenset({"GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"})
 """Methods that may be sent twice (RFC 9110, section 9.2.2)."""
@@ -73,6 +74,8 @@ class Call:
 
     Attributes
     ----------
+    registration
+        The peer's settings for the current attempt. `bind` sets it.
     own_header_names
         The lower-case names of the headers that take precedence over the peer's default headers.
     long_lived
@@ -114,6 +117,8 @@ class Call:
     foreign: frozenset[str] = frozenset()  # the given options that need aiohttp; if any, aiohttp sends the request
     uploading: asyncio.Task[None] | None = None
     status: int = 0
+    registration: Registration = field(init=False)
+    _has_peers_proxy: bool = field(default=False, init=False)
     _sent: bool = field(default=False, init=False)
 
     @property
@@ -144,16 +149,23 @@ class Call:
         if self.foreign:
             self.given["headers"] = header_pairs(self.given.get("headers")) + fields
 
-    def use_proxy(self, proxy: str) -> None:
-        """Send the request through the peer's proxy, unless the caller has named another."""
-        if "proxy" not in self.foreign:
+    def bind(self, registration: Registration) -> None:
+        """Use these settings for the next attempt. That includes their proxy, unless the caller has named another."""
+        self.registration = registration
+        if self._has_peers_proxy:  # of the previous attempt
+            self._has_peers_proxy = False
+            self.foreign -= {"proxy"}
+            del self.given["proxy"]
+        if registration.proxy is not None and "proxy" not in self.foreign:
+            self._has_peers_proxy = True
             self.foreign |= {"proxy"}
             # These are copies, as on the native path, because the caller of `submit` may change its objects.
-            headers = header_pairs(self.given.get("headers"))
-            self.given = {**self.given, "proxy": proxy, "headers": headers, "params": self.params}
+            headers = [(name, value) for name, value in self.headers if name.lower() in self.own_header_names]
+            self.given = {**self.given, "proxy": registration.proxy, "headers": headers, "params": self.params}
 
-    def applicable_defaults(self, defaults: tuple[tuple[str, str], ...]) -> list[tuple[str, str]]:
+    def applicable_defaults(self) -> list[tuple[str, str]]:
         """Return those of the peer's default headers that this call does not override."""
+        defaults = self.registration.headers
         if not defaults:
             return []
         overridden = set(self.own_header_names)

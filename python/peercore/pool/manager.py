@@ -38,6 +38,7 @@ from peercore.pool.peer import Peer
 from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults, read_defaults
 from peercore.pool.pool_metrics import breaker_figures, http_metrics
 from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
+from peercore.pool.registration import Registration
 from peercore.pool.response import FullResponse
 from peercore.pool.single_post import PostResponse, post_once, request_target
 from peercore.pool.tls import client_tls
@@ -233,7 +234,8 @@ class PooledConnectionManager(_core.HttpPool):
 
         The peer keeps its connections, unless its URL, ``max_connections``, ``max_keepalive``, ``keepalive_timeout``,
         an option for HTTPS or a certificate file has changed. Busy connections then finish their requests, and count
-        toward ``max_connections`` until they close.
+        toward ``max_connections`` until they close. An attempt that has begun, or that waits for a connection, keeps
+        the URL, the default headers, the proxy and the options for HTTPS that it began with. A retry uses the new ones.
 
         Parameters
         ----------
@@ -355,7 +357,8 @@ class PooledConnectionManager(_core.HttpPool):
         """Let the native methods find the peer, unless Python has to look at every request to it."""
         if peer.allows_fast_path and not self._options.breaker_per_attempt and self._options.compat != V1_2:
             assert peer.native is not None
-            self._natives[peer.peer_id] = (peer.native, peer, peer.config, peer.breaker, peer.metrics)
+            owner = (peer, peer.registration)  # passed to `_continue`
+            self._natives[peer.peer_id] = (peer.native, owner, peer.config, peer.breaker, peer.metrics)
         else:
             self._natives.pop(peer.peer_id, None)
 
@@ -513,9 +516,10 @@ class PooledConnectionManager(_core.HttpPool):
             The connection broke, or the response is not HTTP. The peer may have processed the request.
         """
         peer = self._peer(peer_id)
-        target = request_target(peer.config.base_url + self._trailing_slashes.get(peer_id, ""), path)
         options = {"data": json_body(body), "headers": headers, "allow_redirects": False, "auto_decompress": False}
-        return await post_once(peer, self._read(peer, "POST", target, False, options))
+        call = self._read(peer, "POST", path, False, options)
+        call.path = request_target(call.registration.config.base_url + self._trailing_slashes.get(peer_id, ""), path)
+        return await post_once(peer, call)
 
     @asynccontextmanager
     async def acquire(self, peer_id: str) -> AsyncIterator[PeerConnection]:
@@ -554,7 +558,7 @@ class PooledConnectionManager(_core.HttpPool):
 
     async def _continue(
         self,
-        peer: Peer,
+        owner: tuple[Peer, Registration],
         method: str,
         path: str,
         options: dict[str, Any],
@@ -563,10 +567,11 @@ class PooledConnectionManager(_core.HttpPool):
         exchange: _core.HttpExchange,
     ) -> Any:
         """Continue a request whose first attempt the fast path made but cannot finish."""
+        peer, registration = owner
         if sent_json:  # the caller's object may have changed since
             options["data"] = json_body(sent_json)
-        # Not `_read`: the request began without a proxy, even if the peer has been given one since.
         call = read_call(method, path, True, options, peer.timeouts(), self._options.raise_for_status)
+        call.bind(registration)  # that of the first attempt, even if the peer has been registered again since
         return await perform(peer, call, admission, exchange)
 
     def _peer(self, peer_id: str) -> Peer:
@@ -578,8 +583,7 @@ class PooledConnectionManager(_core.HttpPool):
     def _read(self, peer: Peer, method: str, path: str, read_response: bool, options: dict[str, Any]) -> Call:
         """Validate a request's arguments, and combine them with the defaults of the peer and the pool."""
         call = read_call(method, path, read_response, options, peer.timeouts(), self._options.raise_for_status)
-        if peer.defaults.proxy is not None:
-            call.use_proxy(peer.defaults.proxy)
+        call.bind(peer.registration)
         return call
 
     # -- metrics

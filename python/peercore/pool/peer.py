@@ -27,6 +27,7 @@ from peercore.pool.cookies import Cookies
 from peercore.pool.options import HttpPoolOptions
 from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults
 from peercore.pool.refusals import CircuitBreakerOpenError
+from peercore.pool.registration import Registration
 from peercore.pool.tls import file_version, tls_settings
 
 MAX_VARIANTS = 16
@@ -65,20 +66,26 @@ class Peer:
         self._tls = tls
         self._keepalive_given = keepalive_given
         self._ca_versions: dict[str, Hashable] = {}  # the `file_version` of each CA file that a variant has read
-        self._registration: tuple[Any, ...] | None = None
+        self._noted_arguments: tuple[Any, ...] | None = None
         self._variants: OrderedDict[Any, _core.HttpPeer] = OrderedDict()
         self._retired: list[_core.HttpPeer] = []  # not for new requests: they finish those in flight
         self._past: dict[str, Any] = {}  # counters of closed connections
+        self._has_query = False
         self.native: _core.HttpPeer | None = None  # None while the settings are invalid
         with suppress(ValueError, TypeError):  # each request reports it
             self.native = self._connect()
+        self.registration = self._snapshot()
+
+    def _snapshot(self) -> Registration:
+        defaults = self.defaults
+        return Registration(self.config, self.native, self._has_query, self._tls, defaults.headers, defaults.proxy)
 
     def _connect(self) -> _core.HttpPeer:
         """Create the main pool, which connects on demand. Copy its settings, because callers can change `config`."""
         self._limits = self._limits_of(self.config)
         self.base_url = self.config.base_url
         without_query = re.sub(_QUERY_OR_FRAGMENT, "", self.base_url)
-        self._has_query = without_query != self.base_url  # no path can be appended, so only `post_once` can use it
+        self._has_query = without_query != self.base_url
         native = self._connect_to(without_query, self._tls)
         if self.defaults != NO_DEFAULTS:
             self._configure_fast_path(native)
@@ -149,8 +156,9 @@ class Peer:
 
     def reserve(self, call: Call, total: float | None) -> _core.HttpExchange:
         """Return an exchange that waits for one of `max_connections`, and holds it until it is cancelled."""
-        assert self.native is not None
-        return self.native.reserve(call.timeouts.connect or 0.0, total or 0.0)
+        native = call.registration.native
+        assert native is not None
+        return native.reserve(call.timeouts.connect or 0.0, total or 0.0)
 
     async def admit(self) -> _core.Admission | OverriddenAdmission:
         """Return the breaker's permit for one request. Raises CircuitBreakerOpenError, and counts that."""
@@ -166,21 +174,33 @@ class Peer:
 
     def native_for(self, call: Call) -> _core.HttpPeer:
         """Return the connections that the call's `ssl=` asks for."""
-        if self.native is None:
-            self.native = self._connect()
-        if self._has_query and not call.single_post:
-            raise ValueError(f"{self._describe(self.base_url)}: a base URL must have no query and no fragment")
-        if call.ssl is True or call.ssl is None or not self.native.secure:
-            return self.native
-        return self._variant(self.config.base_url, self.tls_for(call))
+        url = call.registration.config.base_url
+        native = call.registration.native or self._connect_late(call)
+        if call.registration.has_query and not call.single_post:
+            raise ValueError(f"{self._describe(url)}: a base URL must have no query and no fragment")
+        if call.ssl is True or call.ssl is None or not native.secure:
+            return native
+        return self._variant(url, self.tls_for(call))
+
+    def _connect_late(self, call: Call) -> _core.HttpPeer:
+        """Try settings that were invalid again, since a missing file may exist by now. Raises if they still are."""
+        registration = call.registration
+        if registration is self.registration:
+            native = self.native = self._connect()
+            call.registration = self.registration = self._snapshot()
+        else:  # it has been replaced meanwhile
+            native = self._variant(re.sub(_QUERY_OR_FRAGMENT, "", registration.config.base_url), registration.tls)
+            call.registration = registration._replace(native=native)
+        return native
 
     def tls_for(self, call: Call) -> dict[str, Any]:
         """Return the peer's TLS settings with what the call's `ssl=` changes."""
-        return tls_settings(call.ssl, self._tls)
+        return tls_settings(call.ssl, call.registration.tls)
 
     def native_at(self, call: Call, origin: str) -> _core.HttpPeer:
         """Return the connections to the origin that a redirect leads the call to."""
-        if self.native is not None and origin == self.native.origin:
+        own = call.registration.native
+        if own is not None and origin == own.origin:
             return self.native_for(call)
         return self._variant(origin, self.tls_for(call))
 
@@ -212,6 +232,7 @@ class Peer:
         if old is not None and self._connections_fit(config, tls):
             if defaults_changed:
                 self._configure_fast_path(old)
+            self.registration = self._snapshot()
             return
         self._tls = tls
         self._ca_versions = {}
@@ -225,17 +246,18 @@ class Peer:
         elif old is not None:
             self._retire(old)
         self.native = new
+        self.registration = self._snapshot()
         self.note_cookies()
 
     def note_registration(self, arguments: tuple[Any, ...] | None) -> None:
         """Note the arguments of `register_peer`, with copies of what callers can change in place afterwards."""
         noted = (arguments, dict(vars(self.config)), dict(given_values(self.breaker)))
-        self._registration = None if self.native is None else noted
+        self._noted_arguments = None if self.native is None else noted
 
     def is_as_registered(self, arguments: tuple[Any, ...]) -> bool:
         """Return whether `register_peer` with these arguments is certain to change nothing."""
         present = (arguments, vars(self.config), given_values(self.breaker))
-        return self._registration == present and not self._ca_versions
+        return self._noted_arguments == present and not self._ca_versions
 
     def _connections_fit(self, config: PeerConnectionPool, tls: dict[str, Any]) -> bool:
         """Return whether the existing connections are still valid under these settings."""

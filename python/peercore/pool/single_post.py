@@ -76,7 +76,7 @@ async def post_once(peer: Peer, call: Call) -> PostResponse:
         text = re.sub(r"(://[^\s?]*)\?\S*", r"\1", str(error))
         if not call.sent:
             timed_out = isinstance(error, asyncio.TimeoutError)
-            message = f"no connection to peer {peer.peer_id} at {url_for_log(peer.config.base_url)}"
+            message = f"no connection to peer {peer.peer_id} at {url_for_log(call.registration.config.base_url)}"
             raise ConnectFailedError(f"{message}: {text or 'timed out'}", timed_out) from None
         if text != str(error):
             raise errors.ClientError(text) from None

@@ -17,7 +17,7 @@ def span_attributes(peer: Peer, call: Call) -> dict[str, str | int]:
     """Return what is known of a request before it is sent. Redirects and proxies do not change it."""
     attributes: dict[str, str | int] = {"http.request.method": call.method, "peer.service": str(peer.peer_id)}
     try:
-        url = parse_url(peer.config.base_url)
+        url = parse_url(call.registration.config.base_url)
     except ValueError:  # the request reports it
         return attributes
     if url.unix_path:

@@ -11,12 +11,13 @@ from typing import Any
 
 import aiohttp
 import pytest
-from pool_managers import OK, PEER, make_manager, manager_for
+from pool_managers import OK, PEER, Delays, make_manager, manager_for
+from waiting import until
 
 from peercore.bench.certificates import Authority
 from peercore.services.connection_pool import PooledConnectionManager
 from tests.servers.misbehaviour import FLAWLESS, WHOLE
-from tests.servers.scripted import ScriptedServer, Step, forever, request, send, start_tls, wait_for
+from tests.servers.scripted import ScriptedServer, Step, answer, forever, request, send, start_tls, wait_for
 
 
 def held_until(go: threading.Event) -> list[Step]:
@@ -178,3 +179,57 @@ async def test_a_reserved_connection_follows_the_peer_within_the_limit() -> None
             pool.register_peer(PEER, second.url, max_connections=1)
             assert [await connection.get("/"), await connection.get("/")] == [OK, OK]
             assert (len(first.requests), len(second.requests), len(second.connections)) == (1, 2, 1)
+
+
+def targets_and_keys(server: ScriptedServer) -> list[tuple[str, str]]:
+    return [(each.target, each.headers["x-api-key"]) for each in server.requests]
+
+
+@pytest.mark.parametrize("way", [{}, {"max_line_size": 9000}], ids=["native", "through aiohttp"])
+async def test_a_waiting_request_keeps_its_address_and_headers(way: Any) -> None:
+    with ScriptedServer(FLAWLESS) as old, ScriptedServer(FLAWLESS) as new:
+        async with manager_for(f"{old.url}/old", max_connections=1, headers={"X-Api-Key": "old"}) as pool:
+            async with pool.acquire(PEER):
+                waiting = pool.submit(PEER, "GET", "/", **way)
+                await until(lambda: busy_and_waiting(pool) == (1, 1))
+                pool.register_peer(PEER, f"{new.url}/new", max_connections=1, headers={"X-Api-Key": "new"})
+            assert await waiting == OK
+    assert (targets_and_keys(old), new.requests) == ([("/old/", "old")], [])
+
+
+async def test_a_single_post_takes_no_token_to_the_new_host() -> None:
+    with ScriptedServer(FLAWLESS) as old, ScriptedServer(FLAWLESS) as new:
+        # With a read_timeout, the attempt runs in a task of its own, and so starts later than the call.
+        async with manager_for(f"{old.url}/?token=old", read_timeout=30, headers={"X-Api-Key": "old"}) as pool:
+            asyncio.get_running_loop().call_soon(lambda: pool.register_peer(PEER, new.url))
+            assert (await pool._post_once(PEER, b"{}")).status == 200
+    assert (targets_and_keys(old), new.requests) == ([("/?token=old", "old")], [])
+
+
+async def test_a_relative_redirect_stays_with_the_host_that_sent_it() -> None:
+    moved = answer(status=307, headers={"Location": "/next?token=old"})
+    with ScriptedServer([request(), send(moved), *FLAWLESS]) as old, ScriptedServer(FLAWLESS) as new:
+        async with manager_for(old.url, headers={"X-Api-Key": "old"}) as pool:
+            asking = pool.submit(PEER, "GET", "/")
+            pool.register_peer(PEER, new.url, headers={"X-Api-Key": "new"})
+            assert await asking == OK
+    assert (set(targets_and_keys(old)), new.requests) == ({("/", "old"), ("/next?token=old", "old")}, [])
+
+
+@pytest.mark.parametrize("way", [{}, {"max_line_size": 9000}], ids=["native", "through aiohttp"])
+async def test_a_retry_takes_everything_from_the_new_registration(delays: Delays, way: Any) -> None:
+    with ScriptedServer([request(), send(answer(status=503))]) as old, ScriptedServer(FLAWLESS) as new:
+        async with manager_for(f"{old.url}/old", headers={"X-Api-Key": "old"}) as pool:
+            asking = pool.submit(PEER, "GET", "/", **way)
+            pool.register_peer(PEER, f"{new.url}/new", headers={"X-Api-Key": "new"})
+            assert await asking == OK
+    assert (targets_and_keys(old), targets_and_keys(new)) == ([("/old/", "old")], [("/new/", "new")])
+
+
+async def test_a_request_to_an_invalid_url_does_not_go_to_the_corrected_one() -> None:
+    with ScriptedServer(FLAWLESS) as new:
+        async with manager_for("htp://old.test/?token=old", read_timeout=30) as pool:
+            asyncio.get_running_loop().call_soon(lambda: pool.register_peer(PEER, new.url))
+            with pytest.raises(ValueError, match="htp"):
+                await pool._post_once(PEER, b"{}")
+    assert new.requests == []

@@ -183,6 +183,21 @@ async def test_a_request_in_flight_is_not_repeated_through_a_new_proxy(proxy: Pr
     assert (len(server.requests), proxy.requests) == (1, [])
 
 
+@pytest.mark.parametrize("adds_proxy", [True, False])
+async def test_a_retry_follows_the_proxy_of_the_new_registration(
+    proxy: Proxy, plain: ScriptedServer, delays: Delays, adds_proxy: bool
+) -> None:
+    before, after = (None, proxy.url) if adds_proxy else (proxy.url, None)
+    with ScriptedServer([request(), send(answer(status=503))]) as old:
+        async with manager_for(old.url, proxy=before) as manager:
+            putting = manager.submit(PEER, "PUT", "/", json=[1], headers={"X-Own": "1"}, params={"n": 1})
+            manager.register_peer(PEER, plain.url, proxy=after)
+            assert await putting == OK
+    assert proxy.requests == [f"PUT {plain.url if adds_proxy else old.url}/?n=1"]
+    sent = [(each.body, each.headers["content-type"], each.headers["x-own"]) for each in plain.requests]
+    assert sent == [(b"[1]", "application/json", "1")]
+
+
 async def test_a_requests_own_proxy_wins(proxy: Proxy, plain: ScriptedServer) -> None:
     async with manager_for(plain.url, proxy=f"http://wrong:login@{proxy.address}") as manager:
         assert (await manager.request_full(PEER, "GET", "/")).status == 407
