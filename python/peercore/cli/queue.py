@@ -35,6 +35,8 @@ from peercore.cli.queue_file import (
     stream,
 )
 from peercore.queue.location import DEFAULT_PATH, URL_VARIABLE
+from peercore.queue.offline_queue import PersistentOfflineQueue
+from peercore.queue.records import SCHEDULED
 
 _EPILOG = f"""\
 FILE is a queue file or a postgresql:// URL. Default: the {URL_VARIABLE} environment variable if set, otherwise
@@ -47,7 +49,7 @@ Examples:
   {PROGRAM} queue ls data/offline_queue.db --status failed --older-than 7d
   {PROGRAM} queue inspect data/offline_queue.db 6f1c0c7e-5b0e-4d3c-9f43-0d1f6a7f2b11
   {PROGRAM} queue replay data/offline_queue.db --recipient agent-7 --dry-run
-  {PROGRAM} queue export old.db --status pending | {PROGRAM} queue import new.db -
+  {PROGRAM} queue export old.db | {PROGRAM} queue import new.db -
 """
 
 app = new_app("Inspect and repair an offline queue, even while it is in use.", _EPILOG)
@@ -133,6 +135,8 @@ def export(
 
     Failed delivery attempts are listed under "attempts". "recipient_offline" is true if the recipient is marked
     offline. "verbatim" is true for a corrupt message, so that `import` copies it instead of rejecting it.
+
+    Delayed messages have the status "scheduled", so --status pending leaves them out, with a warning.
     """
     file = located(where)
     wanted = Filter(status, recipient, moment_before(older_than), limit)
@@ -142,9 +146,20 @@ def export(
 
 async def _export(file: Location, wanted: Filter) -> None:
     async with opened(file, read_only=True) as source:
+        await _warn_of_delayed(source, await resolved(source, wanted))
         with_history = await source._history()
         async for record in stream(source, wanted):
             _print_json(with_history(queue_lines.exported(record)))
+
+
+async def _warn_of_delayed(source: PersistentOfflineQueue, wanted: Filter) -> None:
+    """Warn if an export of the pending messages leaves out delayed ones, which have not been sent either."""
+    if wanted.status != "pending":
+        return
+    counts = await source.purge(status=SCHEDULED, recipient_id=wanted.recipient, older_than=wanted.before, dry_run=True)
+    if count := counts.get(SCHEDULED):
+        remedy = "export delayed messages with --status scheduled, or omit --status"
+        complain("queue export", f"warning: --status pending leaves out {_messages(count)} with a delay; {remedy}")
 
 
 def _print_json(record: dict[str, Any]) -> None:
@@ -291,6 +306,8 @@ def purge(
 
     Select messages with --status, --recipient and --older-than, or pass --all. In a terminal, shows the number of
     matching messages and asks for confirmation first.
+
+    --older-than keeps delayed messages, unless you also pass --status scheduled.
     """
     file = located(where)
     wanted = Filter(status, recipient, moment_before(older_than))

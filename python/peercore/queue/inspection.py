@@ -156,6 +156,7 @@ class QueueInspection(QueueHandle):
             ``"failed"``.
         older_than
             Delete only the messages that were created before this time. A time without a time zone is taken as UTC.
+            Delayed messages that have not joined the queue are kept, unless `status` is ``"scheduled"``.
         message_ids
             Delete only the messages with these ids. An empty list deletes nothing.
         dry_run
@@ -169,6 +170,8 @@ class QueueInspection(QueueHandle):
         if not dry_run:
             self._recall_early_claim(filter_["recipient_id"], filter_["message_ids"])
         counts = await self._read(lambda engine: engine.count(filter_))
+        if older_than is not None and status is None:
+            counts.pop(SCHEDULED, None)  # a purge by age is for old history, and these are still to be sent
         if dry_run:
             return counts
         statuses = list(counts)

@@ -7,7 +7,7 @@ import sqlite3
 from datetime import timedelta
 
 import pytest
-from queue_command import call
+from queue_command import LATER, LONG_AGO, call
 from queue_files import DAY, HOUR, NOW, execute, is_url, moment, pending, put, text_of
 from queue_servers import sql
 from waiting import until
@@ -201,11 +201,26 @@ async def test_purge_selects_scheduled_messages(queue, wall_clock, monkeypatch):
     await put(queue)
     assert await queue.purge(dry_run=True) == {"pending": 1, "scheduled": 10}
     assert await queue.purge(status="pending") == {"pending": 1}
-    assert await queue.purge(older_than=moment(NOW + 5)) == {"scheduled": 1}
+    assert await queue.purge(status="scheduled", older_than=moment(NOW + 5)) == {"scheduled": 1}
     assert await queue.purge(message_ids=stored[:3]) == {"scheduled": 3}
     assert await queue.purge(recipient_id="carol") == {"scheduled": 1}
     assert await queue.purge(status="scheduled") == {"scheduled": 5}
     assert await statuses(queue) == {}
+
+
+async def test_a_purge_by_age_keeps_scheduled_messages(queue, wall_clock):
+    await put(queue, message_id="old")
+    await put(queue, message_id="waiting", delay=DAY)
+    await put(queue, message_id="due", delay=1)
+    wall_clock.advance(HOUR)
+    cutoff = moment(NOW + 60)
+    assert await queue.purge(older_than=cutoff, dry_run=True) == {"pending": 1}
+    assert await queue.purge(older_than=cutoff) == {"pending": 1}
+    assert await queue.purge(older_than=cutoff, recipient_id="bob", message_ids=["waiting"]) == {}
+    assert await statuses(queue) == {"waiting": "scheduled", "due": "scheduled"}
+    assert await online(queue) == ["due"]
+    assert await queue.purge(older_than=cutoff) == {}  # its age counts from when it joined the queue
+    assert await queue.purge(older_than=cutoff, status="scheduled", dry_run=True) == {"scheduled": 1}
 
 
 async def test_a_message_that_falls_due_during_a_purge_is_deleted(queue, wall_clock, monkeypatch):
@@ -292,3 +307,39 @@ async def test_the_commands_show_and_copy_a_delay(open_queue, queue_path, tmp_pa
     wall_clock.advance(2 * DAY)
     (message,) = await open_queue().mark_peer_online("bob")
     assert message.expires_at == moment(wall_clock.now + HOUR)
+
+
+@pytest.fixture
+def command(queue_path, capsys):
+    """Run a subcommand on the queue, and return what it has printed."""
+
+    async def command(name, *words):
+        assert await asyncio.to_thread(call, name, queue_path, *words) == 0
+        return capsys.readouterr()
+
+    return command
+
+
+async def test_only_the_purge_command_skips_old_scheduled_messages(queue, command):
+    old = RECORD | {"created_at": LONG_AGO}
+    await queue.import_records([old, old | {"message_id": "b", "status": "scheduled", "next_retry_at": LATER}])
+    for name in ("ls", "export"):
+        assert len((await command(name, "--older-than", "1d", "--json")).out.splitlines()) == 2
+    for words in (["--dry-run"], ["--yes"]):
+        assert "1 message (1 pending)" in (await command("purge", "--older-than", "1d", *words)).out
+    assert await statuses(queue) == {"b": "scheduled"}
+    await command("purge", "--older-than", "1d", "--status", "scheduled", "--yes")
+    assert await statuses(queue) == {}
+
+
+async def test_an_export_of_pending_messages_warns_of_the_delayed_ones(queue, command):
+    await put(queue)
+    assert (await command("export", "--status", "pending")).err == ""
+    for recipient in ("bob", "bob", "carol"):
+        await put(queue, recipient, delay=DAY)
+    printed = await command("export", "--status", "PENDING")
+    assert json.loads(printed.out)["status"] == "pending"
+    assert "leaves out 3 messages with a delay" in printed.err
+    assert "leaves out 1 message with" in (await command("export", "--status", "pending", "--recipient", "carol")).err
+    for words in ([], ["--status", "scheduled"], ["--status", "failed"], ["--status", "pending", "--recipient", "dan"]):
+        assert (await command("export", *words)).err == ""
