@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from importlib import resources
 
+from peercore.postgres.grants import copy_grants
 from peercore.postgres.session import Session, logger
 from peercore.queue.postgres.schema import CREATION_LOCK
 
@@ -22,17 +23,6 @@ _STATE = """SELECT quote_ident(nspname) AS schema, has_schema_privilege(n.oid, '
         EXISTS (SELECT FROM pg_proc WHERE proname = 'peercore_enqueue' AND pronamespace = n.oid
             AND format('search_path=%I, pg_temp', nspname) = ANY(proconfig)) AS has_function
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = 'peercore_queue'::regclass"""
-# Default privileges may open a new table to users who have been locked out of the queue.
-_REVOKES = """SELECT DISTINCT format('REVOKE ALL ON peercore_scheduled FROM %s',
-        CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
-    FROM pg_class, aclexplode(relacl) WHERE oid = 'peercore_scheduled'::regclass AND grantee <> relowner"""
-# Workers and backups that run as other users need the new table too. If row-level security narrows a user's rights on
-# `peercore_messages`, a copy of those would give away too much.
-_GRANTS = """SELECT format('GRANT %s ON peercore_scheduled TO %s', privilege_type,
-        CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END)
-    FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
-    WHERE oid = 'peercore_messages'::regclass
-        AND (NOT relrowsecurity OR grantee = relowner OR grantee IN (SELECT oid FROM pg_roles WHERE rolbypassrls))"""
 _PUBLICATIONS = """SELECT string_agg(quote_ident(pubname), ', ') FROM pg_publication_tables
     WHERE schemaname = current_schema() AND tablename = 'peercore_messages'"""
 _IS_SEQUENCE_BEHIND = """SELECT CASE
@@ -76,9 +66,7 @@ async def create(db: Session) -> None:
 async def _create_table(db: Session) -> None:
     connection = db.connection
     await connection.execute(statements("peercore_scheduled"))
-    for query in (_REVOKES, _GRANTS):
-        for (statement,) in await connection.fetch(query):
-            await connection.execute(statement)
+    await copy_grants(connection, source="peercore_messages", target="peercore_scheduled")
     if publications := await connection.fetchval(_PUBLICATIONS):
         logger.warning(
             "%s: adding the table peercore_scheduled to a queue that is published in %s. Before you delay a message, "

@@ -102,7 +102,7 @@ class SteadyConnection:
     async def has_table(self, name: str) -> bool:
         return bool(await self.run(("SELECT 1 FROM sqlite_master WHERE name = ?", [name])))
 
-    async def create_table(self, sql: str, *, unless_published: bool = False) -> None:
+    async def create_table(self, name: str, sql: str, *, unless_published: bool = False) -> None:
         await self.run((sql, ()))
 
     def save_clock(self, max_lag_s: float = math.inf) -> None:

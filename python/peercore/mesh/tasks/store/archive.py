@@ -127,7 +127,7 @@ class Archive:
                 # Any failure counts, so that a missing privilege is logged a day before it causes a loss.
                 if not await self._backend.run((_ANY_FAILURE, ())):
                     return
-                await self._backend.create_table(_CREATE, unless_published=True)
+                await self._backend.create_table(ARCHIVE, _CREATE, unless_published=True)
             expire = f"DELETE FROM {ARCHIVE} WHERE kept_from < {{cutoff}}", [KEEP_FAILED_S]
             if expired := await self._backend.run(expire, (_MARK_REUSED, ()), (_TO_COPY, [cutoff])):
                 await self._add(sorted(expired), await self._read_inputs(cutoff))

@@ -109,7 +109,7 @@ class KeyTable:
     async def _create(self) -> None:
         # PostgreSQL requires the CREATE privilege even if IF NOT EXISTS would make the statement do nothing.
         if not await self._backend.has_table(_TABLE):
-            await self._backend.create_table(_CREATE)
+            await self._backend.create_table(_TABLE, _CREATE)
         # Without this check, a missing privilege would also fail the jobs that share a transaction with a key.
         await self._backend.run(
             (f"INSERT INTO {_TABLE} SELECT * FROM {_TABLE} WHERE false", ()),

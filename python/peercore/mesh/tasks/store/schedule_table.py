@@ -132,5 +132,5 @@ class ScheduleTable:
     async def _create(self) -> None:
         # PostgreSQL requires the CREATE privilege even if IF NOT EXISTS would make the statement do nothing.
         if not await self._exists():
-            await self._backend.create_table(_CREATE)
+            await self._backend.create_table(_TABLE, _CREATE)
         self._is_created = True

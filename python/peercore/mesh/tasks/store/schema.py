@@ -70,8 +70,10 @@ class Backend(Protocol):
     async def has_table(self, name: str) -> bool:
         """Return whether a table exists. Raises OSError."""
 
-    async def create_table(self, sql: str, *, unless_published: bool = False) -> None:
-        """Run a CREATE TABLE IF NOT EXISTS, which other members may be running too. Raises OSError.
+    async def create_table(self, name: str, sql: str, *, unless_published: bool = False) -> None:
+        """Run the CREATE TABLE IF NOT EXISTS of the table `name`, as other members may be doing too. Raises OSError.
+
+        On PostgreSQL, a new table gets the grants of `peercore_jobs`.
 
         With `unless_published`, raise PermissionError if logical replication would publish the table. Its first row
         would stop every subscriber that lacks it, which a mere upgrade must not do.

@@ -72,7 +72,7 @@ class Sqlite:
         """See `Backend`."""
         return bool(await self.run((_HAS_TABLE, [name])))
 
-    async def create_table(self, sql: str, *, unless_published: bool = False) -> None:
+    async def create_table(self, name: str, sql: str, *, unless_published: bool = False) -> None:
         """See `Backend`."""
         await self.run((sql, ()))
 
