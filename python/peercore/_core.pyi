@@ -165,6 +165,7 @@ def reset_breaker(
 
 WORKER_DIED: str
 MESSAGE_EXPIRED: str
+LAST_ERROR: str
 RECORD_COLUMNS: tuple[str, ...]
 QUEUE_COUNTERS: tuple[str, ...]
 
@@ -283,6 +284,7 @@ class QueueEngine:
         as_text: Literal[True],
         final: bool,
         generation: _Generation,
+        is_refusal: bool,
         /,
     ) -> _Call[Literal["retry", "dead", "lost"]]: ...
     def set_peer(self, io: LoopIo, peer: str, online: bool, at: int | None, /) -> _Call[None]: ...
@@ -344,7 +346,16 @@ class QueueEngine:
         self, io: LoopIo, owner: str, ids: list[str], lease_s: float, at: int | None, mark: str, /
     ) -> _Call[list[str]]: ...
     def postpone(
-        self, io: LoopIo, id: str, owner: str, delay_s: float, at: int | None, generation: _Generation, /
+        self,
+        io: LoopIo,
+        id: str,
+        owner: str,
+        delay_s: float,
+        at: int | None,
+        generation: _Generation,
+        error: str,
+        is_refusal: bool,
+        /,
     ) -> _Call[bool]: ...
     def release(self, io: LoopIo, owner: str, ids: list[str], /) -> _Call[int]: ...
     def pending(

@@ -340,16 +340,16 @@ using Class = py::class_<Engine>;
     return engine.write(
         io, [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now, {}, generation); });
   });
-  type.def("mark_failed",
-           [](Engine& engine, LoopIo& io, const std::string& id, const std::string& error, const std::string& owner,
-              const MaybeTime& at, double chance, bool as_text, bool give_up, const MaybeGeneration& generation) {
-             return engine.write(
-                 io,
-                 [=, now = instant_of(at)](Queue& queue) {
-                   return queue.mark_failed(id, error, owner, now, chance, give_up, generation);
-                 },
-                 py::bool_(as_text));
-           });
+  type.def("mark_failed", [](Engine& engine, LoopIo& io, const std::string& id, const std::string& error,
+                             const std::string& owner, const MaybeTime& at, double chance, bool as_text, bool give_up,
+                             const MaybeGeneration& generation, bool is_refusal) {
+    return engine.write(
+        io,
+        [=, now = instant_of(at)](Queue& queue) {
+          return queue.mark_failed(id, error, owner, now, chance, give_up, generation, is_refusal);
+        },
+        py::bool_(as_text));
+  });
   type.def("take_due",
            [](Engine& engine, LoopIo& io, const py::object& factory, const py::object& limit, bool include_offline,
               const std::string& owner, double lease_s, const MaybeTime& at, bool promotes) {
@@ -419,12 +419,13 @@ using Class = py::class_<Engine>;
                           const MaybeTime& at) {
     return engine.write(io, [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now, owner); });
   });
-  type.def("postpone", [](Engine& engine, LoopIo& io, const std::string& id, const std::string& owner, double delay_s,
-                          const MaybeTime& at, const MaybeGeneration& generation) {
-    return engine.write(io, [=, now = instant_of(at)](Queue& queue) {
-      return queue.postpone(id, owner, duration_of(delay_s), now, generation);
-    });
-  });
+  type.def("postpone",
+           [](Engine& engine, LoopIo& io, const std::string& id, const std::string& owner, double delay_s,
+              const MaybeTime& at, const MaybeGeneration& generation, const std::string& error, bool is_refusal) {
+             return engine.write(io, [=, now = instant_of(at)](Queue& queue) {
+               return queue.postpone(id, owner, duration_of(delay_s), now, generation, error, is_refusal);
+             });
+           });
   type.def("release", [](Engine& engine, LoopIo& io, const std::string& owner, const std::vector<std::string>& ids) {
     return engine.write(io, [=](Queue& queue) { return queue.release(owner, ids); });
   });
@@ -572,6 +573,7 @@ using Class = py::class_<Engine>;
              "Return whether a text is JSON that the queue reads back.");
   module.attr("WORKER_DIED") = Queue::kWorkerDied;
   module.attr("MESSAGE_EXPIRED") = Queue::kExpired;
+  module.attr("LAST_ERROR") = Queue::kLastError;
   module.attr("QUEUE_COUNTERS") = py::tuple(counters_of({}, {}));
   py::list columns;
   for (const char* name : queue::kRecordColumns) {

@@ -305,7 +305,7 @@ Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now, c
 
 Result<Failure> Queue::mark_failed(const std::string& message_id, const std::string& error, const std::string& owner,
                                    Instant now, double chance, bool give_up,
-                                   const std::optional<Generation>& generation) {
+                                   const std::optional<Generation>& generation, bool is_refusal) {
   const auto found = state_of(message_id, generation, config_.quota.counts_bytes());
   if (!found) {
     return found.error();
@@ -329,6 +329,14 @@ Result<Failure> Queue::mark_failed(const std::string& message_id, const std::str
     const auto failed = fail(state, message_id, error, now);
     return failed ? Result<Failure>(Failure::dead) : failed.error();
   }
+  const auto last = last_error(state);
+  if (!last) {
+    return last.error();
+  }
+  // A message that was never postponed has no error until it is a dead letter, as in v1.2.
+  if (!last.value().empty() && !is_refusal) {
+    PEERCORE_RETURN_IF_ERROR(store_.set_error(state.row, error));
+  }
   PEERCORE_RETURN_IF_ERROR(store_.set_retry(state.row, state.retry_count + 1, to_text(*next)));
   PEERCORE_RETURN_IF_ERROR(store_.add_attempt(message_id, to_text(now), error));
   PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.row));
@@ -337,7 +345,8 @@ Result<Failure> Queue::mark_failed(const std::string& message_id, const std::str
 }
 
 Result<bool> Queue::postpone(const std::string& message_id, const std::string& owner, std::chrono::microseconds delay,
-                             Instant now, const std::optional<Generation>& generation) {
+                             Instant now, const std::optional<Generation>& generation, const std::string& error,
+                             bool is_refusal) {
   const auto found = state_of(message_id, generation, false);
   if (!found) {
     return found.error();
@@ -348,6 +357,13 @@ Result<bool> Queue::postpone(const std::string& message_id, const std::string& o
   const MessageState& state = *found.value();
   if (auto allowed = may_report(state.row, owner, now); !allowed || !allowed.value()) {
     return allowed;
+  }
+  const auto last = last_error(state);
+  if (!last) {
+    return last.error();
+  }
+  if (!error.empty() && error != last.value() && (last.value().empty() || !is_refusal)) {
+    PEERCORE_RETURN_IF_ERROR(store_.set_error(state.row, error));
   }
   PEERCORE_RETURN_IF_ERROR(store_.set_retry(state.row, state.retry_count, to_text(now + delay)));
   PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.row));
@@ -366,9 +382,19 @@ Result<bool> Queue::may_report(std::int64_t row, const std::string& owner, Insta
   return lease.value() && (lease.value()->belongs_to(owner) || lease.value()->until <= to_text(now));
 }
 
+Result<std::string> Queue::last_error(const MessageState& state) {
+  return is_final(state.status) ? Result<std::string>(std::string()) : store_.stored_error(state.row);
+}
+
 Result<void> Queue::fail(const MessageState& state, const std::string& message_id, const std::string& error,
                          Instant now) {
-  PEERCORE_RETURN_IF_ERROR(store_.set_failed(state.row, error, to_text(now)));
+  const auto last = last_error(state);
+  if (!last) {
+    return last.error();
+  }
+  const bool has_other_error = !last.value().empty() && last.value() != error;
+  const std::string text = has_other_error ? error + kLastError + last.value() : error;
+  PEERCORE_RETURN_IF_ERROR(store_.set_failed(state.row, text, to_text(now)));
   PEERCORE_RETURN_IF_ERROR(store_.add_attempt(message_id, to_text(now), error));
   if (state.status == Status::pending) {
     usage_.removed(state.recipient_id, state.payload_bytes);

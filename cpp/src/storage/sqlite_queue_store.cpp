@@ -171,7 +171,9 @@ Result<std::optional<MessageState>> SqliteQueueStore::state(std::string_view mes
 }
 
 Result<void> SqliteQueueStore::set_delivered(std::int64_t row, std::string_view at) {
-  return done(statement("UPDATE messages SET status = 'delivered', delivered_at = ?2 WHERE id = ?1").run(row, at));
+  return done(statement("UPDATE messages SET status = 'delivered', delivered_at = ?2, "
+                        "error_message = CASE WHEN status <> 'pending' THEN error_message END WHERE id = ?1")
+                  .run(row, at));
 }
 
 Result<void> SqliteQueueStore::set_retry(std::int64_t row, std::int64_t retry_count, std::string_view next_retry_at) {
@@ -183,6 +185,17 @@ Result<void> SqliteQueueStore::set_failed(std::int64_t row, std::string_view err
   PEERCORE_RETURN_IF_ERROR(need_failed_at());
   return done(statement("UPDATE messages SET status = 'failed', error_message = ?2, failed_at = ?3 WHERE id = ?1")
                   .run(row, error, at));
+}
+
+Result<std::string> SqliteQueueStore::stored_error(std::int64_t row) {
+  std::string found;
+  const auto ran = statement("SELECT error_message FROM messages WHERE id = ?")
+                       .for_each([&](Statement& found_row) { found = found_row.text(0); }, row);
+  return ran ? Result<std::string>(std::move(found)) : ran.error();
+}
+
+Result<void> SqliteQueueStore::set_error(std::int64_t row, std::string_view error) {
+  return done(statement("UPDATE messages SET error_message = ?2 WHERE id = ?1").run(row, error));
 }
 
 Result<void> SqliteQueueStore::add_attempt(std::string_view message_id, std::string_view at, std::string_view error) {

@@ -78,16 +78,33 @@ class Engine(Protocol):
         jitter: float = 0.0,
         final: bool = False,
         generation: Generation | None = None,
+        is_refusal: bool = False,
     ) -> Call[Verdict]:
-        """`jitter` is a random number from 0 to 1. A `final` failure is not retried."""
+        """`jitter` is a random number from 0 to 1. A `final` failure is not retried.
+
+        If `postpone` has stored an error, a retry replaces it, unless the new one `is_refusal`. A dead letter's error
+        ends with the stored one, if that is another.
+        """
 
     def complete(self, message_id: str, owner: str, at: int | None, /) -> Call[bool]:
         """Mark the message delivered if it has this owner's lease, expired or not, and return whether it had."""
 
     def postpone(
-        self, message_id: str, owner: str, delay_s: float, at: int | None, generation: Generation | None = None, /
+        self,
+        message_id: str,
+        owner: str,
+        delay_s: float,
+        at: int | None,
+        generation: Generation | None = None,
+        error: str = "",
+        is_refusal: bool = False,
+        /,
     ) -> Call[bool]:
-        """Set the retry time and end the lease, without counting an attempt. False if the lease was lost."""
+        """Set the retry time and end the lease, without counting an attempt. False if the lease was lost.
+
+        Stores `error` unless it is empty. One that `is_refusal` comes from a send that never reached the recipient, and
+        does not replace a stored error, which is likely to be the refusal's cause. A delivery clears the error.
+        """
 
     def expire(self, limit: int, at: int | None, /) -> Call[bool]:
         """Make dead letters of the expired, unleased messages that the options' `expiry_watch` covers.

@@ -125,9 +125,17 @@ class FileEngine:
         return self.native.mark_delivered(_running_io(), message_id, at, generation and _as_text(generation))
 
     def postpone(
-        self, message_id: str, owner: str, delay_s: float, at: int | None, generation: Generation | None = None
+        self,
+        message_id: str,
+        owner: str,
+        delay_s: float,
+        at: int | None,
+        generation: Generation | None = None,
+        error: str = "",
+        is_refusal: bool = False,
     ) -> Call[bool]:
-        return self.native.postpone(_running_io(), message_id, owner, delay_s, at, generation and _as_text(generation))
+        times = generation and _as_text(generation)
+        return self.native.postpone(_running_io(), message_id, owner, delay_s, at, times, error, is_refusal)
 
     def mark_failed(
         self,
@@ -139,10 +147,12 @@ class FileEngine:
         jitter: float = 0.0,
         final: bool = False,
         generation: Generation | None = None,
+        is_refusal: bool = False,
     ) -> Call[Verdict]:
+        times = generation and _as_text(generation)
         # The literal True is `as_text`, which requests the verdict as a string.
         return self.native.mark_failed(
-            _running_io(), message_id, error, owner, at, jitter, True, final, generation and _as_text(generation)
+            _running_io(), message_id, error, owner, at, jitter, True, final, times, is_refusal
         )
 
     def claim(self, owner: str, request: ClaimRequest, at: int | None) -> Call[ClaimFields]:

@@ -33,6 +33,7 @@ from peercore.queue.options import (
     QueueOptions,
     new_owner,
 )
+from peercore.queue.postponement import stored_error, was_rejected_by_pool
 
 _CANNOT_PROMOTE = "%s: delayed messages are due, but cannot be moved into the queue: %s"
 _MAX_PROMOTED_SINGLY = 100  # each takes a commit, for which the caller waits
@@ -502,14 +503,25 @@ class QueueStore:
     ) -> Verdict:
         """Postpone a message or count a failed attempt. Without a lease, `owner` is empty and `sent` is given."""
         now = self._now_us()
+        is_refusal = result.exception is not None and was_rejected_by_pool(result.exception)
         if (delay_s := result.postpone_s) is not None:
-            was_postponed = await self._write(lambda engine: engine.postpone(message_id, owner, delay_s, now, sent))
+            cause = codec.reason(stored_error(result))
+            was_postponed = await self._write(
+                lambda engine: engine.postpone(message_id, owner, delay_s, now, sent, cause, is_refusal)
+            )
             return "postponed" if was_postponed else "lost"
         error = codec.reason(result.error)
         jitter = random.random()
         return await self._write(
             lambda engine: engine.mark_failed(
-                message_id, error, now, owner=owner, jitter=jitter, final=result.final, generation=sent
+                message_id,
+                error,
+                now,
+                owner=owner,
+                jitter=jitter,
+                final=result.final,
+                generation=sent,
+                is_refusal=is_refusal,
             )
         )
 

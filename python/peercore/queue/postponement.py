@@ -15,6 +15,7 @@ from typing import Any
 from peercore.base.retry_after import parse_retry_after
 from peercore.outbox.errors import RetryLater
 from peercore.outbox.schedule import to_epoch
+from peercore.outbox.store import SendResult
 from peercore.queue.backoff import MIN_DELAY_S
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import REPLAY_LIFETIME_S
@@ -68,6 +69,11 @@ def is_postponed_automatically(message: QueuedMessage, error: BaseException) -> 
     """Return whether `error` postpones the message without a `RetryLater`, as long as the message is young enough."""
     is_outage = isinstance(error, PeerUnavailable) or _retry_after(error) is not None or was_rejected_by_pool(error)
     return is_outage and not (isinstance(message.max_retries, int | float) and message.max_retries <= 1)
+
+
+def stored_error(result: SendResult) -> str | None:
+    """Return the error that a postponement stores. A `RetryLater` has none, nor has a retry time from `full_disk`."""
+    return None if result.exception is None or isinstance(result.exception, RetryLater) else result.error
 
 
 def retry_after_delay(header: str, now: float) -> float:

@@ -323,6 +323,20 @@ TEST_F(Delivery, APostponedMessageWaitsWithoutUsingAnAttempt) {
   EXPECT_THAT(ids(claim(request("me"), kNow + 20s)), ElementsAre("a"));
 }
 
+TEST_F(Delivery, ARefusalDoesNotReplaceThePostponementsError) {
+  put("a");
+  ASSERT_TRUE(queue_.postpone("a", "", 1s, kNow, {}, "saturated", true));
+  EXPECT_EQ(store_.row("a").error, "saturated");
+  ASSERT_TRUE(queue_.postpone("a", "", 1s, kNow, {}, "503"));
+  ASSERT_TRUE(queue_.postpone("a", "", 1s, kNow, {}, "open", true));
+  ASSERT_TRUE(queue_.postpone("a", "", 1s, kNow));
+  ASSERT_TRUE(queue_.mark_failed("a", "open", "", kNow, 0.0, false, {}, true));
+  EXPECT_EQ(store_.row("a").error, "503");
+  ASSERT_TRUE(queue_.mark_failed("a", "404", "", kNow, 0.0));
+  ASSERT_TRUE(queue_.mark_failed("a", "open", "", kNow, 0.0, true, {}, true));
+  EXPECT_EQ(store_.row("a").error, "open; last error: 404");
+}
+
 TEST_F(Delivery, OnlyTheOwnerOfAPendingMessagePostponesIt) {
   put("a");
   claim(request("me"));

@@ -73,6 +73,9 @@ class FakeStore final : public QueueStore, public FakeTable {
 
   Result<void> set_delivered(std::int64_t number, std::string_view at) override {
     return change(number, [&](Row& row) {
+      if (row.status == Status::pending) {
+        row.error = {};
+      }
       row.status = Status::delivered;
       row.delivered_at = at;
     });
@@ -91,6 +94,16 @@ class FakeStore final : public QueueStore, public FakeTable {
       row.error = error;
       row.failed_at = at;
     });
+  }
+
+  Result<std::string> stored_error(std::int64_t number) override {
+    std::string found;
+    PEERCORE_RETURN_IF_ERROR(change(number, [&](const Row& row) { found = row.error.value_or(""); }));
+    return found;
+  }
+
+  Result<void> set_error(std::int64_t number, std::string_view error) override {
+    return change(number, [&](Row& row) { row.error = error; });
   }
 
   Result<void> add_attempt(std::string_view message_id, std::string_view at, std::string_view error) override {

@@ -10,7 +10,7 @@ from queue_files import HOUR, put
 from waiting import until
 from webhook_receivers import Receiver, accept, responding, stall
 
-from peercore.errors import DoNotRetry
+from peercore.errors import DoNotRetry, RetryLater
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.persistent_offline_queue import HttpDeliveryWorker
 
@@ -172,6 +172,59 @@ async def test_an_expired_message_becomes_a_dead_letter(queue, pool, wall_clock)
     await put(queue, ttl_hours=1)
     wall_clock.advance(HOUR)
     assert (await send_due(queue, pool))["dead"] == 1
+
+
+# -- the stored error
+
+
+async def stored_error(queue, message_id):
+    (record,) = await queue.records(message_ids=[message_id])
+    return record["error_message"]
+
+
+@both_engines
+async def test_a_pending_message_has_its_last_error_until_it_is_delivered(queue, pool, bob, wall_clock):
+    def busy(message, body):
+        raise RetryLater(1)
+
+    message_id = await put(queue)
+    for status, options, expected in [
+        (503, {}, "PeerUnavailable: 503 Service Unavailable"),
+        (502, {}, "PeerUnavailable: 502 Bad Gateway"),
+        (200, {"headers": busy}, "PeerUnavailable: 502 Bad Gateway"),
+        (404, {}, "UnexpectedStatus: 404 Not Found"),
+        (200, {}, None),
+    ]:
+        bob.handler = responding(status)
+        await send_due(queue, pool, **options)
+        assert await stored_error(queue, message_id) == expected
+        wall_clock.advance(20)
+
+
+@both_engines
+@pytest.mark.parametrize("ended_by", ["breaker", "expiry"])
+async def test_a_dead_letter_names_the_error_that_opened_the_breaker(queue, pool, bob, wall_clock, ended_by):
+    pool.register_peer("carol", bob.url, failure_threshold=1, recovery_timeout=HOUR)
+    bob.handler = responding(503)
+    message_id = await put(queue, "carol", ttl_hours=1, max_retries=2)
+    reported = []
+    for step_s in (20, HOUR / 2, 20, 0) if ended_by == "breaker" else (20, HOUR, 0):
+        await send_due(queue, pool, on_dead=lambda message, error: reported.append(error))
+        wall_clock.advance(step_s)
+    (text,) = reported
+    assert text.endswith("OPEN for peer carol" if ended_by == "breaker" else "expired before it was delivered")
+    assert await stored_error(queue, message_id) == f"{text}; last error: PeerUnavailable: 503 Service Unavailable"
+    assert ((await errors_of(queue, message_id))[-1], len(bob.requests)) == (text, 1)
+
+
+@both_engines
+async def test_a_dead_letter_does_not_repeat_its_error(queue, pool, bob, wall_clock):
+    bob.handler = responding(503)
+    message_id = await put(queue, ttl_hours=1, max_retries=2)
+    for counter, step_s in [("postponed", HOUR / 2), ("retried", 20), ("dead", 0)]:
+        assert (await send_due(queue, pool))[counter] == 1
+        wall_clock.advance(step_s)
+    assert await stored_error(queue, message_id) == "PeerUnavailable: 503 Service Unavailable"
 
 
 # -- recipients that ask for a pause, or stall

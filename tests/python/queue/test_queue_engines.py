@@ -79,10 +79,12 @@ class Program:
 
     async def fail(self):
         owner, final = self.owner if self.flag else "", self.dice.random() < 0.2
-        return await self.engine.mark_failed(self.id, "no", self.at, owner=owner, jitter=0.5, final=final)[0]
+        options = {"owner": owner, "jitter": 0.5, "final": final, "is_refusal": self.dice.random() < 0.3}
+        return await self.engine.mark_failed(self.id, "no", self.at, **options)[0]
 
     async def postpone(self):
-        return await self.engine.postpone(self.id, self.owner if self.flag else "", 20.5, self.at)[0]
+        cause = self.dice.choice(["", "no", "büsy"]), self.dice.random() < 0.3
+        return await self.engine.postpone(self.id, self.owner if self.flag else "", 20.5, self.at, None, *cause)[0]
 
     async def set_peer(self):
         return await self.engine.set_peer(self.peer, self.flag, self.at)[0]

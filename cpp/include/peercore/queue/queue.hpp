@@ -98,6 +98,8 @@ class Queue {
   static constexpr const char* kWorkerDied = "the worker died or hung while sending this message";
   /// The error of a message that `expire` has made a dead letter.
   static constexpr const char* kExpired = "the message expired before it was delivered";
+  /// In a dead letter's error, this precedes the error that the message had stored while it was pending.
+  static constexpr const char* kLastError = "; last error: ";
 
   Queue(QueueStore& store, const Config& config) : store_(store), config_(config) {}
 
@@ -123,14 +125,18 @@ class Queue {
                                             const std::optional<Generation>& generation = {});
   /// `owner` (may be empty) made the attempt. Without a lease, or with another owner's live one, the failure is
   /// ignored, so reporting it twice counts once. `give_up`: no retry, whatever `max_retries` says.
+  /// If `postpone` has stored an error, a retry replaces it, unless the new one `is_refusal`.
   [[nodiscard]] Result<Failure> mark_failed(const std::string& message_id, const std::string& error,
                                             const std::string& owner, Instant now, double chance, bool give_up = false,
-                                            const std::optional<Generation>& generation = {});
+                                            const std::optional<Generation>& generation = {}, bool is_refusal = false);
   /// Makes a pending message due after `delay` and ends its lease, without counting an attempt. `delay` must not exceed
   /// RetryPolicy::kMaxDelay. False, and no change, if it is not pending or `owner` lost the lease (see `mark_failed`).
+  /// Stores `error` unless it is empty. One that `is_refusal` comes from a send that never reached the recipient, and
+  /// does not replace a stored error, which is likely to be the refusal's cause.
   [[nodiscard]] Result<bool> postpone(const std::string& message_id, const std::string& owner,
                                       std::chrono::microseconds delay, Instant now,
-                                      const std::optional<Generation>& generation = {});
+                                      const std::optional<Generation>& generation = {}, const std::string& error = {},
+                                      bool is_refusal = false);
   /// Messages whose retry is due, leased when a lease is given. `promotes` is as for `peer_online`.
   [[nodiscard]] Result<std::vector<Message>> take_due(std::size_t limit, bool include_offline,
                                                       const std::optional<Lease>& lease, Instant now,
@@ -231,6 +237,8 @@ class Queue {
                                                              const std::optional<Generation>& generation,
                                                              bool with_bytes);
   [[nodiscard]] Result<bool> may_report(std::int64_t row, const std::string& owner, Instant now);
+  /// The error that `postpone` has stored. Empty if there is none, or if the message is not pending.
+  [[nodiscard]] Result<std::string> last_error(const MessageState& state);
   [[nodiscard]] Result<void> fail(const MessageState& state, const std::string& message_id, const std::string& error,
                                   Instant now);
   [[nodiscard]] Result<void> lease_all(const std::vector<Message>& messages, const Lease& lease);

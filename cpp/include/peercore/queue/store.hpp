@@ -116,9 +116,13 @@ class QueueStore {
   virtual Result<std::string> last_created_at(std::string_view recipient) = 0;
   virtual Result<std::optional<Message>> find(std::string_view message_id) = 0;
   virtual Result<std::optional<MessageState>> state(std::string_view message_id, bool with_bytes) = 0;
+  /// Also clears the error of a pending message. A dead letter keeps its own.
   virtual Result<void> set_delivered(std::int64_t row, std::string_view at) = 0;
   virtual Result<void> set_retry(std::int64_t row, std::int64_t retry_count, std::string_view next_retry_at) = 0;
   virtual Result<void> set_failed(std::int64_t row, std::string_view error, std::string_view at) = 0;
+  /// The message's `error_message`; empty if it has none.
+  virtual Result<std::string> stored_error(std::int64_t row) = 0;
+  virtual Result<void> set_error(std::int64_t row, std::string_view error) = 0;
   virtual Result<void> add_attempt(std::string_view message_id, std::string_view at, std::string_view error) = 0;
   virtual Result<std::vector<Attempt>> attempts(std::string_view message_id) = 0;
 

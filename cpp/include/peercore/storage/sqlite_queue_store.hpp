@@ -47,6 +47,8 @@ class SqliteQueueStore final : public queue::QueueStore {
   Result<void> set_delivered(std::int64_t row, std::string_view at) override;
   Result<void> set_retry(std::int64_t row, std::int64_t retry_count, std::string_view next_retry_at) override;
   Result<void> set_failed(std::int64_t row, std::string_view error, std::string_view at) override;
+  Result<std::string> stored_error(std::int64_t row) override;
+  Result<void> set_error(std::int64_t row, std::string_view error) override;
   Result<void> add_attempt(std::string_view message_id, std::string_view at, std::string_view error) override;
   Result<std::vector<queue::Attempt>> attempts(std::string_view message_id) override;
 

@@ -193,13 +193,22 @@ class PostgresEngine:
         jitter: float = 0.0,
         final: bool = False,
         generation: Generation | None = None,
+        is_refusal: bool = False,
     ) -> Call[Verdict]:
-        return self._start_batched(writes.mark_failed, (message_id, error, owner, at, jitter, final, generation))
+        call = (message_id, error, owner, at, jitter, final, is_refusal, generation)
+        return self._start_batched(writes.mark_failed, call)
 
     def postpone(
-        self, message_id: str, owner: str, delay_s: float, at: int | None, generation: Generation | None = None
+        self,
+        message_id: str,
+        owner: str,
+        delay_s: float,
+        at: int | None,
+        generation: Generation | None = None,
+        error: str = "",
+        is_refusal: bool = False,
     ) -> Call[bool]:
-        return self._start_batched(writes.postpone, (message_id, owner, delay_s, at, generation))
+        return self._start_batched(writes.postpone, (message_id, owner, delay_s, at, error, is_refusal, generation))
 
     def blocking_open(self) -> BlockingCall[None]:
         return self._start_blocking(_Kind.CHECK, writes.check)

@@ -188,7 +188,7 @@ async def _count_death(db: QueueSession, row: Any, now: datetime) -> tuple[Any, 
     deaths = await db.connection.fetchval(sql, row["id"], _core.WORKER_DIED.encode())
     if deaths >= _MAX_WORKER_DEATHS or writes.is_last_attempt(row):
         return row, True
-    await writes.retry(db, [(row, _core.WORKER_DIED, now)], now)
+    await writes.retry(db, [(row, _core.WORKER_DIED, now, False)], now)
     return {**row, "retry_count": row["retry_count"] + 1, "next_retry_at": now}, False
 
 

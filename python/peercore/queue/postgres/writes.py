@@ -24,8 +24,17 @@ from peercore.queue.records import SCHEDULED
 _UNLEASED = "lease_owner = NULL, lease_until = NULL"
 _ADD_ATTEMPT = "INSERT INTO peercore_attempts (message, attempted_at, error_message) VALUES ($1, $2, $3)"
 _FAILED = f"WITH noted AS ({_ADD_ATTEMPT}) UPDATE peercore_messages SET {{}}, {_UNLEASED} WHERE id = $1"
-_RETRY = _FAILED.format("retry_count = retry_count + 1, next_retry_at = $4")
-_GIVE_UP = _FAILED.format("status = 'failed', failed_at = $2, error_message = $3")
+_HAS_LAST_ERROR = "status = 'pending' AND error_message <> ''"  # which `postpone` has stored
+_RETRY = _FAILED.format(
+    f"""retry_count = retry_count + 1, next_retry_at = $4,
+    error_message = CASE WHEN $5 AND {_HAS_LAST_ERROR} THEN $3 ELSE error_message END"""
+)
+_GIVE_UP = _FAILED.format(
+    f"""status = 'failed', failed_at = $2, error_message = CASE WHEN {_HAS_LAST_ERROR} AND error_message <> $3
+    THEN $3 || '{_core.LAST_ERROR}'::bytea || error_message ELSE $3 END"""
+)
+_DELIVERED = f"""status = 'delivered', {_UNLEASED},
+    error_message = CASE WHEN status <> 'pending' THEN error_message END"""
 _IS_WATCHED = "($2::text[] IS NULL OR recipient_id = ANY($2))"  # $2 is what `_watched` returns
 
 
@@ -36,8 +45,8 @@ async def check(db: QueueSession) -> None:
 
 async def mark_delivered(db: QueueSession, batch: list[tuple[str, int | None]]) -> list[None]:
     """Mark messages as delivered, whoever has leased them. Each call is ``(message_id, at)``."""
-    sql = f"""UPDATE peercore_messages SET status = 'delivered', delivered_at = coalesce($2, statement_timestamp()),
-        {_UNLEASED} WHERE message_id = ANY($1) AND ($3 OR status <> 'delivered')"""
+    sql = f"""UPDATE peercore_messages SET {_DELIVERED}, delivered_at = coalesce($2, statement_timestamp())
+        WHERE message_id = ANY($1) AND ($3 OR status <> 'delivered')"""
     ids = [rows.key(message_id) for message_id, _ in batch]
     db.counted["delivered"] += changed(
         await db.connection.execute(sql, ids, rows.instant(batch[-1][1]), db.options.v1_2)
@@ -58,8 +67,8 @@ async def complete(db: QueueSession, batch: list[tuple[str, str, int | None]]) -
     """Mark messages as delivered if the caller holds their lease. Each call is ``(message_id, owner, at)``."""
     # A join with the batch would let the planner scan the table. A JSON object gives each row its owner instead.
     owner = "($2::jsonb ->> message_id)"
-    sql = f"""UPDATE peercore_messages SET status = 'delivered', delivered_at = coalesce($3, statement_timestamp()),
-        {_UNLEASED} WHERE message_id = ANY($1)
+    sql = f"""UPDATE peercore_messages SET {_DELIVERED}, delivered_at = coalesce($3, statement_timestamp())
+        WHERE message_id = ANY($1)
         AND lease_owner IN ({owner}, {owner} || '{SUSPECT}', {owner} || '{ALONE}') RETURNING message_id"""
     ids = [rows.key(message_id) for message_id, _, _ in batch]
     owners = json.dumps({key: call[1] for key, call in zip(ids, batch, strict=True)})
@@ -70,16 +79,19 @@ async def complete(db: QueueSession, batch: list[tuple[str, str, int | None]]) -
 
 
 async def mark_failed(
-    db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool, Generation | None]]
+    db: QueueSession, batch: list[tuple[str, str, str, int | None, float, bool, bool, Generation | None]]
 ) -> list[Verdict]:
-    """Record failed attempts. Each call is ``(message_id, error, owner, at, jitter, is_final, generation)``."""
+    """Record failed attempts.
+
+    Each call is ``(message_id, error, owner, at, jitter, is_final, is_refusal, generation)``.
+    """
     verdicts: list[Verdict] = []
     retries = []
     dead = []
     async with db.transaction():
         found = await _lock_messages(db, {call[0]: call[-1] for call in batch})
         now = await db.now(batch[-1][3])
-        for message_id, error, owner, _, jitter, is_final, _ in batch:
+        for message_id, error, owner, _, jitter, is_final, is_refusal, _ in batch:
             row = found.get(rows.key(message_id))
             if row is None or not (row["status"] == "pending" or db.options.v1_2) or not _may_report(row, owner, now):
                 verdicts.append("lost")
@@ -89,24 +101,30 @@ async def mark_failed(
             else:
                 verdicts.append("retry")
                 delay_s = backoff_delay(row["retry_count"], 1.0, MAX_DELAY_S) * (1 + db.options.retry_jitter * jitter)
-                retries.append((row, error, rows.shifted(now, delay_s)))
+                retries.append((row, error, rows.shifted(now, delay_s), not is_refusal))
         await retry(db, retries, now)
         await give_up(db, dead, now)
     return verdicts
 
 
-async def postpone(db: QueueSession, batch: list[tuple[str, str, float, int | None, Generation | None]]) -> list[bool]:
-    """Delay messages without counting an attempt. Each call is ``(message_id, owner, delay_s, at, generation)``."""
-    sql = f"UPDATE peercore_messages SET next_retry_at = $2, {_UNLEASED} WHERE id = $1"
+async def postpone(
+    db: QueueSession, batch: list[tuple[str, str, float, int | None, str, bool, Generation | None]]
+) -> list[bool]:
+    """Delay messages without counting an attempt.
+
+    Each call is ``(message_id, owner, delay_s, at, error, is_refusal, generation)``.
+    """
+    sql = f"""UPDATE peercore_messages SET next_retry_at = $2, {_UNLEASED}, error_message =
+        CASE WHEN $3 = ''::bytea OR ($4 AND {_HAS_LAST_ERROR}) THEN error_message ELSE $3 END WHERE id = $1"""
     results = []
     updates = []
     async with db.transaction():
         found = await _lock_messages(db, {call[0]: call[-1] for call in batch})
         now = await db.now(batch[-1][3])
-        for message_id, owner, delay_s, _, _ in batch:
+        for message_id, owner, delay_s, _, error, is_refusal, _ in batch:
             row = found.get(rows.key(message_id))
             if row is not None and row["status"] == "pending" and _may_report(row, owner, now):
-                updates.append((row["id"], rows.shifted(now, delay_s)))
+                updates.append((row["id"], rows.shifted(now, delay_s), error.encode(), is_refusal))
                 results.append(True)
             else:
                 results.append(False)
@@ -148,10 +166,14 @@ def is_last_attempt(row: rows.Row) -> bool:
     return bool(row["retry_count"] >= row["max_retries"] - 1)
 
 
-async def retry(db: QueueSession, failures: list[tuple[Any, str, datetime]], now: datetime) -> None:
-    """Count a failed attempt for each (row, error, time of the next attempt), and end its lease."""
+async def retry(db: QueueSession, failures: list[tuple[Any, str, datetime, bool]], now: datetime) -> None:
+    """Count failed attempts, and end their leases.
+
+    Each is the row, the error, the time of the next attempt, and whether the error replaces one that `postpone` stored.
+    """
     if failures:
-        await db.connection.executemany(_RETRY, [(row["id"], now, error.encode(), due) for row, error, due in failures])
+        values = [(row["id"], now, error.encode(), due, replaces) for row, error, due, replaces in failures]
+        await db.connection.executemany(_RETRY, values)
         db.counted["retried"] += len(failures)
 
 
