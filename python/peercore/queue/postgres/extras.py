@@ -2,6 +2,9 @@
 
 A queue that an older release created lacks them, and its users may have no right to add them, or to use the table.
 Everything but these two features must then keep working. The statements are in the SQL files of the same names.
+
+The function of an earlier release is replaced, unless another user owns it or somebody has modified it. Release 0.11.0
+overwrites a function without its search path, and adds an overload to one with another signature, so both must stay.
 """
 
 from __future__ import annotations
@@ -17,11 +20,23 @@ REMEDY = (
     "peercore_scheduled as on peercore_messages"
 )
 
+# The SHA-256 of each released body of the function, except the current one.
+_EARLIER_BODIES = ["bc381d30b93f03ba9889425f608290bff028bf05dac1481db29f33d6a1986b49"]  # 0.11.0
+_ARGUMENTS = (
+    "sender_id text, recipient_id text, message_type text, payload json, priority double precision DEFAULT 5, "
+    "ttl_hours double precision DEFAULT 72, max_retries double precision DEFAULT 5, "
+    "message_id text DEFAULT NULL::text, delay double precision DEFAULT NULL::double precision"
+)
 # A function with another search path counts as missing, because its schema has been renamed.
 _STATE = """SELECT quote_ident(nspname) AS schema, has_schema_privilege(n.oid, 'CREATE') AS may_create,
         EXISTS (SELECT FROM pg_class WHERE relname = 'peercore_scheduled' AND relnamespace = n.oid) AS has_table,
         EXISTS (SELECT FROM pg_proc WHERE proname = 'peercore_enqueue' AND pronamespace = n.oid
-            AND format('search_path=%I, pg_temp', nspname) = ANY(proconfig)) AS has_function
+            AND format('search_path=%I, pg_temp', nspname) = ANY(proconfig)) AS has_function,
+        EXISTS (SELECT FROM pg_proc WHERE proname = 'peercore_enqueue' AND pronamespace = n.oid
+            AND encode(sha256(convert_to(prosrc, getdatabaseencoding())), 'hex') = ANY($1)
+            AND pg_get_function_arguments(oid) = $2 AND pg_get_userbyid(proowner) = current_user
+            AND cardinality(proconfig) = 2 AND 'enable_seqscan=off' = ANY(proconfig)
+            AND NOT (prosecdef OR proisstrict) AND provolatile = 'v' AND proparallel = 'u') AS is_outdated
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = 'peercore_queue'::regclass"""
 _PUBLICATIONS = """SELECT string_agg(quote_ident(pubname), ', ') FROM pg_publication_tables
     WHERE schemaname = current_schema() AND tablename = 'peercore_messages'"""
@@ -48,18 +63,18 @@ def may_use_table(read_only: bool) -> str:
 
 
 async def create(db: Session) -> None:
-    """Create the parts that are missing, if this user may."""
+    """Create the parts that are missing and update the function, if this user may."""
     connection = db.connection
-    state = await connection.fetchrow(_STATE)
-    if not state["may_create"] or (state["has_table"] and state["has_function"]):
+    state = await connection.fetchrow(_STATE, _EARLIER_BODIES, _ARGUMENTS)
+    if not state["may_create"] or (state["has_table"] and state["has_function"] and not state["is_outdated"]):
         return
     async with db.transaction():
         await connection.execute(f"SET LOCAL lock_timeout = 0; SELECT pg_advisory_xact_lock({CREATION_LOCK})")
-        state = await connection.fetchrow(_STATE)
+        state = await connection.fetchrow(_STATE, _EARLIER_BODIES, _ARGUMENTS)
         await connection.execute(f"SET LOCAL search_path = {state['schema']}, pg_temp")  # the function keeps this path
         if not state["has_table"]:
             await _create_table(db)
-        if not state["has_function"]:
+        if not state["has_function"] or state["is_outdated"]:
             await connection.execute(statements("peercore_enqueue"))
 
 

@@ -13,6 +13,7 @@ DECLARE
     body CONSTANT text := payload;
     new_id text := message_id;
     new_row bigint;
+    new_place tid;
     due timestamptz;
     without_strings text;
     problem text;
@@ -70,30 +71,39 @@ BEGIN
 
     -- Repeats if another transaction stores the same id meanwhile. A row that a policy hides ends as a conflict.
     FOR attempt IN 1..5 LOOP
-        SELECT sender_id, recipient_id, message_type, payload, priority, max_retries INTO known
-            FROM peercore_messages WHERE message_id = new_id
-        UNION ALL SELECT sender_id, recipient_id, message_type, payload, priority, max_retries
-            FROM peercore_scheduled WHERE message_id = new_id;
-        EXIT WHEN FOUND;
+        -- At SERIALIZABLE, a lookup conflicts with every transaction that inserts into the same page of the index.
+        IF attempt > 1 OR current_setting('transaction_isolation') <> 'serializable' THEN
+            SELECT sender_id, recipient_id, message_type, payload, priority, max_retries INTO known
+                FROM peercore_messages WHERE message_id = new_id
+            UNION ALL SELECT sender_id, recipient_id, message_type, payload, priority, max_retries
+                FROM peercore_scheduled WHERE message_id = new_id;
+            EXIT WHEN FOUND;
+        END IF;
 
         -- A delayed message passes through this table too, whose index makes writers of one id take turns.
         INSERT INTO peercore_messages (message_id, sender_id, recipient_id, message_type, payload, priority,
             priority_tie, max_retries, created_at, expires_at)
         VALUES (new_id, sender_id, recipient_id, message_type, body, priority,
             '', max_retries, date_trunc('second', called_at), due + make_interval(secs => ttl_hours * 3600))
-        ON CONFLICT (message_id) DO NOTHING RETURNING id INTO new_row;
+        ON CONFLICT (message_id) DO NOTHING RETURNING id, ctid INTO new_row, new_place;
         CONTINUE WHEN NOT FOUND;
-        IF EXISTS (SELECT FROM peercore_scheduled WHERE message_id = new_id) THEN
-            DELETE FROM peercore_messages WHERE id = new_row;
-            CONTINUE;
+        -- For the same reason, a generated id is not looked up, and the new row is found by its place.
+        IF message_id IS NOT NULL THEN
+            IF EXISTS (SELECT FROM peercore_scheduled WHERE message_id = new_id) THEN
+                DELETE FROM peercore_messages WHERE ctid = new_place AND id = new_row;
+                CONTINUE;
+            END IF;
         END IF;
 
         IF due > called_at THEN
-            WITH moved AS (DELETE FROM peercore_messages WHERE id = new_row RETURNING *)
+            WITH moved AS (DELETE FROM peercore_messages WHERE ctid = new_place AND id = new_row RETURNING *)
             INSERT INTO peercore_scheduled SELECT id, message_id, sender_id, recipient_id, message_type, payload,
                 priority, priority_tie, max_retries, originals, created_at, expires_at, due FROM moved
             ON CONFLICT (message_id) DO NOTHING;
             CONTINUE WHEN NOT FOUND;
+        END IF;
+        IF lower(current_setting('peercore.notify', true)) IN ('off', 'false', 'no', '0') THEN
+            RETURN new_id;
         END IF;
         -- A restore changes the OID, and with it the channel.
         PERFORM pg_notify('peercore_' || to_regclass('peercore_queue')::oid, json_build_array(recipient_id)::text);

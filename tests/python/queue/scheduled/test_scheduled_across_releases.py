@@ -37,6 +37,12 @@ async def main():
 
 asyncio.run(main())
 """
+OPEN_QUEUE = """
+import asyncio, sys
+from peercore.services.persistent_offline_queue import create_offline_queue
+
+asyncio.run(create_offline_queue(sys.argv[1]))
+"""
 
 
 def older_worker(place, poll_s):
@@ -90,3 +96,19 @@ async def test_an_older_worker_sends_a_message_only_once_it_is_moved(open_queue,
         assert older.stdout.readline() == "delayed\n"
         assert older.wait(TIMEOUT_S) == 0
     assert [message.payload for message in await queue.dead_letters()] == ["displaced"]
+
+
+@pytest.mark.released
+async def test_the_function_replaces_that_of_0_11_which_leaves_it_alone(open_queue, queue_url):
+    def open_with_0_11():
+        environment = {**os.environ, "PYTHONPATH": str(RELEASED.with_name("0.11.0"))}
+        subprocess.run([sys.executable, "-c", OPEN_QUEUE, queue_url], env=environment, check=True, timeout=TIMEOUT_S)
+
+    def is_current():
+        return sql(queue_url, "SELECT pg_get_functiondef('peercore_enqueue'::regproc) LIKE '%peercore.notify%'")[0][0]
+
+    open_with_0_11()
+    assert not is_current()
+    await open_queue(queue_url).initialize()
+    open_with_0_11()
+    assert is_current()

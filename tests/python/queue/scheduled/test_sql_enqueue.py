@@ -25,6 +25,7 @@ from peercore.queue.postgres import extras
 pytestmark = pytest.mark.integration
 
 MANUAL = Path(__file__).parents[4] / "docs/internals/formats/queue_postgres.md"
+FUNCTION_OF_0_11 = (Path(__file__).parents[3] / "data/queue/postgres_enqueue_0_11.sql").read_text(encoding="utf-8")
 ALL_RIGHTS = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO {0}"
 DJANGO = """
 import json, sys, urllib.parse
@@ -160,8 +161,38 @@ async def test_the_row_is_that_of_enqueue_at_the_time_of_the_statement(open_queu
     assert by_sql == by_python | {"id": 1, "message_id": message_id}
 
 
+@pytest.mark.parametrize("value", ["off", "FALSE", "on"])
+async def test_a_setting_skips_the_notification(queue, app, connect, value):
+    listener, heard, sent = await connect(), [], []
+    channel = await app.fetchval("SELECT 'peercore_' || 'peercore_queue'::regclass::oid")
+    await listener.add_listener(channel, lambda *event: heard.extend(json.loads(event[-1])))
+    async with DeliveryWorker(queue, lambda message: not sent.append(message.recipient_id), poll_interval=0.05):
+        async with app.transaction():
+            await app.execute(f"SET LOCAL peercore.notify = '{value}'")
+            await enqueue(app, recipient_id="bob")
+        await until(lambda: sent == ["bob"])
+    await enqueue(app, recipient_id="carol")
+    await until(lambda: "carol" in heard)
+    assert heard == (["bob", "carol"] if value == "on" else ["carol"])
+
+
+@pytest.mark.parametrize(("has_ids", "delay"), [(False, None), (True, None), (False, DAY)])
+async def test_unrelated_serializable_transactions_both_commit(queue, connect, has_ids, delay):
+    both = [await connect(), await connect()]
+    for _ in range(5):  # a connection changes its plans after some calls
+        for app in both:
+            await app.execute("BEGIN ISOLATION LEVEL SERIALIZABLE")
+        for app in both * 2:
+            await enqueue(app, message_id=str(uuid.uuid4()) if has_ids else None, delay=delay)
+        for app in both:
+            await app.execute("COMMIT")
+    assert len(await queue.records()) == 20
+
+
+@pytest.mark.parametrize("isolation", ["read committed", "serializable"])
 @pytest.mark.parametrize("delay", [None, DAY])
-async def test_a_repeated_id_needs_the_same_content_in_any_spelling(queue, app, delay):
+async def test_a_repeated_id_needs_the_same_content_in_any_spelling(queue, app, delay, isolation):
+    await app.execute(f"SET default_transaction_isolation = '{isolation}'")
     payload, text = {"a": 'é/😀 "\\', "b": ["\0", 1]}, '{"a":"é\\/😀 \\"\\\\",\n"b":["\\u0000",1]}'
     await put(queue, payload=payload, message_id="python", delay=delay)
     await enqueue(app, payload=text, message_id="sql", delay=delay)
@@ -332,3 +363,46 @@ async def test_the_statements_of_the_manual_add_both_features(older_database, op
     sql(url, call)
     await put(queue, delay=60)
     assert await queue.purge() == {"pending": 1, "scheduled": 2}
+
+
+def function_in(url):
+    """Return the function's whole definition, its owner and its grants."""
+    columns = "pg_get_functiondef(oid), proowner, proacl::text"
+    (found,) = sql(url, f"SELECT {columns} FROM pg_proc WHERE oid = 'peercore_enqueue'::regproc")
+    return found
+
+
+async def install(app, function):
+    """Replace the function as a queue would."""
+    schema = await app.fetchval("SELECT current_schema()")
+    await app.execute(f"SET search_path = {schema}, pg_temp; {function}")
+
+
+async def test_an_earlier_function_is_replaced_and_keeps_its_grants(queue_url, open_queue, app, caplog):
+    await app.execute("REVOKE ALL ON FUNCTION peercore_enqueue FROM PUBLIC")
+    current = function_in(queue_url)
+    await install(app, FUNCTION_OF_0_11)
+    assert function_in(queue_url) != current
+    async with app.transaction():  # which must not delay the replacement
+        await enqueue(app)
+        await asyncio.gather(*(open_queue().initialize() for _ in range(3)))
+    assert (function_in(queue_url), caplog.messages) == (current, [])
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        FUNCTION_OF_0_11.replace("16777216", "1000"),
+        FUNCTION_OF_0_11.replace("DEFAULT 72", "DEFAULT 24"),
+        FUNCTION_OF_0_11.replace("INVOKER", "DEFINER"),
+        FUNCTION_OF_0_11 + "ALTER FUNCTION peercore_enqueue SET lock_timeout = 100",
+        FUNCTION_OF_0_11 + "ALTER FUNCTION peercore_enqueue OWNER TO pg_monitor",
+        extras.statements("peercore_enqueue").replace("DECLARE", "DECLARE -- a later release"),
+    ],
+    ids=["body", "default", "security", "setting", "owner", "later"],
+)
+async def test_any_other_function_is_left_alone(queue_url, open_queue, app, caplog, function):
+    await install(app, function)
+    before = function_in(queue_url)
+    await open_queue().initialize()
+    assert (function_in(queue_url), caplog.messages) == (before, [])
