@@ -51,6 +51,7 @@ Session::Session(Context& context, const SessionId& id)
 void Session::renew(const SessionId& id) noexcept {
   id_ = id;
   moved_.clear();
+  last_message_end_ = {};
   for (OutgoingLane& lane : outgoing_) {
     lane.restart();
   }
@@ -119,7 +120,11 @@ Result<Place> Session::enqueue(const MessageHead& head, Priority priority, const
   const auto index = static_cast<std::size_t>(lane);
   uses_all_lanes_ = uses_all_lanes_ || index >= kBasicLanes;
   ++context_.counters_.messages_sent;
-  return Place{lane, outgoing_[index].push(head, options.awaited, compress), head.body_bytes(), id_};
+  const std::uint64_t end = outgoing_[index].push(head, options.awaited, compress);
+  if (!is_response(head.message())) {
+    last_message_end_[index] = end;
+  }
+  return Place{lane, end, head.body_bytes(), id_};
 }
 
 void Session::set_peer_lanes(std::size_t count) {
@@ -199,6 +204,15 @@ std::size_t Session::unsent_bytes() const noexcept {
     bytes += outgoing_[lane].unsent();
   }
   return bytes;
+}
+
+bool Session::has_waiting_messages() const noexcept {
+  for (std::size_t lane = 0; lane < kLanes; ++lane) {
+    if (last_message_end_[lane] > acknowledged(static_cast<Lane>(lane)).end) {
+      return true;
+    }
+  }
+  return false;
 }
 
 bool Session::should_coalesce() const noexcept {

@@ -911,7 +911,8 @@ void Node::disconnect(Peer& peer, link::Reason reason, const Error& error) {
 // overlap without end.
 void Node::on_give_up(std::uint64_t tag) {
   Peer& peer = peer_of(tag);
-  if (peer.needs_link()) {
+  // A dropped response is no loss: the peer has left, or its request has failed and is counted there.
+  if (peer.session->has_waiting_messages() || peer.requests > 0 || !peer.linked.empty()) {
     ++counters_.gave_up;
   }
   const bool replaced = peer.last_error && peer.last_error->code == Errc::link_wrong_peer;

@@ -249,6 +249,27 @@ TEST(SessionTest, ANewSessionStillKnowsWhatThePeerHasSent) {
   EXPECT_EQ(pair.right.session().waiting_bytes(), 0U);
 }
 
+TEST(SessionTest, OnlyRequestsAndOneWayMessagesCountAsWaitingMessages) {
+  TestPair pair;
+  Session& session = pair.left.session();
+  const Message response{MessageKind::reply, 7, {}, "result"};
+  for (const MessageKind kind : {MessageKind::one_way, MessageKind::request}) {
+    ASSERT_TRUE(session.send(response));
+    EXPECT_FALSE(session.has_waiting_messages());
+    ASSERT_TRUE(session.send({kind, 8, "t", "payload", Priority::low}));
+    ASSERT_TRUE(session.send(response));
+    EXPECT_TRUE(session.has_waiting_messages());
+    pair.run();
+    pair.now += Seconds{1};
+    pair.run();
+    EXPECT_FALSE(session.has_waiting_messages());
+  }
+  pair.disconnect();
+  ASSERT_TRUE(session.send(one_way("t", "dropped")));
+  session.renew(draw_session_id().value());
+  EXPECT_FALSE(session.has_waiting_messages());
+}
+
 TEST(SessionTest, AnAnswerOvertakesWhatThePeerDoesNotLetCome) {
   TestPair pair;
   pair.right.session().hold(Hold::all_but_urgent);

@@ -76,6 +76,8 @@ class Session {
   /// Unsent and unacknowledged bytes.
   [[nodiscard]] std::size_t waiting_bytes() const noexcept;
   [[nodiscard]] std::size_t unsent_bytes() const noexcept;
+  /// Whether a request or a one-way message is unacknowledged. Responses do not count.
+  [[nodiscard]] bool has_waiting_messages() const noexcept;
   /// Nagle's rule: little is unsent, and earlier data is unacknowledged.
   [[nodiscard]] bool should_coalesce() const noexcept;
   [[nodiscard]] Place acknowledged(Lane lane) const noexcept;
@@ -146,6 +148,7 @@ class Session {
   std::vector<Moved> moved_;  ///< until they are acknowledged
   std::array<OutgoingLane, kLanes> outgoing_;
   std::array<IncomingLane, kLanes> incoming_;
+  std::array<std::uint64_t, kLanes> last_message_end_{};  ///< of each lane's last request or one-way message
 };
 
 /// Errc::crypto_failed without entropy.

@@ -128,6 +128,7 @@ class Mail(Protocol):
             max_backlog=max_backlog,
         )
         self._routes: dict[str, Route] = {}  # by the receiver's peer id
+        self._linked: set[str] = set()  # the peers that have an open link
         self._lookup_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # by name
         self._active_lookups = 0  # calls of `find` that are under way
         self.claim(REQUEST_TYPE, partial(self._on_request, self._respond))
@@ -295,6 +296,7 @@ class Mail(Protocol):
     def on_start(self) -> None:
         """Follow the member list, and send what an earlier run has left."""
         self._members_changed = asyncio.Event()
+        self._linked.clear()
         self._unwatch = self.members.watch(self._on_member)
         self.every(_MAINTAIN_S, self._maintain)
         self.every(_MAINTAIN_S, self._maintain_dead_letters)
@@ -309,7 +311,10 @@ class Mail(Protocol):
 
     def on_link(self, peer_id: str, up: bool) -> None:
         """As `Protocol.on_link`."""
-        if not up:
+        if up:
+            self._linked.add(peer_id)
+        else:
+            self._linked.discard(peer_id)
             for route in self._routes.values():
                 route.on_link_lost(peer_id)
 
@@ -498,9 +503,17 @@ class Mail(Protocol):
         return _reject_unknown(request, "offer", "check", "put")
 
     async def _respond_to_batch(self, peer_id: str, request: Any) -> Any:
+        unreported: list[Any] = []
+
         def report(start: int, verdicts: list[Any]) -> None:
-            with suppress(NodeError):  # the response has them too
-                self.send_nowait(peer_id, PROGRESS_TYPE, [number, start, verdicts])
+            # Without a link, the verdicts wait for the next report. If the peer has left, the node would drop them,
+            # and count that as lost messages.
+            start -= len(unreported)
+            unreported.extend(verdicts)
+            if peer_id in self._linked:
+                with suppress(NodeError):  # the response has them too
+                    self.send_nowait(peer_id, PROGRESS_TYPE, [number, start, unreported.copy()])
+                unreported.clear()
 
         match request:
             case ["offer", int(number), bytes() | None as skipped_in, str(sender), list(items), *_]:
