@@ -20,7 +20,7 @@ def _lines() -> Iterator[str]:
     for kind, component in COMPONENTS.items():
         yield f"\n## {component.title}\n\n| Metric | Type | Labels | What it measures |\n|---|---|---|---|"
         for metric in component.metrics:
-            labels = ", ".join(f"`{each}`" for each in (*component.labels, metric.label) if each)
+            labels = ", ".join(f"`{each}`" for each in (*component.labels, *metric.labels))
             if not isinstance(metric.source, str):
                 labels += f" ({', '.join(metric.source.values())})"
             yield f"| `peercore_{kind}_{metric.name}` | {metric.kind} | {labels} | {metric.text} |"

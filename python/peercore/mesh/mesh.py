@@ -280,6 +280,7 @@ class Mesh(Participant):
         backend = Backend(
             self.node, self.members, self.agents, self.topics, self._overview, self.call, is_running, is_removed, self
         )
+        self._stuck_work = StuckWork(self.node, self.members, self.mail, self.tasks)
         self._gateways = Gateways(backend, home.path)
         self._servers = Servers(self.agents, self.members)
 
@@ -299,7 +300,7 @@ class Mesh(Participant):
             self._sleeper,
             self._overview,
             self.tasks,
-            StuckWork(self.node, self.mail, self.tasks),
+            self._stuck_work,
             self._gateways,
             self._servers,
         ]

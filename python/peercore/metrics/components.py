@@ -22,6 +22,7 @@ class Metric(NamedTuple):
     - `source` is the key of the value in the figures. If that value is a mapping, its keys are the values of `label`.
       Alternatively, `source` maps several keys of the figures to values of `label`.
     - `summed` is False for a gauge that must not be added up over workers, such as a shared file's size or a latency.
+    - `inner_label` is a second label, for a value that is a mapping of mappings.
     """
 
     name: str
@@ -29,6 +30,12 @@ class Metric(NamedTuple):
     source: str | Mapping[str, str]
     label: str = ""
     summed: bool = True
+    inner_label: str = ""
+
+    @property
+    def labels(self) -> tuple[str, ...]:
+        """Its labels, besides those of its component."""
+        return tuple(each for each in (self.label, self.inner_label) if each)
 
     @property
     def kind(self) -> str:
@@ -663,7 +670,7 @@ COMPONENTS = {
             Metric("jobs_submitted_total", "Jobs that this member has submitted.", "tasks_submitted"),
             Metric(
                 "jobs_ended_total",
-                "Finished jobs.",
+                "Finished jobs that this member submitted or took over.",
                 {f"tasks_{each}": each for each in ("done", "failed", "cancelled")},
                 "outcome",
             ),
@@ -681,6 +688,21 @@ COMPONENTS = {
                 "Schedules whose last run failed, or that are skipping runs.",
                 {"tasks_schedules_failing": "failing", "tasks_schedules_skipping": "skipping"},
                 "reason",
+                summed=False,
+            ),
+            Metric(
+                "member_stuck_work",
+                "Stuck work on each online member of the mesh.",
+                "member_stuck_work",
+                "member",
+                summed=False,
+                inner_label="reason",
+            ),
+            Metric(
+                "member_dead_letters",
+                "Dead letters on each member of the mesh.",
+                "member_dead_letters",
+                "member",
                 summed=False,
             ),
             Metric("spaces", "Spaces replicated on this member.", "spaces_held"),

@@ -56,16 +56,22 @@ _SHOWN = {
         "mail_stuck_messages",
         "stuck_schedules",
         "hung_tasks",
+        "member_stuck_work",
+        "member_dead_letters",
+        "jobs_ended_total",
     ),
     "relay": ("passages", "bytes_total", "failed_total"),
 }
 """The metrics that get a panel, by kind of component."""
 
+_FILTERED = {"peercore_mesh_jobs_ended_total": ("failed", "Failed jobs (needs the submitter's metrics)")}
+"""The metrics whose panel shows one value of the label, which the others would dwarf, with the panel's title."""
+
 _COLUMNS = 3
 _WIDTH = 8  # Grafana's grid is 24 units wide
 _HEIGHT = 7
 _SOURCE = {"type": "prometheus", "uid": "${datasource}"}
-_HERE = '{instance=~"$instance"}'
+_HERE = 'instance=~"$instance"'
 _QUANTILE = 0.95
 _UNITS = {"_bytes_total": "Bps", "_total": "cps", "_bytes": "bytes", "_seconds": "s"}
 """Grafana's unit for each suffix of a metric's name. The first match applies, and counters are shown as rates."""
@@ -122,19 +128,23 @@ def _of(kind: str, component: Component) -> Iterator[dict[str, Any]]:
     metrics = {metric.name: metric for metric in component.metrics}
     for name in _SHOWN[kind]:
         metric = metrics[name]
-        labels = (*component.labels, metric.label) if metric.label else component.labels
-        yield _panel(metric, f"peercore_{kind}_{name}", labels)
+        yield _panel(metric, f"peercore_{kind}_{name}", (*component.labels, *metric.labels))
 
 
 def _panel(metric: Metric, name: str, labels: tuple[str, ...]) -> dict[str, Any]:
-    by = ", ".join(("instance", *labels))
-    query = f"sum by ({by}) ({name}{_HERE})"
-    if metric.kind == "counter":
-        query = f"sum by ({by}) (rate({name}{_HERE}[$__rate_interval]))"
-    elif metric.kind == "histogram":
-        rates = f"sum by ({by}, le) (rate({name}_bucket{_HERE}[$__rate_interval]))"
-        query = f"histogram_quantile({_QUANTILE}, {rates})"
     title = metric.text.rstrip(".")
+    selector = f"{{{_HERE}}}"
+    if name in _FILTERED:
+        value, title = _FILTERED[name]
+        selector = f'{{{_HERE}, {metric.label}="{value}"}}'
+
+    by = ", ".join(("instance", *labels))
+    query = f"sum by ({by}) ({name}{selector})"
+    if metric.kind == "counter":
+        query = f"sum by ({by}) (rate({name}{selector}[$__rate_interval]))"
+    elif metric.kind == "histogram":
+        rates = f"sum by ({by}, le) (rate({name}_bucket{selector}[$__rate_interval]))"
+        query = f"histogram_quantile({_QUANTILE}, {rates})"
     return {
         "type": "timeseries",
         "title": f"{title} (p{100 * _QUANTILE:.0f})" if metric.kind == "histogram" else title,

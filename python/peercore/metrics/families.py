@@ -49,8 +49,7 @@ def _label(value: object) -> str:
 
 
 def _family(name: str, metric: Metric, labels: tuple[str, ...]) -> Any:
-    all_labels = (*labels, metric.label) if metric.label else labels
-    return _FAMILIES[metric.kind](f"peercore_{name}", metric.text, labels=all_labels)
+    return _FAMILIES[metric.kind](f"peercore_{name}", metric.text, labels=(*labels, *metric.labels))
 
 
 def _add(family: Any, metric: Metric, labels: list[str], figures: Mapping[str, Any]) -> None:
@@ -63,6 +62,10 @@ def _add(family: Any, metric: Metric, labels: list[str], figures: Mapping[str, A
     elif metric.kind == "histogram":
         buckets = [(str(bound), float(count)) for bound, count in sorted(figure["buckets"].items())]
         family.add_metric(labels, [*buckets, ("+Inf", float(figure["count"]))], figure["sum_s"])
+    elif metric.inner_label:
+        for value, numbers in figure.items():
+            for inner_value, number in numbers.items():
+                family.add_metric([*labels, _label(value), _label(inner_value)], number)
     elif metric.label:
         for value, number in figure.items():
             family.add_metric([*labels, _label(value)], number)

@@ -200,7 +200,9 @@ def mesh(mesh: Any) -> Figures:
     """Read a Mesh, without the parts that are components of their own."""
     own = {name: n for name, n in protocol(mesh).items() if not name.startswith(("agents_", "topics_", "groups_"))}
     seconds = {f"tasks_{each}_s": own.pop(f"tasks_{each}_ms") / 1000 for each in ("wait", "run")}
-    return {**own, **seconds, "removed": mesh.is_removed}
+    stuck_work, dead_letters = mesh._stuck_work.by_member()
+    by_member = {"member_stuck_work": stuck_work, "member_dead_letters": dead_letters}
+    return {**own, **seconds, **by_member, "removed": mesh.is_removed}
 
 
 def mailbox(mailbox: Any) -> Figures:

@@ -1,5 +1,6 @@
 """``run --metrics``: the objects of an unchanged program, summed over its workers."""
 
+import asyncio
 import contextlib
 import os
 import re
@@ -13,6 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 from limiter_stores import shared_memory
+from meshes import meshes  # noqa: F401
 from prometheus_client.parser import text_string_to_metric_families
 from stack_process import python
 
@@ -169,3 +171,28 @@ def test_every_class_with_metrics_is_monitored():
     sources = "".join(path.read_text(encoding="utf-8") for path in Path(peercore.__file__).parent.rglob("*.py"))
     known = {name for component in COMPONENTS.values() for name in component.classes}
     assert known - set(re.findall(r"@monitored\nclass (\w+)", sources)) == {"EndpointRateLimiter"}  # by the one inside
+
+
+async def test_the_manuals_command_serves_a_mesh_workers_metrics(tmp_path, meshes, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("PEERCORE_TICKET", await (await meshes.found()).invite("worker"))
+    monkeypatch.setenv("PEERCORE_HOME", str(tmp_path / "worker"))
+    (tmp_path / "my_tasks.py").write_text(
+        "from peercore.tasks import Task\nclass Idle(Task):\n    def process(self): pass"
+    )
+    page = (Path(__file__).parents[3] / "docs/advanced/monitoring.md").read_text()
+    [command] = re.findall(r"^python (.* mesh worker .*)$", page, re.M)
+    port = free_port()
+    arguments = [*command.replace("9100", str(port)).split(), "--listen=tcp://127.0.0.1:0"]
+
+    def metrics_of_the_mesh():
+        text = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=60).text
+        return text if sample_values(text, "peercore_mesh_worker_tasks") else None
+
+    with subprocess.Popen([sys.executable, *arguments], cwd=tmp_path) as program:
+        try:
+            text = await asyncio.to_thread(eventually, metrics_of_the_mesh)
+        finally:
+            program.terminate()
+            await asyncio.to_thread(program.wait)
+    assert sample_values(text, "peercore_mesh_jobs_ended_total") == [0, 0, 0]
+    assert set(sample_values(text, "peercore_mesh_member_stuck_work")) == {0}

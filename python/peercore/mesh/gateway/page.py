@@ -21,8 +21,7 @@ from peercore.base import clock
 from peercore.members import Members
 from peercore.mesh.gateway.backend import Backend
 from peercore.mesh.gateway.responses import error_json, read_body
-from peercore.mesh.gateway.stuck_work import stuck_work_of
-from peercore.mesh.mail.dead_letters import COUNT_SECTION
+from peercore.mesh.gateway.stuck_work import dead_letters_of, stuck_work_of
 
 _CALL_TIMEOUT_S = 60.0
 _MAX_ADDRESSES = 8
@@ -73,7 +72,7 @@ class Page:
         membership = Members.of(self._backend.node)
         records = (*membership.all(), membership.own)
         addresses = {each.peer_id: each.addresses[:_MAX_ADDRESSES] for each in records}
-        dead_letters = {each.peer_id: each.sections.get(COUNT_SECTION) for each in records}
+        dead_letters = {each.peer_id: dead_letters_of(each) for each in records}
         stuck = {each.peer_id: stuck_work_of(each) for each in records}
         return [
             {field: getattr(each, field) for field in _MEMBER_FIELDS}
@@ -82,7 +81,7 @@ class Page:
                 "rtt": (round_trips.get(each.peer_id) or each.rtt) if each.is_living else None,
                 "addresses": addresses.get(each.peer_id, []),
                 "last_seen": self._backend.overview.last_seen(each),
-                "dead_letters": _as_count(dead_letters.get(each.peer_id)),
+                "dead_letters": dead_letters.get(each.peer_id, 0),
                 "stuck": stuck.get(each.peer_id, {}),
             }
             for each in self._backend.members.values()
@@ -122,11 +121,6 @@ class Page:
                 except ValueError as error:
                     raise HTTPException(502, f"the result cannot be serialized as JSON: {error}") from None
         raise HTTPException(400, 'expected a JSON object with "target", "method" and "params"')
-
-
-def _as_count(value: object) -> int:
-    """Return a number from another member's record, or 0 if it is missing or invalid."""
-    return value if type(value) is int and 0 <= value < 2**32 else 0
 
 
 def _json(body: bytes) -> Response:

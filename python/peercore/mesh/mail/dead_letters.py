@@ -22,7 +22,7 @@ from peercore.mesh.mail.store import is_full
 
 _Result = TypeVar("_Result")
 
-COUNT_SECTION = "dead letters"  # in the membership record, for the dashboards of other members
+COUNT_SECTION = "dead letters"  # in the membership record, for the dashboards and metrics of other members
 MAX_COUNT = 10_000
 MAX_BYTES = 64 << 20
 _SPARE_BYTES = 1 << 20  # disk space that is left free for the member's other files
