@@ -188,11 +188,11 @@ async def test_the_manuals_command_serves_a_mesh_workers_metrics(tmp_path, meshe
         text = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=60).text
         return text if sample_values(text, "peercore_mesh_worker_tasks") else None
 
-    with subprocess.Popen([sys.executable, *arguments], cwd=tmp_path) as program:
-        try:
-            text = await asyncio.to_thread(eventually, metrics_of_the_mesh)
-        finally:
-            program.terminate()
-            await asyncio.to_thread(program.wait)
+    program = await asyncio.create_subprocess_exec(sys.executable, *arguments, cwd=tmp_path)
+    try:
+        text = await asyncio.to_thread(eventually, metrics_of_the_mesh)
+    finally:
+        program.terminate()
+        await program.wait()
     assert sample_values(text, "peercore_mesh_jobs_ended_total") == [0, 0, 0]
     assert set(sample_values(text, "peercore_mesh_member_stuck_work")) == {0}
