@@ -16,6 +16,9 @@ namespace peercore::net {
 struct BlockingPool::Core {
   using WorkGuard = asio::executor_work_guard<asio::io_context::executor_type>;
 
+  explicit Core(std::chrono::milliseconds idle_timeout_) : idle_timeout(idle_timeout_) {}
+
+  const std::chrono::milliseconds idle_timeout;
   asio::io_context blocking;
   WorkGuard blocking_guard{asio::make_work_guard(blocking)};
 
@@ -27,22 +30,18 @@ struct BlockingPool::Core {
   bool closed PEERCORE_GUARDED_BY(mutex) = false;
 
   bool start_thread(const std::shared_ptr<Core>& self) PEERCORE_REQUIRES(mutex);
-  void run_blocking(const Work& work) PEERCORE_EXCLUDES(mutex);
+  void serve() PEERCORE_EXCLUDES(mutex);
+  void run_blocking(Work work) PEERCORE_EXCLUDES(mutex);
 };
 
 // Starts another thread if all are busy. Fails only if there is none at all.
 bool BlockingPool::Core::start_thread(const std::shared_ptr<Core>& self) {
-  if (queued + busy < threads || threads == kBlockingThreads) {
+  if (queued + busy < threads || threads == kMaxThreads) {
     return true;
   }
   const SignalsBlocked blocked;
   try {
-    std::thread([self] {
-      self->blocking.run();
-      const MutexLock lock(self->mutex);
-      --self->threads;
-      self->changed.notify_all();
-    }).detach();
+    std::thread([self] { self->serve(); }).detach();
   } catch (const std::system_error&) {
     return threads > 0;
   }
@@ -50,8 +49,28 @@ bool BlockingPool::Core::start_thread(const std::shared_ptr<Core>& self) {
   return true;
 }
 
+// The body of each thread. It ends when the pool is closed, or when it is a surplus thread and has been idle.
+void BlockingPool::Core::serve() {
+  bool was_idle = false;
+  while (true) {
+    bool is_surplus = false;
+    {
+      const MutexLock lock(mutex);
+      is_surplus = threads > kKeptThreads;
+      // Work that was submitted just as the wait ended may count on this thread.
+      const bool is_needed = queued + busy >= threads;
+      if (blocking.stopped() || (was_idle && is_surplus && !is_needed)) {
+        --threads;
+        changed.notify_all();
+        return;
+      }
+    }
+    was_idle = (is_surplus ? blocking.run_one_for(idle_timeout) : blocking.run_one()) == 0;
+  }
+}
+
 // After `close`, queued work is discarded.
-void BlockingPool::Core::run_blocking(const Work& work) {
+void BlockingPool::Core::run_blocking(Work work) {
   {
     const MutexLock lock(mutex);
     --queued;
@@ -61,12 +80,13 @@ void BlockingPool::Core::run_blocking(const Work& work) {
     ++busy;
   }
   work();
+  work = nullptr;  // while still busy: it may own the pool, whose destructor waits for the threads that are not
   const MutexLock lock(mutex);
   --busy;
   changed.notify_all();
 }
 
-BlockingPool::BlockingPool() : core_(std::make_shared<Core>()) {}
+BlockingPool::BlockingPool(std::chrono::milliseconds idle_timeout) : core_(std::make_shared<Core>(idle_timeout)) {}
 
 BlockingPool::~BlockingPool() {
   if (guard_.forked()) {
@@ -86,7 +106,8 @@ bool BlockingPool::submit(Work work) {
     return false;
   }
   ++core_->queued;
-  asio::post(core_->blocking, [core = core_.get(), work = std::move(work)] { core->run_blocking(work); });
+  asio::post(core_->blocking,
+             [core = core_.get(), work = std::move(work)]() mutable { core->run_blocking(std::move(work)); });
   return true;
 }
 
@@ -94,11 +115,15 @@ void BlockingPool::close() {
   if (guard_.forked()) {
     return;
   }
-  const MutexLock lock(core_->mutex);
-  if (std::exchange(core_->closed, true)) {
-    return;
+  {
+    const MutexLock lock(core_->mutex);
+    if (std::exchange(core_->closed, true)) {
+      return;
+    }
   }
-  core_->blocking_guard.reset();
+  core_->blocking.poll();  // discards the queued work
+  core_->blocking.stop();  // otherwise idle threads would wait until the running calls have returned
+  const MutexLock lock(core_->mutex);
   while (core_->threads > core_->busy) {
     core_->changed.wait(core_->mutex);
   }

@@ -1,15 +1,16 @@
 #include "peercore/net/blocking_pool.hpp"
 
 #include <gtest/gtest.h>
+#include <pthread.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include <chrono>
 #include <csignal>
 #include <future>
+#include <latch>
 #include <memory>
 #include <thread>
-#include <vector>
 
 #if defined(__has_feature)
 #if __has_feature(thread_sanitizer)
@@ -42,6 +43,77 @@ struct WithThreads {
   BlockingPool pool;
 };
 
+// Occupies threads of a pool until it is destroyed.
+class BlockedCalls {
+ public:
+  BlockedCalls(BlockingPool& pool, std::size_t count) {
+    const std::shared_future<void> opened = gate_.get_future().share();
+    for (std::size_t i = 0; i < count; ++i) {
+      const auto begun = std::make_shared<std::promise<void>>();
+      const std::future<void> has_begun = begun->get_future();
+      EXPECT_TRUE(pool.submit([begun, opened] {
+        begun->set_value();
+        opened.wait();
+      }));
+      has_begun.wait();
+    }
+  }
+  BlockedCalls(const BlockedCalls&) = delete;
+  BlockedCalls& operator=(const BlockedCalls&) = delete;
+  ~BlockedCalls() { gate_.set_value(); }
+
+ private:
+  std::promise<void> gate_;
+};
+
+// Makes the creation of threads fail, by a default stack that is larger than the address space.
+class NoNewThreads {
+ public:
+  NoNewThreads() {
+    ::pthread_getattr_default_np(&usual_);
+    pthread_attr_t huge;
+    ::pthread_attr_init(&huge);
+    ::pthread_attr_setstacksize(&huge, std::size_t{1} << 60U);
+    EXPECT_EQ(::pthread_setattr_default_np(&huge), 0);
+    ::pthread_attr_destroy(&huge);
+  }
+  NoNewThreads(const NoNewThreads&) = delete;
+  NoNewThreads& operator=(const NoNewThreads&) = delete;
+  ~NoNewThreads() {
+    ::pthread_setattr_default_np(&usual_);
+    ::pthread_attr_destroy(&usual_);
+  }
+
+ private:
+  pthread_attr_t usual_{};
+};
+
+// The future is ready when the pool has run a call.
+std::future<void> submit_call(BlockingPool& pool) {
+  const auto ran = std::make_shared<std::promise<void>>();
+  std::future<void> future = ran->get_future();
+  EXPECT_TRUE(pool.submit([ran] { ran->set_value(); }));
+  return future;
+}
+
+// Counts the live threads that have called `note`. Unlike `thread_count`, it ignores those of earlier tests.
+class LiveThreads {
+ public:
+  void note() const {
+    thread_local std::shared_ptr<int> held;
+    held = token_;
+  }
+  [[nodiscard]] std::size_t count() const { return static_cast<std::size_t>(token_.use_count()) - 1; }
+  void wait_for_at_most(std::size_t most) const {
+    while (count() > most) {
+      std::this_thread::sleep_for(std::chrono::milliseconds{1});
+    }
+  }
+
+ private:
+  std::shared_ptr<int> token_ = std::make_shared<int>();
+};
+
 TEST(BlockingPool, NoThreadIsStartedBeforeTheFirstWork) {
   const WithThreads others;
   const std::size_t before = thread_count();
@@ -57,22 +129,64 @@ TEST(BlockingPool, NoThreadIsStartedBeforeTheFirstWork) {
 
 TEST(BlockingPool, BlockingCallsDoNotHoldUpEachOther) {
   BlockingPool pool;
-  std::promise<void> gate;
-  const std::shared_future<void> opened = gate.get_future().share();
-  std::vector<std::promise<void>> begun(BlockingPool::kBlockingThreads);
-  for (auto& promise : begun) {
-    EXPECT_TRUE(pool.submit([&promise, opened] {
-      promise.set_value();
-      opened.wait();
-    }));
+  std::future<void> queued;
+  {
+    const BlockedCalls blocked(pool, 64);
+    queued = submit_call(pool);
+    EXPECT_EQ(queued.wait_for(std::chrono::milliseconds{20}), std::future_status::timeout);
   }
-  for (auto& promise : begun) {
-    promise.get_future().wait();
+  queued.wait();
+}
+
+TEST(BlockingPool, ThreadsBeyondFourEndWhenIdleAndStartAgainOnDemand) {
+  constexpr std::size_t kCalls = 12;
+  const LiveThreads live;
+  BlockingPool pool(std::chrono::milliseconds{5});
+  for (int round = 0; round < 2; ++round) {
+    const auto all_running = std::make_shared<std::latch>(kCalls + 1);
+    for (std::size_t i = 0; i < kCalls; ++i) {
+      pool.submit([&live, all_running] {
+        live.note();
+        all_running->arrive_and_wait();
+      });
+    }
+    all_running->arrive_and_wait();
+    live.wait_for_at_most(4);
+    std::this_thread::sleep_for(std::chrono::milliseconds{30});  // several idle timeouts
+    EXPECT_EQ(live.count(), 4U);
   }
-  std::promise<void> queued;  // all threads are taken: it has its turn later
-  pool.submit([&] { queued.set_value(); });
-  gate.set_value();
-  queued.get_future().wait();
+}
+
+TEST(BlockingPool, WorkThatArrivesAsAThreadEndsIsRun) {
+  BlockingPool pool(std::chrono::milliseconds{1});
+  const BlockedCalls blocked(pool, BlockingPool::kKeptThreads);
+  for (int i = 0; i < 200; ++i) {
+    submit_call(pool).wait();
+    std::this_thread::sleep_for(std::chrono::microseconds{900 + i});
+  }
+}
+
+TEST(BlockingPool, WithoutANewThreadWorkWaitsForTheExistingOnes) {
+  BlockingPool pool;
+  {
+    const NoNewThreads failing;
+    EXPECT_FALSE(pool.submit([] {}));
+  }
+  std::future<void> queued;
+  {
+    const BlockedCalls blocked(pool, 1);
+    const NoNewThreads failing;
+    queued = submit_call(pool);
+  }
+  queued.wait();
+}
+
+TEST(BlockingPool, ClosingDoesNotWaitForARunningCallBesideIdleThreads) {
+  BlockingPool pool;
+  const BlockedCalls blocked(pool, 1);
+  { const BlockedCalls soon_idle(pool, 8); }
+  pool.close();
+  EXPECT_FALSE(pool.submit([] {}));
 }
 
 TEST(BlockingPool, AThreadIsUsedAgain) {
@@ -102,7 +216,7 @@ TEST(BlockingPool, WhatHasNotBegunIsDestroyedWithoutHavingRun) {
   auto opened = std::make_shared<std::shared_future<void>>(gate->get_future().share());
   {
     BlockingPool pool;
-    for (std::size_t i = 0; i < BlockingPool::kBlockingThreads; ++i) {
+    for (std::size_t i = 0; i < BlockingPool::kMaxThreads; ++i) {
       std::promise<void> begun;
       pool.submit([&begun, opened] {
         begun.set_value();

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <chrono>
 #include <cstddef>
 #include <functional>
 #include <memory>
@@ -8,7 +9,7 @@
 
 namespace peercore::net {
 
-/// A small thread pool for blocking calls, such as name lookups. Its threads start on demand, block all signals and
+/// A thread pool for blocking calls, such as name lookups. Its threads start on demand, block all signals and
 /// never take the GIL.
 ///
 /// Thread-safe. In a forked child `submit` returns false, and `shared` creates a new pool.
@@ -16,20 +17,24 @@ class BlockingPool {
  public:
   using Work = std::function<void()>;
 
-  /// An unresponsive name server occupies a thread for half a minute.
-  static constexpr std::size_t kBlockingThreads = 4;
+  /// An unresponsive name server occupies a thread for up to half a minute, and must not delay other names.
+  static constexpr std::size_t kMaxThreads = 64;
+  /// This many threads stay once they have been started. The others end after the idle timeout.
+  static constexpr std::size_t kKeptThreads = 4;
+  static constexpr std::chrono::milliseconds kIdleTimeout = std::chrono::seconds{30};
 
   /// The process-wide pool, created on first use.
   [[nodiscard]] static std::shared_ptr<BlockingPool> shared();
   /// Closes that pool at interpreter exit. The next `shared` creates another.
   static void close_shared();
 
-  BlockingPool();
+  explicit BlockingPool(std::chrono::milliseconds idle_timeout = kIdleTimeout);
   BlockingPool(const BlockingPool&) = delete;
   BlockingPool& operator=(const BlockingPool&) = delete;
   ~BlockingPool();
 
-  /// Runs `work`, which must not throw, on a pool thread. False if closed, forked or no thread can be started.
+  /// Runs `work`, which must not throw, on a pool thread. If all are busy and no further one can be started, the work
+  /// waits for them. False if closed, forked, or there is no thread at all.
   bool submit(Work work);
 
   /// Discards queued work and waits for idle threads. A running call is not awaited, so it must own what it uses.
