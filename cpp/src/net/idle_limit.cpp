@@ -11,6 +11,7 @@ namespace peercore::net {
 
 void IdleLimit::Connection::leave_idle_limit() noexcept {
   if (limit_ != nullptr) {
+    limit_->remove_candidate(*this);
     std::exchange(limit_, nullptr)->connections_.erase(id_);
   }
 }
@@ -26,23 +27,35 @@ std::size_t IdleLimit::half_of_open_files() noexcept {
 void IdleLimit::add(Connection& connection, Inbox& loop, Closing closing) {
   PEERCORE_ASSERT(connection.limit_ == nullptr);
   const Id id = connections_.insert(&connection);
-  connections_.link(id);
+  candidates_.push_back(&connection);
+  connection.position_ = candidates_.size() - 1;
   connection.limit_ = this;
   connection.id_ = id;
   connection.loop_ = &loop;
   connection.closes_inline_ = closing == Closing::inline_on_own_loop;
-  while (connections_.linked() > limit_) {
-    evict(connections_.front(), loop);
+  while (candidates_.size() > limit_) {
+    evict(*candidates_[random_() % candidates_.size()], loop);
   }
   const bool too_many_await_closing = connections_.size() > limit_ + limit_ / 4;
-  if (too_many_await_closing && connections_.back() == id) {
-    evict(id, loop);
+  // The loop above may have evicted this connection, and even destroyed it.
+  if (too_many_await_closing && connections_.find(id) != nullptr && connection.position_) {
+    evict(connection, loop);
   }
 }
 
-void IdleLimit::evict(Id id, const Inbox& current_loop) {
-  connections_.unlink(id);
-  const Connection& connection = **connections_.find(id);
+void IdleLimit::remove_candidate(Connection& connection) noexcept {
+  if (const std::optional<std::size_t> position = connection.position_) {
+    Connection* const last = candidates_.back();
+    candidates_[*position] = last;
+    last->position_ = position;
+    candidates_.pop_back();
+    connection.position_.reset();
+  }
+}
+
+void IdleLimit::evict(Connection& connection, const Inbox& current_loop) {
+  remove_candidate(connection);
+  const Id id = connection.id_;
   if (connection.closes_inline_ && connection.loop_ == &current_loop) {
     close(id);
   } else {

@@ -2,14 +2,20 @@
 
 #include <cstddef>
 #include <functional>
+#include <optional>
+#include <random>
+#include <vector>
 
 #include "peercore/net/inbox.hpp"
 #include "peercore/pool/linked_arena.hpp"
 
 namespace peercore::net {
 
-/// Limits the idle connections of many pools together, by closing the oldest. Limits for each peer do not stop
-/// thousands of peers from using up the process's file descriptors.
+/// Limits the idle connections of many pools together. Limits for each peer do not stop thousands of peers from using
+/// up the process's file descriptors.
+///
+/// It closes a random connection. In a round robin over slightly too many peers, the oldest is always the next one
+/// needed, so closing that would end all reuse.
 ///
 /// Thread safety: none. Several loops may share it under one lock, such as the GIL. A connection is only ever closed
 /// on its own loop, so a loop that does not run keeps its surplus. That surplus may exceed the limit by a quarter.
@@ -37,6 +43,7 @@ class IdleLimit {
 
     IdleLimit* limit_ = nullptr;  ///< null while it is not counted
     pool::LinkedArena<Connection*>::Id id_ = 0;
+    std::optional<std::size_t> position_;  ///< in `candidates_`, unless it is being closed
     Inbox* loop_ = nullptr;
     bool closes_inline_ = false;
   };
@@ -68,12 +75,15 @@ class IdleLimit {
  private:
   using Id = pool::LinkedArena<Connection*>::Id;
 
-  void evict(Id id, const Inbox& current_loop);
+  void remove_candidate(Connection& connection) noexcept;
+  void evict(Connection& connection, const Inbox& current_loop);
   void close(Id id);
 
   std::function<std::size_t()> read_limit_;
   std::size_t limit_;
-  pool::LinkedArena<Connection*> connections_;  ///< its list has those that are not being closed, oldest first
+  pool::LinkedArena<Connection*> connections_;
+  std::vector<Connection*> candidates_;  ///< those that are not being closed, in no order
+  std::minstd_rand random_;              ///< its fixed seed keeps tests repeatable
 };
 
 }  // namespace peercore::net

@@ -53,13 +53,15 @@ async def test_two_pools_with_more_peers_than_descriptors(
         await visit(one, nginx_server.url, range(limit), first)  # their connections were closed
 
 
-async def test_the_most_recently_used_connections_stay(nginx_server: Nginx, limit: int) -> None:
+async def test_a_round_robin_just_above_the_limit_reuses_most_connections(nginx_server: Nginx, limit: int) -> None:
+    peers = range(limit // 2 * 11 // 10)
     async with make_manager() as pool:
-        for peer in range(1, limit):
-            await visit(pool, nginx_server.url, range(peer, -1, -peer), NATIVE)  # this peer, and then peer 0
-        counters = {peer: each["connections"] for peer, each in pool.snapshot().items()}
-    assert {int(peer) for peer, each in counters.items() if each["idle"]} == {0, *range(limit // 2 + 1, limit)}
-    assert (counters["0"]["opened"], counters["1"]["evicted"]["idle_limit"]) == (1, 1)
+        for _ in range(5):
+            await visit(pool, nginx_server.url, peers, NATIVE)
+        counters = [each["connections"] for each in pool.snapshot().values()]
+    opened = sum(each["opened"] for each in counters)
+    assert opened - len(peers) < 4 * len(peers) / 2
+    assert sum(each["evicted"]["idle_limit"] for each in counters) == opened - limit // 2
 
 
 async def test_a_pool_on_another_loop_gives_up_its_connections(nginx_server: Nginx, limit: int) -> None:
@@ -72,4 +74,5 @@ async def test_a_pool_on_another_loop_gives_up_its_connections(nginx_server: Ngi
     async with make_manager() as here, make_manager() as there:
         await visit(here, nginx_server.url, range(limit), NATIVE)
         await asyncio.to_thread(asyncio.run, visit_in_turns(asyncio.get_running_loop()))
-        assert sum(each["connections"]["idle"] for each in here.snapshot().values()) == 0
+        # Each connection has survived these evictions with a probability of 2%.
+        assert sum(each["connections"]["idle"] for each in here.snapshot().values()) < limit // 8
