@@ -92,8 +92,10 @@ SystemCalls& SystemCalls::real() noexcept {
 void tune_tcp(SystemCalls& calls, int fd) {
   constexpr int kRtoMaxMs = 44;            // TCP_RTO_MAX_MS, which the headers of older systems lack
   constexpr int kUserTimeoutMs = 924'600;  // Linux's default timeout, 15 retries without the cap above
+  constexpr int kFirstProbeS = 60;  // Linux's default is two hours, but a NAT forgets a silent flow within minutes
   static_cast<void>(calls.setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, 1));
   static_cast<void>(calls.setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, 1));
+  static_cast<void>(calls.setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, kFirstProbeS));
   static_cast<void>(calls.setsockopt(fd, IPPROTO_TCP, kRtoMaxMs, 1000));
   static_cast<void>(calls.setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, kUserTimeoutMs));
 }

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import re
+import socket
 import weakref
+from contextlib import suppress
 from functools import partial
 
 from aiohttp.client_proto import ResponseHandler
@@ -15,6 +17,8 @@ from aiohttp.client_proto import ResponseHandler
 from peercore import _core
 
 _AFTER_EMPTY_LINE = re.compile(rb"(?<=\n\r\n)")
+_FIRST_PROBE_S = 60
+"""As in the native client. The system's default is two hours, but a NAT forgets a silent flow within minutes."""
 _MAX_HEADS = 4
 """The heads that are looked for in one read. Interim responses, such as 100 Continue, precede the final one."""
 
@@ -43,6 +47,15 @@ class PoolProtocol(ResponseHandler):
         if self._idle is not None:
             self._idle.end()
             self._idle = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Enable TCP keepalive probes, which aiohttp's client does not."""
+        super().connection_made(transport)
+        connection = transport.get_extra_info("socket")
+        if connection is not None and connection.family != socket.AF_UNIX:
+            with suppress(OSError):  # the connection may have broken already
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _FIRST_PROBE_S)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Handle the end of the connection."""

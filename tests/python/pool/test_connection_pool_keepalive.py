@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import io
+import socket
 import threading
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -117,3 +118,22 @@ async def test_what_cannot_be_repeated_avoids_a_connection_that_may_be_about_to_
         expected[way, "GET", "max=9", 4.1] = expected[way, "POST", "max=9, timeout=600", 4.1] = 1
     found = await asyncio.gather(*(connections_for_two_requests(*case) for case in expected))
     assert dict(zip(expected, found, strict=True)) == expected
+
+
+def keepalive_options(port: int) -> list[tuple[int, int]]:
+    """Return SO_KEEPALIVE and TCP_KEEPIDLE for each of this process's connections to a port."""
+    found = []
+    for path in filter(Path.is_socket, Path("/proc/self/fd").iterdir()):
+        with suppress(OSError), socket.fromfd(int(path.name), socket.AF_INET, socket.SOCK_STREAM) as each:
+            if each.getpeername() == ("127.0.0.1", port):
+                is_on = each.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+                found.append((is_on, each.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)))
+    return found
+
+
+@pytest.mark.parametrize("is_proxied", [False, True])
+async def test_tcp_keepalive_probes_start_after_a_minute(is_proxied: bool) -> None:
+    with ScriptedServer([forever(request(), send(json_answer()))]) as server:
+        async with manager_for(server.url, proxy=server.url if is_proxied else None) as manager:
+            await manager.get(PEER, "/")
+            assert keepalive_options(server.port) == [(1, 60)]
