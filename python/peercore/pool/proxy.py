@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from peercore.base.url import parse_url, scheme_of
+from peercore.wire import no_proxy
 
 
 def check_proxy(given: Any, base_url: str) -> str:
@@ -27,16 +28,18 @@ def check_proxy(given: Any, base_url: str) -> str:
 def proxy_from_environment(base_url: str) -> str | None:
     """Return ``HTTP_PROXY`` or ``HTTPS_PROXY`` for a URL, or None if it is not set or ``NO_PROXY`` covers the URL.
 
-    The variables are read by urllib's rules, as in aiohttp. An invalid proxy raises ValueError.
+    The variables are found by urllib's rules, as in aiohttp. Unlike in the mesh, loopback is proxied unless an entry
+    names it. An invalid proxy raises ValueError.
     """
-    from urllib.request import getproxies_environment, proxy_bypass  # slow to import
+    from urllib.request import getproxies_environment  # slow to import
 
     try:
         url = parse_url(base_url)
     except ValueError:  # the first request reports it
         return None
-    proxy = getproxies_environment().get(url.scheme)
-    if not proxy or proxy_bypass(url.host) or proxy_bypass(f"{url.host}:{url.port}"):
+    variables = getproxies_environment()
+    proxy = variables.get(url.scheme)
+    if not proxy or no_proxy.covers(variables.get("no", ""), url):
         return None
     variable = f"{url.scheme}_proxy"
     return _checked_url(variable if variable in os.environ else variable.upper(), proxy)

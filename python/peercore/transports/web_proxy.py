@@ -7,7 +7,6 @@ connection against a CONNECT tunnel. The direct attempt starts first, unless the
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import os
 import re
 import socket
@@ -21,7 +20,7 @@ from peercore.base.url import Url, parse_url, scheme_of
 from peercore.base.variables import unquoted
 from peercore.base.waiting import wait_for
 from peercore.transports.addresses import is_loopback
-from peercore.wire import happy_eyeballs
+from peercore.wire import happy_eyeballs, no_proxy
 from peercore.wire.websocket_client import OpenSocket
 
 _Result = TypeVar("_Result")
@@ -105,17 +104,7 @@ def _variable_for(url: Url) -> str:
 
 def is_excluded(url: Url) -> bool:
     """Return whether a URL must not go to a proxy, because it is on loopback or `NO_PROXY` names it."""
-    entries = _read(_spelling("NO_PROXY")).lower().replace(",", " ").split()
-    return is_loopback(url.host) or any(_matches(entry, url) for entry in entries)
-
-
-def _matches(entry: str, url: Url) -> bool:
-    """Return whether an entry of `NO_PROXY` (a domain, an IP network or "*", with an optional port) covers a URL."""
-    if with_port := re.fullmatch(r"([^:]+|\[.+\]):([0-9]{1,5})", entry):
-        return int(with_port[2]) == url.port and _matches(with_port[1], url)
-    with suppress(ValueError):
-        return ipaddress.ip_address(url.server_name) in ipaddress.ip_network(entry.strip("[]"), strict=False)
-    return entry == "*" or f".{url.server_name}".endswith("." + entry.lstrip("*").strip("."))
+    return is_loopback(url.host) or no_proxy.covers(os.environ.get(_spelling("NO_PROXY"), ""), url)
 
 
 async def _tunnel(proxy: str, to: Url) -> socket.socket:

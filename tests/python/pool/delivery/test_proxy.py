@@ -21,6 +21,7 @@ from pool_managers import OK, PEER, Delays, make_manager, manager_for
 
 from peercore.bench.certificates import Authority
 from peercore.pool.errors import PoolSaturated
+from peercore.pool.proxy import proxy_from_environment
 from peercore.pool.single_post import ConnectFailedError
 from tests.servers.scripted import ScriptedServer, answer, forever, json_answer, request, send, start_tls
 
@@ -224,6 +225,7 @@ async def test_acquire_holds_one_of_max_connections(proxy: Proxy, plain: Scripte
         (True, {"HTTP_PROXY": "{url}", "NO_PROXY": "example.org, 127.0.0.1"}, False),
         (True, {"HTTP_PROXY": "{url}", "no_proxy": "127.0.0.1:{port}"}, False),
         (True, {"HTTP_PROXY": "{url}", "NO_PROXY": "127.0.0.1:1"}, True),
+        (True, {"HTTP_PROXY": "{url}", "NO_PROXY": "localhost 127.0.0.1"}, False),
     ],
 )
 async def test_the_environment(
@@ -239,6 +241,28 @@ async def test_the_environment(
     async with manager_for(plain.url, {"trust_env": trust_env}) as manager:
         assert await manager.get(PEER, "/") == OK
         assert manager.snapshot()[PEER]["connections"]["through_aiohttp"] == len(proxy.requests) == int(is_proxied)
+
+
+@pytest.mark.parametrize(
+    ("no_proxy", "excluded", "proxied"),
+    [
+        ("a.test b.test", "b.test", "ab.test"),
+        ('"a.test,b.test"', "a.test", "c.test"),
+        ("'a.test, B.test'", "x.b.test", "localhost"),
+        ("*.corp.test", "api.corp.test", "corp.test.evil.test"),
+        (".corp.test", "CORP.test", "127.0.0.1"),
+        ("a.test.", "a.test.", "b.test."),
+        ("10.0.0.0/8", "10.1.2.3", "11.1.2.3"),
+        ("::1", "[::1]:8000", "[::2]"),
+        ("a.test:80", "a.test", "a.test:81"),
+    ],
+)
+async def test_the_entries_of_no_proxy(
+    proxy: Proxy, monkeypatch: pytest.MonkeyPatch, no_proxy: str, excluded: str, proxied: str
+) -> None:
+    monkeypatch.setenv("HTTP_PROXY", proxy.url)
+    monkeypatch.setenv("NO_PROXY", no_proxy)
+    assert [proxy_from_environment(f"http://{host}") for host in (excluded, proxied)] == [None, proxy.url]
 
 
 async def test_https_proxy_in_the_environment(
