@@ -28,8 +28,11 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
+from peercore.base.logs import get_logger
 from peercore.routing import steps
 from peercore.routing.delivery import Outcome
+
+logger = get_logger("services.message_router")
 
 _Send = Callable[[], Coroutine[Any, Any, Outcome]]
 _Attributes = list[tuple[Any, str]]  # the owner and name of each
@@ -52,13 +55,22 @@ class _Loan:
     was_tested: bool = False  # the send has used ``in``, or has read the address
     was_read: bool = False  # the send has read the address
     was_found: bool = False  # the send or anybody else has read the address
-    was_hidden: bool = False  # a lookup from outside the send has missed the loan
+    missed_test: bool = False  # an ``in`` from outside the send has missed the loan
+    missed_read: bool = False  # a read from outside the send has missed the loan
     insertions: int = 0  # more than one means that the address was out of the original dict while the send waited
 
     @property
     def was_used(self) -> bool:
         """Whether the service has evidently got the address from the overlay."""
         return self.was_tested and self.was_found
+
+    @property
+    def was_hidden(self) -> bool:
+        """Whether the service's worker may have missed the loan.
+
+        A test says nothing of that if the address was read, since handlers test whether a sender is a peer.
+        """
+        return self.missed_read or (self.missed_test and not self.was_found)
 
     def is_valid_in(self, peers: _Peers) -> bool:
         return bool(own_address(peers, self.peer) == self.replaces)
@@ -97,7 +109,8 @@ class _Overlay(dict[str, Any]):
             found.was_found |= reads
         elif not visible:
             for loan in loans:
-                loan.was_hidden = True
+                loan.missed_read |= reads
+                loan.missed_test |= not reads
         return found
 
     def __contains__(self, peer: object) -> bool:
@@ -195,6 +208,7 @@ class Lender:
         self._reads_overlay = False
         self._needs_public_loans = False
         self._keys = _Keys.UNKNOWN
+        self._has_logged_repeat = False
 
     def accepts_address(self, service: Any) -> bool:
         """Return whether the service's ``send_message`` has a parameter ``registry_address``."""
@@ -224,13 +238,25 @@ class Lender:
             return True
         was_displaced = without_loans(service.peers) is not peers and not loan.was_read
         if loan.was_hidden or was_displaced:
+            self._log_repeat(peer)
             second = _Loan(peer, address, replaces, is_public=loan.is_public or loan.was_hidden)
             outcome = await self._send_with(service, second, send, keeps_key=keeps_key)
             if outcome is True and loan.was_hidden:
                 self._needs_public_loans = True
         elif self._keys is _Keys.UNKNOWN and loan.insertions > 1 and not loan.was_found:
+            self._log_repeat(peer)
             outcome = await self._send_with(service, loan, send, keeps_key=True)
         return outcome
+
+    def _log_repeat(self, peer: str) -> None:
+        if not self._has_logged_repeat:
+            self._has_logged_repeat = True
+            logger.warning(
+                "Repeating a failed send to %s, because send_message may have missed the address from the registry. "
+                "The agent may get the message twice. To avoid that, give send_message a parameter registry_address.",
+                peer,
+                extra={"peer_id": peer},
+            )
 
     async def _send_with(self, service: Any, loan: _Loan, send: _Send, *, keeps_key: bool) -> Outcome:
         peers = service.peers

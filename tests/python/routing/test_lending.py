@@ -18,11 +18,13 @@ class Wire:
 
     def __init__(self):
         self.working = {"http://new", "http://other"}
+        self.posts = 0
         self.busy = asyncio.Event()
         self.opened = asyncio.Event()
 
     async def post(self, look_up):
         look_up()
+        self.posts += 1
         self.busy.set()
         await self.opened.wait()
         return look_up() in self.working  # as a retry looks the address up again
@@ -244,10 +246,37 @@ async def test_a_send_finds_the_address_by_other_ways_than_a_lookup_in_the_attri
 
 
 @pytest.mark.parametrize("kind", [WorkerRepeatsTheTest])
-async def test_a_worker_that_repeats_the_lookup_costs_one_retry(setup):
+async def test_a_worker_that_repeats_the_lookup_costs_one_retry(setup, caplog):
     for _ in range(3):
         assert (await setup.router.route_message({}, "multicast", capability="cap")).recipients == ["new"]
     assert setup.service.attempts == 4
+    assert caplog.text.count("registry_address") == 1
+
+
+@pytest.mark.parametrize("kind", [Plain, WithWorkerThread, WaitsBeforeLookup])
+async def test_a_handler_that_tests_for_the_recipient_causes_no_repeat(setup, caplog):
+    setup.wire.working.clear()  # the send fails, as after a timeout
+    task = await begin_send(setup)
+    _ = "new" in setup.service.peers
+    setup.wire.opened.set()
+    assert not (await task).success
+    assert setup.wire.posts == 1
+    assert "registry_address" not in caplog.text
+
+
+async def test_repeats_are_logged_once(caplog):
+    peers, sent = dict(CONFIGURED), []
+
+    async def send_message(peer, message_type, payload):
+        sent.append(peer)
+        await asyncio.sleep(0)
+        return False
+
+    router = router_for(SimpleNamespace(peers=peers, send_message=send_message), "new")
+    for _ in range(2):
+        await router.route_message({}, "multicast", capability="cap")
+    assert len(sent) == 4
+    assert caplog.text.count("Repeating a failed send to new") == 1
 
 
 @pytest.mark.parametrize("kind", [Plain])
