@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from peercore.base import clock
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.node.errors import LinkLost
@@ -29,6 +31,8 @@ _pools: dict[str, PooledConnectionManager] = {}
 """The pool of each service, by entity id. A pool works on any event loop and needs neither start nor stop."""
 _in_flight: dict[str, list[str]] = {}
 """The pool entries of each service's running requests, by entity id. They need not be among the service's peers."""
+_discovered: dict[str, OrderedDict[str, float]] = {}
+"""When each pool entry for a ``registry_address`` was last used, oldest first, by the service's entity id."""
 
 
 async def send_message(
@@ -74,15 +78,16 @@ async def send_message(
     # With `encrypt`, the loop makes no attempt, and this cause is logged.
     cause: object = "encrypt=True, but no v1.2 server can decrypt; use an https:// address or a peercore.Node"
     # A given address gets its own entry in the pool, so that requests to the peer's usual address do not close it.
-    name = target_id if registry_address is None else f"{target_id} (discovered)"
+    is_discovered = registry_address is not None
+    name = f"{target_id} (discovered)" if is_discovered else target_id
     for attempt in range(0 if encrypt else max(max_retries, 1)):
         if attempt:
             await asyncio.sleep(backoff_delay(attempt - 1, base_delay, math.inf))
-        if registry_address is None and target_id not in self.peers:
+        if not is_discovered and target_id not in self.peers:
             cause = "it is not among the peers; call add_peer first"
             break
         try:
-            with _pool(self, name, registry_address or self.peers[target_id]) as pool:
+            with _pool(self, name, registry_address or self.peers[target_id], is_discovered=is_discovered) as pool:
                 await post(pool, name, envelope(self.entity_id, target_id, message_type, payload))
         except LinkLost as error:
             cause = error
@@ -120,9 +125,10 @@ async def broadcast_message(
 
 
 @contextmanager
-def _pool(service: Any, peer_id: str, address: str) -> Iterator[PooledConnectionManager]:
+def _pool(service: Any, peer_id: str, address: str, *, is_discovered: bool) -> Iterator[PooledConnectionManager]:
     """Yield the service's pool for one request, with the peer registered at `address`."""
     in_flight = _in_flight.setdefault(service.entity_id, [])
+    discovered = _discovered.setdefault(service.entity_id, OrderedDict())
     pool = _pools.get(service.entity_id)
     if pool is None:
         pool = _pools.setdefault(service.entity_id, PooledConnectionManager(compat="native"))
@@ -130,15 +136,32 @@ def _pool(service: Any, peer_id: str, address: str) -> Iterator[PooledConnection
     known = pool._pools.get(peer_id)
     if known is None or known.base_url != url:
         # The service does not tell us when it removes a peer, so clean up once most registrations are stale.
-        if len(pool._pools) > 2 * len(service.peers):
-            for removed in pool._pools.keys() - service.peers.keys() - set(in_flight):
+        if len(pool._pools) - len(discovered) > 2 * len(service.peers):
+            for removed in pool._pools.keys() - service.peers.keys() - discovered.keys() - set(in_flight):
                 pool.unregister_peer(removed)
+        _forget_idle_agents(pool, discovered, in_flight)
         # No retries and no circuit breaker here: the caller says how often to try.
         pool.register_peer(
             peer_id, url, max_retries=1, failure_threshold=_NEVER, connect_timeout=_TIMEOUT_S, total_timeout=_TIMEOUT_S
         )
+    if is_discovered:
+        discovered.pop(peer_id, None)  # so that it moves to the end
+        discovered[peer_id] = clock.monotonic()
     in_flight.append(peer_id)
     try:
         yield pool
     finally:
         in_flight.remove(peer_id)
+
+
+def _forget_idle_agents(
+    pool: PooledConnectionManager, discovered: OrderedDict[str, float], in_flight: list[str]
+) -> None:
+    """Unregister the discovered agents whose connections have expired. Nothing tells us when an agent leaves."""
+    cutoff = clock.monotonic() - _TIMEOUT_S - pool.default_keepalive_timeout
+    while discovered:
+        peer_id, last_used = next(iter(discovered.items()))
+        if last_used > cutoff or peer_id in in_flight:
+            break
+        discovered.pop(peer_id, None)
+        pool.unregister_peer(peer_id)

@@ -9,6 +9,7 @@ from v12_servers import SERVERS, v12_server
 
 from peercore import Node
 from peercore.asgi import MessageApplication
+from peercore.base import clock
 from peercore.services import peer_messaging
 
 
@@ -100,6 +101,23 @@ async def test_a_router_passes_it_the_addresses_of_agents(is_first_configured):
         assert (await router.route_message({"msg_type": "note"}, "multicast", capability="cap")).recipients == agents
     assert sorted(each["recipient_id"] for each in old.got) == agents
     assert service.peers == ({agents[0]: old.url} if is_first_configured else {})
+
+
+async def test_discovered_agents_keep_their_connections_until_they_are_idle(monkeypatch):
+    service = PeerService()
+    service.entity_id = "round-robin"  # a pool of its own
+    async with serving(Scripted(200, "taken")) as url:
+        for name in "abc" * 5:
+            assert await service.send_message(name, "note", {}, registry_address=url)
+        pool = peer_messaging._pools[service.entity_id]
+        counters = [(each["total_requests"], each["connections"]["opened"]) for each in pool.snapshot().values()]
+        assert counters == [(5, 1)] * 3
+
+        a_minute_later = clock.monotonic() + 60
+        monkeypatch.setattr(clock, "monotonic", lambda: a_minute_later)
+        for name in "ad":
+            assert await service.send_message(name, "note", {}, registry_address=url)
+        assert list(pool.snapshot()) == ["a (discovered)", "d (discovered)"]
 
 
 async def test_a_broadcast_tells_of_each_peer():
