@@ -226,12 +226,12 @@ def test_the_folder_is_the_option_or_the_variable_or_in_the_state_folder(tmp_pat
 
 
 @pytest.mark.parametrize("line", ["ls", "jobs", "dead-letters"])
-def test_without_a_home_there_is_no_default_folder_unless_a_tilde_exists(line, tmp_path, monkeypatch, capsys):
+def test_without_a_home_the_default_folder_is_below_a_literal_tilde(line, tmp_path, monkeypatch, capsys, caplog):
     monkeypatch.delenv("HOME")
     monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
-    assert "PEERCORE_HOME" in refusal_of(line, capsys)[1]
-    (tmp_path / "~").mkdir()
-    assert f"{tmp_path}/~/.local/state/peercore/mesh belongs to no mesh" in refusal_of(line, capsys)[1]
+    errors = refusal_of(line, capsys)[1]
+    assert f"{tmp_path}/~/.local/state/peercore/mesh belongs to no mesh" in errors
+    assert "HOME is not set" in errors + caplog.text
 
 
 async def test_an_ephemeral_member_joins_with_a_pasted_ticket_and_writes_nothing(meshes, monkeypatch, tmp_path):

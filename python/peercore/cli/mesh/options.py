@@ -131,14 +131,7 @@ def default_home() -> str:
     if home := unquoted(os.environ.get("PEERCORE_HOME", "")):
         return user_path("PEERCORE_HOME", home)
     state = os.environ.get("XDG_STATE_HOME", "")  # its specification says to ignore a relative path
-    default = os.path.join(state if os.path.isabs(state) else "~/.local/state", "peercore", "mesh")
-    if os.path.expanduser(default).startswith("~") and not os.path.lexists("~"):
-        raise typer.BadParameter(
-            "there is no default, because HOME is not set and this user has no passwd entry; "
-            "give a directory, or set PEERCORE_HOME",
-            param_hint="--home",
-        )
-    return default
+    return os.path.join(state if os.path.isabs(state) else "~/.local/state", "peercore", "mesh")
 
 
 def run_delegate(mesh: DelegatedMesh, act: Callable[[DelegatedMesh], Awaitable[None]]) -> None:
