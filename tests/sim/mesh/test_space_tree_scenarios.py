@@ -445,9 +445,29 @@ async def test_members_that_all_stop_do_not_wait_for_each_other(team):
     await asyncio.gather(*(holders.write(name, name) for name in holders.members))
     begun = team.now
     await asyncio.gather(*(member.stop() for member in holders.members.values()))
-    # A member that asks one which has just exited gives their link 2 s to come back. The handover's timeout is 5 s.
-    assert team.now - begun < 2.5
+    assert team.now - begun < 0.5
     assert not has_warned(team)
+
+
+@simulated
+async def test_a_shutdown_gives_the_link_of_a_replica_that_has_just_exited_two_seconds(team):
+    holders = await Holders.start(team, 2)
+    # The news that m0 has left does not reach m1's spaces, as when the members between them exit too.
+    holders.members["m1"]._spaces._run.partners._forget = lambda peer_id: None
+    await holders.members["m0"].stop()
+    await holders.write("m1", "unconfirmed")
+    begun = team.now
+    await holders.members["m1"].stop()
+    assert 1.5 < team.now - begun < 2.5  # the handover's own timeout is 5 s
+    assert not has_warned(team)
+
+
+@simulated
+async def test_a_shutdown_asks_equal_replicas_in_the_order_of_their_peer_ids(team):
+    holders = await Holders.start(team, 6)
+    replica = holders.spaces["m0"]._replica
+    peer_ids = sorted(member.node.peer_id for name, member in holders.members.items() if name != "m0")
+    assert holders.members["m0"]._spaces._run.partners.by_durability(replica) == peer_ids
 
 
 async def start_fleet(team, size, **options):

@@ -148,11 +148,15 @@ class Partners(Protocol):
         return {each for each in self._hubs if self.may_hold(each, replica)}
 
     def by_durability(self, replica: Replica) -> list[str]:
-        """Return the hubs, then the holders with a state directory, then the rest. Unreachable peers come last."""
+        """Return the hubs, then the holders with a state directory, then the rest. Unreachable peers come last.
 
-        def rank(peer_id: str) -> tuple[bool, ...]:
+        The peer id breaks ties, because the order of a set differs between processes.
+        """
+
+        def rank(peer_id: str) -> tuple[bool, bool, bool, bool, str]:
             is_ephemeral = not replica.is_persistent(peer_id)
-            return peer_id in self._unreachable, peer_id not in self._hubs, is_ephemeral, peer_id not in self._linked
+            is_unlinked = peer_id not in self._linked
+            return peer_id in self._unreachable, peer_id not in self._hubs, is_ephemeral, is_unlinked, peer_id
 
         return sorted(replica.holders | self.hubs_of(replica), key=rank)
 
@@ -191,7 +195,7 @@ class Partners(Protocol):
             replica.asked_for.clear()
             return
         unasked = [each for each in replica.holders if replica.asked_for.get(each) != sought]
-        unasked.sort(key=lambda each: each not in self._hubs)
+        unasked.sort(key=lambda each: (each not in self._hubs, each))
         for peer_id in unasked[:_ASKED_AT_ONCE]:
             replica.asked_for[peer_id] = sought
             self.spawn(self.greet(peer_id, replica))
