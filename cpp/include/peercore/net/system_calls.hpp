@@ -61,8 +61,8 @@ class SystemCalls {
   virtual int timerfd_settime(int fd, const timespec& when) = 0;
 };
 
-/// Sets TCP_NODELAY and keepalive probes after 60 s of silence. Caps the retransmission timeout at a second (Linux 6.15),
-/// so that a connection recovers soon after an outage. Failures are ignored.
+/// Sets TCP_NODELAY, and keepalive probes after 60 s of silence. Caps the retransmission timeout at a second
+/// (Linux 6.15), so that a connection recovers soon after an outage. Failures are ignored.
 void tune_tcp(SystemCalls& calls, int fd);
 
 /// "Connection refused" for ECONNREFUSED. Thread-safe.
