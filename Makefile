@@ -63,7 +63,9 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # Whatever the environment says. Otherwise every process of a test would compile the package again.
 export PYTHONDONTWRITEBYTECODE :=
 # The order of sets decides what happens in a simulated scenario, which would otherwise fail by chance.
-test-python test-integration-python test-long: export PYTHONHASHSEED := 0
+# The release check chooses a random seed.
+HASH_SEED ?= 0
+test-python test-integration-python test-long: export PYTHONHASHSEED := $(HASH_SEED)
 
 export VENV := build/venv
 STAMPS := build/stamps
