@@ -80,7 +80,7 @@ bool shows_our_write_lock(int fd, off_t byte) {
 }
 
 // Whether the process has dropped its POSIX write lock on a byte. False if the file system cannot tell, which shows
-// when it does not report a new lock either. SQLite's rollback releases that one.
+// when it does not report a new lock either. That probe is then the same lock as SQLite's, and must stay.
 bool has_lost_write_lock(int fd, off_t byte) {
   if (shows_our_write_lock(fd, byte)) {
     return false;
@@ -89,7 +89,13 @@ bool has_lost_write_lock(int fd, off_t byte) {
   if (::fcntl(fd, F_SETLK, &range) != 0) {
     return errno == EAGAIN || errno == EACCES;
   }
-  return shows_our_write_lock(fd, byte);
+  if (!shows_our_write_lock(fd, byte)) {
+    return false;
+  }
+  // SQLite would never release the probe if the file has been switched to WAL mode.
+  range = part_of_file(byte, 1, F_UNLCK);
+  ::fcntl(fd, F_SETLK, &range);
+  return true;
 }
 
 // Our descriptors of one database file or WAL index. Not thread-safe.

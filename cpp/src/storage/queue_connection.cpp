@@ -85,7 +85,7 @@ Result<void> QueueConnection::set_up(Open& open) {
   if (role_ == Role::reader || options_.read_only) {
     return Error{Errc::store_schema, "not the schema of an offline queue: tables are missing: " + options_.path};
   }
-  PEERCORE_RETURN_IF_ERROR(database.begin_write());
+  PEERCORE_RETURN_IF_ERROR(database.begin_write([&] { return notice_wal(open); }));
   PEERCORE_RETURN_IF_ERROR(create_schema(database));
   PEERCORE_RETURN_IF_ERROR(database.commit());
   database.end_write();
@@ -153,7 +153,9 @@ Result<void> QueueConnection::begin() {
   }
   const bool exclusive = role_ == Role::writer && !options_.read_only;
   const std::uint64_t waits = busy_waits_;
-  if (auto begun = exclusive ? open_->database.begin_write() : open_->database.execute("BEGIN"); !begun) {
+  Database& database = open_->database;
+  auto begun = exclusive ? database.begin_write([this] { return notice_wal(*open_); }) : database.execute("BEGIN");
+  if (!begun) {
     roll_back(begun.error());
     return begun;
   }
@@ -272,7 +274,7 @@ Result<void> QueueConnection::compact() {
   // Has the file to itself, and goes through all of it. VACUUM's copy of the file must not be made in memory.
   auto done = open_->database.execute("PRAGMA temp_store = FILE; PRAGMA cache_spill = 1");
   if (done) {
-    done = open_->database.vacuum();
+    done = open_->database.vacuum([this] { return notice_wal(*open_); });
   }
   auto set = open_->database.execute("PRAGMA temp_store = MEMORY");
   if (set && !open_->wal) {

@@ -177,13 +177,14 @@ Result<void> Database::guard(bool is_wal) {
   return {};
 }
 
-Result<void> Database::begin_write() {
+Result<void> Database::begin_write(const BeforeRetry& before_retry) {
   for (int attempt = 0;; ++attempt) {
     PEERCORE_RETURN_IF_ERROR(execute_cached(begin_, "BEGIN IMMEDIATE"));
     if (guard_.begin_write()) {
       return {};
     }
     PEERCORE_RETURN_IF_ERROR(execute("ROLLBACK"));
+    PEERCORE_RETURN_IF_ERROR(before_retry());
     if (!wait_busy(attempt)) {
       return Error{Errc::store_busy, "database is locked: " + path_};
     }
@@ -193,7 +194,7 @@ Result<void> Database::begin_write() {
 Result<void> Database::commit() { return execute_cached(commit_, "COMMIT"); }
 
 // VACUUM begins its own transaction, so only a callback can back up its lock. If that is too late, it starts again.
-Result<void> Database::vacuum() {
+Result<void> Database::vacuum(const BeforeRetry& before_retry) {
   constexpr int kStepsBetweenCalls = 16;
   struct Progress {
     Database& database;
@@ -211,8 +212,12 @@ Result<void> Database::vacuum() {
   };
   sqlite3_progress_handler(handle_, kStepsBetweenCalls, on_progress, &progress);
   auto done = execute("VACUUM");
-  for (int attempt = 0; std::exchange(progress.has_lost_lock, false) && wait_busy(attempt); ++attempt) {
-    done = execute("VACUUM");
+  for (int attempt = 0; std::exchange(progress.has_lost_lock, false); ++attempt) {
+    if (auto ready = before_retry(); !ready) {
+      done = ready;
+    } else if (wait_busy(attempt)) {
+      done = execute("VACUUM");
+    }
   }
   sqlite3_progress_handler(handle_, 0, nullptr, nullptr);
   end_write();

@@ -95,6 +95,7 @@ class Database:
         self._waiting: deque[tuple[_Work, asyncio.Future[Any]]] = deque()
         self._thread: SerialThread | None = None
         self._guard = _core.DatabaseGuard()
+        self._is_guard_for_rollback = False
         self._commits = 0
         reset_after_fork(self, Database._abandon)
 
@@ -200,14 +201,21 @@ class Database:
         is_exclusive = db.execute("PRAGMA locking_mode").fetchone() == ("exclusive",)
         db.execute("PRAGMA schema_version").fetchall()  # after a change of the mode, only a read opens the log
         self._guard = _core.DatabaseGuard(os.fsencode(self.path.resolve()), is_wal, is_exclusive)
+        self._is_guard_for_rollback = not is_wal
         if isinstance(db, _SharedConnection):
             db.guard = self._guard
         mark_log(self.path, db)
+
+    def _notice_wal(self) -> None:
+        """Replace the guard if another program has switched the file to WAL mode, whose write lock is elsewhere."""
+        if self._is_guard_for_rollback and self._db.execute("PRAGMA journal_mode").fetchone() == ("wal",):
+            self._protect(self._db)
 
     def _disconnect(self) -> None:
         self._guard.before_close()
         self._db.close()
         self._guard.release()
+        self._is_guard_for_rollback = False
 
     def _abandon(self) -> None:
         """Make the database count as closed in a forked child, without ever closing the parent's connection.
@@ -250,6 +258,7 @@ class Database:
             # On a full disk the log cannot grow. Once it is copied to the database, its room is used again.
             self._db.execute("PRAGMA wal_checkpoint")
         try:
+            self._notice_wal()
             return self._run_together([work])[0], None
         except (sqlite3.Error, ValueError) as error:
             self._release_log()

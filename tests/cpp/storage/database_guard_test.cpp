@@ -38,6 +38,8 @@ class DatabaseGuardTest : public ::testing::Test {
     return database;
   }
 
+  static Result<void> keep_guard() { return {}; }
+
   // What a backup task does to the process's POSIX locks.
   void read_the_files() const {
     for (const std::string& path : {path_, index_}) {
@@ -111,7 +113,7 @@ TEST_F(DatabaseGuardTest, TheWritersLockLastsUntilTheEndOfTheTransaction) {
     ASSERT_TRUE(database.guard(is_wal).ok());
     const auto is_writing = [&] { return is_wal ? is_locked(index_, kWalWriter) : is_locked(path_, kReserved); };
 
-    ASSERT_TRUE(database.begin_write().ok());
+    ASSERT_TRUE(database.begin_write(keep_guard).ok());
     read_the_files();
     EXPECT_TRUE(is_writing());
     EXPECT_TRUE(database.execute("INSERT INTO t VALUES (1); COMMIT").ok());
@@ -143,6 +145,16 @@ TEST_F(DatabaseGuardTest, AWriterNoticesThatItsLockWasFreeForAWhile) {
   EXPECT_FALSE(is_locked(path_, kReserved));
 }
 
+TEST_F(DatabaseGuardTest, AWriterLeavesNoLockBehindAfterASwitchToWal) {
+  testing::RawDatabase database(path_);
+  DatabaseGuard guard = DatabaseGuard::for_rollback_journal(path_).value();
+  database.rows(kUseWal);
+  database.rows("BEGIN IMMEDIATE");
+  EXPECT_FALSE(guard.begin_write());
+  database.rows("ROLLBACK");
+  EXPECT_FALSE(is_locked(path_, kReserved));
+}
+
 TEST_F(DatabaseGuardTest, TheWritersLockLastsThroughAVacuum) {
   Database database = Database::open(path_, OpenMode::create, {}).value();
   ASSERT_TRUE(database.execute("CREATE TABLE t (x); CREATE TABLE u AS SELECT 1 AS x").ok());
@@ -165,7 +177,7 @@ TEST_F(DatabaseGuardTest, TheWritersLockLastsThroughAVacuum) {
     return SQLITE_OK;
   };
   sqlite3_set_authorizer(database.handle(), authorize, &check);
-  EXPECT_TRUE(database.vacuum().ok());
+  EXPECT_TRUE(database.vacuum(keep_guard).ok());
   EXPECT_EQ(attempts, 2);
   EXPECT_TRUE(was_locked);
   EXPECT_FALSE(is_locked(path_, kReserved));

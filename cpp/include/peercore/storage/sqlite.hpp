@@ -63,13 +63,16 @@ class Database {
   /// Holds a `DatabaseGuard` until the connection closes. Only for the default VFS. With `is_wal`, the connection must
   /// stay in WAL mode. Otherwise call it again if the mode becomes WAL.
   [[nodiscard]] Result<void> guard(bool is_wal);
+  /// Runs outside a transaction, after the guard has missed the write lock. The cause may be that the mode has become
+  /// WAL, whose write lock is elsewhere. Every retry then fails too, unless this function calls `guard` again.
+  using BeforeRetry = std::function<Result<void>()>;
   /// Begins a transaction with the write lock, which the guard backs up until `end_write`.
-  [[nodiscard]] Result<void> begin_write();
+  [[nodiscard]] Result<void> begin_write(const BeforeRetry& before_retry);
   [[nodiscard]] Result<void> commit();
   /// Call it after the commit or rollback. It may be repeated.
   void end_write() noexcept { guard_.end_write(); }
   /// Runs VACUUM, with the same protection.
-  [[nodiscard]] Result<void> vacuum();
+  [[nodiscard]] Result<void> vacuum(const BeforeRetry& before_retry);
 
   /// Runs statements that return nothing of interest.
   [[nodiscard]] Result<void> execute(const char* sql);
