@@ -9,6 +9,7 @@ other processes from damaging the files after this process has dropped SQLite's 
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import re
 import sqlite3
@@ -41,6 +42,8 @@ _LOG_SETTINGS = (
     f"wal_autocheckpoint = {_LOG_PAGES}",
     f"journal_size_limit = {_LOG_BYTES}",
 )
+# By SQLite's message, because the errors of the sqlite3 module have no code before Python 3.11.
+_ERRNOS = {"database or disk is full": errno.ENOSPC, "database is locked": errno.EBUSY}
 _WRITE_STATEMENT = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
 
 
@@ -165,11 +168,16 @@ class Database:
             raise self.unusable(error) from error
 
     def unusable(self, cause: object) -> OSError:
-        """Return the error for a database that cannot be read or written. An exception becomes its ``__cause__``."""
+        """Return the error for a database that cannot be read or written. An exception becomes its ``__cause__``.
+
+        Its `errno` is ENOSPC if SQLite found the disk full, and EBUSY if another connection kept the file locked.
+        """
         what = "the database in memory" if self.path is None else f"the file {self.path.name} in {self.path.parent}"
         error = OSError(f"{what} cannot be used: {cause}")
         if isinstance(cause, BaseException):
             error.__cause__ = cause
+        if isinstance(cause, sqlite3.Error):
+            error.errno = _ERRNOS.get(str(cause).partition(":")[0])  # a guard's error adds the path
         return error
 
     def _connect(self, is_exclusive: bool, timeout: float) -> None:

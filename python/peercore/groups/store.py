@@ -10,6 +10,7 @@ in place in the file ``positions``, which has one fixed-size slot per group, sen
 
 from __future__ import annotations
 
+import errno
 import os
 import sqlite3
 import struct
@@ -20,6 +21,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from peercore import cbor
+from peercore.base.atomic_file import DISK_FULL
 from peercore.base.database import Database
 from peercore.base.owners import make_folder, open_for_owner
 from peercore.groups.errors import GroupError
@@ -266,9 +268,9 @@ class Store:
 
     def _unusable(self, error: OSError) -> GroupError:
         cause = str(error.__cause__ or error)
-        if "locked" in cause:
+        if error.errno == errno.EBUSY:
             return GroupError(f"{self._path} is in use by another Groups: give each node its own directory")
-        if "full" in cause or "No space" in cause:
+        if error.errno in DISK_FULL:
             return GroupError(f"{self._path} cannot be opened ({cause}): make room on its disk")
         return GroupError(f"{self._path} cannot be used ({cause}): restore its whole directory, or choose another one")
 

@@ -248,6 +248,7 @@ class Session:
         text = f"{self.url}: {getattr(error, 'message', None) or error}"
         # Classes of SQLSTATE: 08 connection, 22 data, 23 constraint, 25 transaction state, 54 limit, 57P shutdown.
         state = getattr(error, "sqlstate", None) or "08"
+        # Programs that were written for a queue file may look for SQLite's words in these two.
         if isinstance(error, asyncpg.LockNotAvailableError):
             return sqlite3.OperationalError(f"database is locked: {text}")
         if isinstance(error, asyncpg.DiskFullError):

@@ -1,6 +1,7 @@
 """The SQLite file on its thread."""
 
 import asyncio
+import errno
 import threading
 
 import pytest
@@ -37,6 +38,21 @@ async def test_waiting_calls_share_one_commit_and_keep_their_order(database):
     assert await asyncio.gather(*writes) == [1] * 50
     assert statements.count("COMMIT") <= 2
     assert await database.read("SELECT -value FROM numbers ORDER BY rowid") == list(zip(range(50)))
+
+
+async def test_a_full_disk_and_a_locked_file_have_an_errno(tmp_path):
+    path = tmp_path / "database or disk is full.db"  # the message, which has the name, does not count
+    database = Database(path, 1, TABLES)
+    await database.open(is_exclusive=True)
+    with pytest.raises(OSError, match="UNIQUE") as duplicate:
+        await insert(database, 1, 1)
+    await database.read("PRAGMA max_page_count = 1")
+    with pytest.raises(OSError, match=r"^the file .* cannot be used: database or disk is full$") as full:
+        await insert(database, bytes(100_000))
+    with pytest.raises(OSError, match="locked") as locked:
+        Database(path).open_now(lambda db: db.execute("SELECT * FROM numbers"))
+    database.close()
+    assert [each.value.errno for each in (duplicate, full, locked)] == [None, errno.ENOSPC, errno.EBUSY]
 
 
 async def test_failed_work_leaves_nothing_and_spares_the_rest(database):

@@ -190,6 +190,19 @@ async def test_a_full_disk_is_still_pruned(open_store, caplog):
     assert "cannot be archived" in caplog.text
 
 
+@pytest.mark.integration
+async def test_a_full_disk_of_a_server_is_still_pruned(open_store, queue_url, caplog):
+    store = await open_store(queue_url)
+    await end(store, "bill")
+    await store._prune()
+    await age(store, 2)
+    sql(queue_url, "CREATE FUNCTION no_room() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END'")
+    sql(queue_url, "CREATE TRIGGER no_room BEFORE INSERT ON peercore_failed_jobs EXECUTE FUNCTION no_room()")
+    await store._prune()
+    assert await store.get(["bill"]) == {}
+    assert "cannot be archived" in caplog.text
+
+
 async def test_a_clock_that_jumps_ahead_expires_nothing(open_store, monkeypatch):
     store = await open_store()
     await end(store, "bill")

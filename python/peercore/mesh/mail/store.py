@@ -52,8 +52,8 @@ _MAX_UNCERTAIN_ROWS = 10_000  # failed inserts are queued for deletion only whil
 
 
 def is_full(error: OSError) -> bool:
-    """Return whether a write has found no room. Before Python 3.11, SQLite's errors have only their text."""
-    return error.errno in DISK_FULL or str(error).endswith("database or disk is full")
+    """Return whether a write has found no room."""
+    return error.errno in DISK_FULL
 
 
 class Store:

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any, NamedTuple
 
+from peercore.base.atomic_file import DISK_FULL
 from peercore.base.log_throttle import LogThrottle
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.schema import ARCHIVE, Statement, batches, marks
@@ -133,7 +134,7 @@ class Archive:
                 await self._add(sorted(expired), await self._read_inputs(cutoff))
         except OSError as error:
             # An outage postpones pruning. These two errors last, and without pruning the store would stay full or grow.
-            if not isinstance(error, PermissionError) and "disk is full" not in str(error):
+            if not isinstance(error, PermissionError) and error.errno not in DISK_FULL:
                 raise
             self._warn("Failed jobs are deleted after a day, because they cannot be archived: %s", error)
 

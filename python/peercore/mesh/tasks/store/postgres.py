@@ -11,6 +11,7 @@ the exception classes of `sqlite3`, which is why they appear here.
 from __future__ import annotations
 
 import asyncio
+import errno
 import itertools
 import math
 import re
@@ -30,7 +31,13 @@ from peercore.postgres.grants import copy_grants
 from peercore.postgres.libpq import EXAMPLE, parse_url
 
 with needs_extra("postgres", "tasks_url"):
-    from asyncpg import InsufficientPrivilegeError, InterfaceError, InternalClientError, PostgresConnectionError
+    from asyncpg import (
+        DiskFullError,
+        InsufficientPrivilegeError,
+        InterfaceError,
+        InternalClientError,
+        PostgresConnectionError,
+    )
 
     from peercore.postgres.server import Loop, Server, ServerReplaced, Unavailable, check_real_threads
     from peercore.postgres.session import Session
@@ -281,9 +288,7 @@ class Postgres:
             async with self._lock:
                 return await self._run_with_retries(transaction, _MAX_TRIES)
         except sqlite3.Error as error:
-            if isinstance(error.__cause__, InsufficientPrivilegeError):
-                raise PermissionError(str(error)) from None
-            raise OSError(str(error)) from None
+            raise _os_error(error) from None
 
     async def _run_with_retries(
         self, transaction: Callable[[int], Awaitable[_T]], tries: int, response_size: int = 0
@@ -300,6 +305,16 @@ class Postgres:
                 raise
         # A slow response may be the cause.
         return await self._run_with_retries(transaction, tries - 1, self._session.response_size)
+
+
+def _os_error(error: sqlite3.Error) -> OSError:
+    """Return the error that `Backend.run` raises in the place of a session's."""
+    if isinstance(error.__cause__, InsufficientPrivilegeError):
+        return PermissionError(str(error))
+    converted = OSError(str(error))
+    if isinstance(error.__cause__, DiskFullError):
+        converted.errno = errno.ENOSPC
+    return converted
 
 
 def _size_of(rows: Iterable[Sequence[Any]]) -> int:

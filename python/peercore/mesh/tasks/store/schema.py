@@ -61,7 +61,8 @@ class Backend(Protocol):
     async def run(self, *statements: Statement) -> list[Any]:
         """Run a transaction after all earlier ones, and return the rows of its last statement.
 
-        Raises OSError, which is a PermissionError if a PostgreSQL role lacks a privilege.
+        Raises OSError, which is a PermissionError if a PostgreSQL role lacks a privilege. If the disk is full, its
+        `errno` is in `DISK_FULL`.
         """
 
     async def read(self, query: Statement) -> list[Any]:

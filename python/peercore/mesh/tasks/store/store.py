@@ -21,6 +21,7 @@ from typing import Any, NamedTuple, Protocol
 
 from peercore.base import clock
 from peercore.base.age_clock import MAX_LAG_S
+from peercore.base.atomic_file import DISK_FULL
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import end_task
 from peercore.mesh.member_list import logger
@@ -357,7 +358,7 @@ class JobStore:
                 if batch_size == 1 and not self._is_open:
                     return
                 if batch_size == 1:
-                    self._too_large = _size_of(batch[0]) if "disk is full" in str(error) else math.inf
+                    self._too_large = _size_of(batch[0]) if error.errno in DISK_FULL else math.inf
                     await asyncio.sleep(ROUND_S)
                 batch_size = 1
             else:
