@@ -10,7 +10,7 @@ from benchmarks.guard import ROWS, measure, verdict
 from peercore.bench.report import compared
 from peercore.bench.scale import QUICK
 
-RELEASED = Path(__file__).parents[3] / "build/released/0.10.0"
+RELEASED = Path(__file__).parents[3] / "build/released/0.11.0"
 
 
 def test_only_a_row_below_the_floor_fails() -> None:

@@ -30,7 +30,9 @@ asyncio.run(main())
 
 @pytest.mark.released
 @pytest.mark.parametrize(
-    "release", [BUILT / each for each in ("0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0")], ids=lambda folder: folder.name
+    "release",
+    [BUILT / each for each in ("0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0")],
+    ids=lambda folder: folder.name,
 )
 async def test_a_released_node_shares_the_dht(release, caplog):
     async with Node(Identity.create()) as node, Discovery(node, ANY_PORT, [], ["call"]) as discovery:

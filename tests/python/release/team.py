@@ -14,7 +14,7 @@ from waiting import SAFETY_S, until
 import peercore
 
 OLD = "0.7.0"
-LAST = "0.10.0"
+LAST = "0.11.0"
 NEW = peercore.__version__
 MIXED = [(NEW, OLD), (OLD, NEW), (NEW, LAST), (LAST, NEW)]
 _BUILT = Path(__file__).parents[3] / "build/released"

@@ -23,7 +23,7 @@ BUILT = Path(__file__).parents[3] / "build" / "released"
 WAYS = ["request", "large", "send", "onion", "circuit", "multi-hop"]
 
 
-@pytest.fixture(params=["0.5.9", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
+@pytest.fixture(params=["0.5.9", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"])
 def release(request):
     """The folder in which a release is installed."""
     assert (BUILT / request.param).is_dir(), "`make released` builds it"
@@ -115,7 +115,7 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"], indirect=True)
+@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"], indirect=True)
 @pytest.mark.parametrize("old_calls", [True, False])
 def test_a_released_node_and_one_on_quic_punch_by_tcp(release, old_calls, namespaces, tmp_path):
     old, own = Identity.load_or_create(tmp_path / "old.pem"), Identity.create()

@@ -10,7 +10,7 @@ from waiting import SAFETY_S
 
 from tests.python.release.team import LAST, NEW, OLD
 
-pytestmark = [pytest.mark.released, pytest.mark.parametrize("old", [OLD, "0.8.0", "0.9.0", LAST])]
+pytestmark = [pytest.mark.released, pytest.mark.parametrize("old", [OLD, "0.8.0", "0.9.0", "0.10.0", LAST])]
 
 NAMES = ("worker", "hub", "founder", "admin")  # in this order, a hub of each release keeps mail during the upgrade
 

@@ -33,7 +33,7 @@ from tests.soak.process import Process
 
 _LINES = 30
 _WITH_A_START = KILL, RESTART, REPLACE, TAKEOVER, UPGRADE
-_RELEASE = Path(__file__).parents[3] / "build/released/0.10.0"
+_RELEASE = Path(__file__).parents[3] / "build/released/0.11.0"
 _NO_MALLOC_CACHES = "GLIBC_TUNABLES=glibc.malloc.tcache_count=0"
 """The freed blocks that glibc keeps for each thread would count as used."""
 
