@@ -164,7 +164,7 @@ Result<void> Queue::make_room(const NewMessage& message, const std::string& now)
       if (dropped.value()) {
         usage_.removed(dropped.value()->recipient_id, dropped.value()->payload_bytes);
         ++unsettled_.dropped_oldest;
-        orphans_ = true;
+        orphans_ = orphans_ || store_.leaves_orphans();
         continue;
       }
     }
@@ -209,7 +209,7 @@ Result<bool> Queue::drop_expired_before(const std::string& now) {
     usage_.removed(each.recipient_id, each.payload_bytes);
   }
   unsettled_.cleaned_expired += expired.value().size();
-  orphans_ = true;
+  orphans_ = orphans_ || store_.leaves_orphans();
   return true;
 }
 
@@ -502,7 +502,7 @@ Result<Deleted> Queue::cleanup(std::chrono::microseconds max_age, RowSlice slice
   if (rows.pending > 0) {
     usage_.forget();
   }
-  orphans_ = orphans_ || rows.total > 0;
+  orphans_ = orphans_ || rows.total > 0;  // with any store, because v1.2 leaves orphans too
   return deleted;
 }
 
@@ -527,7 +527,7 @@ Result<std::int64_t> Queue::replay(const Filter& filter, Instant expires_at, Ins
 Result<Deleted> Queue::purge(const Filter& filter, RowSlice slice) {
   usage_.forget();
   auto erased = store_.erase(filter, slice);
-  orphans_ = orphans_ || (erased && erased.value().total > 0);
+  orphans_ = orphans_ || (erased && erased.value().total > 0 && store_.leaves_orphans());
   return erased;
 }
 

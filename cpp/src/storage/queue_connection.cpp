@@ -283,9 +283,9 @@ Result<void> QueueConnection::compact() {
   return done ? set : done;
 }
 
-Result<void> QueueConnection::add_index() {
+Result<void> QueueConnection::add_index(LazyIndex index) {
   PEERCORE_RETURN_IF_ERROR(begin());
-  if (auto added = open_->store.add_index(); !added) {
+  if (auto added = open_->store.add_index(index); !added) {
     roll_back(added.error());
     return added;
   }

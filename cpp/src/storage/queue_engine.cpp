@@ -315,11 +315,14 @@ void QueueEngine::compact_all(std::vector<JobPtr> jobs) {
 }
 
 void QueueEngine::add_index_if_wanted() {
-  if ((index_wanted_.exchange(false) || writer_.wants_index()) && !options_.read_only) {
-    gate_.enter_commit();
-    // A missing index only slows listings down, and the next listing asks for it again.
-    static_cast<void>(writer_.add_index());
-    gate_.leave_commit();
+  for (const LazyIndex index : kLazyIndices) {
+    const bool reader_wants_it = index_wanted_.at(static_cast<std::size_t>(index)).exchange(false);
+    if ((reader_wants_it || writer_.wants_index(index)) && !options_.read_only) {
+      gate_.enter_commit();
+      // A missing index only slows queries down, and the next one asks for it again.
+      static_cast<void>(writer_.add_index(index));
+      gate_.leave_commit();
+    }
   }
 }
 
@@ -398,8 +401,10 @@ void QueueEngine::read_loop() {
       record_unreadable(connection);
       respond_and_flush(*job, std::move(response));
     }
-    if (connection.wants_index()) {
-      index_wanted_ = true;
+    for (const LazyIndex index : kLazyIndices) {
+      if (connection.wants_index(index)) {
+        index_wanted_.at(static_cast<std::size_t>(index)) = true;
+      }
     }
     mark_thread_idle(was_open, connection);
   }

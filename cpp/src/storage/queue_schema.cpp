@@ -141,12 +141,13 @@ Result<SchemaExtras> find_extras(Database& database) {
   const auto leases = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'peercore_leases'");
   const auto index = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'idx_peercore_pending'");
   const auto scheduled = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'peercore_scheduled'");
-  for (const auto* found : {&failed_at, &leases, &index, &scheduled}) {
+  const auto attempts = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'idx_peercore_attempts'");
+  for (const auto* found : {&failed_at, &leases, &index, &scheduled, &attempts}) {
     if (!*found) {
       return found->error();
     }
   }
-  return SchemaExtras{failed_at.value(), leases.value(), index.value(), scheduled.value()};
+  return SchemaExtras{failed_at.value(), leases.value(), index.value(), scheduled.value(), attempts.value()};
 }
 
 Result<void> add_failed_at(Database& database) {
@@ -165,6 +166,10 @@ Result<void> add_pending_index(Database& database) {
   return database.execute(
       "CREATE INDEX IF NOT EXISTS idx_peercore_pending ON messages(recipient_id, priority, created_at) "
       "WHERE status = 'pending'");
+}
+
+Result<void> add_attempts_index(Database& database) {
+  return database.execute("CREATE INDEX IF NOT EXISTS idx_peercore_attempts ON delivery_attempts(message_id)");
 }
 
 Result<void> add_scheduled(Database& database) {

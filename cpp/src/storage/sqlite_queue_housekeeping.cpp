@@ -86,6 +86,16 @@ bool SqliteQueueStore::reaches_scheduled(const Filter& filter) const noexcept {
   return extras_.scheduled && (!filter.status || *filter.status == queue::kScheduled);
 }
 
+Result<void> SqliteQueueStore::delete_message(std::int64_t row) {
+  if (!leaves_orphans()) {
+    PEERCORE_RETURN_IF_ERROR(
+        statement("DELETE FROM delivery_attempts WHERE message_id = (SELECT message_id FROM messages WHERE id = ?)")
+            .run(row));
+    PEERCORE_RETURN_IF_ERROR(drop_lease(row));
+  }
+  return done(statement("DELETE FROM messages WHERE id = ?").run(row));
+}
+
 // Deletes the rows `m` of the table that `clauses` select, and adds them to `deleted`.
 // The last two parameters of `clauses` are the cursor and the limit of `slice`.
 template <class... Values>
@@ -110,10 +120,8 @@ Result<void> SqliteQueueStore::delete_rows(Table table, Deleted& deleted, queue:
   select += table == Table::messages ? "messages m" : kScheduledRows;
   PEERCORE_RETURN_IF_ERROR(
       statement(select + clauses).for_each(note, values..., slice.after_row, sql_limit(slice.limit)));
-  Statement& remove = statement(table == Table::messages ? "DELETE FROM messages WHERE id = ?"
-                                                         : "DELETE FROM peercore_scheduled WHERE id = ?");
   for (const std::int64_t row : rows) {
-    PEERCORE_RETURN_IF_ERROR(remove.run(row));
+    PEERCORE_RETURN_IF_ERROR(table == Table::messages ? delete_message(row) : drop_scheduled(row));
   }
   return {};
 }
@@ -272,6 +280,10 @@ Result<std::vector<std::pair<std::string, std::int64_t>>> SqliteQueueStore::coun
 }
 
 Result<Deleted> SqliteQueueStore::erase(const Filter& filter, queue::RowSlice slice) {
+  // Other purges read many rows anyway. They may be making room on a full disk, which the index would take.
+  if (filter.recipient || !filter.message_ids.empty()) {
+    PEERCORE_RETURN_IF_ERROR(want_index_if_many_attempts());
+  }
   Deleted deleted;
   // The cursor belongs to `messages`. It stays where it is until the scheduled messages are gone.
   if (reaches_scheduled(filter)) {
@@ -385,7 +397,7 @@ Result<std::optional<MessageState>> SqliteQueueStore::drop_oldest(std::string_vi
   if (!found || !oldest) {
     return found ? Result<std::optional<MessageState>>(std::nullopt) : found.error();
   }
-  const auto deleted = statement("DELETE FROM messages WHERE id = ?").run(oldest->row);
+  const auto deleted = delete_message(oldest->row);
   return deleted ? Result<std::optional<MessageState>>(std::move(oldest)) : deleted.error();
 }
 
@@ -397,7 +409,7 @@ Result<std::vector<MessageState>> SqliteQueueStore::drop_expired(std::string_vie
                 "AND expires_at < ?2 AND status = 'pending' ORDER BY expires_at LIMIT ?3")
           .for_each([&](Statement& row) { expired.push_back(dropped_state(row)); }, since, now, sql_limit(limit)));
   for (const MessageState& each : expired) {
-    PEERCORE_RETURN_IF_ERROR(statement("DELETE FROM messages WHERE id = ?").run(each.row));
+    PEERCORE_RETURN_IF_ERROR(delete_message(each.row));
   }
   return expired;
 }

@@ -26,6 +26,8 @@ constexpr const char* kOrder = " ORDER BY m.priority, m.created_at, m.id";
 
 // Steps of SQLite's virtual machine beyond which a query is worth an index: a few thousand rows gone through.
 constexpr int kManySteps = 100'000;
+// Attempts beyond which they are worth an index. A sweep of this many takes about as long as a commit.
+constexpr std::int64_t kManyAttempts = 1000;
 
 queue::Status status_of(const std::string& text) noexcept {
   if (text == "pending") {
@@ -64,6 +66,7 @@ Message message_of(const Statement& row) {
 // ---- the schema's parts
 
 Result<void> SqliteQueueStore::begin() {
+  wants_attempts_index_ = false;
   std::int64_t version = 0;
   PEERCORE_RETURN_IF_ERROR(
       statement("PRAGMA schema_version").for_each([&](Statement& row) { version = row.integer(0); }));
@@ -96,10 +99,26 @@ Result<void> SqliteQueueStore::need_leases() {
   return added;
 }
 
-Result<void> SqliteQueueStore::add_index() {
-  auto added = add_pending_index(*database_);
-  extras_.pending_index = added.ok();
+bool SqliteQueueStore::wants_index(LazyIndex index) const noexcept {
+  return index == LazyIndex::pending ? wants_pending_index_ && !extras_.pending_index
+                                     : wants_attempts_index_ && !extras_.attempts_index;
+}
+
+Result<void> SqliteQueueStore::add_index(LazyIndex index) {
+  const bool is_pending = index == LazyIndex::pending;
+  auto added = is_pending ? add_pending_index(*database_) : add_attempts_index(*database_);
+  (is_pending ? extras_.pending_index : extras_.attempts_index) = added.ok();
   return added;
+}
+
+Result<void> SqliteQueueStore::want_index_if_many_attempts() {
+  if (extras_.attempts_index || wants_attempts_index_) {
+    return {};
+  }
+  // As two sub-queries, each of them reads one end of the table.
+  return done(
+      statement("SELECT (SELECT max(rowid) FROM delivery_attempts) - (SELECT min(rowid) FROM delivery_attempts)")
+          .for_each([&](Statement& row) { wants_attempts_index_ = row.integer(0) >= kManyAttempts; }));
 }
 
 void SqliteQueueStore::note_unreadable(const Message& message) {
@@ -199,12 +218,14 @@ Result<void> SqliteQueueStore::set_error(std::int64_t row, std::string_view erro
 }
 
 Result<void> SqliteQueueStore::add_attempt(std::string_view message_id, std::string_view at, std::string_view error) {
+  PEERCORE_RETURN_IF_ERROR(want_index_if_many_attempts());
   return done(statement("INSERT INTO delivery_attempts (message_id, attempted_at, success, error_message) "
                         "VALUES (?, ?, 0, ?)")
                   .run(message_id, at, error));
 }
 
 Result<std::vector<queue::Attempt>> SqliteQueueStore::attempts(std::string_view message_id) {
+  PEERCORE_RETURN_IF_ERROR(want_index_if_many_attempts());
   std::vector<queue::Attempt> found;
   const auto ran =
       statement("SELECT attempted_at, success, error_message FROM delivery_attempts WHERE message_id = ? ORDER BY id")
@@ -251,7 +272,7 @@ Result<std::vector<Message>> SqliteQueueStore::list(const std::string& sql, cons
     if (!ran) {
       return ran.error();
     }
-    wants_index_ = wants_index_ || statement(sql).take_steps() > kManySteps;
+    wants_pending_index_ = wants_pending_index_ || statement(sql).take_steps() > kManySteps;
     if (messages.size() == selection.limit || rows < limit || limit == 0 || sql_limit(limit) < 0) {
       return messages;
     }
@@ -406,7 +427,8 @@ Result<std::optional<std::string>> SqliteQueueStore::next_recipient(std::optiona
   sql += after ? "> ? ORDER BY recipient_id LIMIT 1" : ">= ? ORDER BY recipient_id LIMIT 1";
   const auto ran =
       statement(sql).for_each([&](Statement& row) { found = row.text(0); }, after.value_or(std::string_view{}));
-  wants_index_ = wants_index_ || statement(sql).take_steps() > kManySteps;  // rows that were delivered were in the way
+  // Rows that were delivered were in the way.
+  wants_pending_index_ = wants_pending_index_ || statement(sql).take_steps() > kManySteps;
   return ran ? Result<std::optional<std::string>>(std::move(found)) : ran.error();
 }
 

@@ -385,6 +385,8 @@ class FakeStore final : public QueueStore, public FakeTable {
     });
   }
 
+  [[nodiscard]] bool leaves_orphans() const noexcept override { return true; }
+
   Result<std::int64_t> delete_orphans(std::int64_t /*after*/, std::size_t /*limit*/) override {
     if (fails()) {
       return Errc::store_io;

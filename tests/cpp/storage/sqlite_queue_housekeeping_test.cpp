@@ -107,6 +107,26 @@ TEST_F(QueueHousekeeping, OrphansAreAttemptsAndLeasesWithoutAMessage) {
   EXPECT_FALSE(store_.lease(99).value());
 }
 
+TEST_F(QueueHousekeeping, WithTheIndexOfAttemptsADeletionLeavesNoOrphans) {
+  ASSERT_TRUE(store_.add_index(LazyIndex::attempts));
+  EXPECT_FALSE(store_.leaves_orphans());
+  std::int64_t row = 0;
+  for (const char* id : {"a", "b", "c"}) {
+    put(id, "pending");
+    ASSERT_TRUE(store_.add_attempt(id, kNowText, "why"));
+    ASSERT_TRUE(store_.set_lease(++row, "bob", {"worker", kNowText}));
+  }
+  queue::Filter second;
+  second.message_ids = {"b"};
+  EXPECT_EQ(store_.erase(second, {.limit = 10}).value().total, 1);
+  EXPECT_TRUE(store_.drop_oldest("", kNowText).value());
+  EXPECT_EQ(left(), "c");
+  EXPECT_EQ(store_.attempt_records(0, 10).value().size(), 1U);
+  EXPECT_EQ(store_.attempts("c").value().size(), 1U);
+  EXPECT_FALSE(store_.lease(1).value() || store_.lease(2).value());
+  EXPECT_TRUE(store_.lease(3).value());
+}
+
 TEST_F(QueueHousekeeping, OrphansAreLookedForInSlices) {
   for (int i = 0; i < 5; ++i) {
     ASSERT_TRUE(store_.add_attempt("gone", kNowText, "why"));

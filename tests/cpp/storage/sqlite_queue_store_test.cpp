@@ -167,9 +167,9 @@ TEST_F(SqliteQueueStoreTest, AnIndexChangesNoAnswer) {
     put("m" + std::to_string(i), "priority = " + std::to_string(i * 7 % 5), i % 3 == 0 ? "bob" : "carol");
   }
   const auto before = ids(store_.pending(of("bob", 10)));
-  ASSERT_TRUE(store_.add_index());
+  ASSERT_TRUE(store_.add_index(LazyIndex::pending));
   EXPECT_EQ(ids(store_.pending(of("bob", 10))), before);
-  EXPECT_FALSE(store_.wants_index());
+  EXPECT_FALSE(store_.wants_index(LazyIndex::pending));
 }
 
 TEST_F(SqliteQueueStoreTest, DeliveredRowsInTheWayOfTheNextRecipientWantAnIndex) {
@@ -178,10 +178,10 @@ TEST_F(SqliteQueueStoreTest, DeliveredRowsInTheWayOfTheNextRecipientWantAnIndex)
       "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 50000) "
       "SELECT i, 'alice', 'bob', 'note', '{}', 'delivered' FROM n");
   put("m", "status = 'pending'", "carol");
-  EXPECT_FALSE(store_.wants_index());
+  EXPECT_FALSE(store_.wants_index(LazyIndex::pending));
   EXPECT_EQ(store_.next_recipient({}).value(), "carol");
-  EXPECT_TRUE(store_.wants_index());
-  ASSERT_TRUE(store_.add_index());
+  EXPECT_TRUE(store_.wants_index(LazyIndex::pending));
+  ASSERT_TRUE(store_.add_index(LazyIndex::pending));
   EXPECT_EQ(store_.next_recipient({}).value(), "carol");
   EXPECT_EQ(store_.next_recipient("carol").value(), std::nullopt);
 }

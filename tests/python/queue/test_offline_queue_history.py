@@ -8,8 +8,9 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from queue_files import put
+from queue_files import execute, put
 
+from peercore.bench.baseline import load_file
 from peercore.queue import handle
 from peercore.queue.records import pages
 
@@ -113,3 +114,41 @@ async def test_the_rows_that_stay_are_not_read_again_and_again(open_queue, queue
     else:
         assert await queue.cleanup_expired() == 40
     assert bytes_read() - before < 4 * queue_path.stat().st_size
+
+
+def failures(count, error="404 Not Found"):
+    return {"status": "failed", "attempts": [{"attempted_at": LONG_AGO, "error_message": error}] * count}
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("is_older_file", [False, True])
+@pytest.mark.parametrize("call", ["attempts", "purge"])
+async def test_the_attempts_of_other_messages_are_not_read(open_queue, queue_path, call, is_older_file):
+    async def use(queue, message_id):
+        if call == "attempts":
+            assert len(await queue.attempts(message_id)) == 2
+        else:
+            assert await queue.purge(message_ids=[message_id]) == {"failed": 1}
+            assert await queue.attempts(message_id) == []
+
+    async with open_queue() as queue:
+        await fill(queue, [failures(2)] * 2 + [failures(500, "x" * 1000)] * 10)
+    if is_older_file:
+        execute(queue_path, "DROP INDEX idx_peercore_attempts")
+        async with open_queue() as queue:
+            await use(queue, "0")
+            await put(queue)
+    before = bytes_read()
+    await use(open_queue(), "1")
+    assert bytes_read() - before < queue_path.stat().st_size / 10
+
+
+async def test_v1_2_shares_a_file_with_the_index_of_attempts(queue, queue_path):
+    await fill(queue, [failures(2000) | KINDS[0]])
+    await put(queue)
+    baseline = load_file(Path(__file__).parents[3] / "benchmarks/baseline/persistent_offline_queue.py")
+    assert await baseline.PersistentOfflineQueue(str(queue_path)).cleanup_expired() >= 1
+    await fill(queue, [{"message_id": "old", **KINDS[2]}])
+    await queue.cleanup_expired()
+    assert await queue.attempts("0") == []
+    execute(queue_path, "DROP INDEX idx_peercore_attempts")  # which fails if there is none

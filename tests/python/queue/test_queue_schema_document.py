@@ -30,7 +30,7 @@ def schema(connection):
 
 @pytest.fixture
 async def file(tmp_path):
-    """A file in which every part of the schema has been needed, but for the index of long backlogs."""
+    """A file in which every part of the schema has been needed, but for the indices of large files."""
     path = tmp_path / "queue.db"
     async with PersistentOfflineQueue(str(path), lease_seconds=60) as queue:
         failed = await queue.enqueue("alice", "bob", "note", {}, max_retries=1)
@@ -47,14 +47,15 @@ def test_a_new_file_is_what_the_document_says(file):
             written.execute(statement)
         documented, actual = schema(written), schema(made)
         assert actual.pop("messages") == documented.pop("messages")[:-1] + ",failed_at TIMESTAMP)"
-        del documented["idx_peercore_pending"]
+        del documented["idx_peercore_pending"], documented["idx_peercore_attempts"]
         assert actual == documented
 
 
-def test_the_index_of_long_backlogs_is_what_the_document_says():
+@pytest.mark.parametrize("index", ["idx_peercore_pending", "idx_peercore_attempts"])
+def test_an_index_of_large_files_is_what_the_document_says(index):
     (source,) = (Path(__file__).parents[3] / "cpp/src/storage").glob("queue_schema.cpp")
     code = "".join(re.findall(r'"((?:[^"\\\\]|\\\\.)*)"', source.read_text(encoding="utf-8")))
-    (documented,) = (text for text in statements(CREATED) if "idx_peercore_pending" in text)
+    (documented,) = (text for text in statements(CREATED) if index in text)
     assert " ".join(documented.split()) in code.replace(" IF NOT EXISTS", "")
 
 

@@ -179,6 +179,8 @@ class QueueStore {
   /// Deletes attempts and leases of messages that are gone. Looks at the next `limit` attempts after row `after`, 0 for
   /// the first; the last row looked at, 0 when there are no more.
   virtual Result<std::int64_t> delete_orphans(std::int64_t after, std::size_t limit) = 0;
+  /// Whether deleting a message leaves its attempts and its lease to `delete_orphans`.
+  [[nodiscard]] virtual bool leaves_orphans() const noexcept = 0;
   virtual Result<Stats> stats() = 0;
 
   // -- raw rows

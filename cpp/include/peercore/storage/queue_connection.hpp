@@ -41,8 +41,10 @@ class QueueConnection {
 
   /// Outside a transaction.
   [[nodiscard]] Result<void> compact();
-  [[nodiscard]] Result<void> add_index();
-  [[nodiscard]] bool wants_index() const noexcept { return open_ != nullptr && open_->store.wants_index(); }
+  [[nodiscard]] Result<void> add_index(LazyIndex index);
+  [[nodiscard]] bool wants_index(LazyIndex index) const noexcept {
+    return open_ != nullptr && open_->store.wants_index(index);
+  }
 
   /// Whether commits have to wait for readers, and readers for commits: with a rollback journal, but not with WAL.
   [[nodiscard]] bool excludes_readers() const noexcept { return open_ == nullptr || !open_->wal; }

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <atomic>
 #include <chrono>
 #include <cstdint>
@@ -136,7 +137,8 @@ class QueueEngine {
   std::uint64_t reported_displaced_ PEERCORE_GUARDED_BY(mutex_) = 0;
   std::thread writer_thread_ PEERCORE_GUARDED_BY(mutex_);
   std::vector<std::thread> reader_threads_ PEERCORE_GUARDED_BY(mutex_);
-  std::atomic<bool> index_wanted_{false};  ///< a reader asks the writer to create the index for listings
+  /// For each LazyIndex, whether a reader asks the writer to create it.
+  std::array<std::atomic<bool>, kLazyIndices.size()> index_wanted_{};
   // These two change only under the lock. They are atomic so that the writer can spin on them without it.
   std::atomic<std::size_t> open_bursts_{0};
   std::atomic<bool> writes_empty_{true};

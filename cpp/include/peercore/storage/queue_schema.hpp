@@ -1,5 +1,7 @@
 #pragma once
 
+#include <array>
+#include <cstdint>
 #include <string_view>
 
 #include "peercore/base/result.hpp"
@@ -10,11 +12,16 @@ namespace peercore::storage {
 /// Which of the lazily added parts a queue file has (docs/internals/formats/queue_schema.md). v1.2 works with and
 /// without them.
 struct SchemaExtras {
-  bool failed_at = false;      ///< column messages.failed_at
-  bool leases = false;         ///< table peercore_leases
-  bool pending_index = false;  ///< index idx_peercore_pending
-  bool scheduled = false;      ///< table peercore_scheduled
+  bool failed_at = false;       ///< column messages.failed_at
+  bool leases = false;          ///< table peercore_leases
+  bool pending_index = false;   ///< index idx_peercore_pending
+  bool scheduled = false;       ///< table peercore_scheduled
+  bool attempts_index = false;  ///< index idx_peercore_attempts
 };
+
+/// The indices that a file gets only once it is large enough for them to pay.
+enum class LazyIndex : std::uint8_t { pending, attempts };
+inline constexpr std::array kLazyIndices = {LazyIndex::pending, LazyIndex::attempts};
 
 /// Errc::store_schema when the file's tables are not v1.2's, or a later version's. Reads only. A file without the
 /// tables passes: it is new.
@@ -28,6 +35,7 @@ struct SchemaExtras {
 [[nodiscard]] Result<void> add_failed_at(Database& database);
 [[nodiscard]] Result<void> add_leases(Database& database);
 [[nodiscard]] Result<void> add_pending_index(Database& database);
+[[nodiscard]] Result<void> add_attempts_index(Database& database);
 [[nodiscard]] Result<void> add_scheduled(Database& database);
 
 }  // namespace peercore::storage

@@ -30,9 +30,9 @@ class SqliteQueueStore final : public queue::QueueStore {
   }
   /// Another connection has written, and may have made old messages pending again.
   void foreign_change() noexcept { first_pending_.reset(); }
-  /// Whether lists had to go through so many rows that an index pays. It is made by `add_index`.
-  [[nodiscard]] bool wants_index() const noexcept { return wants_index_ && !extras_.pending_index; }
-  [[nodiscard]] Result<void> add_index();
+  /// Whether queries have to go through so many rows that the index pays. It is made by `add_index`.
+  [[nodiscard]] bool wants_index(LazyIndex index) const noexcept;
+  [[nodiscard]] Result<void> add_index(LazyIndex index);
   /// Unreadable rows that were met since the last call, each with its message id; at most kMaxNoted.
   [[nodiscard]] std::vector<std::pair<std::int64_t, std::string>> take_unreadable() {
     return std::exchange(unreadable_, {});
@@ -83,6 +83,7 @@ class SqliteQueueStore final : public queue::QueueStore {
   Result<queue::AddedRows> added_after(std::int64_t row) override;
   Result<queue::Deleted> delete_outdated(const queue::Cutoffs& cutoffs, queue::RowSlice slice) override;
   Result<std::int64_t> delete_orphans(std::int64_t after, std::size_t limit) override;
+  [[nodiscard]] bool leaves_orphans() const noexcept override { return !extras_.attempts_index; }
   Result<queue::Stats> stats() override;
 
   Result<std::vector<queue::Record>> records(const queue::Filter& filter, std::int64_t after_row,
@@ -119,6 +120,9 @@ class SqliteQueueStore final : public queue::QueueStore {
   [[nodiscard]] Result<bool> is_scheduled(std::string_view message_id);
   void note_unreadable(const queue::Message& message);
   [[nodiscard]] Result<void> need_failed_at();
+  [[nodiscard]] Result<void> want_index_if_many_attempts();
+  /// Deletes a row of `messages`, with its attempts and its lease unless the store `leaves_orphans`.
+  [[nodiscard]] Result<void> delete_message(std::int64_t row);
 
   Database* database_;
   struct Hash {
@@ -130,7 +134,8 @@ class SqliteQueueStore final : public queue::QueueStore {
   std::int64_t schema_version_ = -1;
   std::vector<std::pair<std::int64_t, std::string>> unreadable_;
   std::optional<std::int64_t> first_pending_;  ///< no earlier row is pending, so `drop_oldest` skips the history
-  bool wants_index_ = false;
+  bool wants_pending_index_ = false;
+  bool wants_attempts_index_ = false;  ///< for one transaction, so that a full disk does not fail a build after each
 };
 
 }  // namespace peercore::storage
