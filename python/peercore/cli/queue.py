@@ -69,7 +69,7 @@ _AGE = option("AGE", "Select only messages older than this, such as 90s, 30m, 12
 OlderThan = Annotated[Text, _AGE]
 Ids = Annotated[
     Texts,
-    typer.Option("--id", metavar="TEXT", help="Replay the message with this id. Can be repeated."),
+    typer.Option("--id", metavar="TEXT", help="Select the message with this id. Can be repeated."),
 ]
 Limit = Annotated[
     Optional[int],  # noqa: UP045
@@ -287,6 +287,7 @@ def _why_not_replayed(records: list[dict[str, Any]], recipient: str | None) -> s
 @app.command()
 def purge(
     where: File = None,
+    ids: Ids = None,
     status: Status = None,
     recipient: Recipient = None,
     older_than: OlderThan = None,
@@ -304,34 +305,48 @@ def purge(
 ) -> None:
     """Delete messages permanently.
 
-    Select messages with --status, --recipient and --older-than, or pass --all. In a terminal, shows the number of
-    matching messages and asks for confirmation first.
+    Select messages with --id, --status, --recipient and --older-than, or pass --all. A message must match all of them.
+    In a terminal, shows the number of matching messages and asks for confirmation first.
+
+    If the queue has no message with an --id, the others are still deleted and the exit code is 1.
 
     --older-than keeps delayed messages, unless you also pass --status scheduled.
     """
     file = located(where)
     wanted = Filter(status, recipient, moment_before(older_than))
-    _need_choice(everything, wanted.narrows, "--status, --recipient, --older-than")
+    _need_choice(everything, bool(ids) or wanted.narrows, "--id, --status, --recipient, --older-than")
     with reported("queue purge", *_EXPECTED):
         if not (dry_run or yes) and sys.stdin.isatty():
-            _confirm(asyncio.run(_purge(file, wanted, dry_run=True)), file)
-        counts = asyncio.run(_purge(file, wanted, dry_run, compact))
+            _confirm(asyncio.run(_purge(file, wanted, ids, dry_run=True))[0], file)
+        counts, unknown = asyncio.run(_purge(file, wanted, ids, dry_run, compact))
+        for message_id in unknown:
+            complain("queue purge", f"skipped {message_id!r}: there is no such message")
         if as_json:
             done = {"file": str(file), "deleted": counts, "total": sum(counts.values()), "dry_run": dry_run}
             sys.stdout.write(view.json_text(done) + "\n")
         else:
             typer.echo(f"{_by_status(counts)} {'would be ' if dry_run else ''}deleted.")
+        if unknown:
+            raise typer.Exit(1)
 
 
-async def _purge(file: Location, wanted: Filter, dry_run: bool, compact: bool = False) -> dict[str, int]:
+async def _purge(
+    file: Location, wanted: Filter, ids: list[str] | None, dry_run: bool, compact: bool = False
+) -> tuple[dict[str, int], list[str]]:
+    """Return the numbers of deleted messages by status, and those of `ids` that the queue does not have."""
     async with opened(file, read_only=dry_run) as target:
+        unknown = [each for each in ids or () if not await target.records(message_ids=[each])]
         wanted = await resolved(target, wanted)
         counts: dict[str, int] = await target.purge(
-            status=wanted.status, recipient_id=wanted.recipient, older_than=wanted.before, dry_run=dry_run
+            status=wanted.status,
+            recipient_id=wanted.recipient,
+            older_than=wanted.before,
+            message_ids=ids or None,
+            dry_run=dry_run,
         )
         if compact and not dry_run:
             await target.compact()
-        return counts
+        return counts, unknown
 
 
 def _confirm(counts: dict[str, int], file: Location) -> None:

@@ -86,6 +86,9 @@ def test_replay_dry_run_changes_nothing(capsys, file):
         (["--all"], {"p1", "p2", "d1", "f1", "f2", "x1"}),
         (["--recipient", "nobody"], set()),
         (["--recipient", ""], set()),
+        (["--id", "p1"], {"p1"}),
+        (["--id", "p1", "--id", "f2", "--id", "p1"], {"p1", "f2"}),
+        (["--id", "p1", "--id", "f2", "--status", "failed"], {"f2"}),
     ],
 )
 def test_purge_deletes_what_the_filters_name(options, gone, capsys, file):
@@ -98,6 +101,15 @@ def test_purge_deletes_what_the_filters_name(options, gone, capsys, file):
     assert deleted == expected
     assert done == {"file": str(file), "total": len(gone), "dry_run": False}
     assert set(statuses(file)) == set(before) - gone
+
+
+@pytest.mark.parametrize("unknown", ["p9", ""])
+def test_purge_names_an_unknown_id_and_deletes_the_others(unknown, capsys, file):
+    assert call("purge", file, "--id", unknown, "--id", "p1", "--id", "p1", "--dry-run") == 1
+    assert capsys.readouterr().out == "1 message (1 pending) would be deleted.\n"
+    assert call("purge", file, "--id", unknown, "--id", "p1") == 1
+    assert f"skipped {unknown!r}: there is no such message" in capsys.readouterr().err
+    assert set(statuses(file)) == {"p2", "d1", "f1", "f2", "x1"}
 
 
 def test_purge_says_what_it_did(capsys, file):
@@ -117,7 +129,7 @@ def test_purge_dry_run_changes_nothing_and_does_not_ask(capsys, file, monkeypatc
 
 
 @pytest.mark.parametrize("command", ["purge", "replay"])
-@pytest.mark.parametrize("options", [[], ["--dry-run"], ["--all", "--recipient", "bob"]])
+@pytest.mark.parametrize("options", [[], ["--dry-run"], ["--all", "--recipient", "bob"], ["--all", "--id", "f1"]])
 def test_all_messages_are_changed_only_when_somebody_says_all(command, options, capsys, file):
     before = digest(file)
     assert call(command, file, *options) == 2
