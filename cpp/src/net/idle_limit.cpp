@@ -16,6 +16,7 @@ void IdleLimit::Connection::leave_idle_limit() noexcept {
   }
 }
 
+// NOLINTNEXTLINE(bugprone-random-generator-seed): the choice of a connection need not be unpredictable
 IdleLimit::IdleLimit(std::function<std::size_t()> read_limit)
     : read_limit_(std::move(read_limit)), limit_(read_limit_()) {}
 
