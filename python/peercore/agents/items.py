@@ -115,7 +115,7 @@ class Writer:
                             batch.append(data)
                             continue
                     except (TypeError, ValueError):
-                        encode = _encode_item  # the item may be a model; `_begin_frame` reports other causes
+                        encode = encode_item  # the item may be a model; `_begin_frame` reports other causes
 
                 self._flush()
                 room = self._begin_frame(item)
@@ -131,7 +131,7 @@ class Writer:
         self._raise_if_failed()
         is_raw = type(item) is bytes and _BATCH_BYTES < len(item) <= rpc.MAX_MESSAGE_BYTES  # it saves two copies
         try:
-            data = item if is_raw else _encode_item(item)
+            data = item if is_raw else encode_item(item)
             if len(data) > _MAX_ITEM_BYTES:
                 raise ValueError(f"its {len(data)} bytes exceed the limit of 16 MiB")
         except (TypeError, ValueError) as error:
@@ -356,13 +356,13 @@ async def _raise_closed() -> None:
     raise RuntimeError(_CLOSED_MESSAGE)
 
 
-def _encode_item(item: Any) -> bytes:
+def encode_item(item: Any, encode: Callable[[Any], bytes] = cbor.encode) -> bytes:
     """Return an item's CBOR, with its models in the form that they have in params. Raises TypeError or ValueError."""
     try:
-        return cbor.encode(item)
+        return encode(item)
     except TypeError:
         try:
-            return cbor.encode(rpc.without_models(item))
+            return encode(rpc.without_models(item))
         except RecursionError:
             raise ValueError("it contains itself, or is nested too deeply") from None
 

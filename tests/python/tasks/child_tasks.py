@@ -10,10 +10,12 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import closing
+from contextlib import closing, suppress
+from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
 
+from peercore import SyncMesh
 from peercore.errors import DoNotRetry, RetryLater
 from peercore.tasks import Task
 
@@ -159,3 +161,29 @@ class AsyncYield(Task):
     async def process(self):
         for number in range(2000):
             yield {"z": number, "a": None}
+
+
+@dataclass
+class Delta:
+    text: str
+    cost: Decimal
+
+
+class EmitDataclass(Task):
+    def process(self):
+        self.emit(Delta("a", Decimal("1.5")))
+        yield {"z": (Delta("b", Decimal(2)),), "a": b"raw"}
+
+
+class Delegate(Task):
+    """Waits for a job that nobody serves, through a member of its own."""
+
+    def process(self):
+        with SyncMesh(None, create=True, listen=None) as mesh:
+            self.progress(0.5)
+            job = mesh.tasks.submit(Emit())
+            with suppress(TimeoutError):
+                job.result(timeout=0)
+            job.cancel()
+        while not self.cancelled:
+            time.sleep(0.01)

@@ -10,8 +10,9 @@ from collections.abc import Generator
 from dataclasses import dataclass
 from decimal import Decimal
 
+import pydantic
 import pytest
-from child_tasks import AsyncYield, Emit, Yield
+from child_tasks import AsyncYield, Emit, EmitDataclass, Yield
 from waiting import until
 
 from peercore import SyncMesh
@@ -30,6 +31,34 @@ async def test_each_kind_of_process_emits(team, cls, result, processes):
     job = await team.tasks.submit(cls(), key="k")
     assert repr(await items_of(job)) == repr([{"z": number, "a": None} for number in range(2000)])
     assert await job.result() == result
+
+
+@pytest.mark.parametrize("processes", [False, True])
+async def test_dataclasses_are_converted_and_the_rest_of_an_item_is_kept(team, processes):
+    team.tasks.serve(EmitDataclass, processes=processes)
+    expected = [{"text": "a", "cost": "1.5"}, {"z": [{"text": "b", "cost": "2"}], "a": b"raw"}]
+    assert repr(await items_of(await team.tasks.submit(EmitDataclass()))) == repr(expected)
+
+
+async def test_a_model_is_converted_unless_it_can_be_encoded_and_other_objects_fail(team):
+    class ToolCall(pydantic.BaseModel):
+        tool_name: str = pydantic.Field(alias="toolName")
+
+    @dataclass
+    class Usage(dict):
+        tokens: int
+
+    class Events(Task):
+        async def process(self):
+            yield [ToolCall(toolName="search")]
+            yield Usage(7)
+            yield object()
+
+    team.tasks.serve(Events)
+    job = await team.tasks.submit(Events())
+    assert await items_of(job) == [[{"toolName": "search"}], {}]
+    with pytest.raises(TaskFailed, match=r"TypeError.*object"):
+        await job.result()
 
 
 async def test_a_generator_returns_a_typed_result(team):

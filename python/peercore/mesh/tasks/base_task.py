@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from peercore._core import encode_cbor_in_order
+from peercore.agents.items import encode_item
 from peercore.base.lazy_annotations import own_annotations
 from peercore.base.options import read_number
 
@@ -91,14 +92,15 @@ class BaseTask:
     def emit(self, item: Any) -> Awaitable[None]:
         """Add an item to the output that `Job.events` reads. A synchronous `process` calls it without `await`.
 
-        It never waits for a reader. Items that are emitted after the attempt has ended are discarded.
+        It never waits for a reader. Items that are emitted after the attempt has ended are discarded. Dataclasses and
+        pydantic models arrive in their JSON form, as the items of `Mesh.stream` do.
 
         Raises
         ------
         TypeError, ValueError
-            `peercore.cbor` cannot encode the item in 10 MiB.
+            The item cannot be encoded in 10 MiB.
         """
-        encoded = encode_cbor_in_order(item)
+        encoded = encode_item(item, encode_cbor_in_order)
         if len(encoded) > MAX_ITEM_BYTES:
             raise ValueError(f"the item would take {len(encoded)} bytes, and the limit is {MAX_ITEM_BYTES}")
         if self._peercore_on_item is not None:
