@@ -58,6 +58,36 @@ async def test_allow_must_admit_the_author_and_the_new_owner(team, join, queue_u
     await until(lambda: team.hooks == [("heir", author.name)])
 
 
+async def test_polls_of_another_members_jobs_read_neither_fields_nor_an_old_result(team, join, monkeypatch):
+    async def count_bytes(query):
+        rows = await read(query)
+        sizes.append(sum(len(value) for row in rows for value in row if isinstance(value, bytes)))
+        return rows
+
+    async def largest_poll():
+        await until(lambda: len(sizes) > 5)
+        sizes.clear()
+        await until(lambda: len(sizes) > 5)
+        return max(sizes)
+
+    owner, reader, history, sizes = await join("owner"), await join("reader"), "x" * 100_000, []
+    read = reader.tasks._store._backend.read
+    monkeypatch.setattr(reader.tasks._store._backend, "read", count_bytes)
+    await owner.tasks.submit(Step(history), id="turn")
+    turn = await reader.tasks.get("turn")
+    summary = await reader.tasks.submit(Step("summary"), after=[turn])
+    assert 0 < await largest_poll() < 200
+    await team.worker()
+    assert await summary.result() == ["summary", "worker", 1, [history, "worker", 1]]
+
+    async with owner.tasks._store._serving:  # the request stays pending
+        repeating = asyncio.create_task(turn.repeat())
+        sizes.clear()
+        assert 0 < await largest_poll() < 200
+    await repeating
+    assert await turn.result() == [history, "worker", 1]
+
+
 async def test_a_signature_holds_only_for_its_job(team):
     host = team.tasks._host
     signature = authors.sign(host, "a", "Refund", b"1")

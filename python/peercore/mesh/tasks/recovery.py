@@ -5,7 +5,7 @@ or hold its result, even if the store says "waiting". All workers are therefore 
 which is the *roll call*.
 
 A `Job` handle or an ``after=`` may also refer to another member's job in a shared store. Such a *foreign* job is
-*followed*: its row is polled. It keeps the same `JobState` when it changes owner, so that handles stay valid.
+*followed*: its state is polled. It keeps the same `JobState` when it changes owner, so that handles stay valid.
 
 State      The job is in                It leaves when
 ---------  ---------------------------  --------------
@@ -266,7 +266,7 @@ class Recovery:
             await asyncio.sleep(_POLL_S)
             with suppress(OSError, NodeClosed):
                 ids = list(self._foreign)
-                records = await self._store.get(ids)
+                records = await self._store.get(ids, with_spec=False)
                 for record in records.values():
                     self._update(record)
                 misses = {each: misses.get(each, 0) + 1 for each in ids if each not in records}

@@ -332,7 +332,7 @@ class Submitter:
 
         async def drop() -> None:
             with suppress(OSError, NodeClosed):
-                records = await self.store.get([key[0] for key in keys])
+                records = await self.store.get([key[0] for key in keys], with_spec=False)
                 # This member can finish an unowned job, since it reaches the worker that holds its attempt.
                 self.store.take([each.id for each in records.values() if each.owner == NOBODY])
                 for key in keys:

@@ -30,7 +30,7 @@ from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
 from peercore.mesh.tasks.class_options import warn_of_class_options
 from peercore.mesh.tasks.host import Host
-from peercore.mesh.tasks.job_state import DEFAULT_RETRY_DELAY_S, FINAL, JobState, Spec, key_of
+from peercore.mesh.tasks.job_state import DEFAULT_RETRY_DELAY_S, FINAL, JobState, Spec, StoredState, key_of
 from peercore.mesh.tasks.orphaned_jobs import OrphanedJobs
 from peercore.mesh.tasks.output.channel import Channel
 from peercore.mesh.tasks.output.client import OutputClient
@@ -736,19 +736,20 @@ class Tasks:
         A request may also disappear in a database failover, so only a new generation counts as success.
         """
         old_generation = JobState.read(record).generation
+        key = key_of(record)
         deadline = self._wire.loop.time() + _OWNER_TIMEOUT_S
         for polls in count():
             self._check_not_removed()
             if record.request != "repeat":
-                if JobState.read(record).generation != old_generation:
+                if StoredState.decode(record.state).generation != old_generation:
                     return
-                await self._store.request(record.id, "repeat", key_of(record))
+                await self._store.request(record.id, "repeat", key)
             if self._wire.loop.time() > deadline:
                 raise TimeoutError(f"the job {record.id!r} starts again when a member has its class and can store it")
             if record.owner == self._host.node.peer_id:
                 self._store.hurry()
             await asyncio.sleep(backoff_delay(polls, _FIRST_POLL_S, _OWNER_POLL_S))
-            if (latest := (await self._store.get([record.id])).get(record.id)) is None:
+            if (latest := (await self._store.get([record.id], with_spec=False)).get(record.id)) is None:
                 return
             record = latest
 

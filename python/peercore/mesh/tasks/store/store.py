@@ -77,6 +77,13 @@ class _Addition(NamedTuple):
     future: asyncio.Future[Record | None]
 
 
+class _Lookup(NamedTuple):
+    """A queued call of `JobStore.get`."""
+
+    ids: Sequence[str]
+    with_spec: bool
+
+
 class JobStore:
     """The jobs in PostgreSQL if there is a `url`, else in the member's `folder`, else in memory.
 
@@ -97,7 +104,7 @@ class JobStore:
         self.is_in_memory = folder is None and url is None
         self._unwanted: list[str] = []  # the ids that `forget` has queued for deletion
         self._additions: deque[_Addition] = deque()
-        self._lookups: dict[asyncio.Future[dict[str, Record]], Sequence[str]] = {}
+        self._lookups: dict[asyncio.Future[dict[str, Record]], _Lookup] = {}
         self._changes: dict[str, tuple[Record, asyncio.Future[bool]]] = {}  # each job's latest unwritten `save`
         self._held: dict[str, None] = {}  # the unsettled jobs that the owner knows of, in order of submission
         self._tasks: dict[Callable[[], object], asyncio.Task[None]] = {}
@@ -238,13 +245,16 @@ class JobStore:
             self._unwanted.append(job_id)
             self._ensure_running(self._delete_unwanted)
 
-    async def get(self, ids: Sequence[str]) -> dict[str, Record]:
-        """Return those of the jobs that are on disk, whoever owns them. Raises OSError."""
+    async def get(self, ids: Sequence[str], *, with_spec: bool = True) -> dict[str, Record]:
+        """Return those of the jobs that are on disk, whoever owns them. Raises OSError.
+
+        A poll should turn `with_spec` off, as in `JobTable.get`, since a job's fields can be large.
+        """
         self._check_open()
         if not ids:
             return {}
         future = self._loop.create_future()
-        self._lookups[future] = ids
+        self._lookups[future] = _Lookup(ids, with_spec)
         self._ensure_running(self._look_up)
         try:
             found: dict[str, Record] = await future
@@ -255,9 +265,12 @@ class JobStore:
     async def _look_up(self) -> None:
         """Let the calls that come during one read share the next, which saves round trips and copies of results."""
         while futures := [each for each in self._lookups if not each.done()]:
-            ids = list(dict.fromkeys(job_id for each in futures for job_id in self._lookups[each]))
+            # Both kinds of reads take turns here, so that no caller gets an older row than an earlier one has.
+            with_spec = self._lookups[futures[0]].with_spec
+            futures = [each for each in futures if self._lookups[each].with_spec == with_spec]
+            ids = list(dict.fromkeys(job_id for each in futures for job_id in self._lookups[each].ids))
             try:
-                found = await self._table.get(ids, may_overtake=True)
+                found = await self._table.get(ids, may_overtake=True, with_spec=with_spec)
             except Exception as error:
                 _fail(futures, error)
             else:

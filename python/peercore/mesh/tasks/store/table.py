@@ -31,6 +31,10 @@ KEYED = "+keyed"
 # In the order of the fields of `Record`. A takeover makes `batch` negative (see takeover.py).
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
     owner, request, submitted_at, batch < 0, {extra}"""
+# The same without what never changes, for polls. An outcome that is about to be replaced is of no use to them either.
+_CHANGING_COLUMNS = """id, kind, CAST('' AS {blob}), status, state,
+    CASE WHEN request = 'repeat' THEN NULL ELSE outcome END, attempt, worker, progress, settled_at IS NOT NULL,
+    owner, request, submitted_at, batch < 0, NULL"""
 _INSERT = """INSERT INTO peercore_jobs (mesh, owner, batch, id, kind, spec, status, state, attempt, submitted_at
     %s) VALUES %%s ON CONFLICT (id, mesh) DO NOTHING"""
 _INSERT_ROW = "(?, ?, ?, ?, ?, ?, 'waiting', ?, 0, {now}%s)"
@@ -179,15 +183,17 @@ class JobTable:
             return set()
         return set(ids).difference(row[0] for row in await self.backend.run(*updates, (own, values)))
 
-    async def get(self, ids: Sequence[str], *, may_overtake: bool = False) -> dict[str, Record]:
+    async def get(self, ids: Sequence[str], *, may_overtake: bool = False, with_spec: bool = True) -> dict[str, Record]:
         """Return those of the jobs that exist, whoever owns them.
 
-        With `may_overtake`, do not wait for pending writes.
+        With `may_overtake`, do not wait for pending writes. Without `with_spec`, leave `spec` and `extra` empty, and
+        also the `outcome` of a job that is to be repeated.
         """
+        columns = _COLUMNS if with_spec else _CHANGING_COLUMNS
         rows = []
         for chunk in batches(ids):
             rows += await self._select(
-                _COLUMNS, f"id IN ({marks(chunk)}) ORDER BY number", *chunk, may_overtake=may_overtake
+                columns, f"id IN ({marks(chunk)}) ORDER BY number", *chunk, may_overtake=may_overtake
             )
         return await self._records_of(rows)
 
