@@ -143,3 +143,51 @@ async def test_a_worker_replaces_its_children_after_max_tasks_per_child(meshes, 
     async with started(f"{line} --processes") as worker:
         await next_json(worker)
         assert len({pid async for pid in server.tasks.map([ReadFile("a"), ReadFile("b")])}) == 2
+
+
+PARENT = """
+from pathlib import Path
+from peercore.tasks import Task
+
+class Child(Task):
+    def process(self):
+        return "findings"
+
+    def success(self, result):
+        Path(self.id).touch()
+
+class ReadFile(Task):
+    path: str
+
+    async def process(self):
+        return await (await self.mesh.tasks.submit(Child(), id=self.path)).result()
+"""
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_a_worker_shares_the_job_store_only_with_share_jobs(meshes, monkeypatch, queue_url, tmp_path, is_shared):
+    (tmp_path / "work.py").write_text(PARENT)
+    monkeypatch.setenv("PEERCORE_TASKS_URL", f'"{queue_url}"')
+    server = await meshes.found(tasks_url=queue_url)
+    line = f"worker work --ephemeral --listen tcp://127.0.0.1:0 --join {await server.invite('w')}"
+    async with started(line + " --share-jobs" * is_shared) as worker:
+        await next_json(worker)
+        assert await (await server.tasks.submit(ReadFile("first"))).result(SAFETY_S) == "findings"
+        if is_shared:
+            assert await (await server.tasks.get("first")).result() == "findings"
+            await server.tasks.submit(type("Child", (Task,), {"success": print})(), id="orphan", delay=1)
+            await server.stop()
+            await until((tmp_path / "orphan").exists)
+        else:
+            with pytest.raises(KeyError):
+                await server.tasks.get("first")
+
+
+async def test_share_jobs_requires_a_url(meshes, monkeypatch, tmp_path):
+    (tmp_path / "work.py").write_text(PARENT)
+    line = f"worker work --share-jobs --listen tcp://127.0.0.1:0 --join {await (await meshes.found()).invite('w')}"
+    code, _, errors = await run(line)
+    assert (code, "PEERCORE_TASKS_URL" in errors) == (2, True)
+    monkeypatch.setenv("PEERCORE_TASKS_URL", "mysql://ann:secret@127.0.0.1/jobs")
+    errors = await error_of(line)
+    assert ("postgresql://" in errors, "secret" in errors) == (True, False)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
 
+from peercore.base.variables import unquoted
 from peercore.cli.commands import Text, Texts, argument, option
 from peercore.cli.mesh.options import Advertise, Ephemeral, Home, Join, Listen, Name, open_mesh, run_until, stay_up
 from peercore.cli.mesh.task_module import task_classes
@@ -90,6 +92,14 @@ def worker(
             "module configures logging itself. Default: the module's level, or WARNING.",
         ),
     ] = None,
+    share_jobs: Annotated[
+        bool,
+        typer.Option(
+            "--share-jobs",
+            help="Keep the jobs that tasks submit in the PostgreSQL job store at the PEERCORE_TASKS_URL environment "
+            "variable. The worker then also takes over the jobs of offline members, and runs their hooks.",
+        ),
+    ] = False,
 ) -> None:
     """Run this member as a worker for the tasks of a module.
 
@@ -110,6 +120,7 @@ def worker(
     options: dict[str, Any] = {"name": name, "labels": labels, "advertise": advertise or None, "region": region}
     options |= stun_and_turn(stun, turn, None) | {"grace": grace, "ephemeral": ephemeral}
     options |= {"listen": listen} if listen else {}
+    options |= {"tasks_url": _tasks_url()} if share_jobs else {}
     mesh = open_mesh(Mesh, home, join, network_key, **options)
 
     async def run() -> None:
@@ -125,6 +136,15 @@ def worker(
         await run_until(termination(is_server=True), stay_up(mesh, tasks=[kind.__name__ for kind in kinds]))
 
     run_async(run())
+
+
+def _tasks_url() -> str:
+    if url := unquoted(os.environ.get("PEERCORE_TASKS_URL", "")):
+        return url
+    raise typer.BadParameter(
+        "this option requires the job store's PostgreSQL URL in the PEERCORE_TASKS_URL environment variable",
+        param_hint="--share-jobs",
+    )
 
 
 def _level_in(text: str) -> str:
