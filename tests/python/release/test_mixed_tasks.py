@@ -153,3 +153,16 @@ async def test_output_beside_a_release_that_has_none(team, queue_url, owner, wor
     await submitter.ask(f"mesh.tasks.submit(Double(4), id='a', where={worker!r})")
     assert await reader.ask("[each.item async for each in (await mesh.tasks.get('a')).events()]") == items
     assert await submitter.ask("mesh.tasks.get_stats()['invalid']") == 0
+
+
+async def test_an_older_submitter_gets_its_isolated_child_job_past_a_waiting_parent(team, queue_url):
+    old = await team.start("0.11.0", "old", create=True, tasks_url=queue_url)
+    worker = await team.join(NEW, "worker", old, tasks_url=queue_url)
+    await old.ask("setattr(__import__('sys').modules['peercore.mesh.tasks.job_state'], 'DEATHS_UNTIL_ALONE', 0)")
+    source = "async def process(self): return await (await self.mesh.tasks.get('child')).result()"
+    await worker.ask(
+        f"exec({source!r}, body := {{}}) or mesh.tasks.serve(type('Parent', (peercore.tasks.Task,), body))"
+    )
+    await old.ask("mesh.tasks.submit(Double(4), id='child', where='worker', delay=1)")
+    await old.ask("mesh.tasks.submit(type('Parent', (peercore.tasks.Task,), {})(), id='parent')")
+    assert await old.ask(RESULT.format("parent")) == 8

@@ -175,6 +175,7 @@ BREAKS = {
     "postponed-jobs-do-not-wait": Break("mesh/tasks/submitter.py", "job.postpone(advice)", "pass", ("tasks",)),
     "only-one-worker-is-asked": Break("mesh/tasks/search.py", "_GROWTH = 4", "_GROWTH = 1", ("tasks",)),
     "equal-needs-count-once": Break("mesh/tasks/room.py", "need * count", "need", ("tasks",)),
+    "a-waiting-attempt-isolates": Break("mesh/tasks/job_waits.py", "  on_job_wait()", "  pass", ("tasks", "kill")),
     "after-is-ignored": Break("mesh/tasks/tasks.py", "if after != ():", "if False:", ("tasks",)),
     "an-heir-keeps-its-jobs": Break("mesh/tasks/orphaned_jobs.py", "_GIVE_UP_S = 10.0", "_GIVE_UP_S = 1e9", ("tasks",)),
     "an-heir-takes-what-it-cannot-place": Break("mesh/tasks/orphaned_jobs.py", " if lane in admitted", "", ("tasks",)),

@@ -11,6 +11,7 @@ died      the worker's next run reports that this run did not shut down graceful
 innocent  the worker left, was removed, is back in the same run, or reports no crash; or no evidence comes
 
 The job is queued again while its case is open. After two deaths it runs alone on a worker, and a third one fails it.
+An attempt that waits for another job is exempt from that isolation (see job_waits.py).
 """
 
 from __future__ import annotations

@@ -7,8 +7,8 @@ children.py starts it, and `main` runs the attempts of one class, one at a time.
 1. The worker sends the `ClassLocation`, its ``sys.argv`` and any Django settings module. The child imports the class,
    and responds with a status and an outcome.
 2. For each attempt, the worker sends an `AttemptInput` and a tracing context. The child may send "running" with a
-   progress, or with None and an emitted item. It then sends the status, the outcome, whether it is exiting, and the
-   retry advice.
+   progress, with None and an emitted item, or with a progress and `WAITS`. It then sends the status, the outcome,
+   whether it is exiting, and the retry advice.
 
 The child exits if a failed attempt has left anything running. Cancellation would not be enough: it stops no thread, and
 it breaks the clients that later attempts share.
@@ -40,6 +40,7 @@ from peercore.base import clock, tracing
 from peercore.mesh.tasks import base_task, django_setup, log_setup
 from peercore.mesh.tasks.attempt_input import AttemptInput
 from peercore.mesh.tasks.base_task import BaseTask
+from peercore.mesh.tasks.job_waits import ON_JOB_WAIT
 from peercore.mesh.tasks.output.generators import call_process
 from peercore.mesh.tasks.retry_advice import RetryAdvice, advice_for
 from peercore.mesh.tasks.values import Unfit, encode_result
@@ -47,6 +48,8 @@ from peercore.mesh.tasks.wire import encode_error, encode_exception
 
 IGNORED = signal.SIGTERM, signal.SIGINT
 """A service manager or a terminal signals all processes at once. A child keeps running, to use its grace period."""
+WAITS = "waits"
+"""Says that the attempt waits for another job, through a mesh that the child has started itself."""
 _MAIN = "__mp_main__"  # multiprocessing's name for it, which some programs know
 _PROGRESS_INTERVAL_S = 0.05
 _PROGRESS_STEP = 0.001
@@ -250,6 +253,7 @@ class _Reporter:
         self._pid = os.getpid()
         self._sent = -1.0
         self._sent_at = -math.inf
+        self._has_waited = False
         self._is_open = True
 
     def on_progress(self, fraction: float) -> None:
@@ -260,6 +264,12 @@ class _Reporter:
 
     def on_item(self, item: bytes) -> None:
         self._send(None, item)
+
+    def on_job_wait(self) -> None:
+        if not self._has_waited:
+            self._has_waited = True
+            # After an upgrade on disk, the running worker may be of a release that reads only the progress.
+            self._send(max(self._sent, 0.0), WAITS)
 
     def _send(self, *fields: object) -> None:
         if os.getpid() == self._pid:  # a fork has closed the socket
@@ -276,6 +286,7 @@ def _attempt(
     cls: type[BaseTask], attempt_input: AttemptInput, reporter: _Reporter, loop: asyncio.AbstractEventLoop
 ) -> tuple[str, bytes, RetryAdvice]:
     """Run the task, and return the status, the outcome and the retry advice."""
+    ON_JOB_WAIT.set(reporter.on_job_wait)
     try:
         task = attempt_input.build(cls)
         task._on_progress = reporter.on_progress

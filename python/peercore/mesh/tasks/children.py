@@ -25,6 +25,7 @@ from peercore.base.open_files import restore_limit_of
 from peercore.base.waiting import poll_until
 from peercore.mesh.tasks import child, django_setup
 from peercore.mesh.tasks.attempt_input import AttemptInput
+from peercore.mesh.tasks.job_waits import report_job_wait
 from peercore.mesh.tasks.retry_advice import RetryAdvice
 from peercore.mesh.tasks.wire import encode_error
 
@@ -145,6 +146,8 @@ class Child:
             while (response := child.receive(self._connection))[0] == "running":
                 if response[1] is None:
                     on_item(response[2])
+                elif child.WAITS in response[2:]:
+                    report_job_wait()  # this thread has the attempt's context
                 else:
                     on_progress(response[1])
             # The response to `prepare` has no details.

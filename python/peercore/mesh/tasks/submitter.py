@@ -446,7 +446,7 @@ class Submitter:
     def _on_verdict(self, job: JobState) -> None:
         """Fail a job that has crashed too many workers. Otherwise update its lane, which says if it runs alone."""
         if len(job.deaths) > DEATHS_UNTIL_ALONE:
-            text = f"{len(job.deaths)} workers died with this task, and the last of them ran nothing else"
+            text = f"{len(job.deaths)} workers died while running this task"
             if job in self.unfinished:
                 logger.error("The job %r of the task %s has failed with WorkerDied: %s", job.id, job.kind, text)
             self.finish(job, "failed", encode_error("WorkerDied", text))

@@ -31,6 +31,7 @@ from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
 from peercore.mesh.tasks.class_options import warn_of_class_options
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import DEFAULT_RETRY_DELAY_S, FINAL, JobState, Spec, StoredState, key_of
+from peercore.mesh.tasks.job_waits import report_job_wait
 from peercore.mesh.tasks.orphaned_jobs import OrphanedJobs
 from peercore.mesh.tasks.output.channel import Channel
 from peercore.mesh.tasks.output.client import OutputClient
@@ -124,6 +125,8 @@ class Job(Generic[Result]):
             The result is a typed value that does not fit this member's annotation of ``process``.
         """
         self._tasks._check_loop()
+        if not self._state.is_final:
+            report_job_wait()
         if timeout is not None:
             await self._wait_at_most(read_duration("timeout", timeout, allow_zero=True, allow_infinite=True))
         elif not self._state.is_final:
@@ -227,7 +230,9 @@ class Job(Generic[Result]):
     async def _current_for_reader(self) -> JobState:
         self._tasks._running()
         self._tasks._check_not_removed()
-        return await self._current()
+        if not (state := await self._current()).is_final:
+            report_job_wait()
+        return state
 
     async def _wait(self) -> None:
         while not (state := await self._current()).is_final:

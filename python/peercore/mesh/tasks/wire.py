@@ -62,7 +62,7 @@ class RunRequest(NamedTuple):
     key: Key
     route: str
     needs: dict[str, float]
-    is_alone: bool  # the worker must run nothing else, because the job is suspected of crashing workers
+    is_alone: bool  # it must run in isolation, because the job is suspected of crashing workers
     timeout: float | None
     fields: bytes  # the task's serialized fields
     inputs: list[bytes]  # the serialized results of the jobs in `after`

@@ -46,6 +46,7 @@ from peercore.mesh.tasks.base_task import BaseTask, kind_of
 from peercore.mesh.tasks.exits import RunMarker
 from peercore.mesh.tasks.failure_log import FailureLog
 from peercore.mesh.tasks.host import Host
+from peercore.mesh.tasks.job_waits import ON_JOB_WAIT
 from peercore.mesh.tasks.output.channel import Channel
 from peercore.mesh.tasks.output.server import OutputServer
 from peercore.mesh.tasks.room import Claim, Demand, Room, amounts_in
@@ -387,7 +388,7 @@ class Worker:
         elif not client.room.fits(demand):
             client.send("report", key, "refused", None, b"")
         else:
-            assert not (demand.is_alone and self.working), "a task that has killed workers starts alone"
+            assert not demand.is_alone or self._is_idle(), "a task that has killed workers starts alone"
             assert self._count_working(demand.route) < self._services[demand.route].concurrency, "`concurrency` holds"
             attempt = Attempt(
                 client.scope, key, demand, request.timeout, client, self._wire.loop, self._log, self._output
@@ -396,6 +397,9 @@ class Worker:
             self._demands[demand] += 1
             client.room.take(demand)
             self.working[attempt] = self._context.run(self._wire.loop.create_task, self._work(client, attempt, request))
+
+    def _is_idle(self) -> bool:
+        return all(each.demand.has_waited for each in self.working)
 
     def _count_working(self, route: str) -> int:
         total = 0
@@ -450,15 +454,14 @@ class Worker:
 
     async def _work(self, client: _Client, attempt: Attempt, request: RunRequest) -> None:
         """Run an attempt until its code has ended, and then free its capacity."""
+        ON_JOB_WAIT.set(partial(self._on_job_wait, attempt))
         with job_span("process", kind_of(request.route), request.key[0], request.trace) as trace:
             await attempt.run(partial(self._perform, client, attempt, request, trace))
         assert attempt.status != "running", "every attempt ends with a report"
         del self.working[attempt]
         if self._awaited and (waiter := self._awaited.pop(attempt, None)):
             waiter.send("exited", attempt.key)
-        self._demands[attempt.demand] -= 1
-        if not self._demands[attempt.demand]:
-            del self._demands[attempt.demand]
+        self._release(attempt.demand)
         if attempt.status == "refused":
             self._drop(client.scope, attempt.key)
             if not client.accepts_extra_fields:
@@ -470,6 +473,24 @@ class Worker:
             self._charges[attempt] = (submitter_id, size)
             self._kept_bytes[submitter_id] += size
         self._on_new_room()
+
+    def _release(self, demand: Demand) -> None:
+        self._demands[demand] -= 1
+        if not self._demands[demand]:
+            del self._demands[demand]
+
+    def _on_job_wait(self, attempt: Attempt) -> None:
+        """Learn that an attempt waits for another job. This may be called from any thread."""
+        if not attempt.demand.has_waited:
+            with suppress(RuntimeError):  # a thread may outlive the loop
+                self._wire.loop.call_soon_threadsafe(self._exempt_from_isolation, attempt)
+
+    def _exempt_from_isolation(self, attempt: Attempt) -> None:
+        if attempt in self.working and not attempt.demand.has_waited:
+            self._release(attempt.demand)
+            attempt.demand = attempt.demand._replace(is_alone=False, has_waited=True)
+            self._demands[attempt.demand] += 1
+            self._on_new_room()
 
     def _watch(self, client: _Client, key: Key) -> None:
         """Subscribe a submitter to an attempt's reports. An unknown attempt is reported as returned."""

@@ -99,9 +99,11 @@ class AttemptRules:
         return any(app.is_killed and since < app.ended_at < until for app in workers)
 
     def beside(self, attempt: Attempt) -> list[Run]:
-        """Return the other attempts that its worker has run meanwhile."""
-        others = [each.run for each in self._jobs.attempts[attempt.run.app] if each is not attempt]
-        return [each for each in others if each.begun < attempt.run.ended and attempt.run.begun < each.ended]
+        """Return the other attempts that its worker has run meanwhile, before either had waited for a job."""
+        others = [each for each in self._jobs.attempts[attempt.run.app] if each is not attempt]
+        return [
+            each.run for each in others if each.run.begun < attempt.exempt_at and attempt.run.begun < each.exempt_at
+        ]
 
     def _judge_retry(self, earlier: list[Attempt], retry: Attempt, is_clock_right: bool) -> Iterator[Finding]:
         job = retry.job

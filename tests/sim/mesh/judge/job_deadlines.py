@@ -227,7 +227,8 @@ class Deadlines:
             return False
         recent = [each for each in self._program.faults if each.ended > now() - _SUSPICION_S]
         possible_deaths = sum(each.kind in (kinds.KILL, kinds.POWER, *APART) for each in recent)
-        if working and possible_deaths >= MAX_DEATHS - 1:
+        is_busy = any(each.waited_at == math.inf for each in self._jobs.working(worker))
+        if is_busy and possible_deaths >= MAX_DEATHS - 1:
             return False
         is_claimed = any(each.gpus > 1 and not self._jobs.outcome_of(each) for each in self._jobs)
         used = sum(each.gpus for each in working)

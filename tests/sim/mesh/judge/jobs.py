@@ -29,7 +29,7 @@ MAX_INPUTS = (56 << 20) // SCALE
 MAX_OUTPUT = (32 << 20) // SCALE
 MAX_ERROR = 16_000
 MAX_DEATHS = 3
-"""A job fails with `WorkerDied` after this many workers have died under it. Its last attempt must run alone."""
+"""A job fails with `WorkerDied` after this many workers have died under it. Its last attempt must start alone."""
 TRAVEL_S = 2.0
 """Without a fault, news of a job reaches its worker or its store sooner."""
 ROLL_CALL_S = 9.0
@@ -78,6 +78,7 @@ class Job(Operation):
     postponement_s: the delay of each `RetryLater` that its task or hook raises.
     hook_postponements: how many runs of its hook raise `RetryLater`. postponed_hooks: those that have done so.
     items: how many each attempt emits. cleanup_s: how long its code goes on after a cancellation.
+    child: a job for which its attempts wait first, if their worker can read that one.
     """
 
     def __init__(self, step: Step, kind: str, script: Script, **options: Any) -> None:
@@ -98,6 +99,7 @@ class Job(Operation):
         self.postponed_hooks: list[Run] = []
         self.accepted: list[str] = []
         self.after: list[Job] = []
+        self.child: Job | None = None
         self.attempts: list[Attempt] = []
         self.outcomes: dict[Outcome, float] = {}
         self.cancels: list[Operation] = []
@@ -150,6 +152,7 @@ class Attempt:
     progress: float = 0.0
     emitted_at: list[float] = field(default_factory=list)
     cleans_up_until: float = 0.0
+    waited_at: float = math.inf
 
     def item(self, index: int) -> dict[str, Any]:
         return {"attempt": self.label, "index": index, "text": text_of(f"{self.label} {index}", self.job.item_length)}
@@ -158,6 +161,11 @@ class Attempt:
     def exited_at(self) -> float:
         """When its code has ended. A cancellation ends `run`, and the cleanup comes after that."""
         return max(self.run.ended, min(self.cleans_up_until, self.run.app.ended_at))
+
+    @property
+    def exempt_at(self) -> float:
+        """From when isolation does not concern it, because it has waited for a job or has ended."""
+        return min(self.waited_at, self.run.ended)
 
     @property
     def text(self) -> str:

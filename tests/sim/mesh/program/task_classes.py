@@ -7,7 +7,7 @@ import math
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -16,7 +16,7 @@ from typing import Any
 from uuid import UUID
 
 from peercore.base import reused_threads
-from peercore.errors import DoNotRetry, RetryLater, TaskCancelled, TaskFailed
+from peercore.errors import DoNotRetry, NodeClosed, NotPermitted, RetryLater, TaskCancelled, TaskFailed
 from peercore.mesh.tasks import dispatcher, recovery, submitter, values, worker
 from peercore.mesh.tasks.output import buffers
 from peercore.tasks import Task
@@ -38,6 +38,9 @@ from tests.sim.mesh.judge.jobs import (
 from tests.sim.mesh.judge.records import Provoked, Run, Script, now
 from tests.sim.mesh.program.app import App
 from tests.sim.mesh.world import running_loop
+
+_CHILD_WAIT_S = 20.0
+"""A job without a worker may never end, and its parent must not keep the mesh from coming to rest."""
 
 
 class Currency(Enum):
@@ -79,10 +82,19 @@ class Errand(Task):
         job = attempt.job
         for attempt.progress in (0.1, 0.25):  # the second comes too soon to be sent at once
             await self.progress(attempt.progress)
+        if job.child:
+            await self._await_child(attempt, job.child)
         for index in range(job.items):
             await asyncio.sleep(job.script.seconds / job.items)
             await self.emit(_emitting(attempt, index))
         await attempt.run.app.perform(attempt.run, Script(0 if job.items else job.script.seconds, job.script.pieces))
+
+    async def _await_child(self, attempt: Attempt, child: Job) -> None:
+        with suppress(KeyError, OSError, TimeoutError, NodeClosed, NotPermitted, TaskFailed):
+            handle = await self.mesh.tasks.get(child.mesh_id)
+            if handle.status in ("waiting", "running"):
+                attempt.waited_at = now()
+                await handle.result(timeout=_CHILD_WAIT_S)
 
 
 class Chore(Errand):

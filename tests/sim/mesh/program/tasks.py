@@ -377,11 +377,16 @@ class Tasks(Subject):
 
     @Work(0.2, chance=0.5, times=1)
     async def kill_workers(self, step: Step) -> None:
-        """Submit a job that kills its workers, and one that only runs beside it."""
+        """Submit a job that kills its workers, and one that runs beside it, or waits for it on their submitter."""
         where = [self._worker_of(step, "Chore").name for _ in range(step.dice.choice((1, 1, 3)))]
-        jobs = [Job(step, "Chore", Script(seconds), where=where) for seconds in (1, 2)]
-        jobs[0].mishaps = [KILLS] * 5
-        await self._client.submit_all(jobs)
+        deadly, other = [Job(step, "Chore", Script(seconds), where=where) for seconds in (1, 2)]
+        deadly.mishaps = [KILLS] * 5
+        if self.program.world.dice(f"parent of {deadly.id}").random() < 0.5:
+            deadly.mesh_id = f"job {deadly.id}"
+            deadly.options["where"] = other.options["where"] = [step.app.name]
+            other.options["priority"] = 0  # so that it is the first to have the worker to itself
+            other.child = deadly
+        await self._client.submit_all([deadly, other])
 
     @Work(0.1, chance=0.3, times=1)
     async def kill_the_submitter(self, step: Step) -> None:
