@@ -15,7 +15,7 @@ from fastapi.responses import FileResponse
 from fastapi.sse import EventSourceResponse, ServerSentEvent
 
 from peercore import Mesh
-from peercore.errors import EventsPruned, TaskFailed
+from peercore.errors import EventsPruned, TaskCancelled, TaskFailed
 from peercore.tasks import Job
 
 logger = logging.getLogger(__name__)
@@ -57,6 +57,11 @@ async def find_job(turn: UUID):
         raise HTTPException(404, "unknown turn") from None
 
 
+@app.post("/turns/{turn}/stop", status_code=204)
+async def stop_turn(job: Annotated[Job, Depends(find_job)]):
+    await job.cancel()  # This does nothing if the turn has ended.
+
+
 async def open_events(job: Annotated[Job, Depends(find_job)], last_event_id: Annotated[str | None, Header()] = None):
     try:
         return job.events(after=last_event_id)
@@ -71,5 +76,7 @@ async def stream_turn(job: Annotated[Job, Depends(find_job)], events: Annotated[
             yield ServerSentEvent(event="token", id=event.cursor, data={"index": event.index, "text": event.item})
     try:
         yield ServerSentEvent(event="answer", data=await job.result())
+    except TaskCancelled:
+        yield ServerSentEvent(event="answer", data="Stopped.")
     except TaskFailed:
         yield ServerSentEvent(event="answer", data="Sorry, I could not answer that.")

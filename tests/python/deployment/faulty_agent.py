@@ -1,11 +1,13 @@
 """The chat example's task, with faults that a test controls.
 
 The model stalls after three words while a file named `stall` exists. In a conversation whose id is a small number, each
-turn's first attempt loses the checkpointer after that many writes.
+turn's first attempt loses the checkpointer after as many writes as the id's last digit says. A message in capitals is
+then never answered, as if its turn had been stopped there.
 """
 
 import asyncio
 import itertools
+from contextlib import suppress
 from contextvars import ContextVar
 from uuid import UUID
 
@@ -38,8 +40,14 @@ def failing(write):
 
 class Turn(agent.Turn):
     async def process(self):
-        writes_left.set(itertools.count(UUID(self.conversation).int, -1) if self.attempt == 1 else itertools.repeat(1))
+        number = UUID(self.conversation).int
+        writes_left.set(itertools.count(number % 10, -1) if number < 100 and self.attempt == 1 else itertools.repeat(1))
         print(f"Attempt {self.attempt} in {self.conversation}", flush=True)
+        if self.text.isupper():
+            with suppress(OSError):
+                await super().process()
+            await self.emit("stuck")
+            await asyncio.Event().wait()
         answer = await super().process()
         assert await super().process() == answer  # as after a crash that loses only the result
         return answer

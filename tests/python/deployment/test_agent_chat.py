@@ -61,6 +61,10 @@ class Chat(Deployment):
                 assert response.status == 202
         return path
 
+    def press_stop(self, turn):
+        with self.request(f"{turn}/stop", "") as response:
+            assert response.status == 204
+
     def events(self, turn, headers=None):
         with self.request(turn, headers=headers) as response:
             assert response.status == 200
@@ -114,6 +118,30 @@ def test_a_turn_can_fail_at_every_checkpoint_write(chat):
     retries = [chat.worker.log.count(f"Attempt 2 in {UUID(int=writes)}") for writes in range(8)]
     assert (retries[0], retries[-1]) == (len(script), 0), "the range must cover all writes of a turn"
     assert "Attempt 3" not in chat.worker.log
+
+
+def test_stop_ends_one_turn_and_the_conversation_goes_on(chat):
+    conversation = uuid4()
+    with chat.stalled_model():
+        running, queued, last = [chat.say(conversation, text) for text in "abc"]
+        assert len(list(islice(events := chat.events(running), 3))) == 3
+        chat.press_stop(queued)
+        chat.press_stop(running)
+        assert list(events) == list(chat.events(queued)) == [{"event": "answer", "data": "Stopped."}]
+    check_stream(chat.events(last), echo(2, "c"))
+    chat.press_stop(last)
+    assert chat.answers([last]) == [echo(2, "c")]
+
+
+@pytest.mark.parametrize("writes", range(8))
+def test_the_message_after_a_stopped_approval_is_answered_and_sends_nothing(chat, writes):
+    conversation = UUID(int=10 + writes)
+    _, approval, last = [chat.say(conversation, text) for text in ("email", "YES", "hello")]
+    assert any(event["data"]["text"] == "stuck" for event in chat.events(approval))
+    sent = chat.worker.log.count("Sending")
+    chat.press_stop(approval)
+    assert 'was "hello"' in chat.answers([last])[0]
+    assert chat.worker.log.count("Sending") == sent
 
 
 def test_an_unknown_turn_and_a_malformed_cursor_are_rejected(chat):
@@ -189,6 +217,12 @@ async def test_a_reload_during_an_answer_shows_the_whole_text(chat, tmp_path):
             await visit("/")
             await tab.shows(finished, echo(4, "Thanks"))
 
+        with chat.stalled_model():
+            await say("Never mind")
+            await tab.shows(streaming, "Message 5 was ")
+            await tab.run("$('[name=stop]').click()")
+            await tab.shows(finished, "Stopped.")
+
         answers = await tab.run("$$('.answer').map((each) => each.textContent)")
-        assert answers == [echo(1, "<b>hello</b>"), DRAFT, SENT, echo(4, "Thanks")]
+        assert answers == [echo(1, "<b>hello</b>"), DRAFT, SENT, echo(4, "Thanks"), "Stopped."]
         assert tab.seen("Runtime.exceptionThrown") == []
