@@ -159,10 +159,12 @@ async def test_an_older_submitter_gets_its_isolated_child_job_past_a_waiting_par
     old = await team.start("0.11.0", "old", create=True, tasks_url=queue_url)
     worker = await team.join(NEW, "worker", old, tasks_url=queue_url)
     await old.ask("setattr(__import__('sys').modules['peercore.mesh.tasks.job_state'], 'DEATHS_UNTIL_ALONE', 0)")
-    source = "async def process(self): return await (await self.mesh.tasks.get('child')).result()"
-    await worker.ask(
-        f"exec({source!r}, body := {{}}) or mesh.tasks.serve(type('Parent', (peercore.tasks.Task,), body))"
-    )
-    await old.ask("mesh.tasks.submit(Double(4), id='child', where='worker', delay=1)")
-    await old.ask("mesh.tasks.submit(type('Parent', (peercore.tasks.Task,), {})(), id='parent')")
-    assert await old.ask(RESULT.format("parent")) == 8
+    wait = "async def process(self): return await (await self.mesh.tasks.get('child')).result()"
+    await worker.ask(f"exec({wait!r}, body := {{'__module__': '__main__'}})")
+    await worker.ask("mesh.tasks.serve(type('Parent', (peercore.tasks.Task,), body))")
+    child = "type('Child', (Double,), {'__module__': '__main__'})"
+    await old.ask(f"mesh.tasks.submit({child}(4), id='child')")
+    await old.ask("mesh.tasks.submit(type('Parent', (peercore.tasks.Task,), {'__module__': '__main__'})(), id='a')")
+    await worker.until("mesh.tasks.get_stats()['working']", 1)
+    await worker.ask(f"mesh.tasks.serve({child})")
+    assert await old.ask(RESULT.format("a")) == 8
