@@ -70,7 +70,8 @@ class HttpDeliveryWorker(DeliveryWorker):
     headers
         A sync or async function ``headers(message, body)`` that returns further headers, such as a signature. It is
         called on the event loop for each attempt, with the exact bytes of the request's body. Its headers override the
-        worker's, and its exceptions are treated like those of a ``send`` function.
+        worker's, and its exceptions are treated like those of a ``send`` function. It may call ``pool.register_peer``
+        as its last step, and the attempt then goes to that URL.
     concurrency, per_recipient, dead_letter_expired
         As for `DeliveryWorker`, with other defaults.
     **options

@@ -91,6 +91,30 @@ async def test_headers_can_sign_the_body_and_override_the_workers(queue, pool, b
     assert request.headers.getall("Content-Type") == ["note"]
 
 
+@both_pools
+@both_orders
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_headers_can_register_the_peer_as_its_last_step(queue, pool, bob, order, is_async):
+    """Concurrent sends to one recipient each go to the URL that their own call has registered."""
+
+    def register(message, body):
+        pool.register_peer("carol", message.payload["url"], headers={"Token": message.payload["url"]})
+        return {}
+
+    async def look_up_and_register(message, body):
+        await asyncio.sleep(0)
+        return register(message, body)
+
+    async with Receiver() as other:
+        receivers = [bob, other]
+        await asyncio.gather(*(put(queue, "carol", {"url": f"{receivers[n % 2].url}/{n}/"}) for n in range(20)))
+        stats = await send_due(queue, pool, order=order, headers=look_up_and_register if is_async else register)
+    assert (stats["delivered"], stats["claimed"]) == (20, 20)
+    for receiver in receivers:
+        for request in receiver.requests:
+            assert receiver.url + request.target == json.loads(request.body)["url"] == request.headers["Token"]
+
+
 async def test_nothing_is_sent_if_the_headers_function_fails(queue, pool, bob):
     def sign(message, body):
         if message.priority == 1:
