@@ -18,7 +18,7 @@ from waiting import until
 from peercore.base import clock
 from peercore.base.waiting import end_task
 from peercore.cli.mesh.commands import app
-from peercore.cli.mesh.jobs import _repeat_failed
+from peercore.cli.mesh.reruns import Selection, repeat_failed
 from peercore.mesh.tasks.store import JobStore, Record, archive
 from peercore.tasks import Task
 from tests.python.mesh.test_job_store import Owner
@@ -335,7 +335,7 @@ async def test_a_job_that_another_command_has_just_repeated_runs_only_once(store
     await end(store, "bill")
     await table.request("bill", "repeat")
     monkeypatch.setattr(table, "get", get_and_then_succeed)
-    await _repeat_failed(table, store.archive, DAY)
+    await repeat_failed(table, Selection(DAY))
     assert await table.requested() == set()
     assert capsys.readouterr().out == "1 to repeat, 0 skipped\n"
 
@@ -377,6 +377,11 @@ async def test_archived_and_live_jobs_of_a_key_are_repeated_in_order(meshes, mon
         ("repeat bill --since 3d", "--failed"),
         ("repeat --failed --since 3d --status done", "--status"),
         ("cancel --failed --since 3d", "only repeat"),
+        ("repeat --failed --since 3d --limit 0", "--limit"),
+        ("repeat bill --dry-run", "requires `repeat --failed`"),
+        ("cancel bill --dry-run", "requires `repeat --failed`"),
+        ("repeat bill --latest", "requires `repeat --failed`"),
+        ("list --task Charge", "requires `repeat --failed`"),
     ],
 )
 def test_an_ambiguous_selection_is_rejected(line, message):

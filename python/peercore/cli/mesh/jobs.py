@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from peercore.mesh.tasks.store.table import JobTable, Record
 
 _STATUSES = ("running", "waiting", "failed", "cancelled", "done")
+_LIST_LIMIT = 100
 _WATCH_S = 0.5
 _POLL_S = 0.05
 _OWNER_TIMEOUT_S = 2.0
@@ -59,7 +60,15 @@ def jobs(
     status: Annotated[
         Texts, option("STATUS", f"List only jobs with this status: {', '.join(_STATUSES)}. Can be repeated.")
     ] = None,
-    limit: Annotated[int, typer.Option(min=1, max=10**9, metavar="N", help="List at most this many jobs.")] = 100,
+    limit: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            max=10**9,
+            metavar="N",
+            help=f"List at most this many jobs (default: {_LIST_LIMIT}), or repeat only the oldest N (default: all).",
+        ),
+    ] = None,
     watch: Annotated[bool, typer.Option("--watch", help="Refresh the list on every change, until Ctrl-C.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print the list of jobs as JSON.")] = False,
     failed: Annotated[
@@ -71,6 +80,18 @@ def jobs(
     since: Annotated[
         Text, option("AGE", "With --failed, select the jobs that failed within this time, such as 30m, 12h or 3d.")
     ] = None,
+    task: Annotated[
+        Texts, option("NAME", "With --failed, select only jobs of this task, as named in the list. Can be repeated.")
+    ] = None,
+    latest: Annotated[
+        bool,
+        typer.Option(
+            "--latest", help="With --failed, select only the newest failure of each schedule, and all other jobs."
+        ),
+    ] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="With --failed, list the selected jobs and their errors, and rerun none.")
+    ] = False,
     tasks_url: TasksUrl = None,
     home: Home = None,
 ) -> None:
@@ -79,26 +100,37 @@ def jobs(
     Operates on the jobs that this member submitted, even while it is stopped. Cancel and repeat requests take effect
     once the member is running. Failed jobs are kept for 30 days, and other finished jobs for one day.
     """
+    from peercore.cli.mesh.reruns import Selection, list_reruns, repeat_failed
     from peercore.mesh.tasks.job_state import describe
     from peercore.mesh.tasks.store.archive import Archive
     from peercore.mesh.tasks.store.table import SUMMARY
 
     _check_usage(action, ids or [], status or [], watch, failed)
-    within_s = _read_since(since, failed)
+    for name, is_given in {
+        "--since": since is not None,
+        "--task": task,
+        "--latest": latest,
+        "--dry-run": dry_run,
+    }.items():
+        if is_given and not failed:
+            raise typer.BadParameter("this option requires `repeat --failed`", param_hint=name)
+    selection = Selection(_read_since(since), latest, task or (), limit) if failed else None
 
     async def run() -> None:
         async with open_jobs(home, tasks_url) as table:
             archive = Archive(table)
-            if within_s is not None:
-                await _repeat_failed(table, archive, within_s)
+            if selection and dry_run:
+                await list_reruns(table, selection, as_json)
+            elif selection:
+                await _wait_for_owners(table, await repeat_failed(table, selection))
             elif not ids:
                 statuses = [each for each in _STATUSES if not status or each in status]
-                await run_until(termination(), _list(table, archive, statuses, limit, as_json, watch))
+                await run_until(termination(), _list(table, archive, statuses, limit or _LIST_LIMIT, as_json, watch))
             elif action == "show":
                 for record in await _find(table, archive, ids):
                     print_json({field: getattr(record, field) for field in SUMMARY} | describe(record))
             else:
-                await _request(table, archive, ids, action)
+                await _request(table, archive, ids, action, limit)
 
     run_async(run())
 
@@ -120,14 +152,10 @@ def _check_usage(action: str, ids: list[str], statuses: list[str], watch: bool, 
         raise typer.BadParameter(f"expected {', '.join(_STATUSES)}, not {min(unknown)!r}", param_hint="--status")
 
 
-def _read_since(since: str | None, failed: bool) -> float | None:
-    """Return the seconds of ``--failed --since``, or None if neither option is given."""
+def _read_since(since: str | None) -> float:
+    """Return the seconds of ``--since``, which ``--failed`` requires."""
     if since is None:
-        if failed:
-            raise typer.BadParameter("this option requires --since, such as --since 3d", param_hint="--failed")
-        return None
-    if not failed:
-        raise typer.BadParameter("this option requires `repeat --failed`", param_hint="--since")
+        raise typer.BadParameter("this option requires --since, such as --since 3d", param_hint="--failed")
     return time.time() - moment_ago(since, "--since").timestamp()
 
 
@@ -158,12 +186,13 @@ async def _find(table: JobTable, archive: Archive, ids: list[str]) -> list[Recor
     return [found[each] for each in ids]
 
 
-async def _request(table: JobTable, archive: Archive, ids: list[str], request: str) -> None:
+async def _request(table: JobTable, archive: Archive, ids: list[str], request: str, limit: int | None) -> None:
     from peercore.mesh.tasks.job_state import key_of
 
     records = await _find(table, archive, list(dict.fromkeys(ids)))
     if request == "repeat":  # a step that came before its input would get that input's old outcome
         records.sort(key=lambda each: each.submitted_at)
+        records = records[:limit]
     stored = []
     reasons = []
     for job in records:
@@ -181,31 +210,6 @@ async def _request(table: JobTable, archive: Archive, ids: list[str], request: s
     await _wait_for_owners(table, stored)
     if reasons:
         raise ValueError(f"cannot {request} {'; '.join(reasons)}")
-
-
-async def _repeat_failed(table: JobTable, archive: Archive, within_s: float) -> None:
-    from peercore.mesh.tasks.job_state import key_of
-
-    failures = await archive.failures_within(within_s)
-    stored = []
-    for job in failures:
-        if job.is_reused:
-            logger.warning("Skipping %r, because its id was reused", job.id)
-            continue
-        try:
-            is_restored = await archive.restore(job.id, job.submitted_at)
-        except LookupError as error:
-            logger.warning("Skipping %r, because %s", job.id, error)
-            continue
-        # A long list takes a while, in which somebody else may have repeated this job with success.
-        live = (await table.get([job.id])).get(job.id)
-        if live is None or live.status != "failed":
-            continue
-        # A job that has its request already may be done before a second one is stored, and would then run twice.
-        if live.request == "repeat" or await table.request(job.id, "repeat", key_of(live), is_restored=is_restored):
-            stored.append(job.id)
-    typer.echo(f"{len(stored)} to repeat, {len(failures) - len(stored)} skipped")
-    await _wait_for_owners(table, stored)
 
 
 async def _wait_for_owners(table: JobTable, ids: list[str]) -> None:

@@ -12,7 +12,7 @@ from peercore import cbor
 from peercore.base.options import check_text
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.job_state import JobState
-from peercore.mesh.tasks.schedules.timing import Timing, format_time
+from peercore.mesh.tasks.schedules.timing import Timing, format_time, read_time
 from peercore.mesh.tasks.values import plain_fields
 
 _MAX_ID_LENGTH = 175
@@ -52,6 +52,13 @@ class Schedule:
         job.where = self.template.where
         job.allowed = self.template.allowed
         return job
+
+
+def read_occurrence(job_id: str) -> tuple[str, int] | None:
+    """Return the schedule's id and the due time in an id of the form that `Schedule.job_at` makes, or else None."""
+    schedule_id, _, due_time = job_id.rpartition("@")
+    due_ms = read_time(due_time)
+    return None if due_ms is None else (schedule_id, due_ms)
 
 
 def _digest_of(job: JobState) -> str:

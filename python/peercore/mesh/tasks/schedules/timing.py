@@ -138,6 +138,16 @@ def format_time(time_ms: int) -> str:
     return moment.isoformat(timespec=precision).replace("+00:00", "Z")
 
 
+def read_time(text: str) -> int | None:
+    """Return the time for which `format_time` returns `text`, or None if there is none."""
+    try:
+        moment = datetime.fromisoformat(text.removesuffix("Z")).replace(tzinfo=_EPOCH.tzinfo)
+    except ValueError:
+        return None
+    time_ms = (moment - _EPOCH) // timedelta(milliseconds=1)
+    return time_ms if format_time(time_ms) == text else None
+
+
 def _name_of(zone: str | tzinfo | None) -> str:
     """Return a time zone's IANA name, by which members compare their timings."""
     if zone is None or zone is timezone.utc:

@@ -82,11 +82,13 @@ _ADD_INPUTS = f"""INSERT INTO peercore_job_inputs SELECT mesh, id, CAST(? AS tex
 
 
 class Failure(NamedTuple):
-    """A failed job, either live or archived. Failures sort in order of submission."""
+    """A failed job, either live or archived. `settled_at` is None until its hook has run."""
 
     submitted_at: float
     number: int
     id: str
+    kind: str
+    settled_at: float | None
     is_reused: bool
 
 
@@ -216,31 +218,43 @@ class Archive:
         """Return the live and the archived jobs that have failed in the last `seconds`, in order of submission."""
         if not self._backend.exists:
             return []
-        live = """SELECT submitted_at, number, id, false FROM peercore_jobs
+        live = """SELECT submitted_at, number, id, kind, settled_at, false FROM peercore_jobs
             WHERE mesh = ? AND status = 'failed' AND (settled_at IS NULL OR settled_at >= {cutoff})"""
         rows = await self._backend.run((live, (self._mesh, seconds)))
-        columns = f"submitted_at, number, id, is_reused OR {_IS_HIDDEN}"
+        columns = f"submitted_at, number, id, kind, settled_at, is_reused OR {_IS_HIDDEN}"
         rows += await self._select(columns, f"{_IS_FAILURE} AND settled_at >= {{cutoff}} AND NOT {_IS_LIVE}", seconds)
-        return sorted({Failure(*row) for row in rows})  # a job that is archived between the two reads is in both
+        # A job that is archived between the two reads is in both.
+        failures = {(job.submitted_at, job.number, job.id): job for job in map(Failure._make, rows)}
+        return [failures[key] for key in sorted(failures)]
 
     # -- restoring
 
-    async def restore(self, job_id: str, submitted_at: float) -> bool:
-        """Make a job and its inputs live again, so that the job can take a request. Return whether it has a copy.
+    async def inputs_to_restore(self, job_id: str, submitted_at: float) -> list[str] | None:
+        """Return the ids of an archived job's inputs, or None if the job has no copy.
 
         Raises LookupError if the id of the job or of an input now belongs to another job.
         """
         rows = await self._select("inputs", "id = ? AND submitted_at = ?", job_id, submitted_at)
         if not rows:
-            return False
+            return None
         inputs: dict[str, float] = json.loads(rows[0][0] or "{}")
         needed = {job_id: submitted_at} | inputs
         found = dict(await self._select_ids("id, submitted_at", f"({_IS_LIVE} OR NOT {_IS_HIDDEN})", list(needed)))
         if reused := [each for each in needed if found.get(each) != needed[each]]:
             raise LookupError(f"the id {reused[0]!r} was reused")
+        return list(inputs)
+
+    async def restore(self, job_id: str, submitted_at: float) -> bool:
+        """Make a job and its inputs live again, so that the job can take a request. Return whether it has a copy.
+
+        Raises LookupError as `inputs_to_restore` does.
+        """
+        inputs = await self.inputs_to_restore(job_id, submitted_at)
+        if inputs is None:
+            return False
 
         statements = []
-        for chunk in batches(list(inputs)):
+        for chunk in batches(inputs):
             statements.append(self._insert_live(chunk, settled_at="settled_at"))
             statements.append((_ADD_INPUTS % marks(chunk), (job_id, self._mesh, *chunk)))
         # With its old time, the job could be pruned again before it gets its request.
