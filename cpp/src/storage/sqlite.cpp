@@ -177,6 +177,9 @@ Result<void> Database::guard(bool is_wal) {
   return {};
 }
 
+// The first retry is immediate: after a switch to WAL mode nobody holds the lock, so a timeout of zero must not fail.
+bool Database::wait_to_retry(int attempt) noexcept { return attempt == 0 || wait_busy(attempt - 1); }
+
 Result<void> Database::begin_write(const BeforeRetry& before_retry) {
   for (int attempt = 0;; ++attempt) {
     PEERCORE_RETURN_IF_ERROR(execute_cached(begin_, "BEGIN IMMEDIATE"));
@@ -185,7 +188,7 @@ Result<void> Database::begin_write(const BeforeRetry& before_retry) {
     }
     PEERCORE_RETURN_IF_ERROR(execute("ROLLBACK"));
     PEERCORE_RETURN_IF_ERROR(before_retry());
-    if (!wait_busy(attempt)) {
+    if (!wait_to_retry(attempt)) {
       return Error{Errc::store_busy, "database is locked: " + path_};
     }
   }
@@ -215,7 +218,7 @@ Result<void> Database::vacuum(const BeforeRetry& before_retry) {
   for (int attempt = 0; std::exchange(progress.has_lost_lock, false); ++attempt) {
     if (auto ready = before_retry(); !ready) {
       done = ready;
-    } else if (wait_busy(attempt)) {
+    } else if (wait_to_retry(attempt)) {
       done = execute("VACUUM");
     }
   }

@@ -113,6 +113,16 @@ async def test_queues_of_one_process_follow_a_switch(path):
     assert count_from_outside(path) == "4"
 
 
+@pytest.mark.parametrize("write", [put, PersistentOfflineQueue.compact])
+async def test_a_queue_without_a_busy_timeout_follows_a_switch(path, write):
+    async with PersistentOfflineQueue(path, busy_timeout=0) as queue:
+        await put(queue)
+        assert await switch_with_sqlite3(path, "wal")
+        await write(queue)
+        await put(queue)
+    assert count_from_outside(path) == ("3" if write is put else "2")
+
+
 async def test_a_database_of_the_mesh_follows_a_switch_and_guards_its_log(tmp_path):
     database = Database(tmp_path / "a.db", 1, TABLES, has_log=False)
     await database.open()

@@ -98,6 +98,7 @@ class Database {
   struct Busy;
   Database(sqlite3* handle, std::string path);
   [[nodiscard]] Result<void> execute_cached(sqlite3_stmt*& statement, const char* sql);
+  [[nodiscard]] bool wait_to_retry(int attempt) noexcept;
 
   sqlite3* handle_ = nullptr;
   // Every transaction runs these two, so they are parsed only once. A `Statement` would not survive a move.
