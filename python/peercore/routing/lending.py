@@ -68,7 +68,7 @@ class _Loan:
     def was_hidden(self) -> bool:
         """Whether the service's worker may have missed the loan.
 
-        A test says nothing of that if the address was read, since handlers test whether a sender is a peer.
+        Once the address has been read, a missed ``in`` does not count: handlers also test whether a sender is a peer.
         """
         return self.missed_read or (self.missed_test and not self.was_found)
 

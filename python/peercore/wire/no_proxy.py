@@ -16,7 +16,7 @@ def covers(no_proxy: str, url: Url) -> bool:
 
 
 def _matches(entry: str, url: Url) -> bool:
-    """Return whether an entry of `NO_PROXY` (a domain, an IP network or "*", with an optional port) covers a URL."""
+    """Return whether an entry (a domain, an IP network or "*", with an optional port) covers a URL."""
     if with_port := re.fullmatch(r"([^:]+|\[.+\]):([0-9]{1,5})", entry):
         return int(with_port[2]) == url.port and _matches(with_port[1], url)
     with suppress(ValueError):

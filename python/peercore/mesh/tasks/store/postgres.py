@@ -308,7 +308,7 @@ class Postgres:
 
 
 def _os_error(error: sqlite3.Error) -> OSError:
-    """Return the error that `Backend.run` raises in the place of a session's."""
+    """Return the error that `Backend.run` raises for an error of a session."""
     if isinstance(error.__cause__, InsufficientPrivilegeError):
         return PermissionError(str(error))
     converted = OSError(str(error))
