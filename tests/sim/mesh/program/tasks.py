@@ -95,6 +95,17 @@ class Tasks(Subject):
         await run_a_schedule(apps or everyone[:1])
         if len(apps) > 1:
             await JobDrills(self.jobs, self._client, self._server).run(apps)
+        loners = [app for app in cast(self) if app.host.folder and app.host not in self.jobs.sharing]
+        if workers := [app for app in loners if (app, "Chore") in self.jobs.services]:
+            await self._crash_under_a_parent(workers[0])
+
+    async def _crash_under_a_parent(self, app: App) -> None:
+        """Let a job kill its submitter twice while another waits for it there. Both then need a worker alone."""
+        child, parent = [Job(Step(app), "Chore", Script(1.0), where=[app.name], priority=each) for each in (1, 0)]
+        child.mesh_id, child.mishaps = f"job {child.id}", [KILLS] * 2
+        parent.child = child
+        await self.program.run_on(app, self._client.submit_all([child, parent]))
+        await self.program.until(lambda: child.outcomes and parent.outcomes, f"{parent} and its child have ended")
 
     async def occupy(self, _: Step, app: App, script: Script) -> None:
         async def end_a_job() -> None:
