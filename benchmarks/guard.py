@@ -22,6 +22,7 @@ from benchmarks.mesh import pair
 from benchmarks.methods.calls import CALLS
 from benchmarks.methods.parts import Caller, MethodsBench
 from benchmarks.run_scale import run_scale
+from benchmarks.webhooks import workloads as webhooks
 from peercore.bench import baseline
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE
@@ -57,7 +58,8 @@ _MESH = {
     "Mesh: a single task": (pair.task, 200, 1),
 }
 _TOPIC, _WRITES = "Mesh: a topic's message", "Mesh: bulk writes to a space"
-ROWS = (*_METHODS, _REQUEST, _POST, *_MESH, _TOPIC, _WRITES)
+_WEBHOOKS = (webhooks.LIVE, webhooks.DEFAULT_JOURNAL, webhooks.POSTGRES, webhooks.PROXIED)
+ROWS = (*_METHODS, *_WEBHOOKS, _REQUEST, _POST, *_MESH, _TOPIC, _WRITES)
 
 
 def _serve(scale: Scale) -> None:
@@ -80,7 +82,12 @@ def _serve(scale: Scale) -> None:
         def time_mesh(work: pair.Work, count: int, at_once: int) -> float:
             return loop.run_until_complete(pair.time_each(work, scale.pick(count, 1), disk.folder, at_once))
 
+        def time_webhooks(workload: webhooks.Workload) -> float:
+            return loop.run_until_complete(testbed.time_each(webhooks.Testbed.open_peercore, workload))
+
+        testbed = stack.enter_context(webhooks.testbed(scale))
         sides |= {name: Side(name, partial(time_mesh, *how)) for name, how in _MESH.items()}
+        sides |= {name: Side(name, partial(time_webhooks, webhooks.WORKLOADS[name])) for name in _WEBHOOKS}
         for name in _METHODS:
             subject, call = CALLS[name]
             if call.waits:  # a sample of a few milliseconds would follow the scheduler more than the code
