@@ -271,7 +271,7 @@ class QueueEngine:
         delay_us: int,
         /,
     ) -> _Call[str]: ...
-    def complete(self, io: LoopIo, id: str, owner: str, at: int | None, /) -> _Call[bool]: ...
+    def complete(self, io: LoopIo, deliveries: list[tuple[str, str]], at: int | None, /) -> _Call[list[str]]: ...
     def mark_delivered(self, io: LoopIo, id: str, at: int | None, generation: _Generation, /) -> _Call[bool]: ...
     def mark_failed(
         self,
@@ -654,7 +654,7 @@ class HttpPeer:
 
 @disjoint_base
 class HttpPool:
-    _natives: dict[str, tuple[HttpPeer, Any, Any, Any, Any]]
+    _natives: dict[str, tuple[HttpPeer, Any, Any, Any, Any, bool, dict[str, str]]]
 
 def _bind_http_pool(manager: type, /) -> None: ...
 

@@ -14,12 +14,13 @@
 
 namespace peercore::bindings {
 
-/// A call of `PooledConnectionManager.request`, `get`, `post` or `submit` on the fast path.
+/// A call of `PooledConnectionManager.request`, `get`, `post`, `submit` or `_post_once` on the fast path.
 struct PoolCall {
   Ref manager;
   Ref entry;                     ///< the peer's tuple in `HttpPool._natives`
   pool::Permit permit;           ///< from the peer's circuit breaker
   std::array<Ref, 5> arguments;  ///< method, path, headers, params, timeout: Python may have to continue
+  bool single_post = false;      ///< a call of `_post_once`, whose `path` is the whole request target
 };
 
 /// One request as a Python awaitable that waits for the response.

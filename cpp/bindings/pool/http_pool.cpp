@@ -18,7 +18,7 @@ namespace peercore::bindings {
 namespace {
 
 PyObject *continue_ = nullptr, *record_success_ = nullptr, *connect_timeout_ = nullptr, *total_timeout_ = nullptr;
-PyObject *get_ = nullptr, *post_ = nullptr, *find_native_ = nullptr;
+PyObject *get_ = nullptr, *post_ = nullptr, *find_native_ = nullptr, *continue_post_ = nullptr, *no_path_ = nullptr;
 PyObject *total_ = nullptr, *connect_ = nullptr, *sock_connect_ = nullptr, *sock_read_ = nullptr;
 PyObject *trace_api_ = nullptr, *tracer_provider_ = nullptr;
 
@@ -38,7 +38,7 @@ struct HttpPoolObject {
   }
 };
 
-enum class Field : Py_ssize_t { native, owner, config, breaker, metrics, count };
+enum class Field : Py_ssize_t { native, owner, config, breaker, metrics, has_query, post_targets, count };
 
 PyObject* field_of(PyObject* entry, Field field) noexcept {
   return PyTuple_GET_ITEM(entry, static_cast<Py_ssize_t>(field));
@@ -55,10 +55,12 @@ struct RequestCall {
   PyObject* peer_id;
   PyObject* method;
   PyObject* path;
-  PyObject* json;
-  PyObject* headers;
-  PyObject* params;
-  PyObject* timeout;
+  PyObject* json = nullptr;
+  PyObject* headers = nullptr;
+  PyObject* params = nullptr;
+  PyObject* timeout = nullptr;
+  PyObject* data = nullptr;  // bytes
+  bool single_post = false;  // a call of `_post_once`
 };
 
 /// False for a method that Python has to check.
@@ -115,6 +117,20 @@ Ref copy_of_pairs(PyObject* given) {
   return copy;
 }
 
+// The body of a call that has no `json=`. False when Python has to convert or reject the arguments.
+bool read_data(const RequestCall& call, RequestArguments& arguments) {
+  if (call.data == nullptr || call.data == Py_None) {
+    return !call.single_post;
+  }
+  if (!PyBytes_CheckExact(call.data) || (call.json != nullptr && call.json != Py_None)) {
+    return false;
+  }
+  arguments.body = {PyBytes_AS_STRING(call.data), static_cast<std::size_t>(PyBytes_GET_SIZE(call.data))};
+  arguments.is_json_body = call.single_post;
+  arguments.key_allows_resend = !call.single_post;
+  return true;
+}
+
 Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   Ref entry = Ref::share(PyDict_GetItemWithError(as_pool(pool)->natives, call.peer_id));
   if (!entry && PyErr_Occurred() == nullptr) [[unlikely]] {  // perhaps the peer's first request
@@ -124,28 +140,43 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
       PyTuple_GET_SIZE(entry.get()) != static_cast<Py_ssize_t>(Field::count)) {
     return PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
   }
+  Ref path = call.single_post ? Ref::steal(PyObject_GetItem(field_of(entry.get(), Field::post_targets), call.path))
+                              : Ref::share(call.path);
+  if (!path) {
+    return Step::raised;
+  }
   const std::shared_ptr<HttpPeer>& peer = peer_of(field_of(entry.get(), Field::native));
   pool::CircuitBreaker* breaker = pristine_breaker_of(field_of(entry.get(), Field::breaker));
   const char* method = PyUnicode_Check(call.method) ? PyUnicode_AsUTF8(call.method) : nullptr;
   double connect_s = 0.0, total_s = 0.0;
   net::HttpRequest request;
+  request.streaming = call.single_post;  // the response's body is not needed, and may never end
+  request.decode = !call.single_post;
+  RequestArguments arguments{.params = call.params,
+                             .headers = call.headers,
+                             .json = call.json,
+                             .redirected = call.single_post,
+                             .add_peer_headers = true};
   // A probe can change the breaker's state, which Python's path logs.
   const bool closed = breaker != nullptr && breaker->state() == pool::CircuitBreaker::State::closed;
-  if (peer->has_cookies || !closed || has_tracer_provider() || method == nullptr ||
-      !known_method(method, request.idempotent) ||
+  const bool accepts_path = call.single_post || field_of(entry.get(), Field::has_query) == Py_False;
+  if (peer->has_cookies || !closed || !accepts_path || has_tracer_provider() || method == nullptr ||
+      !known_method(method, request.idempotent) || !read_data(call, arguments) ||
       !timeouts_of(call.timeout, field_of(entry.get(), Field::config), connect_s, total_s)) {
     PyErr_Clear();
     return Step::delegate;
   }
-  const RequestArguments arguments{
-      .params = call.params, .headers = call.headers, .json = call.json, .add_peer_headers = true};
   std::string target;
-  switch (build_request(*peer, method, call.path, arguments, request, target)) {
+  switch (build_request(*peer, method, path.get(), arguments, request, target)) {
     case Built::ready:
       break;
     case Built::unusual:
       return Step::delegate;
     case Built::failed:
+      if (call.single_post || call.data != nullptr) {  // Python raises it again, and counts it in the metrics
+        PyErr_Clear();
+        return Step::delegate;
+      }
       return Step::raised;
   }
   Ref headers = copy_of_pairs(call.headers), params = copy_of_pairs(call.params);
@@ -157,8 +188,9 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   state->permit = std::move(*permit);
   state->manager = Ref::share(pool);
   state->entry = std::move(entry);
-  state->arguments = {Ref::share(call.method), Ref::share(call.path), std::move(headers), std::move(params),
+  state->arguments = {Ref::share(call.method), std::move(path), std::move(headers), std::move(params),
                       Ref::share(call.timeout)};
+  state->single_post = call.single_post;
   *result = new_exchange(peer, std::move(request), std::move(target), connect_s, total_s);
   if (*result == nullptr) {
     return_permit(*state, pool::Outcome::neutral);
@@ -166,6 +198,7 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   }
   Exchange& exchange = exchange_of(*result);
   exchange.http().deadlines.read_timeout = peer->defaults().read_timeout;
+  exchange.body = Ref::share(call.data);
   exchange.call = std::move(state);
   return Step::await;
 }
@@ -227,12 +260,23 @@ Step run_by_method(PyObject* method, NativeCall& call, PyObject** result) {
   if (!guard_.pristine(Py_TYPE(call.self), as_pool(call.self)->dict)) {
     return Step::delegate;
   }
-  const auto [peer_id, path, json, headers, params, timeout] = call.first<6>();
-  return begin(call.self, {peer_id, method, path, json, headers, params, timeout}, result);
+  const auto [peer_id, path, json, headers, params, timeout, data] = call.arguments;
+  return begin(call.self, {peer_id, method, path, json, headers, params, timeout, data}, result);
 }
 
 Step run_get(NativeCall& call, PyObject** result) { return run_by_method(get_, call, result); }
 Step run_post(NativeCall& call, PyObject** result) { return run_by_method(post_, call, result); }
+
+Step run_post_once(NativeCall& call, PyObject** result) {
+  const auto [peer_id, body, headers, path] = call.first<4>();
+  const RequestCall post{.peer_id = peer_id,
+                         .method = post_,
+                         .path = path != nullptr ? path : no_path_,
+                         .headers = headers,
+                         .data = body,
+                         .single_post = true};
+  return begin(call.self, post, result);
+}
 
 constexpr NativeOperation kRequest{
     .name = "http_pool.request",
@@ -259,9 +303,16 @@ constexpr NativeOperation kGet{
 constexpr NativeOperation kPost{
     .name = "http_pool.post",
     .run = Guarded<run_post, Step::raised>::call,
-    .parameters = {"peer_id", "path", "json", "headers", "params", "timeout"},
+    .parameters = {"peer_id", "path", "json", "headers", "params", "timeout", "data"},
     .required = 2,
     .positional = 2,
+};
+constexpr NativeOperation kPostOnce{
+    .name = "http_pool.post_once",
+    .run = Guarded<run_post_once, Step::raised>::call,
+    .parameters = {"peer_id", "body", "headers", "path"},
+    .required = 2,
+    .positional = 3,
 };
 
 // ---- responses
@@ -294,6 +345,22 @@ bool is_redirect(int status) noexcept {
   return status == 301 || status == 302 || status == 303 || status == 307 || status == 308;
 }
 
+/// What the call returns. New reference; null, perhaps with an error set, when Python has to look at the response.
+PyObject* result_of(const PoolCall& call, const HttpPeer& peer, const net::HttpExchange& http) {
+  const int status = http.response.status;
+  if (http.error || (http.response.sets_cookie && !peer.ignores_cookies)) {
+    return nullptr;
+  }
+  if (call.single_post) {  // Python discards a body that has not arrived with the head
+    return status >= 200 && status < 300 && http.done() ? Py_NewRef(Py_None) : nullptr;
+  }
+  if (status >= 500 || is_redirect(status) || (status >= 400 && peer.raise_for_status) ||
+      (status == 429 && contains_ignoring_case(http.response.fields, "retry-after:"))) {
+    return nullptr;
+  }
+  return value_of(http.response);
+}
+
 PyObject* bind(PyObject* /*module*/, PyObject* type) {
   return guard_.watch(type, {"request"}) ? Py_NewRef(Py_None) : nullptr;
 }
@@ -311,16 +378,8 @@ void return_permit(PoolCall& call, pool::Outcome outcome) {
 }
 
 Step finish_call(Exchange& exchange, PyObject** result) {
-  const net::HttpExchange& http = exchange.http();
-  const int status = http.response.status;
   PoolCall& call = *exchange.call;
-  const HttpPeer& peer = exchange.peer();
-  if (http.error || status >= 500 || is_redirect(status) || (status >= 400 && peer.raise_for_status) ||
-      (status == 429 && contains_ignoring_case(http.response.fields, "retry-after:")) ||
-      (http.response.sets_cookie && !peer.ignores_cookies)) {
-    return Step::delegate;
-  }
-  const Ref value = Ref::steal(value_of(http.response));
+  const Ref value = Ref::steal(result_of(call, exchange.peer(), exchange.http()));
   if (!value) {
     PyErr_Clear();  // raised again, and accounted for, in Python
     return Step::delegate;
@@ -341,7 +400,8 @@ PyObject* continue_call(PyObject* exchange) {
   const auto& [method, path, headers, params, timeout] = call.arguments;
   const Ref options = Ref::steal(PyDict_New());
   for (const auto& [name, value] :
-       {std::pair("headers", headers.get()), std::pair("params", params.get()), std::pair("timeout", timeout.get())}) {
+       {std::pair("headers", headers.get()), std::pair("params", params.get()), std::pair("timeout", timeout.get()),
+        std::pair("data", exchange_of(exchange).body.get())}) {
     if (!options || (value != nullptr && PyDict_SetItemString(options.get(), name, value) < 0)) {
       return nullptr;
     }
@@ -354,14 +414,22 @@ PyObject* continue_call(PyObject* exchange) {
     return nullptr;
   }
   const Ref admission = Ref::steal(new_admission(field_of(call.entry.get(), Field::breaker), std::move(call.permit)));
-  return admission ? PyObject_CallMethodObjArgs(call.manager.get(), continue_, field_of(call.entry.get(), Field::owner),
-                                                method.get(), path.get(), options.get(), json.get(), admission.get(),
-                                                exchange, nullptr)
-                   : nullptr;
+  if (!admission) {
+    return nullptr;
+  }
+  PyObject* owner = field_of(call.entry.get(), Field::owner);
+  if (call.single_post) {
+    return PyObject_CallMethodObjArgs(call.manager.get(), continue_post_, owner, path.get(), options.get(),
+                                      admission.get(), exchange, nullptr);
+  }
+  return PyObject_CallMethodObjArgs(call.manager.get(), continue_, owner, method.get(), path.get(), options.get(),
+                                    json.get(), admission.get(), exchange, nullptr);
 }
 
 bool register_http_pool(PyObject* module) {
   continue_ = PyUnicode_InternFromString("_continue");
+  continue_post_ = PyUnicode_InternFromString("_continue_post");
+  no_path_ = PyUnicode_InternFromString("");
   record_success_ = PyUnicode_InternFromString("record_success");
   connect_timeout_ = PyUnicode_InternFromString("connect_timeout");
   total_timeout_ = PyUnicode_InternFromString("total_timeout");
@@ -374,7 +442,7 @@ bool register_http_pool(PyObject* module) {
   tracer_provider_ = PyUnicode_InternFromString("_TRACER_PROVIDER");
   get_ = PyUnicode_InternFromString("GET");
   post_ = PyUnicode_InternFromString("POST");
-  add_operations<HttpPoolObject>({&kRequest, &kSubmit, &kGet, &kPost});
+  add_operations<HttpPoolObject>({&kRequest, &kSubmit, &kGet, &kPost, &kPostOnce});
   return add_type<HttpPoolObject>(
              module, {.name = "peercore._core.HttpPool", .create = new_object<HttpPoolObject>, .members = members}) &&
          PyModule_AddFunctions(module, functions) == 0;

@@ -144,6 +144,7 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
   if (!readable) {
     return Built::unusual;
   }
+  request.idempotent = request.idempotent || (arguments.key_allows_resend && contains(fields, "idempotency-key"));
   if (arguments.add_peer_headers) {
     add_missing(fields, peer.defaults().headers);
   }
@@ -157,7 +158,8 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
     body = json;
   }
   if ((has_json || expects_body(method)) && !contains(fields, "content-type")) {
-    fields.push_back({"Content-Type", has_json ? "application/json" : "application/octet-stream"});
+    const bool is_json = has_json || arguments.is_json_body;
+    fields.push_back({"Content-Type", is_json ? "application/json" : "application/octet-stream"});
   }
   add_missing(fields, peer.default_fields());
   auto quoted = arguments.redirected ? Result<std::string>(std::string(path_text))

@@ -15,6 +15,8 @@ struct RequestArguments {
   PyObject* headers = nullptr;  ///< list of (str, str), or a dict of str to str
   PyObject* json = nullptr;
   std::string_view body = {};
+  bool is_json_body = false;       ///< the default content type of `body` is JSON
+  bool key_allows_resend = false;  ///< an Idempotency-Key among `headers` makes the request idempotent
   bool upload = false;
   bool redirected = false;        ///< the path is a whole target, quoted already: the peer's prefix does not apply
   std::int64_t length = -1;       ///< of an upload; -1: not known

@@ -415,9 +415,10 @@ using Class = py::class_<Engine>;
       return queue.renew(owner, ids, duration_of(lease_s), now, mark);
     });
   });
-  type.def("complete", [](Engine& engine, LoopIo& io, const std::string& id, const std::string& owner,
-                          const MaybeTime& at) {
-    return engine.write(io, [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now, owner); });
+  type.def("complete", [](Engine& engine, LoopIo& io, std::vector<Queue::Delivery> deliveries, const MaybeTime& at) {
+    return engine.write(io, [deliveries = std::move(deliveries), now = instant_of(at)](Queue& queue) {
+      return queue.complete(deliveries, now);
+    });
   });
   type.def("postpone",
            [](Engine& engine, LoopIo& io, const std::string& id, const std::string& owner, double delay_s,

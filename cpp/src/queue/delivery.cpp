@@ -191,6 +191,20 @@ Result<std::vector<std::string>> Queue::renew(const std::string& owner, const st
   return held;
 }
 
+Result<std::vector<std::string>> Queue::complete(const std::vector<Delivery>& deliveries, Instant now) {
+  std::vector<std::string> unleased;
+  for (const auto& [message_id, owner] : deliveries) {
+    const auto had_lease = mark_delivered(message_id, now, owner);
+    if (!had_lease) {
+      return had_lease.error();
+    }
+    if (!had_lease.value()) {
+      unleased.push_back(message_id);
+    }
+  }
+  return unleased;
+}
+
 Result<std::int64_t> Queue::release(const std::string& owner, const std::vector<std::string>& ids) {
   std::int64_t released = 0;
   for (const std::string& id : ids) {

@@ -85,6 +85,14 @@ def detached() -> Iterator[None]:
 
 
 @contextmanager
+def outside_spans() -> Iterator[None]:
+    """Run the block without a current span. Unlike `detached`, this keeps the baggage and the rest of the context."""
+    api = sys.modules.get(_API)
+    with nullcontext() if api is None else api.use_span(api.INVALID_SPAN):
+        yield
+
+
+@contextmanager
 def _attached(context: str) -> Iterator[None]:
     api = import_module("opentelemetry.context")
     token = api.attach(_extract(context))

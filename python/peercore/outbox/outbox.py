@@ -1,7 +1,8 @@
 """The outbox: claims messages from a store, sends them, and records the results.
 
 `Schedule` makes the decisions, and this module runs the tasks that carry them out. `_keep_claiming` fetches messages.
-After each change, `_advance` starts a `_deliver` task for every message that may be sent.
+After each change, `_advance` starts a `_deliver` task for every message that may be sent. That task records its own
+result, unless it can add a delivery to one of the `batches`.
 
 A shutdown has two stages. *Stopping* starts no more sends, and releases the waiting messages. *Aborting* also cancels
 the sends in progress. Every task is a `GuardedTask`, which ignores cancellation unless `cancellable` is set.
@@ -26,14 +27,16 @@ from peercore import _core
 from peercore.base import randomness
 from peercore.base.backoff import backoff_delay
 from peercore.outbox import prefetch
+from peercore.outbox.batches import Batches
 from peercore.outbox.holds import Health
 from peercore.outbox.lease import Lease, Outcome, Phase
 from peercore.outbox.schedule import Schedule, by_owner
-from peercore.outbox.sender import GuardedTask, NotStarted, Sender, ends_task
+from peercore.outbox.sender import GuardedTask, NotStarted, Sender, SendTimer, ends_task
 from peercore.outbox.store import (
     ALONE,
     SUSPECT,
     ClaimRequest,
+    Delivery,
     Expiry,
     LeaseMark,
     Message,
@@ -59,6 +62,7 @@ _MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
 _RESUME_ITERATIONS = 8
 _SUSPECT_RECHECK_S = 0.5  # between checks whether a wait that a suspect causes is over
 _EXPIRED = SendResult(_core.MESSAGE_EXPIRED, final=True)
+_HEALTHY = Health(is_stalled=False)
 _store_backoff_s = functools.partial(backoff_delay, initial=0.05, maximum=5.0)
 
 
@@ -72,7 +76,8 @@ class Settings:
     concurrency: int  # this and the next two: see Schedule
     per_recipient: int = 1
     in_order: bool = True
-    overlap: bool = False  # the next send waits neither for a delivery's record nor for its `on_result`
+    # Records deliveries in batches, in place of `Store.record` and `on_result`. The next send does not wait for it.
+    record_deliveries: Callable[[list[Delivery]], Awaitable[None]] | None = None
     lease_s: float = math.inf
     poll_s: float | None = None  # between scans for changes that the store does not announce
     cleanup_s: float | None = None
@@ -81,7 +86,7 @@ class Settings:
     claim_next: Callable[[str, Any], Message | None] | None = None  # see MemoryStore; for leases that never expire
     # Given a message, its send's exception and the time, returns the seconds to postpone it, or None for a failure.
     postponement: Callable[[Message, BaseException, float], float | None] | None = None
-    health: Callable[[SendResult, float], Health] | None = None  # given a send's result and the time; see `holds`
+    health: Callable[[SendResult], Health] | None = None  # given the result of a failed send; see `holds`
     expiry: Expiry | None = None  # its dead letters go to `on_result`
     on_idle: Callable[[], None] | None = None  # called whenever nothing is claimed or due
 
@@ -89,9 +94,9 @@ class Settings:
 class Outbox:
     """Delivers from a store on the running loop, from its construction until it is stopped.
 
-    One task claims, and there is one for each send (or run of sends, with `claim_next`) and for each release or renewal
-    of leases. Only a send or a hook can be cancelled, so no lease is left behind. Cancelling the claiming task, as a
-    loop that shuts down does, aborts.
+    One task claims. There is one for each send (or run of sends, with `claim_next`), for each batch of deliveries, and
+    for each release or renewal of leases. Only a send or a hook can be cancelled, so no lease is left behind.
+    Cancelling the claiming task, as a loop that shuts down does, aborts.
 
     Calls of the store are repeated while it fails. An outage is logged once as it begins and once as it ends.
     Events are counted in `counters`. `request_stop`, `abort` and `wait` may be used from any thread.
@@ -112,6 +117,7 @@ class Outbox:
         self._scan_s = 0.0  # how long the last scan took
         self._tasks: set[GuardedTask] = set()  # the tasks that a shutdown waits for
         self._sends: dict[Lease, GuardedTask] = {}
+        self._batches = Batches()
         self._incoming_recalls: list[Recall] = []  # added on any thread, and removed once the schedule has them
         self._idle_waiters: list[asyncio.Future[None]] = []
         self._wakeup: asyncio.Future[None] | None = None
@@ -261,18 +267,18 @@ class Outbox:
 
     def _spawn(self, work: Coroutine[Any, Any, None], then: Callable[[], None], *, tracked: bool = True) -> GuardedTask:
         """Run `work` in a copy of the starter's context, and call `then` however it ends."""
-
-        def ended(_: object) -> None:
-            self._tasks.discard(task)
-            if not task.cancelled() and (error := task.exception()) is not None:
-                self._crashed(error)
-            then()
-
         task = self._context.run(GuardedTask, work, loop=self.loop)
-        task.add_done_callback(ended)
+        task.on_end = then
+        task.add_done_callback(self._task_ended)
         if tracked:
             self._tasks.add(task)
         return task
+
+    def _task_ended(self, task: GuardedTask) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._crashed(error)
+        task.on_end()
 
     def _log(self, level: int, text: str, *arguments: Any, exc_info: BaseException | None = None, **extra: Any) -> None:
         name = self._settings.name
@@ -391,7 +397,7 @@ class Outbox:
         if self._prefetch_timer is not None:
             self._prefetch_timer.cancel()
             self._prefetch_timer = None
-        if self._settings.overlap and self.schedule.has_prefetched:
+        if self._settings.record_deliveries is not None and self.schedule.has_prefetched:
             self._prefetch_timer = self.loop.call_later(prefetch.MAX_WAIT_S, self._release_prefetched)
 
     def _release_prefetched(self) -> None:
@@ -457,15 +463,7 @@ class Outbox:
         if self.is_stopping:
             self._release_soon(self.schedule.drain())
         elif self.schedule.can_start():
-            started = self.schedule.start(self._store.now())
-            self._counters["expired"] += started.expired
-            for lease in started.cleared:  # first, so that this write precedes the marks of the new suspects
-                self._spawn(self._mark_suspect(lease), self._advance)
-            for lease in started.send:
-                self._sends[lease] = self._spawn(self._deliver(lease), functools.partial(self._finished, lease))
-            self._release_soon(started.release)
-            if started.is_waiting and self._suspect_timer is None:
-                self._suspect_timer = self.loop.call_later(_SUSPECT_RECHECK_S, self._recheck_suspects)
+            self._start_sends()
         if self.schedule.is_idle():
             if self._settings.on_idle is not None:
                 self._settings.on_idle()
@@ -473,6 +471,19 @@ class Outbox:
                 if not waiter.done() and self._expiring is None:
                     waiter.set_result(None)
         self._wake_if_needed()
+
+    def _start_sends(self) -> None:
+        started = self.schedule.start(self._store.now())
+        for lease in started.cleared:  # first, so that this write precedes the marks of the new suspects
+            self._spawn(self._mark_suspect(lease), self._advance)
+        deliver = self._deliver if self._settings.claim_next is None else self._deliver_run
+        for lease in started.send:
+            self._sends[lease] = self._spawn(deliver(lease), functools.partial(self._finished, lease))
+        if started.release:
+            self._counters["expired"] += started.expired
+            self._release_soon(started.release)
+        if started.is_waiting and self._suspect_timer is None:
+            self._suspect_timer = self.loop.call_later(_SUSPECT_RECHECK_S, self._recheck_suspects)
 
     def _recheck_suspects(self) -> None:
         self._suspect_timer = None
@@ -483,11 +494,11 @@ class Outbox:
         self._release_soon(self.schedule.finished(lease, lease.outcome))
         self._advance()
 
-    async def _deliver(self, lease: Lease) -> None:
+    async def _deliver_run(self, lease: Lease) -> None:
         """Deliver a message, and the recipient's next ones while `claim_next` has any: a task and a claim cost more."""
-        await self._deliver_one(lease)
-        if (claim_next := self._settings.claim_next) is None:
-            return
+        claim_next = self._settings.claim_next
+        assert claim_next is not None
+        await self._deliver(lease)
         for _ in range(_MAX_SENDS_PER_TASK - 1):
             # A stop from another thread has called `unwatch`, but sets `is_stopping` only in the next loop iteration.
             if self.is_stopping or not self._watching or not self.schedule.may_continue(lease):
@@ -497,13 +508,14 @@ class Outbox:
             self._sends[lease].guard()
             self.schedule.continue_with(lease, message)
             self._counters["claimed"] += 1
-            await self._deliver_one(lease)
+            await self._deliver(lease)
 
-    async def _deliver_one(self, lease: Lease) -> None:
+    async def _deliver(self, lease: Lease) -> None:
         """Send a message, record the result and report it. Sets `lease.outcome`."""
         if lease.until <= self._store.now():  # the loop was blocked since this task was made
             return
-        may_prefetch = self._settings.overlap and not lease.suspect
+        records_in_batches = self._settings.record_deliveries is not None
+        may_prefetch = records_in_batches and not lease.suspect
         began = self.loop.time() if may_prefetch else 0.0
         result = SendResult(_core.WORKER_DIED, final=True) if lease.give_up else await self._send(lease)
         if may_prefetch:
@@ -515,18 +527,17 @@ class Outbox:
             return
         message = lease.message
         delivered = result.error is None
-        if not delivered and result.exception is not None and not result.final:
-            result = result._replace(postpone_s=self._postponement(message, result.exception))
-        if self._settings.health is not None:
-            self._note_health(message, self._settings.health(result, self._store.now()))
-        if delivered and self._settings.overlap and not self._failing and self.schedule.overlap(lease):
-            self._advance()
+        if not delivered:
+            result = self._judge_failure(message, result)
+        elif message.recipient_id in self.schedule.holds.stalled:
+            self.note_health(message.recipient_id, _HEALTHY)
+        if delivered and records_in_batches:
+            self._add_to_batch(lease)
+            return
         operation = "record a delivery" if delivered else "record a failure"
         verdict = await self._retry(operation, lambda: self._store.record(lease.owner, message, result))
         if verdict is None:
-            text = "message %s was %s, which could not be recorded: it will be sent again"
-            what = "delivered" if delivered else "tried"
-            self._log(logging.WARNING, text, message.message_id, what, message_id=message.message_id)
+            self._warn_of_unrecorded(message, "delivered" if delivered else "tried")
             return
         lease.phase = Phase.REPORTING
         lease.outcome = _OUTCOMES[verdict]
@@ -537,8 +548,21 @@ class Outbox:
         self._sends[lease].cancellable = True
         await self._settings.on_result(message, verdict, result)
 
-    def _note_health(self, message: Message, health: Health) -> None:
-        self.schedule.note_health(message.recipient_id, health, self._store.now())
+    def _warn_of_unrecorded(self, message: Message, what: str) -> None:
+        text = "message %s was %s, which could not be recorded: it will be sent again"
+        self._log(logging.WARNING, text, message.message_id, what, message_id=message.message_id)
+
+    def _judge_failure(self, message: Message, result: SendResult) -> SendResult:
+        """Return the result with its postponement, if it has one, and note what it says about the recipient."""
+        if result.exception is not None and not result.final:
+            result = result._replace(postpone_s=self._postponement(message, result.exception))
+        if self._settings.health is not None:
+            self.note_health(message.recipient_id, self._settings.health(result))
+        return result
+
+    def note_health(self, recipient_id: str, health: Health) -> None:
+        """Take in what a send in progress has shown about its recipient."""
+        self.schedule.note_health(recipient_id, health, self._store.now())
         if health.pause_s:
             self._wake()  # the claiming task has to set its timer for the end of the pause
 
@@ -561,35 +585,69 @@ class Outbox:
             return None
         is_recalled = functools.partial(self._is_recalled, lease) if self._sender.in_thread else None
         task = self._sends[lease]
-        seconds = self._settings.send_timeout_s
-        timer: asyncio.TimerHandle | None = None
-        timed_out = False
-
-        def time_out() -> None:
-            nonlocal timed_out
-            timed_out = not (self.is_aborted or (lease.lost and task.cancel_requested))
-            task.cancel()
-
-        def start_timer() -> None:
-            nonlocal timer
-            if seconds is not None and lease.phase is Phase.SENDING:
-                timer = self.loop.call_later(seconds, time_out)
-
+        timer = None
+        if (seconds := self._settings.send_timeout_s) is not None:
+            timer = SendTimer(task, seconds, functools.partial(self._is_being_cancelled, lease))
         task.cancellable = True
         try:
-            return await self._sender(lease.message, None if seconds is None else start_timer, is_recalled)
+            return await self._sender(lease.message, None if timer is None else timer.start, is_recalled)
         except NotStarted:
             return None
         except asyncio.CancelledError:
-            self._counters["timed_out"] += timed_out
-            return SendResult(f"send took longer than {seconds:g} s", timed_out=True) if timed_out else None
+            if timer is None or not timer.has_timed_out:
+                return None
+            self._counters["timed_out"] += 1
+            return SendResult(f"send took longer than {timer.seconds:g} s", timed_out=True)
         except SystemExit:
             lease.outcome = Outcome.LOST  # the lease expires as after a crash, so that this death is counted
             raise
         finally:
             task.guard()
             if timer is not None:
-                timer.cancel()
+                timer.stop()
+
+    def _is_being_cancelled(self, lease: Lease) -> bool:
+        return self.is_aborted or (lease.lost and self._sends[lease].cancel_requested)
+
+    # -- recording deliveries in batches
+
+    def _add_to_batch(self, lease: Lease) -> None:
+        """Pass a delivered lease on to a batch, and its slot to a waiting message. The send's task must end next."""
+        overlaps = not self._failing and self.schedule.overlap(lease)
+        if (batch := self._batches.add(lease, self.schedule.awaits_record(lease))) is not None:
+            self._start_batch(batch)
+        if overlaps and not self.is_stopping:
+            self._start_sends()  # claims need no attention, because the leases are the same
+        task = self._sends.pop(lease)
+        task.remove_done_callback(self._task_ended)
+        self._tasks.remove(task)
+
+    def _start_batch(self, batch: list[Lease]) -> None:
+        self._spawn(self._record_batch(batch), functools.partial(self._batch_ended, batch))
+
+    async def _record_batch(self, batch: list[Lease]) -> None:
+        record_deliveries = self._settings.record_deliveries
+        assert record_deliveries is not None
+        self._batches.seal()
+
+        async def record() -> bool:
+            await record_deliveries([(lease.owner, lease.message) for lease in batch])
+            return True
+
+        if await self._retry("record a delivery", record) is None:
+            for lease in batch:
+                self._warn_of_unrecorded(lease.message, "delivered")
+            return
+        for lease in batch:
+            lease.phase = Phase.REPORTING
+            lease.outcome = Outcome.DONE
+        self._counters["delivered"] += len(batch)
+
+    def _batch_ended(self, batch: list[Lease]) -> None:
+        self._release_soon([each for lease in batch for each in self.schedule.finished(lease, lease.outcome)])
+        if (following := self._batches.ended()) is not None:
+            self._start_batch(following)
+        self._advance()
 
     # -- leases
 

@@ -281,13 +281,21 @@ class Schedule:
         if self.in_order:
             room = self.prefetch.recipients(room, free_leases)
         if has_named and not (self._last_was_named and self._scans_left > 0):
-            claimable = (each for each in self._changed.items() if self._is_claimable(*each))
+            claimable = self._claimable()
             candidates = itertools.chain(self._next_parked(), claimable) if self.holds.parked else claimable
             if named := dict(itertools.islice(candidates, min(room, _MAX_NAMED))):
                 return ClaimPlan(named, "", room, min(self.per_recipient, free_leases // len(named)))
         if self._scans_left > 0:
             return ClaimPlan({}, self._cursor, room, min(self.per_recipient, free_leases // room))
         return None
+
+    def _claimable(self) -> Iterable[tuple[str, int]]:
+        """Return the changed recipients that a claim may name, each with its online mark."""
+        if not self.in_order:
+            return (each for each in self._changed.items() if self._is_claimable(*each))
+        # Under load nearly all of them have leases, so this filter must not call a Python function for each.
+        without_leases = itertools.filterfalse(self._recipients.__contains__, self._changed)
+        return ((recipient_id, self._changed[recipient_id]) for recipient_id in without_leases)
 
     def _next_parked(self) -> Iterable[tuple[str, int]]:
         """Return the parked recipients for which there are slots, each with the online mark 0."""
@@ -429,6 +437,10 @@ class Schedule:
         self._recording += 1
         self._update(lease.message.recipient_id)
         return True
+
+    def awaits_record(self, lease: Lease) -> bool:
+        """Whether a delivery's recipient has nothing else to send until the delivery is recorded."""
+        return not (lease.overlapped and self._recipients[lease.message.recipient_id].waiting)
 
     def finished(self, lease: Lease, outcome: Outcome) -> list[Lease]:
         """End a send, and return the leases to release: its own, or those that it holds back."""

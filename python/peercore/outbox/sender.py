@@ -19,10 +19,9 @@ from typing import Any
 
 from peercore.base.loop_thread import user_errors
 from peercore.outbox.errors import DoNotRetry
-from peercore.outbox.store import Message, SendResult
+from peercore.outbox.store import DELIVERED, Message, SendResult
 
 _MAX_ERROR_LENGTH = 1000
-_DELIVERED = SendResult()
 _ASYNCIO_FOLDER = os.path.dirname(asyncio.__file__) + os.sep
 
 
@@ -46,6 +45,7 @@ class GuardedTask(asyncio.Task[None]):
     cancellable = False
     cancel_requested = False  # `Task.cancelling` needs Python 3.11
     on_ignored_cancel: Callable[[], None] | None = None
+    on_end: Callable[[], None]  # for the done callback of whoever starts the task
 
     def cancel(self, msg: Any | None = None) -> bool:
         """Cancel the task if it is `cancellable`, or else call `on_ignored_cancel`."""
@@ -80,6 +80,33 @@ def ends_task(error: BaseException) -> bool:
     if isinstance(error, asyncio.CancelledError):
         return is_cancelled()
     return isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit) and not isinstance(error, user_errors())
+
+
+class SendTimer:
+    """Cancels a send's task when its time is up. `is_cancelled_anyway` says whether something else has done so."""
+
+    def __init__(self, task: GuardedTask, seconds: float, is_cancelled_anyway: Callable[[], bool]) -> None:
+        self.seconds = seconds
+        self.has_timed_out = False
+        self._task = task
+        self._is_cancelled_anyway = is_cancelled_anyway
+        self._handle: asyncio.TimerHandle | None = None
+        self._is_stopped = False
+
+    def start(self) -> None:
+        """Start to count. A send in a thread may report its start only after it was abandoned."""
+        if not self._is_stopped:
+            self._handle = self._task.get_loop().call_later(self.seconds, self._time_out)
+
+    def stop(self) -> None:
+        """Note that the send has ended."""
+        self._is_stopped = True
+        if self._handle is not None:
+            self._handle.cancel()
+
+    def _time_out(self) -> None:
+        self.has_timed_out = not self._is_cancelled_anyway()
+        self._task.cancel()
 
 
 async def call_hook(hook: Callable[..., Any] | None, *arguments: Any) -> BaseException | None:
@@ -143,7 +170,7 @@ class Sender:
                 self.in_thread = self.in_thread and not self._may_use_loop
                 value = await value
             if (delivered := bool(value)) and not cancelled:
-                return _DELIVERED
+                return DELIVERED
             text = None if delivered else _storable(f"send returned {_describe(repr, value)}")
             return SendResult(text, cancelled=cancelled)
         except NotStarted:

@@ -78,6 +78,12 @@ class SendResult(NamedTuple):
     timed_out: bool = False  # the outbox cancelled the send for taking too long
 
 
+DELIVERED: Final = SendResult()
+
+Delivery = tuple[str, Message]
+"""A delivered message, after the owner of its lease."""
+
+
 class ClaimRequest(NamedTuple):
     """What `Store.claim` is to lease."""
 

@@ -218,7 +218,7 @@ def _start_attempt(
 ) -> Awaitable[tuple[Exchange, RequestInfo]]:
     """Return an `attempt` under the call's total timeout. `ends` is the deadline of all attempts."""
     uses_peer_timeout = "timeout" not in call.given
-    if call.long_lived and uses_peer_timeout:
+    if call.long_lived and uses_peer_timeout and first is None:
         return _open_long_lived_stream(peer, call, ends)
     attempt_ends = _end(call, ends, 0.0 if first is None else first.elapsed)
     limited_by_peer_timeout = uses_peer_timeout and attempt_ends != ends

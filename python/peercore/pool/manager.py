@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import weakref
-from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import fields
 from functools import cached_property
@@ -40,7 +40,7 @@ from peercore.pool.pool_metrics import breaker_figures, http_metrics
 from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
 from peercore.pool.registration import Registration
 from peercore.pool.response import FullResponse
-from peercore.pool.single_post import PostResponse, post_once, request_target
+from peercore.pool.single_post import PostResponse, finish_single_post, read_single_post
 from peercore.pool.tls import client_tls
 
 _CONFIG = frozenset(field.name for field in fields(PeerConnectionPool) if field.name not in ("peer_id", "base_url"))
@@ -319,7 +319,7 @@ class PooledConnectionManager(_core.HttpPool):
             elif before is not None:
                 self._keepalive_given_for.discard(peer_id)
             if peer is not None:
-                peer.reconfigure(config, tls, keepalive_given, peer_defaults)
+                peer.reconfigure(config, tls, keepalive_given, peer_defaults, self._trailing_slashes.get(peer_id, ""))
                 # An identical registration can be skipped next time, unless it reads mutable objects, files or the
                 # environment. With compat="v1.2" it is never skipped, because it resets the breaker and the metrics.
                 can_skip = kwargs.keys() <= _CONFIG and not trust_env and not self._options.v1_2
@@ -343,7 +343,8 @@ class PooledConnectionManager(_core.HttpPool):
         breaker = self._circuit_breakers.get(peer_id) or breaker_for(config, self._options.compat)
         metrics = self._metrics.get(peer_id) or ConnectionMetrics()
         keepalive_given = peer_id in self._keepalive_given_for
-        peer = Peer(peer_id, config, breaker, metrics, self._options, tls, keepalive_given, defaults)
+        slashes = self._trailing_slashes.get(peer_id, "")
+        peer = Peer(peer_id, config, breaker, metrics, self._options, tls, keepalive_given, defaults, slashes)
         self._peers[peer_id] = peer
         self._publish(peer)
         return peer
@@ -357,8 +358,16 @@ class PooledConnectionManager(_core.HttpPool):
         """Let the native methods find the peer, unless Python has to look at every request to it."""
         if peer.allows_fast_path and not self._options.breaker_per_attempt and self._options.compat != V1_2:
             assert peer.native is not None
-            owner = (peer, peer.registration)  # passed to `_continue`
-            self._natives[peer.peer_id] = (peer.native, owner, peer.config, peer.breaker, peer.metrics)
+            registration = peer.registration
+            self._natives[peer.peer_id] = (
+                peer.native,
+                (peer, registration),  # passed to `_continue`
+                peer.config,
+                peer.breaker,
+                peer.metrics,
+                registration.has_query,
+                registration.post_targets,
+            )
         else:
             self._natives.pop(peer.peer_id, None)
 
@@ -473,17 +482,13 @@ class PooledConnectionManager(_core.HttpPool):
         response: FullResponse = await self._perform(peer, call)
         return response
 
+    @native("http_pool.post_once")
     async def _post_once(
-        self,
-        peer_id: str,
-        body: bytes,
-        headers: Mapping[str, str] | Iterable[tuple[str, str]] = (),
-        *,
-        path: str = "",
-    ) -> PostResponse:
-        """Send exactly one POST, and return the response's status and headers. `HttpDeliveryWorker` is built on this.
+        self, peer_id: str, body: bytes, headers: Mapping[str, str] | None = None, *, path: str = ""
+    ) -> PostResponse | None:
+        """Send exactly one POST. Return None after a 2xx, or else the response's head. For `HttpDeliveryWorker`.
 
-        The request is neither retried nor redirected, and every status is returned, whatever the pool's options are.
+        The request is neither retried nor redirected, and no status raises an error, whatever the pool's options are.
         The response's body is discarded, so it may be malformed, truncated or endless. The peer's circuit breaker,
         limits, timeouts, metrics, default headers and tracing apply as for `request`, where a 5xx is a failure.
 
@@ -516,10 +521,9 @@ class PooledConnectionManager(_core.HttpPool):
             The connection broke, or the response is not HTTP. The peer may have processed the request.
         """
         peer = self._peer(peer_id)
-        options = {"data": json_body(body), "headers": headers, "allow_redirects": False, "auto_decompress": False}
-        call = self._read(peer, "POST", path, False, options)
-        call.path = request_target(call.registration.config.base_url + self._trailing_slashes.get(peer_id, ""), path)
-        return await post_once(peer, call)
+        registration = peer.registration
+        call = read_single_post(peer, registration, registration.post_targets[path], body, headers)
+        return await finish_single_post(peer, call, perform_maybe_traced(peer, call))
 
     @asynccontextmanager
     async def acquire(self, peer_id: str) -> AsyncIterator[PeerConnection]:
@@ -573,6 +577,19 @@ class PooledConnectionManager(_core.HttpPool):
         call = read_call(method, path, True, options, peer.timeouts(), self._options.raise_for_status)
         call.bind(registration)  # that of the first attempt, even if the peer has been registered again since
         return await perform(peer, call, admission, exchange)
+
+    async def _continue_post(
+        self,
+        owner: tuple[Peer, Registration],
+        target: str,
+        options: dict[str, Any],
+        admission: _core.Admission,
+        exchange: _core.HttpExchange,
+    ) -> PostResponse | None:
+        """Finish a call of `_post_once` whose request the fast path has sent."""
+        peer, registration = owner
+        call = read_single_post(peer, registration, target, **options)
+        return await finish_single_post(peer, call, perform(peer, call, admission, exchange))
 
     def _peer(self, peer_id: str) -> Peer:
         peer = self._find_peer(peer_id)

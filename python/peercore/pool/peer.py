@@ -27,7 +27,7 @@ from peercore.pool.cookies import Cookies
 from peercore.pool.options import HttpPoolOptions
 from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults
 from peercore.pool.refusals import CircuitBreakerOpenError
-from peercore.pool.registration import Registration
+from peercore.pool.registration import PostTargets, Registration
 from peercore.pool.tls import file_version, tls_settings
 
 MAX_VARIANTS = 16
@@ -50,6 +50,7 @@ class Peer:
         tls: dict[str, Any],
         keepalive_given: bool,
         defaults: PeerDefaults,
+        trailing_slashes: str,
     ) -> None:
         self.peer_id = peer_id
         self.config = config
@@ -65,6 +66,7 @@ class Peer:
         self.sessions = Sessions()
         self._tls = tls
         self._keepalive_given = keepalive_given
+        self._trailing_slashes = trailing_slashes  # what `config.base_url` lacks of the registered URL
         self._ca_versions: dict[str, Hashable] = {}  # the `file_version` of each CA file that a variant has read
         self._noted_arguments: tuple[Any, ...] | None = None
         self._variants: OrderedDict[Any, _core.HttpPeer] = OrderedDict()
@@ -77,8 +79,15 @@ class Peer:
         self.registration = self._snapshot()
 
     def _snapshot(self) -> Registration:
-        defaults = self.defaults
-        return Registration(self.config, self.native, self._has_query, self._tls, defaults.headers, defaults.proxy)
+        return Registration(
+            self.config,
+            self.native,
+            self._has_query,
+            PostTargets(self.config.base_url + self._trailing_slashes),
+            self._tls,
+            self.defaults.headers,
+            self.defaults.proxy,
+        )
 
     def _connect(self) -> _core.HttpPeer:
         """Create the main pool, which connects on demand. Copy its settings, because callers can change `config`."""
@@ -133,7 +142,7 @@ class Peer:
     @property
     def allows_fast_path(self) -> bool:
         """Whether the peer's settings let the C++ fast path send its requests."""
-        return self.native is not None and not self._has_query and self.defaults.proxy is None
+        return self.native is not None and self.defaults.proxy is None
 
     @property
     def connections(self) -> int:
@@ -221,12 +230,18 @@ class Peer:
     # -- lifetime
 
     def reconfigure(
-        self, config: PeerConnectionPool, tls: dict[str, Any], keepalive_given: bool, defaults: PeerDefaults
+        self,
+        config: PeerConnectionPool,
+        tls: dict[str, Any],
+        keepalive_given: bool,
+        defaults: PeerDefaults,
+        trailing_slashes: str,
     ) -> None:
         """Apply new settings. Connections that were made with other settings finish their requests and close."""
         old = self.native
         self.config = config
         self._keepalive_given = keepalive_given
+        self._trailing_slashes = trailing_slashes
         defaults_changed = defaults != self.defaults
         self.defaults = defaults
         if old is not None and self._connections_fit(config, tls):

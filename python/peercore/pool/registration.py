@@ -2,10 +2,38 @@
 
 from __future__ import annotations
 
+import re
+import string
 from typing import Any, NamedTuple
 
 from peercore import _core
 from peercore.pool.config import PeerConnectionPool
+
+
+class PostTargets(dict[str, str]):
+    """The request targets of `_post_once` for one URL, by the path to append. Each is computed at its first use.
+
+    A target is the URL's path and query, with the path appended to the former. A query in the appended path comes last.
+    Escapes stay as they are written, because a signature in the URL may cover them.
+    """
+
+    __slots__ = ("_url",)
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+
+    def __missing__(self, path: str) -> str:
+        from urllib.parse import quote  # slow to import
+
+        target = re.sub(r"^[^/]*//[^/?#]*", "", self._url).partition("#")[0]
+        if path:
+            prefix, _, query = target.partition("?")
+            suffix, _, added_query = path.partition("#")[0].partition("?")
+            target = f"{prefix.rstrip('/')}/{suffix.removeprefix('/')}" if suffix else prefix
+            if query or added_query:
+                target += "?" + "&".join(filter(None, (query, added_query)))
+        target = self[path] = quote(target if target.startswith("/") else f"/{target}", safe=string.punctuation)
+        return target
 
 
 class Registration(NamedTuple):
@@ -17,7 +45,8 @@ class Registration(NamedTuple):
 
     config: PeerConnectionPool
     native: _core.HttpPeer | None  # None if the settings were invalid
-    has_query: bool  # no path can be appended to the URL, so only `post_once` can use it
+    has_query: bool  # no path can be appended to the URL, so only `_post_once` can use it
+    post_targets: PostTargets
     tls: dict[str, Any]
     headers: tuple[tuple[str, str], ...]
     proxy: str | None

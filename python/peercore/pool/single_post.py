@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import re
-import string
+from collections.abc import Awaitable, Mapping
 from typing import NamedTuple
 
 from peercore.base.url import url_for_log
-from peercore.pool.attempts import perform_maybe_traced
-from peercore.pool.call import Call
+from peercore.pool.body import json_body
+from peercore.pool.call import Call, read_call
 from peercore.pool.error_import import import_errors
 from peercore.pool.peer import Peer
 from peercore.pool.refusals import ConnectionPoolError
-from peercore.pool.response import Headers
+from peercore.pool.registration import Registration
+from peercore.pool.response import FullResponse, Headers
 
 
 class PostResponse(NamedTuple):
@@ -42,29 +43,22 @@ class ConnectFailedError(ConnectionPoolError):
         self.timed_out = timed_out
 
 
-def request_target(url: str, path: str) -> str:
-    """Return the path and query of `url`, with `path` appended to the former. A query in `path` comes last.
-
-    Escapes stay as they are written, because a signature in the URL may cover them.
-    """
-    from urllib.parse import quote  # slow to import
-
-    target = re.sub(r"^[^/]*//[^/?#]*", "", url).partition("#")[0]
-    if path:
-        prefix, _, query = target.partition("?")
-        suffix, _, added_query = path.partition("#")[0].partition("?")
-        target = f"{prefix.rstrip('/')}/{suffix.removeprefix('/')}" if suffix else prefix
-        if query or added_query:
-            target += "?" + "&".join(filter(None, (query, added_query)))
-    return quote(target if target.startswith("/") else f"/{target}", safe=string.punctuation)
-
-
-async def post_once(peer: Peer, call: Call) -> PostResponse:
-    """Make one attempt of a call whose `path` is a `request_target`."""
+def read_single_post(
+    peer: Peer, registration: Registration, target: str, data: bytes, headers: Mapping[str, str] | None = None
+) -> Call:
+    """Return the call that POSTs `data` to one of the registration's `post_targets`."""
+    options = {"data": json_body(data), "headers": headers, "allow_redirects": False, "auto_decompress": False}
+    call = read_call("POST", target, False, options, peer.timeouts(), peer.options.raise_for_status)
+    call.bind(registration)
     call.single_post = True
     call.idempotent = False  # with an Idempotency-Key, the native client would resend it if a reused connection broke
+    return call
+
+
+async def finish_single_post(peer: Peer, call: Call, performing: Awaitable[FullResponse]) -> PostResponse | None:
+    """Await the `perform` of such a call, and convert its outcome."""
     try:
-        response = await perform_maybe_traced(peer, call)
+        response = await performing
     except Exception as error:
         errors = await import_errors()
         if isinstance(error, errors.ServerError):
@@ -81,4 +75,4 @@ async def post_once(peer: Peer, call: Call) -> PostResponse:
         if text != str(error):
             raise errors.ClientError(text) from None
         raise
-    return PostResponse(response.status, response.reason, response.headers)
+    return None if 200 <= response.status < 300 else PostResponse(response.status, response.reason, response.headers)

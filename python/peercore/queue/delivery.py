@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from peercore.base import life_cycle
+from peercore.base import life_cycle, tracing
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
@@ -22,7 +22,7 @@ from peercore.outbox.lease import Phase
 from peercore.outbox.outbox import Outbox, Settings
 from peercore.outbox.schedule import Schedule
 from peercore.outbox.sender import Sender, call_hook
-from peercore.outbox.store import SendResult, Verdict
+from peercore.outbox.store import Delivery, SendResult, Verdict
 from peercore.queue.expiry import WorkerExpiry
 from peercore.queue.full_disk import FullDiskStore
 from peercore.queue.postponement import is_postponed_automatically, postponement
@@ -165,7 +165,7 @@ class DeliveryWorker:
             concurrency=check_int("concurrency", concurrency),
             per_recipient=check_int("per_recipient", per_recipient),
             in_order=check_choice("order", order, ("recipient", "none")) == "recipient",
-            overlap=on_delivered is None,
+            record_deliveries=self._record_deliveries if on_delivered is None else None,
             lease_s=check_seconds("lease_seconds", lease_seconds),
             poll_s=check_seconds("poll_interval", poll_interval),
             cleanup_s=_optional_seconds("cleanup_interval", cleanup_interval),
@@ -211,7 +211,8 @@ class DeliveryWorker:
             else:
                 raise RuntimeError(f"{self.name} runs on another event loop; stop it first")
         self._store = FullDiskStore(self._queue, self.name, self._counters, self._claimed)
-        self._outbox = Outbox(self._store, self._sender, self._settings, self._counters)
+        with tracing.outside_spans():  # the outbox keeps this context for every message
+            self._outbox = Outbox(self._store, self._sender, self._settings, self._counters)
 
     async def stop(self) -> None:
         """Stop delivering, and release all leases. The call does nothing if the worker is not running.
@@ -315,14 +316,21 @@ class DeliveryWorker:
             self._expiry.postponed(message.recipient_id)
         return postponement(message, error, now)
 
+    async def _record_deliveries(self, deliveries: list[Delivery]) -> None:
+        await self._store.record_deliveries(deliveries)
+        self._note_delivered({message.recipient_id for _, message in deliveries})
+
+    def _note_delivered(self, recipient_ids: Iterable[str]) -> None:
+        if self._expiry.delivered(recipient_ids) and self._outbox is not None:
+            self._outbox.expire_soon()
+
     async def _report(self, message: QueuedMessage, verdict: Verdict, result: SendResult) -> None:
         """Log a result that the store has recorded, and call its hook."""
         name = self.name
         message_id = message.message_id
         peer_id = message.recipient_id
         if verdict == "delivered":
-            if self._expiry.delivered(peer_id) and self._outbox is not None:
-                self._outbox.expire_soon()
+            self._note_delivered((peer_id,))
         elif verdict == "dead":
             extra = {"worker": name, "message_id": message_id, "peer_id": peer_id}
             logger.warning(
@@ -336,9 +344,12 @@ class DeliveryWorker:
             return
         arguments = (message,) if result.error is None else (message, result.error)
         if (error := await call_hook(hook, *arguments)) is not None:
-            self._counters["hook_errors"] += 1
-            extra = {"worker": name, "message_id": message_id}
-            logger.error("%s: a hook failed for message %s", name, message_id, exc_info=error, extra=extra)
+            self._log_hook_error(message, error)
+
+    def _log_hook_error(self, message: QueuedMessage, error: BaseException) -> None:
+        self._counters["hook_errors"] += 1
+        extra = {"worker": self.name, "message_id": message.message_id}
+        logger.error("%s: a hook failed for message %s", self.name, message.message_id, exc_info=error, extra=extra)
 
     def _log_postponement(self, message: QueuedMessage, result: SendResult) -> None:
         if (omitted := self._postponement_log.admit()) is None:

@@ -86,8 +86,11 @@ class Engine(Protocol):
         ends with the stored one, if that is another.
         """
 
-    def complete(self, message_id: str, owner: str, at: int | None, /) -> Call[bool]:
-        """Mark the message delivered if it has this owner's lease, expired or not, and return whether it had."""
+    def complete(self, deliveries: list[tuple[str, str]], at: int | None, /) -> Call[list[str]]:
+        """Mark each ``(message_id, owner)`` delivered if it has that owner's lease, expired or not.
+
+        Returns the ids of the messages that lacked the lease. `deliveries` must not be empty.
+        """
 
     def postpone(
         self,

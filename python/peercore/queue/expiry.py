@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from peercore.queue.messages import MessageStatus, QueuedMessage
@@ -60,12 +61,13 @@ class WorkerExpiry:
             options.expiry_watch.add(recipient_id)
         self._recipients[recipient_id] = _State.POSTPONED
 
-    def delivered(self, recipient_id: str) -> bool:
-        """Note a delivery. Returns True if the recipient is watched, which the next scan will end."""
-        if self._recipients.get(recipient_id) is not _State.POSTPONED:
+    def delivered(self, recipient_ids: Iterable[str]) -> bool:
+        """Note deliveries. Returns True if one of these recipients is watched, which the next scan will end."""
+        if not self._recipients:
             return False
-        self._recipients[recipient_id] = _State.DELIVERED
-        return True
+        back = [each for each in recipient_ids if self._recipients.get(each) is _State.POSTPONED]
+        self._recipients |= dict.fromkeys(back, _State.DELIVERED)
+        return bool(back)
 
     async def scan(self) -> bool:
         if not self._is_scanning:

@@ -20,7 +20,18 @@ from collections.abc import Awaitable, Callable, Collection
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.outbox.schedule import to_epoch
-from peercore.outbox.store import Claim, ClaimRequest, Generation, LeaseMark, Message, SendResult, Verdict, generation
+from peercore.outbox.store import (
+    DELIVERED,
+    Claim,
+    ClaimRequest,
+    Delivery,
+    Generation,
+    LeaseMark,
+    Message,
+    SendResult,
+    Verdict,
+    generation,
+)
 from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
 from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -127,6 +138,20 @@ class FullDiskStore:
             self._ended.add(message_id)
         self._unleased.pop(message_id, None)
         return verdict
+
+    async def record_deliveries(self, deliveries: list[Delivery]) -> None:
+        """Record deliveries together. While the disk is full, record or defer each by itself."""
+        is_normal = not (self.is_failing or self._unleased)
+        if is_normal:
+            try:
+                await self._store.record_deliveries(deliveries)
+            except sqlite3.Error as error:
+                self._defer_or_raise(error)
+            else:
+                if self.is_failing:  # since this call began
+                    self._ended.update(message.message_id for _, message in deliveries)
+                return
+        await asyncio.gather(*(self.record(owner, message, DELIVERED) for owner, message in deliveries))
 
     async def flush(self) -> int:
         """Make the deferred writes until one fails, and return how many are left."""

@@ -205,7 +205,7 @@ class QueueHandle:
         from peercore.queue.postgres.engine import PostgresEngine
 
         try:
-            engine = PostgresEngine(self._url, self._options, functools.partial(_call_watchers, self._watchers), self)
+            engine = PostgresEngine(self._url, self._options, functools.partial(call_watchers, self._watchers), self)
         except OSError as error:  # out of file descriptors
             raise sqlite3.OperationalError(f"cannot connect to {self._url}: {error}") from error
         if self._watchers:
@@ -219,8 +219,8 @@ class QueueHandle:
 
     def _time(self) -> float:
         """Return seconds since the epoch, from the `clock` option, the database server or this host, in that order."""
-        if (now_us := self._now_us()) is not None:
-            return now_us / 1e6
+        if (clock := self._options.clock) is not None:
+            return round(clock() * 1e6) / 1e6
         engine = self._engine
         return time.time() if engine is None else engine.now()
 
@@ -328,7 +328,7 @@ class QueueHandle:
     def _notify(self, recipient_id: Any, online: bool) -> None:
         """Tell the watchers that a recipient (None for any) has new messages, or with `online` that it came online."""
         name = None if recipient_id is None else codec.text(recipient_id, "messages.recipient_id")
-        _call_watchers(self._watchers, name, online)
+        call_watchers(self._watchers, name, online)
 
     def _share_commit(self, engine: Engine, message: NewMessage) -> None:
         """Let an idle worker on this loop claim a message in the transaction that stores it, which saves a commit."""
@@ -367,7 +367,8 @@ def _is_called_for_another_thread() -> bool:
     return any(getattr(callback, "__module__", None) == "asyncio.futures" for callback, _ in callbacks)
 
 
-def _call_watchers(watchers: dict[Watcher, asyncio.AbstractEventLoop], name: str | None, online: bool = False) -> None:
+def call_watchers(watchers: dict[Watcher, asyncio.AbstractEventLoop], name: str | None, online: bool = False) -> None:
+    """Call each watcher on its own loop, with the stored form of a recipient's id."""
     here = asyncio.get_running_loop()
     for callback, loop in list(watchers.items()):
         if loop is here:

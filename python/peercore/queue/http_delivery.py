@@ -1,8 +1,8 @@
 """`HttpDeliveryWorker`, which delivers a queue's messages as webhooks.
 
 It is a `DeliveryWorker` with a send function of its own. That function turns each outcome of a request into one of
-three things: a delivery, a `PeerUnavailable` that `postponement` recognizes, or a failed attempt. `_health` also tells
-the outbox which recipients to pause, and which are stalled.
+three things: a delivery, a `PeerUnavailable` that `postponement` recognizes, or a failed attempt. It pauses a recipient
+that has sent a Retry-After. `_health` tells the outbox which other recipients to pause, and which are stalled.
 
 The queue does not import the connection pool, which is in the same layer and slow to load. `Pool` is what it needs.
 """
@@ -17,7 +17,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from peercore.base.options import check_text
 from peercore.base.url import url_for_log
+from peercore.outbox.errors import DoNotRetry, RetryLater
 from peercore.outbox.holds import Health
+from peercore.outbox.sender import call_hook
 from peercore.outbox.store import SendResult
 from peercore.queue import codec
 from peercore.queue.delivery import DeliveryWorker
@@ -27,15 +29,35 @@ from peercore.queue.postponement import PeerUnavailable, is_instance, retry_afte
 if TYPE_CHECKING:
     from peercore.queue.offline_queue import PersistentOfflineQueue
 
-_UNAVAILABLE = frozenset({429, 502, 503, 504})
+_UNAVAILABLE = frozenset({429, 502, 503, 504, 521, 522, 523, 524})
+"""Cloudflare reports with the last four that it cannot reach the server behind it."""
+_TOO_MANY_REQUESTS = 429
 
 HeadersFunction = Callable[[QueuedMessage, bytes], Mapping[str, str] | Awaitable[Mapping[str, str]]]
+
+
+class Response(Protocol):
+    """What `on_response` sees of a response."""
+
+    @property
+    def status(self) -> int:
+        """The status code."""
+
+    @property
+    def reason(self) -> str:
+        """The reason phrase, which may be empty."""
+
+    @property
+    def headers(self) -> Mapping[str, str]:
+        """The header fields. The case of their names is ignored."""
 
 
 class Pool(Protocol):
     """The part of `PooledConnectionManager` that the worker uses."""
 
-    async def _post_once(self, peer_id: str, body: bytes, headers: Mapping[str, str], *, path: str) -> Any: ...
+    async def _post_once(
+        self, peer_id: str, body: bytes, headers: Mapping[str, str], *, path: str
+    ) -> Response | None: ...
 
 
 class UnexpectedStatus(Exception):
@@ -49,9 +71,10 @@ class HttpDeliveryWorker(DeliveryWorker):
     at either end. An attempt is one request, whatever the pool's settings for retries and redirects are.
 
     - A 2xx response is a delivery, whatever its body.
-    - 429, 502, 503, 504 and a failure to connect postpone the message, under `DeliveryWorker`'s rule for an open
-      circuit breaker. A ``Retry-After`` in such a response pauses this worker's sends to the whole recipient, for 1 to
-      300 s. ``queue.mark_peer_online`` ends the pause.
+    - 429, 502 to 504, 521 to 524 and a failure to connect postpone the message, under `DeliveryWorker`'s rule for an
+      open circuit breaker. A ``Retry-After`` in such a response pauses this worker's sends to the whole recipient, for
+      1 to 300 s. With ``order="none"``, a postponement after a 429, a failure to connect or an open circuit breaker
+      also pauses the recipient, until that message is due. ``queue.mark_peer_online`` ends a pause.
     - Everything else is a failed attempt. That includes an unregistered recipient, and a redirect. The error names the
       redirect's ``Location`` without its query.
 
@@ -72,6 +95,12 @@ class HttpDeliveryWorker(DeliveryWorker):
         called on the event loop for each attempt, with the exact bytes of the request's body. Its headers override the
         worker's, and its exceptions are treated like those of a ``send`` function. It may call ``pool.register_peer``
         as its last step, and the attempt then goes to that URL.
+    on_response
+        A sync or async function ``on_response(message, response)``. It is called on the event loop for each response
+        that is not 2xx, before the rules above apply. The response has ``status``, ``reason`` and ``headers``. Raise
+        `peercore.errors.DoNotRetry` or `peercore.errors.RetryLater` to decide about this message. A ``Retry-After``
+        still pauses the recipient. Any other exception is logged, and changes nothing. The call counts toward
+        ``send_timeout``.
     concurrency, per_recipient, dead_letter_expired
         As for `DeliveryWorker`, with other defaults.
     **options
@@ -90,6 +119,7 @@ class HttpDeliveryWorker(DeliveryWorker):
         *,
         path: str = "",
         headers: HeadersFunction | None = None,
+        on_response: Callable[[QueuedMessage, Response], Any] | None = None,
         concurrency: int = 256,
         per_recipient: int = 8,  # without order, this many requests still fit into a peer's 10 connections
         dead_letter_expired: bool = True,
@@ -102,10 +132,13 @@ class HttpDeliveryWorker(DeliveryWorker):
                 f"headers must be a function of the message and the body, not {type(headers).__name__}; "
                 "pass fixed headers to register_peer"
             )
+        if on_response is not None and not callable(on_response):
+            raise TypeError(f"on_response must be callable, not {type(on_response).__name__}")
         check_text(path=path)
         self._pool = pool
         self._path = path
         self._headers = headers
+        self._on_response = on_response
         super().__init__(
             queue,
             self._post,
@@ -114,42 +147,78 @@ class HttpDeliveryWorker(DeliveryWorker):
             dead_letter_expired=dead_letter_expired,
             **options,
         )
-        self._settings = dataclasses.replace(self._settings, health=_health)
+        self._settings = dataclasses.replace(self._settings, health=self._health)
 
     async def _post(self, message: QueuedMessage) -> bool:
         body = codec.payload_text(message.payload).encode()
-        headers = await self._headers_for(message, body)
+        headers = {"Idempotency-Key": _idempotency_key(message.message_id)}
+        if self._headers is not None:
+            added: Any = self._headers(message, body)
+            if type(added) is not dict and inspect.isawaitable(added):
+                added = await added
+            # No await may come between here and the request, since `headers` may have registered the peer.
+            _add_headers(headers, added)
         try:
             response = await self._pool._post_once(message.recipient_id, body, headers, path=self._path)
         except Exception as error:
             if is_instance(error, "peercore.pool.single_post", "ConnectFailedError"):
                 raise PeerUnavailable(str(error)) from error
             raise
-        if 200 <= response.status < 300:
+        if response is None:
             return True
+        raise await self._failure(message, response)
+
+    async def _failure(self, message: QueuedMessage, response: Response) -> Exception:
+        """Return the exception that decides about a message after a response that is not 2xx."""
+        retry_after = response.headers.get("Retry-After") if response.status in _UNAVAILABLE else None
+        if retry_after is not None and self._outbox is not None:
+            pause_s = retry_after_delay(retry_after, self._store.now())
+            self._outbox.note_health(message.recipient_id, Health(pause_s))
+        error = await call_hook(self._on_response, message, response)
+        if isinstance(error, DoNotRetry | RetryLater):
+            return error
+        if error is not None:
+            self._log_hook_error(message, error)
         text = f"{response.status} {response.reason}".rstrip()
         if response.status in _UNAVAILABLE:
-            raise PeerUnavailable(text, response.headers.get("Retry-After"))
+            return PeerUnavailable(text, retry_after, response.status)
         if 300 <= response.status < 400 and (location := response.headers.get("Location")):
             # A redirect often repeats the registered URL's query, which may hold a token.
             text += f"; the redirect to {url_for_log(location)} was not followed"
-        raise UnexpectedStatus(text)
+        return UnexpectedStatus(text)
 
-    async def _headers_for(self, message: QueuedMessage, body: bytes) -> dict[str, str]:
-        own = {"Idempotency-Key": _idempotency_key(message.message_id)}
-        if self._headers is None:
-            return own
-        added: Any = self._headers(message, body)
-        if inspect.isawaitable(added):
-            added = await added
-        if not isinstance(added, Mapping):
-            raise TypeError(f"the headers function must return a dict, not {type(added).__name__}")
-        for name, value in added.items():
-            if not (isinstance(name, str) and isinstance(value, str)):
-                found = f"{name!r} with a value of type {type(value).__name__}"
-                raise TypeError(f"the headers function must return names and values of type str, not {found}")
-        overridden = {name.lower() for name in added}
-        return {name: value for name, value in own.items() if name.lower() not in overridden} | dict(added)
+    def _health(self, result: SendResult) -> Health:
+        """Return what a failed attempt has shown about its recipient."""
+        error = result.exception
+        # Where order is kept, the postponed message itself holds back the recipient's others.
+        pauses = not self._settings.in_order and _concerns_all_messages(error)
+        pause_s = (result.postpone_s or 0.0) if pauses else 0.0
+        if error is not None and was_rejected_by_pool(error):  # no request was made
+            return Health(pause_s)
+        if isinstance(error, PeerUnavailable):
+            return Health(pause_s, is_stalled=getattr(error.__cause__, "timed_out", False))
+        return Health(is_stalled=result.timed_out or isinstance(error, asyncio.TimeoutError))
+
+
+def _concerns_all_messages(error: BaseException | None) -> bool:
+    """Return whether a recipient's other messages would fail in the same way. One payload may be the cause of a 5xx."""
+    if isinstance(error, PeerUnavailable):
+        # A Retry-After has paused the recipient already.
+        return error.status in (None, _TOO_MANY_REQUESTS) and error.retry_after is None
+    return error is not None and is_instance(error, "peercore.pool.refusals", "CircuitBreakerOpenError")
+
+
+def _add_headers(headers: dict[str, str], added: Any) -> None:
+    """Add the result of the application's function to the worker's own header, which it may override."""
+    if type(added) is not dict and not isinstance(added, Mapping):
+        raise TypeError(f"the headers function must return a dict, not {type(added).__name__}")
+    for name, value in added.items():
+        if not (isinstance(name, str) and isinstance(value, str)):
+            found = f"{name!r} with a value of type {type(value).__name__}"
+            raise TypeError(f"the headers function must return names and values of type str, not {found}")
+        if name.lower() == "idempotency-key":
+            headers.pop("Idempotency-Key", None)
+    headers.update(added)
 
 
 def _idempotency_key(message_id: str) -> str:
@@ -163,14 +232,3 @@ def _idempotency_key(message_id: str) -> str:
     from urllib.parse import quote  # slow to import
 
     return quote(message_id, safe="")
-
-
-def _health(result: SendResult, now: float) -> Health:
-    """Return what an attempt has shown about its recipient."""
-    error = result.exception
-    if error is not None and was_rejected_by_pool(error):  # no request was made
-        return Health()
-    if isinstance(error, PeerUnavailable):
-        pause_s = 0.0 if error.retry_after is None else retry_after_delay(error.retry_after, now)
-        return Health(pause_s, is_stalled=getattr(error.__cause__, "timed_out", False))
-    return Health(is_stalled=result.timed_out or isinstance(error, asyncio.TimeoutError))

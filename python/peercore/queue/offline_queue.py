@@ -15,12 +15,23 @@ from datetime import timedelta
 from typing import Any, cast
 
 from peercore.base.monitored import monitored
-from peercore.outbox.store import Claim, ClaimRequest, Generation, LeaseMark, Message, SendResult, Verdict, generation
+from peercore.outbox.store import (
+    DELIVERED,
+    Claim,
+    ClaimRequest,
+    Delivery,
+    Generation,
+    LeaseMark,
+    Message,
+    SendResult,
+    Verdict,
+    generation,
+)
 from peercore.queue import codec
 from peercore.queue.engine import Call, Engine, Messages, NewMessage
 from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.file_engine import FileEngine
-from peercore.queue.handle import logger
+from peercore.queue.handle import call_watchers, logger
 from peercore.queue.inspection import QueueInspection
 from peercore.queue.location import DEFAULT_PATH
 from peercore.queue.messages import QueuedMessage, QueueStats
@@ -251,7 +262,7 @@ class PersistentOfflineQueue(QueueInspection):
             raise
         self._initialized = True
         if self._watchers:
-            self._notify(recipient_id, False)
+            call_watchers(self._watchers, message.recipient)
         return stored
 
     async def mark_peer_online(self, peer_id: str) -> list[QueuedMessage]:
@@ -481,15 +492,20 @@ class QueueStore:
         return await self.release_ids(owner, _ids(messages))
 
     async def record(self, owner: str, message: Message, result: SendResult) -> Verdict:
-        message_id = message.message_id
         if result.error is not None:
-            return await self._record_failure(message_id, result, owner, None)
-        now = self._now_us()
-        had_lease = await self._write(lambda engine: engine.complete(message_id, owner, now))
-        # The message has arrived, so the delivery counts even though the lease was lost.
-        if not had_lease:
-            await self.record_unleased(message_id, generation(message), result)
+            return await self._record_failure(message.message_id, result, owner, None)
+        await self.record_deliveries([(owner, message)])
         return "delivered"
+
+    async def record_deliveries(self, deliveries: list[Delivery]) -> None:
+        """Do what `record` does for each of these delivered messages, in one call of the engine."""
+        now = self._now_us()
+        leases = [(message.message_id, owner) for owner, message in deliveries]
+        if unleased := set(await self._write(lambda engine: engine.complete(leases, now))):
+            # These messages have arrived, so their deliveries count even though their leases were lost.
+            for _, message in deliveries:
+                if message.message_id in unleased:
+                    await self.record_unleased(message.message_id, generation(message), DELIVERED)
 
     async def record_unleased(self, message_id: str, sent: Generation, result: SendResult) -> Verdict:
         """Record an attempt without a lease, unless the message was purged. Its id may belong to another by now."""

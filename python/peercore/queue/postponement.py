@@ -29,11 +29,15 @@ _TOO_MANY_REQUESTS = 429
 
 
 class PeerUnavailable(Exception):
-    """A send has found that the peer cannot take messages for now. `retry_after` is its Retry-After header, if any."""
+    """A send has found that the peer cannot take messages for now.
 
-    def __init__(self, text: str, retry_after: str | None = None) -> None:
+    `retry_after` is the response's Retry-After header, if any. `status` is None if no connection was made.
+    """
+
+    def __init__(self, text: str, retry_after: str | None = None, status: int | None = None) -> None:
         super().__init__(text)
         self.retry_after = retry_after
+        self.status = status
 
 
 def requested_delay(request: RetryLater) -> float:

@@ -3,6 +3,7 @@
 import asyncio
 import hmac
 import json
+from http import HTTPStatus
 
 import pytest
 import pytest_asyncio
@@ -133,7 +134,9 @@ async def test_a_header_of_the_wrong_type_is_named(queue, pool):
     assert "'Timestamp' with a value of type int" in (await errors_of(queue, message_id))[0]
 
 
-@pytest.mark.parametrize("wrong", [{"pool": "http://bob"}, {"headers": {"A": "b"}}, {"path": 1}, {"paht": ""}], ids=str)
+@pytest.mark.parametrize(
+    "wrong", [{"pool": "http://bob"}, {"headers": {"A": "b"}}, {"on_response": 410}, {"path": 1}, {"paht": ""}], ids=str
+)
 async def test_a_wrong_argument_is_named(queue, pool, wrong):
     with pytest.raises(TypeError, match=next(iter(wrong))):
         HttpDeliveryWorker(queue, **{"pool": pool} | wrong)
@@ -180,7 +183,7 @@ async def test_a_timeout_is_one_failed_attempt(queue, pool, bob):
 
 
 @both_pools
-@pytest.mark.parametrize("status", [429, 502, 503, 504, "refused"])
+@pytest.mark.parametrize("status", [429, 502, 503, 504, 521, 522, 523, 524, "refused"])
 async def test_an_outage_uses_no_attempt_in_the_first_half_of_the_lifetime(queue, pool, bob, wall_clock, status):
     if status == "refused":
         await bob.stop()
@@ -196,6 +199,65 @@ async def test_an_expired_message_becomes_a_dead_letter(queue, pool, wall_clock)
     await put(queue, ttl_hours=1)
     wall_clock.advance(HOUR)
     assert (await send_due(queue, pool))["dead"] == 1
+
+
+# -- on_response
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(
+    ("status", "raised", "counter"),
+    [
+        (410, DoNotRetry("gone"), "dead"),
+        (503, DoNotRetry("gone"), "dead"),
+        (409, RetryLater(5), "postponed"),
+        (302, None, "retried"),
+        (503, None, "postponed"),
+        (404, KeyError("bug"), "retried"),
+        (503, KeyError("bug"), "postponed"),
+    ],
+    ids=repr,
+)
+async def test_on_response_comes_before_the_rules(queue, pool, bob, caplog, status, raised, counter, is_async):
+    seen = []
+
+    def check(message, response):
+        seen.append((message.message_id, response.status, response.reason, response.headers["x-why"]))
+        if raised is not None:
+            raise raised
+
+    async def check_later(message, response):
+        await asyncio.sleep(0)
+        check(message, response)
+
+    bob.handler = responding(status, X_Why="closed")
+    message_id = await put(queue)
+    counters = await send_due(queue, pool, on_response=check_later if is_async else check)
+    assert seen == [(message_id, status, HTTPStatus(status).phrase, "closed")]
+    is_bug = isinstance(raised, KeyError)
+    assert (counters[counter], counters["hook_errors"], "a hook failed" in caplog.text) == (1, is_bug, is_bug)
+
+
+async def test_on_response_sees_neither_a_delivery_nor_a_failure_to_connect(queue, pool, bob):
+    seen = []
+    await put(queue)
+    assert (await send_due(queue, pool, on_response=lambda *given: seen.append(given)))["delivered"] == 1
+    await bob.stop()
+    await put(queue)
+    assert (await send_due(queue, pool, on_response=lambda *given: seen.append(given)))["delivered"] == 0
+    assert seen == []
+
+
+@pytest.mark.parametrize("decision", [DoNotRetry(), RetryLater(200)], ids=repr)
+@pytest.mark.parametrize(("headers", "requests"), [({}, 20), ({"Retry_After": "60"}, 1)])
+async def test_on_response_decides_only_its_own_message(queue, pool, bob, decision, headers, requests):
+    def decide(message, response):
+        raise decision
+
+    bob.handler = responding(429, **headers)
+    await asyncio.gather(*(put(queue) for _ in range(20)))
+    await send_due(queue, pool, on_response=decide, order="none", per_recipient=1)
+    assert len(bob.requests) == requests
 
 
 # -- the stored error
@@ -277,6 +339,38 @@ async def test_retry_after_pauses_the_whole_recipient(queue, pool, bob, wall_clo
             await queue.mark_peer_online("bob")
         await worker.idle()
     assert sorted(bob.accepted) == sorted(ids)
+
+
+@both_engines
+@pytest.mark.parametrize("cause", [429, "refused", "breaker"])
+async def test_without_order_an_outage_pauses_the_whole_recipient(queue, pool, bob, wall_clock, cause):
+    if cause == "refused":
+        await bob.stop()
+    elif cause == "breaker":
+        pool._circuit_breakers["bob"].failure_threshold = 1
+        await pool._circuit_breakers["bob"].record_failure()
+    else:
+        bob.handler = responding(cause)
+    ids = await asyncio.gather(*(put(queue) for _ in range(40)))
+    async with HttpDeliveryWorker(queue, pool, order="none", lease_seconds=HOUR) as worker:
+        await worker.idle()
+        assert 0 < worker.stats()["postponed"] <= 8
+        if cause == "refused":
+            await bob.start()
+        bob.handler = accept
+        pool.unregister_peer("bob")  # forgets the breaker
+        pool.register_peer("bob", bob.url)
+        wall_clock.advance(2)
+        await worker.idle()
+    assert sorted(bob.accepted) == sorted(ids)
+
+
+@pytest.mark.parametrize("status", [500, 502, 503, 522])
+async def test_without_order_a_5xx_pauses_nothing(queue, pool, bob, status):
+    bob.handler = responding(status)
+    await asyncio.gather(*(put(queue) for _ in range(40)))
+    await send_due(queue, pool, order="none")
+    assert len(bob.requests) == 40
 
 
 @pytest.mark.integration

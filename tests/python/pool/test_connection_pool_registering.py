@@ -202,7 +202,7 @@ async def test_a_single_post_takes_no_token_to_the_new_host() -> None:
         # With a read_timeout, the attempt runs in a task of its own, and so starts later than the call.
         async with manager_for(f"{old.url}/?token=old", read_timeout=30, headers={"X-Api-Key": "old"}) as pool:
             asyncio.get_running_loop().call_soon(lambda: pool.register_peer(PEER, new.url))
-            assert (await pool._post_once(PEER, b"{}")).status == 200
+            assert await pool._post_once(PEER, b"{}") is None
     assert (targets_and_keys(old), new.requests) == ([("/?token=old", "old")], [])
 
 

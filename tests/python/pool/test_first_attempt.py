@@ -7,7 +7,7 @@ import pytest
 from pool_managers import OK, PEER, manager_for, outcome
 
 from peercore import __version__
-from tests.servers.scripted import ScriptedServer, answer, forever, hang, json_answer, request, send
+from tests.servers.scripted import ScriptedServer, answer, forever, hang, json_answer, request, reset, send
 
 pytestmark = pytest.mark.usefixtures("both_paths")
 
@@ -72,6 +72,31 @@ async def test_the_request_on_the_wire(method):
             "content-type": "application/json",
             "content-length": str(len(sent.body)),
         }
+
+
+@pytest.mark.parametrize("body", [b"", b"\x00\xff", bytes(300_000)], ids=len)
+@pytest.mark.parametrize("defaults", [{}, {"Content-Type": "a/b"}])
+async def test_bytes_are_posted_unchanged_also_by_a_retry_and_after_a_redirect(body, defaults):
+    busy = answer(status=429, headers={"Retry-After": "0"})
+    responses = [json_answer(), answer(status=307, headers={"Location": "/moved"}), busy, json_answer()]
+    with ScriptedServer([step for each in responses for step in (request(), send(each))]) as server:
+        async with manager_for(server.url, max_retries=2) as pool:
+            await pool.get(PEER, "/")
+            pool.register_peer(PEER, server.url, headers=defaults, max_retries=2)
+            assert await pool.post(PEER, "/", data=body, headers={"Idempotency-Key": "1"}) == OK
+    expected = (body, str(len(body)), defaults.get("Content-Type", "application/octet-stream"))
+    sent = [(each.body, each.headers["content-length"], each.headers["content-type"]) for each in server.requests[1:]]
+    assert sent == [expected] * 3
+
+
+@pytest.mark.parametrize(("headers", "requests"), [({}, 2), ({"idempotency-key": "1"}, 3)])
+async def test_bytes_are_sent_again_after_a_reused_connection_broke_only_with_a_key(headers, requests):
+    breaks = [request(), send(json_answer()), request(), reset()]
+    with ScriptedServer(breaks, [request(), send(json_answer())]) as server:
+        async with manager_for(server.url, max_retries=1) as pool:
+            await pool.post(PEER, "/", data=b"first")
+            assert (await outcome(pool.post(PEER, "/", data=b"second", headers=headers)) == OK) == bool(headers)
+    assert len(server.requests) == requests
 
 
 @pytest.mark.parametrize(("status", "raises"), [(399, False), (400, True)])

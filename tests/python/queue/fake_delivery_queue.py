@@ -157,6 +157,13 @@ class FakeDeliveryQueue:
         await asyncio.sleep(0)
         return verdict
 
+    async def record_deliveries(self, deliveries):
+        await self._turn("complete")
+        for _, message in deliveries:
+            row = self.rows[message.message_id]
+            row.status, row.owner = "delivered", None
+        await asyncio.sleep(0)
+
     def now(self):
         return self._clock()
 

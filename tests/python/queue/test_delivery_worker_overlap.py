@@ -27,6 +27,10 @@ class SlowRecords(FakeDeliveryQueue):
         await self.may_record.wait()
         return await super().record(*args)
 
+    async def record_deliveries(self, deliveries):
+        await self.may_record.wait()
+        await super().record_deliveries(deliveries)
+
     async def send(self, message):
         self.sent.append(message.message_id)
         unrecorded = sum(self.rows[key].status == "pending" for key in self.sent)

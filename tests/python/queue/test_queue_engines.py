@@ -72,7 +72,7 @@ class Program:
         await self.engine.promote(self.at)[0]
 
     async def deliver(self):
-        had_lease = await self.engine.complete(self.id, self.owner, self.at)[0]
+        had_lease = not await self.engine.complete([(self.id, self.owner)], self.at)[0]
         if not had_lease:
             await self.engine.mark_delivered(self.id, self.at)[0]
         return had_lease

@@ -176,6 +176,9 @@ class Queue {
   [[nodiscard]] Result<std::vector<std::string>> renew(const std::string& owner, const std::vector<std::string>& ids,
                                                        std::chrono::microseconds lease, Instant now,
                                                        std::string_view mark = {});
+  using Delivery = std::pair<std::string, std::string>;  ///< a message's id, and the owner of its lease
+  /// `mark_delivered` for each. Returns the ids of those that lacked the lease, and are unchanged.
+  [[nodiscard]] Result<std::vector<std::string>> complete(const std::vector<Delivery>& deliveries, Instant now);
   [[nodiscard]] Result<std::int64_t> release(const std::string& owner, const std::vector<std::string>& ids);
 
   // -- reads

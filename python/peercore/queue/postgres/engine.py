@@ -175,8 +175,9 @@ class PostgresEngine:
         stored = admission.to_stored(self._options, time.time() if at is None else at / 1e6, message_id, message)
         return self._start(_PendingCall(_Kind.BATCH, admission.enqueue, (stored, at), message_id, len(message.payload)))
 
-    def complete(self, message_id: str, owner: str, at: int | None) -> Call[bool]:
-        return self._start_batched(writes.complete, (message_id, owner, at))
+    def complete(self, deliveries: list[tuple[str, str]], at: int | None) -> Call[list[str]]:
+        first_id, _ = deliveries[0]
+        return self._start(_PendingCall(_Kind.BATCH, writes.complete, (deliveries, at), first_id))
 
     def mark_delivered(self, message_id: str, at: int | None, generation: Generation | None = None) -> Call[None]:
         if generation is not None:

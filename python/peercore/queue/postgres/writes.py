@@ -63,19 +63,18 @@ async def mark_generation_delivered(db: QueueSession, batch: list[tuple[str, int
     return [None] * len(batch)
 
 
-async def complete(db: QueueSession, batch: list[tuple[str, str, int | None]]) -> list[bool]:
-    """Mark messages as delivered if the caller holds their lease. Each call is ``(message_id, owner, at)``."""
+async def complete(db: QueueSession, batch: list[tuple[list[tuple[str, str]], int | None]]) -> list[list[str]]:
+    """Mark messages as delivered if the caller holds their lease. Each call is ``(deliveries, at)``."""
     # A join with the batch would let the planner scan the table. A JSON object gives each row its owner instead.
-    owner = "($2::jsonb ->> message_id)"
+    leased_by = "($2::jsonb ->> message_id)"
     sql = f"""UPDATE peercore_messages SET {_DELIVERED}, delivered_at = coalesce($3, statement_timestamp())
         WHERE message_id = ANY($1)
-        AND lease_owner IN ({owner}, {owner} || '{SUSPECT}', {owner} || '{ALONE}') RETURNING message_id"""
-    ids = [rows.key(message_id) for message_id, _, _ in batch]
-    owners = json.dumps({key: call[1] for key, call in zip(ids, batch, strict=True)})
-    updated = await db.connection.fetch(sql, ids, owners, rows.instant(batch[-1][2]))
+        AND lease_owner IN ({leased_by}, {leased_by} || '{SUSPECT}', {leased_by} || '{ALONE}') RETURNING message_id"""
+    owners = {rows.key(message_id): owner for deliveries, _ in batch for message_id, owner in deliveries}
+    updated = await db.connection.fetch(sql, list(owners), json.dumps(owners), rows.instant(batch[-1][1]))
     db.counted["delivered"] += len(updated)
     completed = {row["message_id"] for row in updated}
-    return [key in completed for key in ids]
+    return [[each for each, _ in deliveries if rows.key(each) not in completed] for deliveries, _ in batch]
 
 
 async def mark_failed(

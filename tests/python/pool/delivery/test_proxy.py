@@ -132,7 +132,7 @@ async def test_every_kind_of_request_goes_through_the_proxy(
         batch.clear()
         assert await submitted == OK
         assert (await manager.request_full(PEER, "POST", "/d", data=io.BytesIO(b"file"))).body == OK
-        assert (await manager._post_once(PEER, b"once")).status == 200
+        assert await manager._post_once(PEER, b"once") is None
         async with manager.acquire(PEER) as connection:
             assert await connection.get("/e") == OK
     targets = ["/api?n=1", "/api/b", "/api/c", "/api/d", "/api/", "/api/e"]
@@ -271,7 +271,7 @@ async def test_https_proxy_in_the_environment(
     monkeypatch.setenv("HTTPS_PROXY", proxy.url)
     url = f"https://localhost:{secure.port}"
     async with manager_for(url, {"trust_env": True}, ca_file=authority.ca_file) as manager:
-        assert (await manager._post_once(PEER, b"{}")).status == 200
+        assert await manager._post_once(PEER, b"{}") is None
     assert proxy.requests == [f"CONNECT localhost:{secure.port}"]
 
 

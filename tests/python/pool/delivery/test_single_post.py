@@ -11,6 +11,8 @@ import aiohttp
 import pytest
 from pool_managers import PEER, busy, make_manager
 
+from peercore.pool import single_post
+from peercore.pool.call import read_call
 from peercore.pool.errors import PoolSaturated
 from peercore.pool.single_post import ConnectFailedError
 from peercore.services.connection_pool import CircuitBreakerOpenError, PeerNotRegisteredError, PooledConnectionManager
@@ -22,13 +24,18 @@ OK_HEAD = b"HTTP/1.1 200 OK\r\n"
 CHUNKED_HEAD = OK_HEAD + b"Transfer-Encoding: chunked\r\n\r\n"
 
 
-@pytest.fixture(params=["native", "compat", "aiohttp"])
+@pytest.fixture(params=["fast path", "Python path", "compat", "aiohttp"])
 async def pool(request: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[PooledConnectionManager]:
     options = {"compat": "v1.2"} if request.param == "compat" else {"raise_for_status": True}
     async with make_manager(**options) as manager:
+        if request.param != "fast path":
+            monkeypatch.setattr(manager, "_publish", lambda peer: None)
         if request.param == "aiohttp":
-            read = manager._read
-            monkeypatch.setattr(manager, "_read", lambda *given: read(*given[:-1], given[-1] | {"max_line_size": 8190}))
+
+            def with_rare_option(method, path, read_response, options, *rest):
+                return read_call(method, path, read_response, options | {"max_line_size": 8190}, *rest)
+
+            monkeypatch.setattr(single_post, "read_call", with_rare_option)
         yield manager
 
 
@@ -50,7 +57,7 @@ async def pool(request: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[P
 async def test_the_target(pool: PooledConnectionManager, registered: str, path: str, target: str) -> None:
     with ScriptedServer(ACCEPTING) as server:
         pool.register_peer(PEER, server.url + registered)
-        assert (await pool._post_once(PEER, b"{}", path=path)).status == 200
+        assert await pool._post_once(PEER, b"{}", path=path) is None
     assert [(each.method, each.target, each.body) for each in server.requests] == [("POST", target, b"{}")]
 
 
@@ -94,8 +101,10 @@ async def test_the_content_type_is_json_unless_the_peer_has_one(pool: PooledConn
     assert server.requests[0].headers["content-type"] == defaults.get("Content-Type", "application/json")
 
 
-@pytest.mark.parametrize("status", [204, 302, 307, 404, 429, 500, 503])
-async def test_every_status_is_returned_after_one_request(pool: PooledConnectionManager, status: int) -> None:
+@pytest.mark.parametrize("status", [302, 307, 404, 429, 500, 503])
+async def test_every_other_status_than_2xx_is_returned_after_one_request(
+    pool: PooledConnectionManager, status: int
+) -> None:
     response = answer(status=status, reason="Because", headers={"Location": "/login", "Retry-After": "0"})
     with ScriptedServer([forever(request(), send(response))]) as server:
         pool.register_peer(PEER, server.url)
@@ -104,6 +113,25 @@ async def test_every_status_is_returned_after_one_request(pool: PooledConnection
     assert len(server.requests) == 1
     metrics = await pool.get_metrics(PEER)
     assert (metrics["total_requests"], metrics["failed_requests"]) == (1, int(status >= 500))
+
+
+@pytest.mark.parametrize("url", ["/hooks", "/hooks/?token=1"])
+@pytest.mark.parametrize("status", [200, 204, 299])
+async def test_a_2xx_needs_no_python(monkeypatch: pytest.MonkeyPatch, url: str, status: int) -> None:
+    monkeypatch.delattr("peercore.pool.manager.read_single_post")
+    with ScriptedServer([forever(request(), send(answer(b"", status=status)))]) as server:
+        async with make_manager() as pool:
+            pool.register_peer(PEER, server.url + url, headers={"X-Api-Key": "key"}, read_timeout=60)
+            assert await pool._post_once(PEER, b"{}", KEY) is None
+            assert (await pool.get_metrics(PEER))["successful_requests"] == 1
+
+
+@pytest.mark.parametrize("read_timeout", [None, 60])
+async def test_a_failure_is_one_request_with_a_read_timeout_too(pool: PooledConnectionManager, read_timeout) -> None:
+    with ScriptedServer([forever(request(), send(answer(status=500)))]) as server:
+        pool.register_peer(PEER, server.url, read_timeout=read_timeout)
+        assert (await pool._post_once(PEER, b"{}", KEY)).status == 500
+    assert len(server.requests) == 1
 
 
 BODIES = {
@@ -125,7 +153,7 @@ BODIES = {
 async def test_a_2xx_counts_whatever_its_body(pool: PooledConnectionManager, body: str) -> None:
     with ScriptedServer([request(), *BODIES[body]]) as server:
         pool.register_peer(PEER, server.url, total_timeout=None)
-        assert (await pool._post_once(PEER, b"{}", KEY)).status == 200
+        assert await pool._post_once(PEER, b"{}", KEY) is None
     counters = pool.snapshot()[PEER]
     assert (counters["successful_requests"], counters["connections"]["in_use"]) == (1, 0)
 
