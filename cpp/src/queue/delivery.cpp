@@ -107,8 +107,10 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
   if ((state.value().offline && !at_once) || (state.value().leased && request.in_order)) {
     return false;
   }
-  Selection selected = selection(recipient, request.per_recipient, text);
+  const bool has_lease_rows = state.value().has_lease_rows;  // without any, no message's lease has to be looked up
+  Selection selected = selection(recipient, request.per_recipient, text, /*with_leased=*/!has_lease_rows);
   selected.with_unreadable = true;
+  selected.is_claim = true;
   const auto due_by = request.due_by.find(recipient);
   const std::string due_at = due_by != request.due_by.end() ? to_text(std::min(due_by->second, now)) : text;
   if (!request.in_order && !at_once) {
@@ -131,7 +133,7 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
       break;
     }
     // In order, those behind a suspect are recorded one by one, so a fatal one comes first next time.
-    if (!request.in_order || claim.suspects.size() == suspects) {
+    if (has_lease_rows && (!request.in_order || claim.suspects.size() == suspects)) {
       PEERCORE_RETURN_IF_ERROR(note_suspect(message, now, claim));
     }
     PEERCORE_RETURN_IF_ERROR(store_.set_lease(message.row, recipient, lease));

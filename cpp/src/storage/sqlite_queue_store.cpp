@@ -26,6 +26,8 @@ constexpr const char* kOrder = " ORDER BY m.priority, m.created_at, m.id";
 
 // Steps of SQLite's virtual machine beyond which a query is worth an index: a few thousand rows gone through.
 constexpr int kManySteps = 100'000;
+// The same for a claim, which goes through a recipient's whole backlog for every few messages: about a hundred rows.
+constexpr int kManyStepsForClaim = 3'000;
 // Attempts beyond which they are worth an index. A sweep of this many takes about as long as a commit.
 constexpr std::int64_t kManyAttempts = 1000;
 
@@ -272,7 +274,8 @@ Result<std::vector<Message>> SqliteQueueStore::list(const std::string& sql, cons
     if (!ran) {
       return ran.error();
     }
-    wants_pending_index_ = wants_pending_index_ || statement(sql).take_steps() > kManySteps;
+    const int many_steps = selection.is_claim ? kManyStepsForClaim : kManySteps;
+    wants_pending_index_ = wants_pending_index_ || statement(sql).take_steps() > many_steps;
     if (messages.size() == selection.limit || rows < limit || limit == 0 || sql_limit(limit) < 0) {
       return messages;
     }
@@ -280,11 +283,15 @@ Result<std::vector<Message>> SqliteQueueStore::list(const std::string& sql, cons
 }
 
 Result<std::vector<Message>> SqliteQueueStore::pending(const Selection& selection) {
+  const std::string select = std::string("SELECT ") + kColumns;
+  const std::string first_of_recipient = std::string(" AND m.recipient_id = ?1") + kOrder + " LIMIT ?5";
+  if (extras_.pending_index) {  // it has the order
+    const std::string from = select + " FROM messages m INDEXED BY idx_peercore_pending";
+    return list(selected(from.c_str()) + first_of_recipient, selection);
+  }
   // The order is found out on rows without their payloads, which may be large.
-  const char* from = extras_.pending_index ? "SELECT m.id FROM messages m INDEXED BY idx_peercore_pending"
-                                           : "SELECT m.id FROM messages m";
-  return list(std::string("SELECT ") + kColumns + " FROM (" + selected(from) + " AND m.recipient_id = ?1" + kOrder +
-                  " LIMIT ?5) AS chosen JOIN messages m ON m.id = chosen.id" + kOrder,
+  return list(select + " FROM (" + selected("SELECT m.id FROM messages m") + first_of_recipient +
+                  ") AS chosen JOIN messages m ON m.id = chosen.id" + kOrder,
               selection);
 }
 
@@ -437,11 +444,12 @@ Result<queue::RecipientState> SqliteQueueStore::recipient_state(std::string_view
   std::string sql = "SELECT EXISTS (SELECT 1 FROM peers WHERE peer_id = ?1 AND status = 'offline'), ";
   // A lease can be left over from a message that v1.2 has marked delivered, or that has expired and was deleted.
   sql += extras_.leases ? "EXISTS (SELECT 1 FROM peercore_leases l JOIN messages m ON m.id = l.message WHERE "
-                          "l.recipient_id = ?1 AND l.until > ?2 AND m.status = 'pending')"
-                        : "?2 = ''";
+                          "l.recipient_id = ?1 AND l.until > ?2 AND m.status = 'pending'), "
+                          "EXISTS (SELECT 1 FROM peercore_leases WHERE recipient_id = ?1)"
+                        : "?2 = '', 0";
   const auto ran = statement(sql).for_each(
       [&](Statement& row) {
-        state = {row.integer(0) != 0, row.integer(1) != 0};
+        state = {row.integer(0) != 0, row.integer(1) != 0, row.integer(2) != 0};
       },
       recipient, now);
   return ran ? Result<queue::RecipientState>(state) : ran.error();

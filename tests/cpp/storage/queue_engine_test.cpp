@@ -431,6 +431,24 @@ TEST_F(QueueEngineTest, ALongBacklogGetsAnIndex) {
   }
 }
 
+TEST_F(QueueEngineTest, AClaimGetsTheIndexForAShorterBacklogThanAListing) {
+  EngineClient client(options());
+  std::uint64_t last = 0;
+  for (int i = 0; i < 400; ++i) {
+    last = client.write(enqueue("m" + std::to_string(i)));
+  }
+  ASSERT_TRUE(client.wait(last));
+  const auto indexes_after = [&](const Work& work) {
+    EXPECT_TRUE(client.do_write(work));
+    EXPECT_TRUE(client.do_write([](queue::Queue& queue) { return answer(queue.find("m0")); }));  // follows the index
+    return RawDatabase(kPath, vfs_.name())
+        .value("SELECT count(*) FROM sqlite_master WHERE name = 'idx_peercore_pending'");
+  };
+  const queue::ClaimRequest request{"worker", std::chrono::seconds{60}, 1, 3, {}, {}, true};
+  EXPECT_EQ(indexes_after([](queue::Queue& queue) { return answer(queue.pending("bob", 3, kNow)); }), "0");
+  EXPECT_EQ(indexes_after([&](queue::Queue& queue) { return answer(queue.claim(request, kNow)); }), "1");
+}
+
 TEST_F(QueueEngineTest, OptionsAreThoseGiven) {
   const EngineClient client(options());
   EXPECT_EQ(client.engine->options().path, kPath);

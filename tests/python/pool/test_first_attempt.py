@@ -76,6 +76,7 @@ async def test_the_request_on_the_wire(method):
 
 @pytest.mark.parametrize("body", [b"", b"\x00\xff", bytes(300_000)], ids=len)
 @pytest.mark.parametrize("defaults", [{}, {"Content-Type": "a/b"}])
+@pytest.mark.usefixtures("delays")
 async def test_bytes_are_posted_unchanged_also_by_a_retry_and_after_a_redirect(body, defaults):
     busy = answer(status=429, headers={"Retry-After": "0"})
     responses = [json_answer(), answer(status=307, headers={"Location": "/moved"}), busy, json_answer()]

@@ -25,6 +25,8 @@ struct Selection {
   std::string_view not_leased_at;
   /// Takes rows that cannot be read too; else they are left out and do not count towards the limit.
   bool with_unreadable = false;
+  /// A worker will ask for the following rows too, a few at a time, so an index pays off much sooner.
+  bool is_claim = false;
   std::size_t limit = 0;
 };
 
@@ -93,8 +95,9 @@ struct Lease {
 
 /// What may stand in the way of delivering to a recipient.
 struct RecipientState {
-  bool offline = false;  ///< `peers` says so
-  bool leased = false;   ///< one of its messages is leased
+  bool offline = false;        ///< `peers` says so
+  bool leased = false;         ///< one of its messages is leased
+  bool has_lease_rows = true;  ///< false if it has no lease at all, not even an expired one
 };
 
 /// The seam between the queue's rules and where messages are kept. Every method is one statement or a few on one

@@ -102,9 +102,7 @@ async def test_the_content_type_is_json_unless_the_peer_has_one(pool: PooledConn
 
 
 @pytest.mark.parametrize("status", [302, 307, 404, 429, 500, 503])
-async def test_every_other_status_than_2xx_is_returned_after_one_request(
-    pool: PooledConnectionManager, status: int
-) -> None:
+async def test_other_statuses_are_returned_after_one_request(pool: PooledConnectionManager, status: int) -> None:
     response = answer(status=status, reason="Because", headers={"Location": "/login", "Retry-After": "0"})
     with ScriptedServer([forever(request(), send(response))]) as server:
         pool.register_peer(PEER, server.url)
