@@ -1,8 +1,9 @@
 """Tracks the recipients that may not be sent to for now, although they may have due messages.
 
-A recipient is *paused* if it has asked for a delay, as with HTTP's Retry-After. It is *stalled* if its last send timed
-out. Stalled recipients share half of the slots, so that healthy ones keep the rest. One that finds those slots taken
-is *parked* until it is its turn. `Schedule` claims nothing for a paused or parked recipient, and releases its leases.
+A recipient is *paused* if it is unavailable or has asked for a delay, as with HTTP's Retry-After. It is *stalled* if
+its last send timed out. Stalled recipients share half of the slots, so that healthy ones keep the rest. One that finds
+those slots taken is *parked* until it is its turn. `Schedule` claims nothing for a paused or parked recipient, and
+releases its leases.
 
 All of this is in memory, so each outbox learns it from its own sends.
 """
@@ -19,7 +20,7 @@ _MAX_PAUSE_S = 600.0
 class Health(NamedTuple):
     """What the result of a send says about its recipient."""
 
-    pause_s: float = 0.0  # how long it has asked to be left alone
+    pause_s: float = 0.0  # how long to send it nothing
     is_stalled: bool | None = None  # None if the send did not get far enough to tell
 
 

@@ -2,6 +2,8 @@
 
 A durable queue retries by itself, and must know what became of each request. The pool's usual conveniences get in the
 way of that: a redirect passes a login page off as a success, and an unreadable body turns a success into an error.
+
+The queue stores the errors, so they omit the URL's credentials, query and path. Slack's tokens are in the path.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ class PostResponse(NamedTuple):
     status: int
     reason: str
     headers: Headers
+    location_for_log: str  # the Location header without secrets, or empty
 
 
 class ConnectFailedError(ConnectionPoolError):
@@ -62,17 +65,30 @@ async def finish_single_post(peer: Peer, call: Call, performing: Awaitable[FullR
     except Exception as error:
         errors = await import_errors()
         if isinstance(error, errors.ServerError):
-            return PostResponse(error.status, error.message, error.headers)
+            return _post_response(call, error.status, error.message, error.headers)
+        url = url_for_log(call.registration.config.base_url)
+        origin = re.sub(r"(?s)(?<![:/])/.*", "", url)
+        if isinstance(error, errors.InvalidAddress):
+            raise errors.InvalidAddress(str(error).replace(repr(url), repr(origin)), error.url) from None
         is_network_error = isinstance(error, (errors.ClientError, asyncio.TimeoutError))
-        if not is_network_error or isinstance(error, (errors.PoolSaturated, errors.InvalidAddress)):
+        if not is_network_error or isinstance(error, errors.PoolSaturated):
             raise
-        # Some of aiohttp's errors quote the URL. Its query may hold a token, and the caller stores the message.
-        text = re.sub(r"(://[^\s?]*)\?\S*", r"\1", str(error))
+        text = re.sub(r"(://[^\s/?]*)[/?]\S*", r"\1", str(error))  # some of aiohttp's errors quote the URL
         if not call.sent:
             timed_out = isinstance(error, asyncio.TimeoutError)
-            message = f"no connection to peer {peer.peer_id} at {url_for_log(call.registration.config.base_url)}"
+            message = f"no connection to peer {peer.peer_id} at {origin}"
             raise ConnectFailedError(f"{message}: {text or 'timed out'}", timed_out) from None
         if text != str(error):
             raise errors.ClientError(text) from None
         raise
-    return None if 200 <= response.status < 300 else PostResponse(response.status, response.reason, response.headers)
+    if 200 <= response.status < 300:
+        return None
+    return _post_response(call, response.status, response.reason, response.headers)
+
+
+def _post_response(call: Call, status: int, reason: str, headers: Headers) -> PostResponse:
+    if location := headers.get("Location", ""):
+        # A redirect often repeats the registered path. The rest, such as /login, tells what went wrong.
+        registered = set(url_for_log(call.registration.config.base_url).split("/")[3:]) - {""}
+        location = "/".join("***" if part in registered else part for part in url_for_log(location).split("/"))
+    return PostResponse(status, reason, headers, location)

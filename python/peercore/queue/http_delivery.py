@@ -16,7 +16,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 from peercore.base.options import check_text
-from peercore.base.url import url_for_log
 from peercore.outbox.errors import DoNotRetry, RetryLater
 from peercore.outbox.holds import Health
 from peercore.outbox.sender import call_hook
@@ -32,6 +31,9 @@ if TYPE_CHECKING:
 _UNAVAILABLE = frozenset({429, 502, 503, 504, 521, 522, 523, 524})
 """Cloudflare reports with the last four that it cannot reach the server behind it."""
 _TOO_MANY_REQUESTS = 429
+_PAUSE_S = 1.0
+"""The pause without a Retry-After. If it grew with the message's delay, a few old messages that always fail would keep
+their recipient paused, and an old backlog would drain at a fraction of the recipient's rate limit."""
 
 HeadersFunction = Callable[[QueuedMessage, bytes], Mapping[str, str] | Awaitable[Mapping[str, str]]]
 
@@ -52,12 +54,18 @@ class Response(Protocol):
         """The header fields. The case of their names is ignored."""
 
 
+class _PoolResponse(Response, Protocol):
+    @property
+    def location_for_log(self) -> str:
+        """The ``Location`` header without secrets, or an empty string."""
+
+
 class Pool(Protocol):
     """The part of `PooledConnectionManager` that the worker uses."""
 
     async def _post_once(
         self, peer_id: str, body: bytes, headers: Mapping[str, str], *, path: str
-    ) -> Response | None: ...
+    ) -> _PoolResponse | None: ...
 
 
 class UnexpectedStatus(Exception):
@@ -74,9 +82,11 @@ class HttpDeliveryWorker(DeliveryWorker):
     - 429, 502 to 504, 521 to 524 and a failure to connect postpone the message, under `DeliveryWorker`'s rule for an
       open circuit breaker. A ``Retry-After`` in such a response pauses this worker's sends to the whole recipient, for
       1 to 300 s. With ``order="none"``, a postponement after a 429, a failure to connect or an open circuit breaker
-      also pauses the recipient, until that message is due. ``queue.mark_peer_online`` ends a pause.
+      also pauses the recipient, for 1 s. ``queue.mark_peer_online`` ends a pause.
     - Everything else is a failed attempt. That includes an unregistered recipient, and a redirect. The error names the
-      redirect's ``Location`` without its query.
+      redirect's ``Location``.
+
+    Errors omit the credentials, the path and the query of a recipient's URL, because any of them may hold a token.
 
     The recipients whose last request timed out share at most half of `concurrency`.
 
@@ -168,7 +178,7 @@ class HttpDeliveryWorker(DeliveryWorker):
             return True
         raise await self._failure(message, response)
 
-    async def _failure(self, message: QueuedMessage, response: Response) -> Exception:
+    async def _failure(self, message: QueuedMessage, response: _PoolResponse) -> Exception:
         """Return the exception that decides about a message after a response that is not 2xx."""
         retry_after = response.headers.get("Retry-After") if response.status in _UNAVAILABLE else None
         if retry_after is not None and self._outbox is not None:
@@ -182,9 +192,8 @@ class HttpDeliveryWorker(DeliveryWorker):
         text = f"{response.status} {response.reason}".rstrip()
         if response.status in _UNAVAILABLE:
             return PeerUnavailable(text, retry_after, response.status)
-        if 300 <= response.status < 400 and (location := response.headers.get("Location")):
-            # A redirect often repeats the registered URL's query, which may hold a token.
-            text += f"; the redirect to {url_for_log(location)} was not followed"
+        if 300 <= response.status < 400 and response.location_for_log:
+            text += f"; the redirect to {response.location_for_log} was not followed"
         return UnexpectedStatus(text)
 
     def _health(self, result: SendResult) -> Health:
@@ -192,7 +201,7 @@ class HttpDeliveryWorker(DeliveryWorker):
         error = result.exception
         # Where order is kept, the postponed message itself holds back the recipient's others.
         pauses = not self._settings.in_order and _concerns_all_messages(error)
-        pause_s = (result.postpone_s or 0.0) if pauses else 0.0
+        pause_s = _PAUSE_S if pauses and result.postpone_s else 0.0
         if error is not None and was_rejected_by_pool(error):  # no request was made
             return Health(pause_s)
         if isinstance(error, PeerUnavailable):

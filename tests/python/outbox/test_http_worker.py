@@ -173,6 +173,15 @@ async def test_another_status_is_one_failed_attempt(queue, pool, bob, status):
     assert "secret" not in error
 
 
+async def test_the_error_of_a_redirect_omits_the_registered_path(queue, pool, bob):
+    pool.register_peer("carol", f"{bob.url}/hooks/secret")
+    bob.handler = responding(308, Location="https://carol.example/v2/hooks/secret/")
+    message_id = await put(queue, "carol")
+    await send_due(queue, pool)
+    (error,) = await errors_of(queue, message_id)
+    assert error.endswith("the redirect to https://carol.example/v2/***/***/ was not followed")
+
+
 async def test_a_timeout_is_one_failed_attempt(queue, pool, bob):
     bob.handler = stall
     pool.register_peer("carol", bob.url, total_timeout=0.2)
@@ -363,6 +372,20 @@ async def test_without_order_an_outage_pauses_the_whole_recipient(queue, pool, b
         wall_clock.advance(2)
         await worker.idle()
     assert sorted(bob.accepted) == sorted(ids)
+
+
+@both_engines
+async def test_an_old_message_that_gets_a_429_pauses_its_recipient_only_briefly(queue, pool, bob, wall_clock):
+    bob.handler = responding(429)
+    await put(queue)
+    wall_clock.advance(HOUR)  # its own delay is then 10 s
+    async with HttpDeliveryWorker(queue, pool, order="none") as worker:
+        await worker.idle()
+        bob.handler = accept
+        later = await put(queue)
+        wall_clock.advance(2)
+        await worker.idle()
+    assert bob.accepted == [later]
 
 
 @pytest.mark.parametrize("status", [500, 502, 503, 522])

@@ -175,16 +175,24 @@ async def test_a_request_on_a_reused_connection_that_breaks_is_not_resent(pool: 
 
 async def test_a_response_that_is_not_http(pool: PooledConnectionManager) -> None:
     with ScriptedServer([request(), send(b"not HTTP\r\n\r\n")]) as server:
-        pool.register_peer(PEER, f"{server.url}/?key=secret")
+        pool.register_peer(PEER, f"{server.url}/secret?key=secret")
         with pytest.raises(aiohttp.ClientError) as raised:
             await pool._post_once(PEER, b"{}")
     assert "secret" not in f"{raised.value} {raised.value!r}"
 
 
+@pytest.mark.parametrize("start", ["", "ftp://a:secret@"])
+async def test_an_invalid_url(pool: PooledConnectionManager, start: str) -> None:
+    pool.register_peer(PEER, f"{start}127.0.0.1/secret?key=secret")
+    with pytest.raises(aiohttp.InvalidURL, match=r"127\.0\.0\.1': a URL must begin") as raised:
+        await pool._post_once(PEER, b"{}")
+    assert "secret" not in repr(raised.value)
+
+
 async def test_a_refused_connection(pool: PooledConnectionManager) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        pool.register_peer(PEER, f"http://a:secret@127.0.0.1:{closed.getsockname()[1]}/?key=secret")
+        pool.register_peer(PEER, f"http://a:secret@127.0.0.1:{closed.getsockname()[1]}/secret?key=secret")
         with pytest.raises(ConnectFailedError, match=r"127\.0\.0\.1") as raised:
             await pool._post_once(PEER, b"{}")
     assert not raised.value.timed_out
