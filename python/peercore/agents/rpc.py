@@ -15,7 +15,7 @@ import dataclasses
 import json
 import math
 from collections.abc import Callable, Collection
-from datetime import date, time
+from datetime import date, time, timedelta
 from enum import Enum
 from functools import partial
 from typing import Any
@@ -266,6 +266,8 @@ def _json_of_field(value: Any) -> Any:
         return value.value
     if isinstance(value, date | time):
         return value.isoformat()
+    if isinstance(value, timedelta):  # an ISO 8601 duration
+        return f"{'-' if value.days < 0 else ''}PT{abs(value).total_seconds():f}S"
     if isinstance(value, set | frozenset):
         return list(value)
     # These are matched by name, so that most programs need not import their modules.

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Generator
 from dataclasses import dataclass
+from datetime import timedelta
 from decimal import Decimal
 
 import pydantic
@@ -59,6 +60,21 @@ async def test_a_model_is_converted_unless_it_can_be_encoded_and_other_objects_f
     assert await items_of(job) == [[{"toolName": "search"}], {}]
     with pytest.raises(TaskFailed, match=r"TypeError.*object"):
         await job.result()
+
+
+@pytest.mark.parametrize("duration", [timedelta(0), timedelta(microseconds=1), timedelta(400, 1.5), timedelta(0, -1.5)])
+async def test_pydantic_reads_a_duration_in_an_emitted_dataclass(team, duration):
+    @dataclass
+    class Response:  # like the one in the last event of a Pydantic AI run
+        duration: timedelta
+
+    class Events(Task):
+        async def process(self):
+            yield Response(duration)
+
+    team.tasks.serve(Events)
+    [item] = await items_of(await team.tasks.submit(Events()))
+    assert pydantic.TypeAdapter(Response).validate_python(item) == Response(duration)
 
 
 async def test_a_generator_returns_a_typed_result(team):
