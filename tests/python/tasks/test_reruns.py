@@ -18,6 +18,7 @@ from peercore.errors import RetryLater
 from peercore.mesh.mail import mail
 from peercore.mesh.tasks.job_state import JobState, Spec
 from peercore.mesh.tasks.schedules.schedule import read_occurrence
+from peercore.mesh.tasks.store.archive import Archive
 from peercore.mesh.tasks.store.schedule_table import ScheduleRow, ScheduleTable
 from peercore.mesh.tasks.wire import encode_error
 from peercore.tasks import Task
@@ -86,6 +87,38 @@ async def test_latest_drops_only_the_stale_occurrences_of_schedules(store, capsy
     assert await selected(store, capsys, latest=True, limit=4) == [DIGESTS[count - 1], *others]
     assert f"Leaving out {count - 1} older failures of the schedule 'a@b'" in caplog.text
     assert "at once" not in caplog.text
+
+
+@pytest.mark.parametrize(("days_before", "days_after"), [(0, 0), (0, 2), (2, 0), (2, 2)])
+@pytest.mark.parametrize("status", ["done", "failed"])
+async def test_a_second_latest_selects_no_older_failure(store, capsys, days_before, days_after, status):
+    await fail_schedule(store)
+    await pass_days(store, days_before)
+    assert await selected(store, capsys, latest=True) == DIGESTS[-1:]
+    [record] = (await store.get(DIGESTS[-1:])).values()
+    await store.save(record._replace(status=status, is_settled=True))
+    await store._table.clear_requests([record])
+    await pass_days(store, days_after)
+    assert await selected(store, capsys, latest=True) == (DIGESTS[-1:] if status == "failed" else [])
+    assert (await selected(store, capsys))[:2] == DIGESTS[:2]
+
+
+async def test_latest_archives_no_job_that_has_an_archived_jobs_number(store, capsys):
+    await fail_schedule(store, DIGESTS[:1])
+    await pass_days(store, 2)
+    await end(store, "other", "done")
+    assert await selected(store, capsys, latest=True) == DIGESTS[:1]
+    assert await store.archive.get(["other"]) == {}
+
+
+async def test_latest_needs_no_access_to_the_archive(store, capsys, caplog, monkeypatch):
+    async def deny(_):
+        raise PermissionError("permission denied for schema public")
+
+    await fail_schedule(store)
+    monkeypatch.setattr(Archive, "_create", deny)
+    assert await selected(store, capsys, latest=True) == DIGESTS[-1:]
+    assert "a second --latest would select an older failure" in caplog.text
 
 
 @pytest.mark.parametrize(("limit", "warnings"), [(None, 2), (1, 0)])
@@ -182,6 +215,7 @@ async def test_the_manuals_steps_rerun_each_charge_and_one_digest(meshes, monkey
     await until(lambda: sorted(done) == [*charges, digest])
 
     await idle()
+    assert (await run(rest))[:2] == (0, "0 to repeat, 0 skipped\n")
     done.clear()
     await run("jobs repeat charge-4 charge-3 --limit 1")
     await until(lambda: done)

@@ -40,6 +40,8 @@ async def repeat_failed(table: JobTable, selection: Selection) -> list[str]:
     """Request the reruns, and print their number. Return the ids of the jobs that have a request."""
     archive = Archive(table)
     jobs, skipped = await _select(table, archive, selection)
+    if selection.latest:
+        await _record_reruns(table, archive, jobs)
     stored = [job.id for job in jobs if await _request(table, archive, job)]
     typer.echo(f"{len(stored)} to repeat, {skipped + len(jobs) - len(stored)} skipped")
     return stored
@@ -70,13 +72,12 @@ async def _select(table: JobTable, archive: Archive, selection: Selection) -> tu
         if name not in kinds:
             logger.warning("No %r job has failed in this period. Tasks that have: %s", name, kinds or "none")
 
-    stale = await _stale_occurrences(table, failures) if selection.latest else {}
+    stale = await _stale_occurrences(table, archive, failures) if selection.latest else {}
     if selection.tasks:
         failures = [job for job in failures if class_name(job.kind) in selection.tasks]
     for schedule_id, ids in stale.items():
         if left_out := sum(job.id in ids for job in failures):
-            message = "Leaving out %d older failures of the schedule %r. A second --latest would select one of them."
-            logger.warning(message, left_out, schedule_id)
+            logger.warning("Leaving out %d older failures of the schedule %r", left_out, schedule_id)
             failures = [job for job in failures if job.id not in ids]
 
     jobs: list[Failure] = []
@@ -92,14 +93,28 @@ async def _select(table: JobTable, archive: Archive, selection: Selection) -> tu
     return jobs, skipped
 
 
-async def _stale_occurrences(table: JobTable, failures: list[Failure]) -> dict[str, set[str]]:
-    """Return the ids of all failures but the newest, by schedule."""
-    return {schedule_id: set(ids[:-1]) for schedule_id, ids in (await _repeated_schedules(table, failures)).items()}
+async def _stale_occurrences(table: JobTable, archive: Archive, failures: list[Failure]) -> dict[str, set[str]]:
+    """Return the ids of all failures but the newest, by schedule. One that has been rerun can still be the newest."""
+    schedules = await _repeated_schedules(table, [*(job.id for job in failures), *await archive.rerun_ids()])
+    return {schedule_id: set(ids[:-1]) for schedule_id, ids in schedules.items()}
+
+
+async def _record_reruns(table: JobTable, archive: Archive, jobs: list[Failure]) -> None:
+    """Archive the occurrences that are about to be rerun, so that a second ``--latest`` selects no older ones."""
+    occurrences = [(job, found[0]) for job in jobs if (found := read_occurrence(job.id))]
+    schedule_ids = {row.id for row in await ScheduleTable(table).all()} if occurrences else set()
+    for job, schedule_id in occurrences:
+        if schedule_id in schedule_ids:
+            try:
+                await archive.add_early(job)
+            except PermissionError as error:
+                message = "Cannot record the rerun of %r, so a second --latest would select an older failure: %s"
+                logger.warning(message, job.id, error)
 
 
 async def _warn_of_backfills(table: JobTable, jobs: list[Failure]) -> None:
     try:
-        schedules = await _repeated_schedules(table, jobs)
+        schedules = await _repeated_schedules(table, [job.id for job in jobs])
     except PermissionError as error:  # a role needs only the tables of jobs to rerun them
         logger.warning("Cannot check whether several of these jobs belong to one schedule: %s", error)
         return
@@ -108,13 +123,13 @@ async def _warn_of_backfills(table: JobTable, jobs: list[Failure]) -> None:
         logger.warning(message, len(ids), schedule_id)
 
 
-async def _repeated_schedules(table: JobTable, jobs: list[Failure]) -> dict[str, list[str]]:
+async def _repeated_schedules(table: JobTable, ids: list[str]) -> dict[str, list[str]]:
     """Return the schedules that several of the jobs belong to, each with the ids of those jobs by due time."""
     due_times = defaultdict[str, dict[str, int]](dict)
-    for job in jobs:
-        if occurrence := read_occurrence(job.id):
+    for job_id in ids:
+        if occurrence := read_occurrence(job_id):
             schedule_id, due_ms = occurrence
-            due_times[schedule_id][job.id] = due_ms
+            due_times[schedule_id][job_id] = due_ms
     repeated = {name: sorted(times, key=times.__getitem__) for name, times in due_times.items() if len(times) > 1}
     if not repeated:
         return {}

@@ -7,6 +7,7 @@ repeat the job, the command line restores those rows, and leaves an ordinary "re
 The archive has one row for each id, so failed jobs share the copy of an input. A *live* row, which is one in the table
 of jobs, hides the copy with its id. The two are the same job if their `submitted_at` is equal, and otherwise the id was
 *reused*. A restored job keeps its copy, because other archived jobs may need its new result as their input.
+That copy also shows that the job has been rerun, which its live row does not.
 """
 
 from __future__ import annotations
@@ -130,7 +131,7 @@ class Archive:
                 # Any failure counts, so that a missing privilege is logged a day before it causes a loss.
                 if not await self._backend.run((_ANY_FAILURE, ())):
                     return
-                await self._backend.create_table(ARCHIVE, _CREATE, unless_published=True)
+                await self._create()
             expire = f"DELETE FROM {ARCHIVE} WHERE kept_from < {{cutoff}}", [KEEP_FAILED_S]
             if expired := await self._backend.run(expire, (_MARK_REUSED, ()), (_TO_COPY, [cutoff])):
                 await self._add(sorted(expired), await self._read_inputs(cutoff))
@@ -139,6 +140,18 @@ class Archive:
             if not isinstance(error, PermissionError) and error.errno not in DISK_FULL:
                 raise
             self._warn("Failed jobs are deleted after a day, because they cannot be archived: %s", error)
+
+    async def add_early(self, job: Failure) -> None:
+        """Copy a job that has no inputs before it expires, so that `rerun_ids` finds it once it is restored."""
+        if await self._select("id", "id = ? AND submitted_at = ?", job.id, job.submitted_at):
+            return  # and its number may belong to another live job by now
+        if not await self._backend.has_table(ARCHIVE):
+            await self._create()
+        [(now,)] = await self._backend.run(("SELECT {age}", ()))
+        await self._copy([_Copy(job.number, now, "{}")])
+
+    async def _create(self) -> None:
+        await self._backend.create_table(ARCHIVE, _CREATE, unless_published=True)
 
     async def _read_inputs(self, cutoff: float) -> dict[int, list[_Input]]:
         """Return the inputs of the expired failed jobs, by the numbers of those jobs."""
@@ -226,6 +239,11 @@ class Archive:
         # A job that is archived between the two reads is in both.
         failures = {(job.submitted_at, job.number, job.id): job for job in map(Failure._make, rows)}
         return [failures[key] for key in sorted(failures)]
+
+    async def rerun_ids(self) -> list[str]:
+        """Return the ids of the failed jobs that have been restored, whatever has become of them since."""
+        # Once such a job expires again, its copy has the new outcome. Only a job that has failed has a list of inputs.
+        return [job_id for (job_id,) in await self._select("id", f"inputs IS NOT NULL AND NOT ({_IS_FAILURE})")]
 
     # -- restoring
 
