@@ -29,7 +29,7 @@ class Batches:
         self._is_open_started = False
 
     def ended(self) -> list[Lease] | None:
-        """Note that a batch was recorded, or given up."""
+        """Note that a batch was recorded, or has failed."""
         self._in_flight -= 1
         return self._start() if self._open else None
 

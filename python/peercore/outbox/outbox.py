@@ -626,27 +626,34 @@ class Outbox:
         self._spawn(self._record_batch(batch), functools.partial(self._batch_ended, batch))
 
     async def _record_batch(self, batch: list[Lease]) -> None:
-        record_deliveries = self._settings.record_deliveries
-        assert record_deliveries is not None
+        """Try once. One message may be the cause of a failure, so each then leaves the batch for a task of its own."""
         self._batches.seal()
-
-        async def record() -> bool:
-            await record_deliveries([(lease.owner, lease.message) for lease in batch])
-            return True
-
-        if await self._retry("record a delivery", record) is None:
+        if not await self._try("record a delivery", self._record_deliveries(batch)):
             for lease in batch:
-                self._warn_of_unrecorded(lease.message, "delivered")
-            return
-        for lease in batch:
+                self._spawn(self._record_alone(lease), functools.partial(self._records_ended, [lease]))
+            batch.clear()
+
+    async def _record_alone(self, lease: Lease) -> None:
+        if self.is_aborted or not await self._retry("record a delivery", lambda: self._record_deliveries([lease])):
+            self._warn_of_unrecorded(lease.message, "delivered")
+
+    async def _record_deliveries(self, leases: list[Lease]) -> bool:
+        """Return True, which `_try` tells from a failure."""
+        assert self._settings.record_deliveries is not None
+        await self._settings.record_deliveries([(lease.owner, lease.message) for lease in leases])
+        for lease in leases:
             lease.phase = Phase.REPORTING
             lease.outcome = Outcome.DONE
-        self._counters["delivered"] += len(batch)
+        self._counters["delivered"] += len(leases)
+        return True
 
     def _batch_ended(self, batch: list[Lease]) -> None:
-        self._release_soon([each for lease in batch for each in self.schedule.finished(lease, lease.outcome)])
         if (following := self._batches.ended()) is not None:
             self._start_batch(following)
+        self._records_ended(batch)
+
+    def _records_ended(self, leases: list[Lease]) -> None:
+        self._release_soon([each for lease in leases for each in self.schedule.finished(lease, lease.outcome)])
         self._advance()
 
     # -- leases

@@ -6,10 +6,11 @@ from contextvars import ContextVar
 import pytest
 from opentelemetry import baggage, context, trace
 from opentelemetry.sdk.trace import TracerProvider
-from queue_files import HOUR, put
+from queue_files import HOUR, execute, put
+from waiting import until
 
 from peercore.outbox.batches import Batches
-from peercore.services.persistent_offline_queue import DeliveryWorker
+from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 
 
 def test_deliveries_join_a_batch_until_it_is_sealed():
@@ -44,6 +45,26 @@ async def test_simultaneous_deliveries_share_one_call_of_the_engine(queue, monke
     async with DeliveryWorker(queue, send, poll_interval=HOUR) as worker:
         await worker.idle()
     assert (sizes, worker.stats()["delivered"], (await queue.get_stats()).delivered) == ([16], 16, 16)
+
+
+async def test_a_delivery_that_cannot_be_recorded_holds_up_only_its_recipient(tmp_path):
+    sent = []
+
+    async def send(message):
+        sent.append(message.message_id)
+        return True
+
+    path = tmp_path / "queue.db"
+    async with PersistentOfflineQueue(str(path)) as queue:
+        ids = [await put(queue, recipient) for recipient in ("alice", "bob", "carol") * 2]
+        refuse = "WHEN new.recipient_id = 'bob' BEGIN SELECT raise(ABORT, 'refused'); END"
+        execute(path, f"CREATE TRIGGER refuse BEFORE UPDATE ON messages {refuse}")
+        async with DeliveryWorker(queue, send, per_recipient=1, drain_timeout=0.1) as worker:
+            await until(lambda: worker.stats()["delivered"] == 4)
+            assert (await queue.get_stats()).by_recipient == {"bob": 2}
+            execute(path, "DROP TRIGGER refuse")
+            await worker.idle()
+        assert (sorted(sent), (await queue.get_stats()).delivered) == (sorted(ids), 6)
 
 
 @pytest.mark.parametrize("has_hook", [False, True])
