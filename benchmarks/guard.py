@@ -58,8 +58,7 @@ _MESH = {
     "Mesh: a single task": (pair.task, 200, 1),
 }
 _TOPIC, _WRITES = "Mesh: a topic's message", "Mesh: bulk writes to a space"
-_WEBHOOKS = (webhooks.LIVE, webhooks.DEFAULT_JOURNAL, webhooks.POSTGRES, webhooks.PROXIED)
-ROWS = (*_METHODS, *_WEBHOOKS, _REQUEST, _POST, *_MESH, _TOPIC, _WRITES)
+ROWS = (*_METHODS, *webhooks.WORKLOADS, _REQUEST, _POST, *_MESH, _TOPIC, _WRITES)
 
 
 def _serve(scale: Scale) -> None:
@@ -87,7 +86,7 @@ def _serve(scale: Scale) -> None:
 
         testbed = stack.enter_context(webhooks.testbed(scale))
         sides |= {name: Side(name, partial(time_mesh, *how)) for name, how in _MESH.items()}
-        sides |= {name: Side(name, partial(time_webhooks, webhooks.WORKLOADS[name])) for name in _WEBHOOKS}
+        sides |= {name: Side(name, partial(time_webhooks, each)) for name, each in webhooks.WORKLOADS.items()}
         for name in _METHODS:
             subject, call = CALLS[name]
             if call.waits:  # a sample of a few milliseconds would follow the scheduler more than the code

@@ -34,7 +34,7 @@ FLOORS = {
 }
 _UNIT = "µs CPU"
 _DOES_LESS = "the hand-written outbox has no leases, no retries, and no bound on duplicates"
-_BASELINE_MESSAGES = 1000  # v1.2 commits each write by itself
+_IS_SMALLER = "both sides send a tenth of the messages, because v1.2 commits each write by itself"
 _IN_FLIGHT = 100
 
 
@@ -42,19 +42,17 @@ def _outbox_rows(loop: asyncio.AbstractEventLoop, testbed: Testbed, scale: Scale
     def side(name: str, open_outbox: Open, workload: Workload) -> Side:
         return Side(name, lambda: loop.run_until_complete(testbed.time_each(open_outbox, workload)))
 
+    def row(name: str, workload: Workload, other: Side, note: str = "") -> Row:
+        samples = interleave([side(PEERCORE, Testbed.open_peercore, workload), other], scale.pick(7, 1))
+        return compared(name, other.name, divided(samples, 1000), unit=_UNIT, note=note)
+
     for name, workload in WORKLOADS.items():
         if name in (LIVE, FEW, BACKLOG):
-            fewer = workload._replace(messages=_BASELINE_MESSAGES)
-            others = [
-                side(HANDWRITTEN, Testbed.open_handwritten, workload),
-                side(baseline.OURS, Testbed.open_baseline, fewer),
-            ]
+            yield row(name, workload, side(HANDWRITTEN, Testbed.open_handwritten, workload), _DOES_LESS)
+            smaller = workload._replace(messages=workload.messages // 10)
+            yield row(name, smaller, side(baseline.OURS, Testbed.open_baseline, smaller), _IS_SMALLER)
         else:
-            others = [side(PLAIN, Testbed.open_peercore, WORKLOADS[LIVE])]
-        samples = interleave([side(PEERCORE, Testbed.open_peercore, workload), *others], scale.pick(7, 1))
-        for other in others:
-            note = _DOES_LESS if other.name == HANDWRITTEN else ""
-            yield compared(name, other.name, divided(samples, 1000), unit=_UNIT, note=note)
+            yield row(name, workload, side(PLAIN, Testbed.open_peercore, WORKLOADS[LIVE]))
 
 
 def _post_row(loop: asyncio.AbstractEventLoop, url: str, scale: Scale) -> Row:
