@@ -182,6 +182,9 @@ class Schedule:
                 self.holds.parked.pop(recipient_id, None)
             if not plan.named and plan.after == "":
                 self._next_due = None
+                if self.in_order:  # the scan skips the recipients with leases, and may promote messages for them
+                    for recipient_id in self._recipients:
+                        self.changed(recipient_id)
             if not plan.named:
                 for recipient_id in self._backed_up():  # the scan skips them, so they need a claim of their own later
                     self.changed(recipient_id)

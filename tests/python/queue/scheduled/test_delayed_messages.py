@@ -100,6 +100,24 @@ async def test_idle_workers_wake_up_and_send_each_message_once(open_queue):
     assert sorted(sent) == sorted(soon)
 
 
+async def test_a_message_that_becomes_due_during_its_recipients_send_needs_no_poll(queue, wall_clock):
+    sent, may_finish = [], asyncio.Event()
+
+    async def send(message):
+        sent.append(message.message_id)
+        return await may_finish.wait()
+
+    ids = [await put(queue), await put(queue, delay=10)]
+    async with DeliveryWorker(queue, send, poll_interval=HOUR) as worker:
+        await until(lambda: sent)
+        wall_clock.advance(10)
+        ids.insert(1, await put(queue, "carol"))  # its claim moves the delayed message into the queue
+        await until(lambda: len(sent) == 2 and not worker._outbox.schedule._scans_left)
+        may_finish.set()
+        await until(lambda: len(sent) == 3)
+    assert sent == ids
+
+
 async def test_bad_delays_are_rejected(queue):
     for delay in (-1, math.nan, math.inf, 367 * DAY, timedelta(seconds=-1), timedelta.max):
         with pytest.raises(ValueError, match="delay"):
