@@ -14,7 +14,7 @@ A message takes these steps:
 3. `sender` calls the application's send function, which may be synchronous or async. The function can raise one of the
    `errors` to postpone the message or to rule out a retry.
 4. The store records the result, and returns a *verdict*, such as delivered, retry or dead. Deliveries that no hook
-   waits for can be recorded in `batches`.
+   waits for can be recorded in a `batch`.
 
 Terms:
 

@@ -2,7 +2,7 @@
 
 `Schedule` makes the decisions, and this module runs the tasks that carry them out. `_keep_claiming` fetches messages.
 After each change, `_advance` starts a `_deliver` task for every message that may be sent. That task records its own
-result, unless it can add a delivery to one of the `batches`.
+result, unless it can add a delivery to a `Batch`.
 
 A shutdown has two stages. *Stopping* starts no more sends, and releases the waiting messages. *Aborting* also cancels
 the sends in progress. Every task is a `GuardedTask`, which ignores cancellation unless `cancellable` is set.
@@ -27,7 +27,7 @@ from peercore import _core
 from peercore.base import randomness
 from peercore.base.backoff import backoff_delay
 from peercore.outbox import prefetch
-from peercore.outbox.batches import Batches
+from peercore.outbox.batch import Batch
 from peercore.outbox.holds import Health
 from peercore.outbox.lease import Lease, Outcome, Phase
 from peercore.outbox.schedule import Schedule, by_owner
@@ -117,7 +117,7 @@ class Outbox:
         self._scan_s = 0.0  # how long the last scan took
         self._tasks: set[GuardedTask] = set()  # the tasks that a shutdown waits for
         self._sends: dict[Lease, GuardedTask] = {}
-        self._batches = Batches()
+        self._open_batch: Batch | None = None  # the batch that still takes deliveries
         self._incoming_recalls: list[Recall] = []  # added on any thread, and removed once the schedule has them
         self._idle_waiters: list[asyncio.Future[None]] = []
         self._wakeup: asyncio.Future[None] | None = None
@@ -614,24 +614,24 @@ class Outbox:
     def _add_to_batch(self, lease: Lease) -> None:
         """Pass a delivered lease on to a batch, and its slot to a waiting message. The send's task must end next."""
         overlaps = not self._failing and self.schedule.overlap(lease)
-        if (batch := self._batches.add(lease, self.schedule.awaits_record(lease))) is not None:
-            self._start_batch(batch)
+        if (batch := self._open_batch) is None:
+            batch = self._open_batch = Batch(self.loop)
+            self._spawn(self._record_batch(batch), functools.partial(self._records_ended, batch.leases))
+        batch.add(lease, is_urgent=self.schedule.awaits_record(lease))
         if overlaps and not self.is_stopping:
             self._start_sends()  # claims need no attention, because the leases are the same
         task = self._sends.pop(lease)
         task.remove_done_callback(self._task_ended)
         self._tasks.remove(task)
 
-    def _start_batch(self, batch: list[Lease]) -> None:
-        self._spawn(self._record_batch(batch), functools.partial(self._batch_ended, batch))
-
-    async def _record_batch(self, batch: list[Lease]) -> None:
+    async def _record_batch(self, batch: Batch) -> None:
         """Try once. One message may be the cause of a failure, so each then leaves the batch for a task of its own."""
-        self._batches.seal()
-        if not await self._try("record a delivery", self._record_deliveries(batch)):
-            for lease in batch:
+        await batch.wait_until_due()
+        self._open_batch = None
+        if not await self._try("record a delivery", self._record_deliveries(batch.leases)):
+            for lease in batch.leases:
                 self._spawn(self._record_alone(lease), functools.partial(self._records_ended, [lease]))
-            batch.clear()
+            batch.leases.clear()
 
     async def _record_alone(self, lease: Lease) -> None:
         if self.is_aborted or not await self._retry("record a delivery", lambda: self._record_deliveries([lease])):
@@ -646,11 +646,6 @@ class Outbox:
             lease.outcome = Outcome.DONE
         self._counters["delivered"] += len(leases)
         return True
-
-    def _batch_ended(self, batch: list[Lease]) -> None:
-        if (following := self._batches.ended()) is not None:
-            self._start_batch(following)
-        self._records_ended(batch)
 
     def _records_ended(self, leases: list[Lease]) -> None:
         self._release_soon([each for lease in leases for each in self.schedule.finished(lease, lease.outcome)])

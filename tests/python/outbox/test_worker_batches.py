@@ -9,42 +9,46 @@ from opentelemetry.sdk.trace import TracerProvider
 from queue_files import HOUR, execute, put
 from waiting import until
 
-from peercore.outbox.batches import Batches
+from peercore.outbox import batch
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 
 
-def test_deliveries_join_a_batch_until_it_is_sealed():
-    batches = Batches()
-    first = batches.add("a", is_urgent=False)
-    assert batches.add("b", is_urgent=True) is None
-    batches.seal()
-    assert batches.add("c", is_urgent=False) is None
-    assert first == ["a", "b"]
-    assert batches.ended() == ["c"]
-    batches.seal()
-    assert batches.ended() is None
-
-
-def test_an_urgent_delivery_does_not_wait_for_the_batch_in_flight():
-    batches = Batches()
-    batches.add("a", is_urgent=False)
-    batches.seal()
-    batches.add("b", is_urgent=False)
-    assert batches.add("c", is_urgent=True) == ["b", "c"]
-    assert batches.ended() is None  # the second batch has been started already
-
-
-async def test_simultaneous_deliveries_share_one_call_of_the_engine(queue, monkeypatch):
+@pytest.mark.parametrize("recipients", [1, 16])
+async def test_fast_deliveries_share_a_record_that_the_last_one_starts(queue, monkeypatch, recipients):
     async def send(message):
         return True
 
-    await asyncio.gather(*(put(queue, f"peer {number}") for number in range(16)))
+    monkeypatch.setattr(batch, "_MAX_WAIT_S", HOUR)
+    await asyncio.gather(*(put(queue, f"peer {number % recipients}") for number in range(16)))
     engine, sizes = queue._ensure_engine(), []
     complete = engine.complete
-    monkeypatch.setattr(engine, "complete", lambda batch, at: sizes.append(len(batch)) or complete(batch, at))
+    monkeypatch.setattr(engine, "complete", lambda leases, at: sizes.append(len(leases)) or complete(leases, at))
     async with DeliveryWorker(queue, send, poll_interval=HOUR) as worker:
         await worker.idle()
     assert (sizes, worker.stats()["delivered"], (await queue.get_stats()).delivered) == ([16], 16, 16)
+
+
+async def test_a_delivery_is_recorded_while_the_next_send_hangs(queue):
+    async def send(message):
+        return message.message_id == first or await asyncio.Event().wait()
+
+    first, _ = await put(queue), await put(queue)
+    async with DeliveryWorker(queue, send, poll_interval=HOUR, drain_timeout=0) as worker:
+        await until(lambda: worker.stats()["delivered"])
+        assert (await queue.get_stats()).delivered == 1
+
+
+async def test_an_immediate_stop_records_the_waiting_batch(queue):
+    async def send(message):
+        if message.message_id != first:
+            await worker.stop()
+            await asyncio.Event().wait()
+        return True
+
+    first, _ = await put(queue), await put(queue)
+    worker = DeliveryWorker(queue, send, drain_timeout=0)
+    await worker.run()
+    assert (await queue.get_stats()).delivered == 1
 
 
 async def test_a_delivery_that_cannot_be_recorded_holds_up_only_its_recipient(tmp_path):

@@ -21,7 +21,7 @@ async def accept(message):
 def stocked():
     """A queue in which, with `fussy`, messages are delivered, fail, die, and wait behind one that failed."""
     queue = FakeDeliveryQueue()
-    for name in ("good", "good", "bad", "bad", "dead"):
+    for name in ("good", "good", "good", "bad", "bad", "dead"):
         queue.put(name, max_retries=1 if name == "dead" else 3)
     return queue
 
