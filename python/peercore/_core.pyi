@@ -11,6 +11,7 @@ from typing_extensions import Buffer, disjoint_base
 
 __version__: str
 ASSERTIONS_ENABLED: bool
+POSIX: bool
 
 def error_table() -> dict[str, type[Exception]]: ...
 def build_info() -> dict[str, Any]: ...

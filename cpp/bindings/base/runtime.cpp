@@ -75,6 +75,7 @@ void require_supported_sqlite() {
   const char* const assertions = std::getenv("PEERCORE_ASSERTIONS");
   assertions_enabled = assertions != nullptr && std::string_view(assertions) == "1";
   module.attr("ASSERTIONS_ENABLED") = assertions_enabled;
+  module.attr("POSIX") = PEERCORE_POSIX != 0;
   module.def("error_table", error_table, "Return the core's error messages, each with its exception class.");
   module.def("build_info", build_info, "Return how this module was built: versions, compiler, linked libraries.");
   module.def("native_paths", native_paths, "Return the native operations by name, and whether a service uses each.");

@@ -9,7 +9,7 @@
 - Users' input and output: `options`, `paths`, `url`, `redis_url`, `variables`, `text_files`, `json_stream`,
   `json_form`.
 - Diagnostics: `logs`, `log_throttle`, `blocking`, `tracing`, `monitored`.
-- The operating system and imports: `routes`, `open_files`, `extras`, `submodules`, `lazy_annotations`.
+- The operating system and imports: `platform`, `routes`, `open_files`, `extras`, `submodules`, `lazy_annotations`.
 
 For example, a component that stores a record has checked its path with `paths`, and takes a timestamp from `age_clock`.
 It calls `transact` in `database`, which commits on a `serial_thread` and keeps the `log_mark` current.
