@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from typing import BinaryIO
 
 from peercore.base.owners import give_owner_of
+from peercore.base.platform.files import sync
 
 DISK_FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """The error numbers of a write for which there is no room."""
@@ -50,7 +51,7 @@ def atomic_write(
                 os.fchmod(file.fileno(), mode or stat.S_IMODE(os.stat(name).st_mode))
             yield file
             file.flush()
-            os.fsync(file.fileno())
+            sync(file.fileno())
             if before_rename is not None:
                 before_rename(os.fstat(file.fileno()))
         if overwrite:
@@ -72,7 +73,7 @@ def sync_folder(folder: str) -> None:
     try:
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(descriptor)
+            sync(descriptor)
         finally:
             os.close(descriptor)
     except OSError as error:  # some folders may be written but not read, and some file systems cannot sync one

@@ -25,6 +25,7 @@ from peercore import _core
 from peercore.base.fork import reset_after_fork
 from peercore.base.log_mark import RENEW_COMMITS, check_log, mark_log, renew_mark, unmark_log
 from peercore.base.owners import make_file_for_owner
+from peercore.base.platform.files import enable_full_sync
 from peercore.base.serial_thread import SerialThread
 
 _Result = TypeVar("_Result")
@@ -198,6 +199,7 @@ class Database:
             )
             if is_exclusive:
                 self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
+            enable_full_sync(self._db)
         except sqlite3.Error as error:
             raise self.unusable(error) from error
 

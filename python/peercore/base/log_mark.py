@@ -19,6 +19,7 @@ from pathlib import Path
 
 from peercore.base import randomness
 from peercore.base.owners import open_for_owner
+from peercore.base.platform.files import sync
 
 _VERSION = 1
 _MARK = struct.Struct(">BiI")  # the version, the database's number, and the log's first salt
@@ -59,7 +60,7 @@ def mark_log(database: Path, db: sqlite3.Connection) -> None:
         files.callback(os.close, file := open_for_owner(mark))
         if os.fstat(file).st_size:  # clear the old mark first, or a crash could leave it with an outdated number
             os.ftruncate(file, 0)
-            os.fsync(file)
+            sync(file)
         number = int.from_bytes(randomness.token(4), "big") >> 1
         db.execute(f"PRAGMA application_id = {number}")
         _, written, copied = db.execute("PRAGMA wal_checkpoint").fetchone()

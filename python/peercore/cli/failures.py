@@ -7,14 +7,15 @@ with ``| head``, but it is a failure when it comes from a network connection.
 from __future__ import annotations
 
 import os
-import select
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 import typer
 
 from peercore.base.logs import printable
+from peercore.base.platform import NotPorted
+from peercore.base.platform.stdout import reader_watch
 from peercore.cli.program import PROGRAM
 
 _FAILED = 1
@@ -27,9 +28,9 @@ def reported(command: str = "", *expected: type[Exception]) -> Iterator[None]:
     """Turn what can go wrong in a command into one line on stderr and an exit code.
 
     That is 1, or 2 for a missing package, or 130 when it is interrupted. expected: errors whose text is meant for the
-    user; OSError is always one. A reader that left, as behind ``| head``, is no failure.
+    user, as OSError and NotPorted always are. A reader that left, as behind ``| head``, is no failure.
     """
-    caught: tuple[type[Exception], ...] = (OSError, *expected)
+    caught: tuple[type[Exception], ...] = (OSError, NotPorted, *expected)
     try:
         try:
             yield
@@ -68,14 +69,6 @@ def _reason(error: Exception) -> str:
     if isinstance(error, FileNotFoundError) and error.filename is not None:
         return f"no such file: {os.fsdecode(error.filename)}"
     return str(error) or type(error).__name__
-
-
-def reader_watch() -> select.epoll:
-    """Return an epoll that fires when the reader of stdout has gone, as behind ``| head``; never for a file."""
-    watch = select.epoll()
-    with suppress(OSError, ValueError):  # a file, which epoll does not take, or no file descriptor
-        watch.register(sys.stdout.fileno(), 0)  # errors are always reported
-    return watch
 
 
 def _reader_left() -> bool:

@@ -25,9 +25,10 @@ import typer
 from peercore import Node, Relay, _core
 from peercore.base.json_form import as_json
 from peercore.base.open_files import raise_limit
+from peercore.base.platform.stdout import reader_watch
 from peercore.base.url import without_credentials
 from peercore.cli.commands import OptionalPath, Text, Texts, argument, exit_codes, new_app, option
-from peercore.cli.failures import discard_output, reader_watch, reported
+from peercore.cli.failures import discard_output, reported
 from peercore.cli.node_options import (
     ADDRESSES,
     LOOPBACK,

@@ -13,8 +13,8 @@ from pathlib import Path
 from rich.console import Console
 
 from peercore.base.logs import printable
+from peercore.base.platform.stdout import reader_watch
 from peercore.cli import registry_view as view
-from peercore.cli.failures import reader_watch
 from peercore.cli.queue_view import json_text
 from peercore.cli.registry_source import Agent, Filter, Snapshot, SourceError, is_stream, read
 from peercore.registry.registry_file import Stamp, stamp_of

@@ -15,6 +15,7 @@ from functools import partial
 from aiohttp.client_proto import ResponseHandler
 
 from peercore import _core
+from peercore.base.platform.tcp import tune_keepalive
 
 _AFTER_EMPTY_LINE = re.compile(rb"(?<=\n\r\n)")
 _FIRST_PROBE_S = 60
@@ -55,7 +56,7 @@ class PoolProtocol(ResponseHandler):
         if connection is not None and connection.family != socket.AF_UNIX:
             with suppress(OSError):  # the connection may have broken already
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _FIRST_PROBE_S)
+                tune_keepalive(connection, idle_s=_FIRST_PROBE_S)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Handle the end of the connection."""

@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import os
 import random
 import socket
 import sqlite3
 import ssl
-import struct
 import threading
+from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
@@ -26,6 +25,7 @@ from urllib.parse import urlencode
 import asyncpg
 from asyncpg.connect_utils import SessionAttribute
 
+from peercore.base.platform.tcp import silence_meter, tune_keepalive
 from peercore.base.waiting import wait_for
 from peercore.postgres.default_files import skipping_unreadable_defaults
 from peercore.postgres.libpq import Host, ServerUrl
@@ -36,13 +36,6 @@ _POOL_TEST_TIMEOUT_S = 2.0
 _POOL_TEST_ROUNDS = 6
 _RESET_CHECKS = 25
 _RESET_CHECK_S = 0.02
-_TCP_OPTIONS = {
-    "keepalives_idle": socket.TCP_KEEPIDLE,
-    "keepalives_interval": socket.TCP_KEEPINTVL,
-    "keepalives_count": socket.TCP_KEEPCNT,
-    "tcp_user_timeout": socket.TCP_USER_TIMEOUT,
-}
-_LAST_DATA_RECEIVED_MS = struct.Struct("52xI")  # in Linux's `struct tcp_info`
 # The server also reports its role at login, but a pooler replays a cached value that may be outdated.
 _STATE = """SELECT pg_backend_pid(), pg_postmaster_start_time(), pg_is_in_recovery(),
     current_setting('transaction_read_only')::bool"""
@@ -89,17 +82,11 @@ class Backend:
     host: Host
     process_id: int
     server_started: datetime
+    silence_s: Callable[[], float]
+    """Returns the seconds since bytes last arrived, or infinity if unknown. asyncpg hides partial responses."""
     is_pooled: bool
     is_shared: bool = False
     """Each transaction may get another process, which serves other clients afterwards."""
-
-    def silence_s(self) -> float:
-        """Return the seconds since bytes last arrived, or infinity if unknown. asyncpg hides partial responses."""
-        if channel := self.connection._transport.get_extra_info("socket"):
-            with contextlib.suppress(OSError, struct.error):  # such as on a Unix socket
-                info = channel.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED_MS.size)
-                return float(_LAST_DATA_RECEIVED_MS.unpack(info)[0] / 1000)
-        return math.inf
 
 
 class Server:
@@ -189,9 +176,13 @@ class Server:
         channel = connection._transport.get_extra_info("socket")
         with contextlib.suppress(OSError):  # a Unix socket has none of these
             channel.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, parameters.numbers.get("keepalives", 1))
-            for name, option in _TCP_OPTIONS.items():
-                if parameters.numbers.get(name, 0) > 0:
-                    channel.setsockopt(socket.IPPROTO_TCP, option, parameters.numbers[name])
+            tune_keepalive(
+                channel,
+                idle_s=parameters.numbers.get("keepalives_idle", 0),
+                interval_s=parameters.numbers.get("keepalives_interval", 0),
+                count=parameters.numbers.get("keepalives_count", 0),
+                user_timeout_ms=parameters.numbers.get("tcp_user_timeout", 0),
+            )
         return connection
 
     async def _attempt(self, host: Host, wanted: str) -> Backend:
@@ -210,7 +201,8 @@ class Server:
         except BaseException:
             connection.terminate()
             raise
-        return Backend(connection, host, process_id, started, is_pooled=process_id != connection.get_server_pid())
+        is_pooled = process_id != connection.get_server_pid()
+        return Backend(connection, host, process_id, started, silence_meter(connection._transport), is_pooled)
 
     async def _with_pool_mode(self, backend: Backend) -> Backend:
         """Find out whether a pooled backend is shared, and if so reconnect without prepared statements.

@@ -1,0 +1,24 @@
+"""Noticing that the reader of stdout has gone."""
+
+import os
+import select
+from contextlib import redirect_stdout
+from pathlib import Path
+
+from peercore.base.platform.stdout import reader_watch
+
+
+def test_it_fires_when_the_reader_of_a_pipe_goes() -> None:
+    reader, writer = os.pipe()
+    with open(writer, "w") as stdout, redirect_stdout(stdout), reader_watch() as polled, reader_watch() as selected:
+        print("unread", flush=True)
+        assert not polled.poll(0)
+        assert select.select([selected], [], [], 0.05)[0] == []
+        os.close(reader)
+        assert polled.poll(10)
+        assert select.select([selected], [], [], 10)[0] == [selected]
+
+
+def test_it_never_fires_for_a_file(tmp_path: Path) -> None:
+    with (tmp_path / "output").open("w") as stdout, redirect_stdout(stdout), reader_watch() as watch:
+        assert not watch.poll(0.01)
