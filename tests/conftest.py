@@ -51,8 +51,12 @@ if TYPE_CHECKING:
     from tests.servers.asgi import AsgiServer
 
 
-def pytest_configure() -> None:
-    """Let Ctrl-C reach the programs that tests start: those of a shell's background job would ignore it."""
+def pytest_configure(config: pytest.Config) -> None:
+    from peercore.base.platform import POSIX
+
+    if POSIX:
+        config.pluginmanager.import_plugin("tests.plugins.posix_build")
+    # Let Ctrl-C reach the programs that tests start: those of a shell's background job would ignore it.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
