@@ -8,21 +8,18 @@ and `Server` verifies them.
 
 from __future__ import annotations
 
-import os
-import socket
-import struct
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 
 from peercore.base.logs import get_logger
+from peercore.base.platform import same_user
 from peercore.identity import Identity, peer_id_of
 
 logger = get_logger("peercore.agents")
 
 current_caller: ContextVar[str | None] = ContextVar("peercore.agents.caller", default=None)
 
-_CREDENTIALS = struct.Struct("iII")  # pid, uid, gid
 _DELEGATION = b"peercore agents delegation 1"  # prefixes the signed bytes, so the signature has no other use
 
 
@@ -48,33 +45,22 @@ def permits(allow: Callable[[str], bool] | None, peer_id: str) -> bool:
         return False
 
 
-@contextmanager
-def proving_user(own_id: str, nonce: bytes) -> Iterator[None]:
+def proving_user(own_id: str, nonce: bytes) -> AbstractContextManager[None]:
     """Let nodes on this host ask the kernel which user runs the node `own_id`.
 
-    A loopback address proves nothing: proxies and other users have one too. An abstract Unix socket exists only in its
-    network namespace, and a process names only its own peer id, so nobody can borrow the proof.
+    A loopback address proves nothing: proxies and other users have one too. The proof is visible only on this host, and
+    a process names only its own peer id, so nobody can borrow it. Only nodes without `allow` need it.
     """
-    with socket.socket(socket.AF_UNIX) as listener:
-        with suppress(OSError):  # only nodes without `allow` need the proof
-            listener.bind(_socket_name(own_id, nonce))
-            listener.listen()
-        yield
+    return same_user.proving(_proof_name(own_id, nonce))
 
 
 def is_same_user(peer_id: str, nonce: bytes) -> bool:
     """Return whether a process of this user on this host is `proving_user` for the peer."""
-    with suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
-        probe.setblocking(False)
-        probe.connect(_socket_name(peer_id, nonce))
-        credentials = probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        _pid, uid, _gid = _CREDENTIALS.unpack(credentials)
-        return bool(uid == os.geteuid())
-    return False
+    return same_user.is_proven(_proof_name(peer_id, nonce))
 
 
-def _socket_name(peer_id: str, nonce: bytes) -> str:
-    return f"\0peercore-{peer_id}-{nonce.hex()}"  # the leading null byte selects Linux's abstract namespace
+def _proof_name(peer_id: str, nonce: bytes) -> str:
+    return f"peercore-{peer_id}-{nonce.hex()}"
 
 
 def delegate(identity: Identity, node_id: str) -> list[bytes]:

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from peercore.base.platform.clocks import UPTIME_CLOCK
+
 if TYPE_CHECKING:
     from peercore._core import ManualClock
 
@@ -20,10 +22,7 @@ native: ManualClock | None = None
 monotonic: Callable[[], float] = time.monotonic
 """Seconds that never go back, for timeouts. They stand still during a suspend, in which no response can come."""
 
-# A Python that was built against an old glibc, as some of conda's are, lacks the name of Linux's clock number 7.
-_CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", 7)
-
-uptime: Callable[[], float] = partial(time.clock_gettime, _CLOCK_BOOTTIME)
+uptime: Callable[[], float] = partial(time.clock_gettime, UPTIME_CLOCK)
 """Seconds that never go back and go on during a suspend, for the age of what others may have changed meanwhile."""
 
 

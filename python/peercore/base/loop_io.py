@@ -1,7 +1,7 @@
 """Runs the C++ core's sockets, timers and DNS lookups on asyncio, through one native driver for each event loop.
 
-The driver has an epoll set of its own, which the loop watches through a single `add_reader`, and one timerfd for
-all its deadlines. Everything happens on the loop's thread (docs/internals/runtime.md).
+The driver has a poller of its own for all its sockets and deadlines, which the loop watches through a single
+`add_reader`. All handlers run on the loop's thread (docs/internals/runtime.md).
 """
 
 from __future__ import annotations

@@ -40,11 +40,9 @@ def limit_restorer() -> Callable[[], None] | None:
     return _inherited and partial(resource.setrlimit, resource.RLIMIT_NOFILE, _inherited)
 
 
-def restore_limit_of(pid: int) -> None:
-    """Undo `raise_limit` for a started, still idle child. A `preexec_fn` would run the application's fork hooks."""
-    if _inherited:
-        with suppress(OSError):  # it has ended already
-            resource.prlimit(pid, resource.RLIMIT_NOFILE, _inherited)
+def inherited_limit() -> tuple[int, int] | None:
+    """Return the soft and hard limit that `raise_limit` has replaced, or None if it has changed nothing."""
+    return _inherited
 
 
 def log_accept_failure(address: str, number: int | None) -> None:

@@ -18,6 +18,7 @@ from peercore.base.url import scheme_of
 from peercore.base.variables import unquoted
 from peercore.cli.commands import OptionalPath, Texts, option, wrong_usage
 from peercore.identity import check_peer_id
+from peercore.node.arguments import check_ported
 from peercore.node.nat.relay_client import check_address
 from peercore.node.nat.servers import read_all, read_stun, read_turn
 from peercore.transports.host import Host
@@ -108,6 +109,7 @@ def stun_and_turn(stun: list[str] | None, turn: list[str] | None, listen: list[s
 
     Both need a QUIC address in `listen`. Pass None for a mesh, which adds a QUIC listener itself.
     """
+    check_ported((), stun, turn)  # first, or the advice below would lead to another error
     # The variable is removed, so that child processes such as MCP servers do not inherit the password.
     inherited = unquoted(os.environ.pop("PEERCORE_TURN", "")).split()
     if listen is not None and not any(scheme_of(each.strip()) == "quic" for each in listen):

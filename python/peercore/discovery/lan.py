@@ -15,12 +15,12 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
+from peercore.base.platform.interfaces import Interface, interfaces
 from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import end_task
 from peercore.dht import Dht
 from peercore.dht.addresses import Address, read_address
 from peercore.transports.addresses import advertised
-from peercore.transports.interfaces import Interface, interfaces
 
 logger = get_logger("peercore.discovery")
 

@@ -24,6 +24,7 @@ from peercore import cbor
 from peercore.base.atomic_file import DISK_FULL
 from peercore.base.database import Database
 from peercore.base.owners import make_folder, open_for_owner
+from peercore.base.platform.files import preallocate
 from peercore.groups.errors import GroupError
 from peercore.groups.receiving import MAX_STREAMS
 from peercore.groups.records import CARD, Header
@@ -231,8 +232,8 @@ class Store:
     def _reserve(self, db: sqlite3.Connection) -> None:
         """Preallocate the space that a WAL checkpoint will need. Otherwise a full disk could never be freed again."""
         size = db.execute("PRAGMA page_count").fetchone()[0] * self._page_size
-        if size > (present := os.fstat(self._file).st_size) and hasattr(os, "posix_fallocate"):
-            os.posix_fallocate(self._file, present, size - present)
+        if size > (present := os.fstat(self._file).st_size):
+            preallocate(self._file, present, size - present)
 
     def _prepare(self, db: sqlite3.Connection, peer_id: str) -> None:
         """Check the database's version and owner, and create or migrate its schema."""

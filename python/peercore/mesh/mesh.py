@@ -58,7 +58,7 @@ from peercore.mesh.visitors import Visitors
 from peercore.mesh.wake.sleeper import Sleeper
 from peercore.mesh.wake.subscription import read_origins
 from peercore.mesh.wake.waker import Waker
-from peercore.node.arguments import check_handler, read_addresses
+from peercore.node.arguments import check_handler, check_ported, read_addresses
 from peercore.node.connector import Allow
 from peercore.node.errors import UnknownPeer
 from peercore.node.handlers import Handler
@@ -238,6 +238,8 @@ class Mesh(Participant):
         if not self._listen and (hub or self._advertise):
             role = "a hub" if hub else "a member with advertise="
             raise ValueError(f"{role} must listen, but listen is {listen}")
+        # The node checks too, but only after the state directory has been created.
+        check_ported(self._listen + self._advertise, options.get("stun"), options.get("turn"))
 
         ticket = None if join is None else Ticket.read(join)
         description = _read_description(region, labels)

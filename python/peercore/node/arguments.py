@@ -11,7 +11,8 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from peercore.base.options import check_choice, check_text, read_flag
-from peercore.base.url import without_credentials
+from peercore.base.platform import require_linux
+from peercore.base.url import scheme_of, without_credentials
 from peercore.identity import Identity
 
 PRIORITIES = {"critical": 0, "high": 1, "normal": 2, "low": 3, "background": 4, "urgent": 0}
@@ -54,6 +55,16 @@ def read_addresses(listen: Any) -> list[str]:
         shown = without_credentials(repr(listen))
         raise TypeError(f'listen must be an address such as "tcp://127.0.0.1:7400" or a list of them, not {shown}')
     return [each.strip() for each in given]
+
+
+def check_ported(own_addresses: Iterable[str], stun: object, turn: object) -> None:
+    """Raise `NotPorted` if a node's addresses or servers need QUIC, and this build lacks it."""
+    if stun:
+        require_linux("STUN")
+    if turn:
+        require_linux("TURN")
+    if "quic" in map(scheme_of, own_addresses):
+        require_linux("QUIC")
 
 
 def check_handler(handler: object) -> None:

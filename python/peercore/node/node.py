@@ -32,6 +32,7 @@ from peercore.node.arguments import (
     check_handler,
     check_message_handler,
     check_options,
+    check_ported,
     read_addresses,
     read_send_options,
 )
@@ -184,6 +185,7 @@ class Node(_core.NodeCalls):
         self._identity = identity
         # "" is an invalid address, not None.
         self._listen = read_addresses(listen) if listen or listen == "" else []
+        check_ported(self._listen, stun, turn)
         max_queue_bytes = read_count("max_queue_bytes", max_queue_bytes)
         connection_timeout = read_interval("connection_timeout", connection_timeout)
         give_up_after = read_interval("give_up_after", give_up_after)

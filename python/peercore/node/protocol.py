@@ -195,11 +195,9 @@ class Protocol(BaseProtocol):
             network, so it is also invalid if it has a password, or the scheme of a plug-in that is not in use.
         """
         check_text(address=address, peer_id=peer_id)
-        if not self.node._connector.transports.may_learn(address):
-            raise ValueError(
-                f"cannot knock at {public_form(address)!r}: it is malformed, not safe to dial, "
-                "or needs a plug-in on whose scheme this node does not listen"
-            )
+        transports = self.node._connector.transports
+        if not transports.may_learn(address):
+            raise ValueError(f"cannot knock at {public_form(address)!r}: {transports.why_not_learned(address)}")
         return await knock(self._node_core(), address, peer_id, request)
 
     def answer_knocks(self, handler: KnockHandler) -> None:

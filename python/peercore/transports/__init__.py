@@ -11,8 +11,8 @@ When a node dials ``ws://host/``:
 3. ``stream.py`` moves bytes between that connection and the core, which performs the link's handshake.
 4. On the other node, the listening transport passes its end to `Host.accept`.
 
-``memory.py``, ``pipe.py``, ``quic/`` and ``brokers/`` implement the other schemes. ``addresses.py`` and
-``interfaces.py`` decide which addresses a node advertises.
+``memory.py``, ``pipe.py``, ``quic/`` and ``brokers/`` implement the other schemes. ``addresses.py`` decides which
+addresses a node advertises.
 
 An address's *public form* has no credentials, and is what peers and logs see. A *learned* address came from the network
 and is untrusted. A stream's *source* identifies its client, for the limit on links per client.

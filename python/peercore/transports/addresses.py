@@ -16,8 +16,8 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
 
+from peercore.base.platform.interfaces import interfaces
 from peercore.base.url import HTTP_SCHEMES, parse_url, scheme_of, without_credentials
-from peercore.transports.interfaces import interfaces
 
 WEB_RELAY_SCHEMES = ("relay+ws", "relay+wss")
 RELAY_SCHEMES = ("relay", *WEB_RELAY_SCHEMES)

@@ -20,6 +20,7 @@ from pathlib import Path
 
 from peercore.base.open_files import log_accept_failure
 from peercore.base.paths import user_path
+from peercore.base.platform.paths import socket_path_in
 from peercore.base.variables import unquoted
 from peercore.transports.host import Host, Transport
 
@@ -117,10 +118,7 @@ def _path_of(address: str) -> Path:
 
 @contextmanager
 def _private_folder(path: Path) -> Iterator[tuple[int, str]]:
-    """Open a socket's directory, check that it is private, and yield its descriptor and a short path to the socket.
-
-    The path goes through /proc, because the real one may be too long for a socket address.
-    """
+    """Open a socket's directory, check that it is private, and yield its descriptor and a short path to the socket."""
     folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         status = os.fstat(folder)
@@ -128,7 +126,11 @@ def _private_folder(path: Path) -> Iterator[tuple[int, str]]:
             raise PermissionError(
                 errno.EACCES, f"{path.parent} is another user's, or others may write to it: set {_BASE_VARIABLE}"
             )
-        yield folder, f"/proc/self/fd/{folder}/{path.name}"
+        try:
+            short_path = socket_path_in(folder, path)
+        except OSError as error:
+            raise OSError(error.errno, f"{error.strerror}: set {_BASE_VARIABLE}") from None
+        yield folder, short_path
     finally:
         fcntl.flock(folder, fcntl.LOCK_UN)  # a forked child may share the descriptor
         os.close(folder)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from peercore import _core
 from peercore.base.logs import get_logger
+from peercore.base.platform import NotPorted
 from peercore.base.url import REDIS_SCHEMES, scheme_of, with_escaped_options
 from peercore.base.waiting import wait_for
 from peercore.transports.addresses import WEB_RELAY_SCHEMES, public_form, without_password
@@ -117,6 +118,15 @@ class Transports:
         except Exception:
             return False
 
+    def why_not_learned(self, address: str) -> str:
+        """Return why `may_learn` rejects an address, for an error message."""
+        try:
+            if scheme_of(address) in BUILT_IN:
+                self.load(address)
+        except (ImportError, NotPorted) as error:
+            return str(error)
+        return "it is malformed, not safe to dial, or needs a plug-in on whose scheme this node does not listen"
+
     async def listen(self, address: str) -> str:
         """Listen on an address that is not native, and return the public form of the bound address."""
         self.check(address)
@@ -136,8 +146,8 @@ class Transports:
         for address in ("quic" + each.removeprefix("tcp") for each in bound if scheme_of(each) == "tcp"):
             try:
                 added.append(cast("QuicTransport", self.load(address)).listen_now(address))
-            except ModuleNotFoundError:
-                break  # the `quic` extra is not installed, which deserves no warning
+            except (ModuleNotFoundError, NotPorted):
+                break  # the `quic` extra is not installed, or this build has no QUIC, which deserves no warning
             except OSError as error:
                 logger.warning("This node continues without QUIC there: %s", error.strerror)
         return added

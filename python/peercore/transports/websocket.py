@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 from peercore import _core
 from peercore.base.loop_io import io_of
+from peercore.base.platform.paths import path_of_descriptor
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import parse_url
 from peercore.transports.addresses import public_form, source_of, websocket_of
@@ -254,4 +255,4 @@ def _in_pipe(data: bytes) -> Iterator[str]:
     with open(reader, "rb"):
         with open(writer, "wb") as file:
             file.write(data)
-        yield f"/proc/self/fd/{reader}"
+        yield path_of_descriptor(reader)

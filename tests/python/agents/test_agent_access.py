@@ -1,5 +1,7 @@
 """Who may call."""
 
+import os
+
 import pytest
 from agent_mesh import Probe, next_json, node_command, process
 
@@ -74,12 +76,19 @@ async def test_another_user_on_loopback_may_be_called_but_not_call(start_node):
 
 
 @pytest.mark.usefixtures("namespaces")
-async def test_another_host_may_not_call_a_node_that_has_dialled_it():
+@pytest.mark.parametrize(
+    "shares_files", [False, pytest.param(True, marks=pytest.mark.linux_only("Telling network namespaces apart"))]
+)
+async def test_another_host_may_not_call_a_node_that_has_dialled_it(shares_files):
     near_id, far_id = (Identity.from_seed(bytes([seed]) * 32).peer_id for seed in (1, 2))
     with pair() as (near, far):
         far_command = node_command(
             seed=2, address="tcp://0.0.0.0:7400", allow=[near_id], calls=[[f"{near_id}:a", "m"]], wait=True
         )
+        if not shares_files:  # `ip netns exec` gives the command its own mounts
+            proofs = f"/tmp/peercore-proofs-{os.geteuid()}"
+            script = f'mkdir -p -m 700 {proofs} && mount -t tmpfs -o mode=700 none {proofs} && exec "$@"'
+            far_command = ["sh", "-c", script, "sh", *far_command]
         async with process(*far.command(*far_command)) as stranger:
             assert await next_json(stranger) == [far_id, f"tcp://{FAR}:7400"]
             near_command = node_command(seed=1, seeds=[f"tcp://{FAR}:7400"], calls=[[f"{far_id}:a", "m"]])

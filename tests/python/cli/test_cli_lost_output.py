@@ -68,6 +68,7 @@ async def test_a_server_outlasts_its_journal_or_terminal(words, make_ends, tmp_p
         assert server.wait(SAFETY_S) == 0
 
 
+@pytest.mark.linux_only("processes=True")
 async def test_a_child_of_a_worker_may_print_when_the_journal_has_gone(tmp_path, monkeypatch):
     class Chatter(Task):
         def process(self): ...

@@ -12,6 +12,7 @@ from peercore import Identity, Node, Relay
 from peercore.node.errors import HandshakeError
 
 pytestmark = pytest.mark.integration
+NEEDS_QUIC = pytest.mark.linux_only("STUN or TURN")
 
 KEY = bytes(range(32))
 PRIVATE = "--network-key mesh.key"
@@ -86,8 +87,10 @@ def test_a_command_is_reached_through_its_relay(server, own):
         ("node --relay tcp://127.0.0.1:1 --identity new.pem", "relay://"),
         ("node --network-key own.pem --identity new.pem", "64 hex digits"),
         (f"node {PRIVATE} ping tcp://127.0.0.1:1", "must come after"),
-        ("node --stun stun:127.0.0.1 --identity new.pem", "add --listen quic://"),
-        ("topic sub news --turn turn:u:p@127.0.0.1 --identity new.pem", "add --listen quic://"),
+        pytest.param("node --stun stun:127.0.0.1 --identity new.pem", "add --listen quic://", marks=NEEDS_QUIC),
+        pytest.param(
+            "topic sub news --turn turn:u:p@127.0.0.1 --identity new.pem", "add --listen quic://", marks=NEEDS_QUIC
+        ),
         ("mailbox serve mail.db --stun 127.0.0.1 --identity new.pem", "expected stun:HOST:PORT"),
         ("agent serve echo --turn turn:127.0.0.1 --identity new.pem -- cat", "expected turn:USER:PASSWORD"),
         ("mesh up --turn turn:127.0.0.1 --home new", "expected turn:USER:PASSWORD"),

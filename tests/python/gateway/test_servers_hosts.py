@@ -26,7 +26,7 @@ def put(tmp_path, monkeypatch):
     for name in ("CLAUDE_CONFIG_DIR", "GEMINI_CLI_SYSTEM_SETTINGS_PATH", "XDG_CONFIG_HOME"):
         monkeypatch.setenv(name, str(tmp_path / name))
     monkeypatch.setenv("WIKI_TOKEN", "t0ken")
-    for name in ("_CLAUDE_CODE_FOLDER", "_GEMINI_FOLDER"):
+    for name in ("CLAUDE_CODE_FOLDER", "GEMINI_FOLDER"):
         monkeypatch.setattr(f"peercore.mesh.servers.hosts.{name}", tmp_path / "etc" / name)
     (tmp_path / "wiki_token").write_text("t0ken\n")
     return put

@@ -94,7 +94,7 @@ def drop_all(transport):
 
 
 def shorten_timeouts(monkeypatch):
-    short = {option: 2000 if option == socket.TCP_USER_TIMEOUT else 1 for option in http_transport._KEEP_ALIVE}
+    short = {option: 2000 if option == "user_timeout_ms" else 1 for option in http_transport._KEEP_ALIVE}
     monkeypatch.setattr(http_transport, "_KEEP_ALIVE", short)
 
 

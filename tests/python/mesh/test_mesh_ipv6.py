@@ -7,10 +7,10 @@ import pytest
 
 from benchmarks.servers import reusable_address
 from peercore import Mesh
+from peercore.base.platform.interfaces import Interface
 from peercore.base.url import parse_url
 from peercore.mesh import mesh as mesh_module
 from peercore.transports import addresses
-from peercore.transports.interfaces import Interface
 
 pytestmark = pytest.mark.usefixtures("ipv6")
 

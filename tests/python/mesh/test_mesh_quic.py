@@ -11,6 +11,7 @@ from peercore import Mesh
 from peercore.mesh.ticket import Ticket
 
 
+@pytest.mark.linux_only("QUIC")
 async def test_quic_has_the_port_of_tcp_and_comes_last(meshes):
     server = await meshes.found(listen=[reusable_address(), "ws://127.0.0.1:0"], advertise="tcp://127.0.0.1:1")
     outside, tcp, _, quic = addresses = server.addresses
@@ -24,11 +25,13 @@ async def test_quic_has_the_port_of_tcp_and_comes_last(meshes):
 
 
 @pytest.mark.parametrize("listen", [["quic://127.0.0.1:0"], ["tcp://127.0.0.1:0", "quic://127.0.0.1:0"], []])
+@pytest.mark.linux_only("QUIC")
 async def test_nothing_is_added_to_a_listed_quic_address_or_to_none(meshes, listen):
     server = await meshes.found(listen=listen or None)
     assert len(server.addresses) == len(listen)
 
 
+@pytest.mark.linux_only("QUIC")
 async def test_a_member_joins_and_calls_where_only_udp_gets_through(meshes, monkeypatch):
     server = await meshes.found()
     server.on("hello", lambda message: arrived.append(message.payload))
@@ -41,6 +44,7 @@ async def test_a_member_joins_and_calls_where_only_udp_gets_through(meshes, monk
 
 
 @pytest.mark.integration
+@pytest.mark.linux_only("QUIC")
 async def test_a_taken_port_causes_a_warning(meshes, caplog):
     server = await meshes.found(listen=reusable_address())
     tcp, quic = server.addresses

@@ -131,6 +131,7 @@ async def test_a_worker_refuses_a_package_with_two_classes_of_one_name(meshes, t
     assert "cannot serve both shop.drafts.Delete and shop.users.Delete" in await error_of(line)
 
 
+@pytest.mark.linux_only("processes=True")
 async def test_a_worker_replaces_its_children_after_max_tasks_per_child(meshes, tmp_path):
     (tmp_path / "work.py").write_text(
         "import os\nfrom peercore.tasks import Task\nclass ReadFile(Task):\n  path: str\n  process = os.getpid"

@@ -73,7 +73,7 @@ async def test_a_missing_dependency_is_not_blamed_on_a_neighbouring_file(tmp_pat
     [
         ("", "", ".* mesh worker: order 30"),
         ("", "--log-level info", TIMED),
-        ("", "--log-level INFO --processes", TIMED),
+        pytest.param("", "--log-level INFO --processes", TIMED, marks=pytest.mark.linux_only("processes=True")),
         (OWN_SETUP, "", "own order 20\nown order 30"),
         (OWN_SETUP, "--log-level WARNING", "own order 30"),
     ],

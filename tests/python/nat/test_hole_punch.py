@@ -80,7 +80,7 @@ def test_two_nodes_on_one_host_behind_a_nat_link_at_its_local_address(net: Inter
         pair.settle()
 
 
-@pytest.mark.parametrize("scheme", ["tcp", "quic"])
+@pytest.mark.parametrize("scheme", ["tcp", pytest.param("quic", marks=pytest.mark.linux_only("QUIC"))])
 def test_two_hosts_behind_one_nat_link_at_their_local_addresses(net: Internet, scheme: str) -> None:
     with contextlib.ExitStack() as stack:
         (neighbour,) = stack.enter_context(hosts(1))

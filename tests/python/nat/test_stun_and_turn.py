@@ -31,7 +31,7 @@ pytest.importorskip("aioice", reason="it needs Python 3.11")
 
 from peercore.node.nat import stun, turn
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.linux_only("STUN or TURN")]
 
 QUIC, PASSWORD = "quic://127.0.0.1:0", "hunter2"
 

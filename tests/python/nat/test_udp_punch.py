@@ -36,6 +36,8 @@ from peercore.node.nat import check, hole_punch, udp_addresses, udp_punch
 from peercore.node.nat.servers import StunServer
 from peercore.node.protocol import Protocol
 
+pytestmark = pytest.mark.linux_only("QUIC")
+
 aioice = pytest.importorskip("aioice", reason="it needs Python 3.11")
 
 QUIC = "quic://0.0.0.0:0"

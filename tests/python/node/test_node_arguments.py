@@ -144,6 +144,7 @@ async def test_a_dial_that_is_under_way_does_not_bring_the_old_address_back():
 
 
 @pytest.mark.parametrize(("dials", "listens"), [(True, True), (False, True), (True, False)])
+@pytest.mark.linux_only("A link over shared memory")
 async def test_either_node_can_switch_shared_memory_off(dials, listens):
     async with Node(identity(1), None, shared_memory=dials) as left, Node(identity(2), shared_memory=listens) as right:
         await left.dial(right.addresses[0])

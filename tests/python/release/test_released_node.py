@@ -117,6 +117,7 @@ asyncio.run(main(*sys.argv[1:]))
 
 @pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"], indirect=True)
 @pytest.mark.parametrize("old_calls", [True, False])
+@pytest.mark.linux_only("QUIC")
 def test_a_released_node_and_one_on_quic_punch_by_tcp(release, old_calls, namespaces, tmp_path):
     old, own = Identity.load_or_create(tmp_path / "old.pem"), Identity.create()
 

@@ -46,7 +46,9 @@ def test_a_thread_that_waits_for_a_job_ends_its_isolation(wait):
 
 
 @pytest.mark.usefixtures("isolate_every_job")
-@pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.integration)])
+@pytest.mark.parametrize(
+    "processes", [False, pytest.param(True, marks=[pytest.mark.integration, pytest.mark.linux_only("processes=True")])]
+)
 async def test_a_wait_through_another_mesh_ends_the_isolation_too(team, processes):
     team.tasks.serve(Delegate, processes=processes, grace=0)
     team.tasks.serve(Step)

@@ -25,7 +25,7 @@ async def items_of(job):
     return [each.item async for each in job.events()]
 
 
-@pytest.mark.parametrize("processes", [False, True])
+@pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.linux_only("processes=True"))])
 @pytest.mark.parametrize(("cls", "result"), [(Emit, "all"), (Yield, "all"), (AsyncYield, None)])
 async def test_each_kind_of_process_emits(team, cls, result, processes):
     team.tasks.serve(cls, processes=processes)
@@ -34,7 +34,7 @@ async def test_each_kind_of_process_emits(team, cls, result, processes):
     assert await job.result() == result
 
 
-@pytest.mark.parametrize("processes", [False, True])
+@pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.linux_only("processes=True"))])
 async def test_dataclasses_are_converted_and_the_rest_of_an_item_is_kept(team, processes):
     team.tasks.serve(EmitDataclass, processes=processes)
     expected = [{"text": "a", "cost": "1.5"}, {"z": [{"text": "b", "cost": "2"}], "a": b"raw"}]

@@ -10,7 +10,9 @@ from peercore.errors import TaskFailed
 from peercore.mesh.tasks.retry_advice import read_advice
 
 
-@pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.integration)])
+@pytest.mark.parametrize(
+    "processes", [False, pytest.param(True, marks=[pytest.mark.integration, pytest.mark.linux_only("processes=True")])]
+)
 async def test_a_failed_attempt_logs_its_traceback_with_causes(team, caplog, processes):
     team.tasks.serve(Act, processes=processes)
     job = await team.tasks.submit(Act("fail_with_a_cause", "\nERROR forged \x1b[2J" + "x" * 50_000))
@@ -51,6 +53,7 @@ async def test_an_invalid_retry_delay_is_named(team, seconds):
 
 
 @pytest.mark.parametrize(("limit", "processes"), [(0, True), (1.5, True), (1, False)])
+@pytest.mark.linux_only("processes=True")
 async def test_an_invalid_max_tasks_per_child_is_named(team, limit, processes):
     with pytest.raises((TypeError, ValueError), match=r"max_tasks_per_child (must|requires)"):
         team.tasks.serve(Act, processes=processes, max_tasks_per_child=limit)

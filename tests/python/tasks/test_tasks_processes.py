@@ -18,7 +18,7 @@ from peercore import SyncMesh
 from peercore.errors import TaskFailed
 from peercore.tasks import Task
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.linux_only("processes=True")]
 
 SCRIPT = """
 import asyncio, multiprocessing, os

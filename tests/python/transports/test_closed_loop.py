@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks import servers
+from peercore.base.platform import POSIX
 
 pytestmark = pytest.mark.integration
 
@@ -53,8 +54,8 @@ def check_quiet(folder: Path, *addresses: str) -> None:
 def test_only_the_applications_own_tasks_are_reported(tmp_path: Path) -> None:
     with servers.redis() as redis, servers.nats() as nats:
         web = f"ws://127.0.0.1:{servers.free_port()}"
-        quic = f"quic://127.0.0.1:{servers.free_port()}"
-        check_quiet(tmp_path, "pipe://tests/right", web, quic, f"{redis.url}/right", f"{nats.url}/right")
+        quic = [] if POSIX else [f"quic://127.0.0.1:{servers.free_port()}"]
+        check_quiet(tmp_path, "pipe://tests/right", web, *quic, f"{redis.url}/right", f"{nats.url}/right")
 
 
 @pytest.mark.slow

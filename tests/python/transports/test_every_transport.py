@@ -194,7 +194,9 @@ async def way(
 
 
 MARKS = {
-    **{each: [pytest.mark.integration] for each in ("redis", "rediss", "nats", "turn")},
+    **{each: [pytest.mark.integration] for each in ("redis", "rediss", "nats")},
+    "quic": [pytest.mark.linux_only("QUIC")],
+    "turn": [pytest.mark.integration, pytest.mark.linux_only("STUN or TURN")],
     "amqp": [pytest.mark.slow],
     "amqps": [pytest.mark.outside],
     "libp2p": [pytest.mark.outside, pytest.mark.libp2p],

@@ -10,11 +10,12 @@ import pytest
 from node_pairs import identity
 
 from peercore import Node
+from peercore.base.platform import POSIX, paths
 
 
 @pytest.fixture(autouse=True)
-def base(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    folder = tmp_path / ("longer than a socket address" * 4)
+def base(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
+    folder = tmp_path_factory.mktemp("pipe") / ("base" if POSIX else "longer than a socket address" * 4)
     monkeypatch.setenv("PEERCORE_PIPE_BASE", str(folder))
     return folder
 
@@ -79,6 +80,23 @@ async def test_a_pipe_replaces_no_file_and_uses_no_folder_of_others(base: Path) 
     (base / "link").symlink_to(base.parent)
     with pytest.raises(OSError, match="pipe://link/a"):
         await Node(identity(1), "pipe://link/a").start()
+
+
+async def test_the_posix_build_needs_a_short_path_whose_parents_others_cannot_rename(
+    base: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(paths, "POSIX", True)
+    monkeypatch.setenv("PEERCORE_PIPE_BASE", str(base.parent))
+    with pytest.raises(OSError, match="a socket's path may have 103: set PEERCORE_PIPE_BASE"):
+        await Node(identity(1), f"pipe://team/{'a' * 80}").start()
+    async with Node(identity(1), "pipe://team/a") as node, Node(identity(2), None) as caller:
+        base.parent.chmod(0o777)
+        with pytest.raises(PermissionError, match="others may write to it: set PEERCORE_PIPE_BASE"):
+            await Node(identity(3), "pipe://team/b").start()
+        with pytest.raises(OSError, match="others may write"):
+            await caller.dial("pipe://team/a")
+        base.parent.chmod(0o1777)  # as /tmp is
+        assert await caller.dial("pipe://team/a") == node.peer_id
 
 
 @pytest.mark.parametrize(

@@ -33,6 +33,8 @@ from peercore.transports import Stream
 from peercore.transports.quic import Address, Endpoint, admission, connection, endpoint, udp
 from peercore.transports.quic.settings import configuration_for
 
+pytestmark = pytest.mark.linux_only("QUIC")
+
 ANY = "quic://127.0.0.1:0"
 
 

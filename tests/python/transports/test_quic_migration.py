@@ -19,7 +19,7 @@ from peercore import Node
 from peercore.pool.errors import PeerConnectError
 from peercore.transports.quic import connection
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.linux_only("QUIC")]
 
 
 @dataclass

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
+from peercore.base.platform import require_linux
 from peercore.base.variables import unquoted
 from peercore.cli.commands import Text, Texts, argument, option
 from peercore.cli.mesh.options import Advertise, Ephemeral, Home, Join, Listen, Name, open_mesh, run_until, stay_up
@@ -110,6 +111,8 @@ def worker(
 
     if max_tasks_per_child is not None and not processes:
         raise typer.BadParameter("this option requires --processes", param_hint="--max-tasks-per-child")
+    if processes:
+        require_linux("--processes")  # before the state directory is created
     labels = dict(map(_label_in, label or []))
     if log_level is not None:
         log_setup.choose_level(_level_in(log_level))

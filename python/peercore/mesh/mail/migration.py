@@ -21,6 +21,7 @@ from peercore import cbor
 from peercore.base.atomic_file import atomic_write
 from peercore.base.logs import get_logger
 from peercore.base.owners import hand_over
+from peercore.base.platform.files import enable_full_sync
 from peercore.mailbox.replays import ReplayGuard
 from peercore.mesh.mail.letter import Serial
 from peercore.outbox.schedule import to_epoch
@@ -102,6 +103,7 @@ def _open_old_queue(folder: Path) -> Iterator[sqlite3.Connection]:
     try:
         # Only a connection that may write rolls back the commit in which 0.7.0 was killed.
         with closing(sqlite3.connect(f"{(folder / QUEUE).absolute().as_uri()}?mode=rw", uri=True)) as db:
+            enable_full_sync(db)
             db.text_factory = lambda text: text.decode(errors="replace")
             yield db
     except sqlite3.Error as error:

@@ -15,8 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-_CLAUDE_CODE_FOLDER = Path("/etc/claude-code")
-_GEMINI_FOLDER = Path("/etc/gemini-cli")
+from peercore.base.platform.paths import CLAUDE_CODE_FOLDER, GEMINI_FOLDER, VS_CODE_CONFIG
+
 _GLOBAL_FILE_NAMES = ("claude_desktop_config.json", "cline_mcp_settings.json")
 
 
@@ -71,19 +71,19 @@ def _known_dialect(path: Path, homes: list[Path]) -> Dialect | None:
     configs = _join_all(homes, ".config") + _path_from_environment("XDG_CONFIG_HOME")
 
     # Claude Code
-    if path.name in (".mcp.json", ".claude.json") or folder == _CLAUDE_CODE_FOLDER:
+    if path.name in (".mcp.json", ".claude.json") or folder == CLAUDE_CODE_FOLDER:
         custom_dirs = _path_from_environment("CLAUDE_CONFIG_DIR")
         if path.name == ".claude.json" and folder not in homes:
             custom_dirs.append(folder)
         settings = _join_all(
             _join_all([folder, *homes], ".claude") + custom_dirs, "settings.json", "settings.local.json"
         )
-        settings += [*_join_all(homes + custom_dirs, ".claude.json"), _CLAUDE_CODE_FOLDER / "managed-settings.json"]
+        settings += [*_join_all(homes + custom_dirs, ".claude.json"), CLAUDE_CODE_FOLDER / "managed-settings.json"]
         # Claude Code ignores a timeout below 1000, so that one was written for peercore.
         return Dialect(folder, is_global=path.name != ".mcp.json", settings=settings, milliseconds_from=1000)
 
     # Gemini CLI
-    gemini_system_files = [_GEMINI_FOLDER / "settings.json", *_path_from_environment("GEMINI_CLI_SYSTEM_SETTINGS_PATH")]
+    gemini_system_files = [GEMINI_FOLDER / "settings.json", *_path_from_environment("GEMINI_CLI_SYSTEM_SETTINGS_PATH")]
     if (path.name, folder.name) == ("settings.json", ".gemini") or path in gemini_system_files:
         settings = [*_join_all(homes, ".gemini/settings.json"), *gemini_system_files]
         settings += _join_all([folder, *_join_all(homes, ".gemini")], "mcp-server-enablement.json")
@@ -98,7 +98,8 @@ def _known_dialect(path: Path, homes: list[Path]) -> Dialect | None:
 
     # VS Code: a workspace's file, or a user's or profile's
     if folder.name == ".vscode":
-        return Dialect(project, settings=_join_all([folder, *_join_all(configs, "Code/User")], "settings.json"))
+        users = _join_all(list(dict.fromkeys(_join_all(homes, VS_CODE_CONFIG) + configs)), "Code/User")
+        return Dialect(project, settings=_join_all([folder, *users], "settings.json"))
     user = project.parent if project.name == "profiles" else folder
     if user.name == "User" and user.parent.name.startswith(("Code", "VSCodium")):
         return Dialect(folder, is_global=True, settings=_join_all([folder, user], "settings.json"))

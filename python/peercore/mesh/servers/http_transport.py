@@ -12,16 +12,16 @@ from contextlib import suppress
 from typing import Any
 from urllib.request import getproxies
 
+from peercore.base.platform.tcp import tune_keepalive
 from peercore.base.url import parse_url
 from peercore.mesh.servers.config import Entry
 from peercore.transports.web_proxy import is_excluded
 
 _CONNECT_TIMEOUT_S = 10.0
-_KEEP_ALIVE = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_USER_TIMEOUT: 120_000}
-"""The TCP options for keepalive: the first probe after 60 s, then one every 10 s, and failure after 120 s.
+_KEEP_ALIVE = {"idle_s": 60, "interval_s": 10, "count": 6, "user_timeout_ms": 120_000}
+"""The timing of keepalive: the first probe after 60 s, then one every 10 s, and failure after 120 s.
 
-TCP_USER_TIMEOUT is in milliseconds. It also limits the wait for sent data to be acknowledged, during which no probes
-are sent.
+The user timeout also limits the wait for sent data to be acknowledged, during which no probes are sent.
 """
 
 
@@ -66,6 +66,5 @@ async def _keep_alive(event: str, details: dict[str, Any]) -> None:
     """Enable TCP keepalive on each new socket. This is a callback for httpx's ``trace`` extension."""
     if event.endswith(".connect_tcp.complete") and (connection := details["return_value"].get_extra_info("socket")):
         with suppress(OSError):  # it is closed already, which the request will notice
-            for option, value in _KEEP_ALIVE.items():
-                connection.setsockopt(socket.IPPROTO_TCP, option, value)
+            tune_keepalive(connection, **_KEEP_ALIVE)
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

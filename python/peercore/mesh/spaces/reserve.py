@@ -16,6 +16,7 @@ from pathlib import Path
 
 from peercore.base.atomic_file import DISK_FULL
 from peercore.base.owners import open_for_owner
+from peercore.base.platform.files import preallocate
 
 _PAGE_BYTES = 4096
 _STEP_BYTES = 256 << 10  # free space is checked each time the database has grown by this much
@@ -77,7 +78,7 @@ class Reserve:
         """Allocate `wanted` bytes for the file, and shrink it back to `held` bytes if that fails."""
         file = open_for_owner(self._path)
         try:
-            os.posix_fallocate(file, 0, wanted)
+            preallocate(file, 0, wanted)
         except OSError as error:
             os.ftruncate(file, held)
             if error.errno in DISK_FULL:  # otherwise this file system cannot set room aside

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import resource
 import signal
 import socket
 import subprocess
@@ -21,7 +22,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from peercore.base.fork import reset_after_fork
-from peercore.base.open_files import restore_limit_of
+from peercore.base.open_files import inherited_limit
 from peercore.base.waiting import poll_until
 from peercore.mesh.tasks import child, django_setup
 from peercore.mesh.tasks.attempt_input import AttemptInput
@@ -69,7 +70,7 @@ class Child:
                 pass_fds=(child_socket.fileno(), lifeline_reader),
                 start_new_session=True,
             )
-            restore_limit_of(self._process.pid)
+            _restore_limit_of(self._process.pid)
             # Arm the lifeline: an event on the pipe signals the group (a negative pid), with SIGKILL instead of SIGIO.
             fcntl.fcntl(lifeline_reader, fcntl.F_SETOWN, -self._process.pid)
             fcntl.fcntl(lifeline_reader, fcntl.F_SETSIG, signal.SIGKILL)
@@ -203,6 +204,13 @@ class Children:
         finally:
             for each in idle:
                 each.close()
+
+
+def _restore_limit_of(pid: int) -> None:
+    """Undo `raise_limit` for a started, still idle child. A `preexec_fn` would run the application's fork hooks."""
+    if limit := inherited_limit():
+        with suppress(OSError):  # it has ended already
+            resource.prlimit(pid, resource.RLIMIT_NOFILE, limit)
 
 
 def _describe_exit(code: int | None) -> str:

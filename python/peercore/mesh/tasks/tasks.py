@@ -23,6 +23,7 @@ from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.options import Unpack, check_int, check_seconds, check_text, read_duration, read_flag
+from peercore.base.platform import require_linux
 from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, Member, logger
@@ -388,6 +389,7 @@ class Tasks:
         grace = check_seconds("grace", grace, allow_zero=True, allow_infinite=True)
         location = None
         if read_flag("processes", processes):
+            require_linux("processes=True")
             from peercore.mesh.tasks.child import locate_class
 
             location = locate_class(cls)

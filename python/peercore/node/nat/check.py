@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from peercore.base import clock, routes
+from peercore.base.platform import require_linux
 from peercore.base.url import parse_url
 from peercore.base.waiting import wait_for
 from peercore.identity import Identity
@@ -56,6 +57,7 @@ async def observe(address: str, local: IpPort | None) -> list[Observation]:
 
 async def observe_by_stun(servers: Sequence[StunServer]) -> list[Observation]:
     """Ask each server from one UDP port; two names of one server count once. Raises ConnectionError."""
+    require_linux("STUN")
     from peercore.node.nat import stun
     from peercore.transports.quic import Endpoint
 

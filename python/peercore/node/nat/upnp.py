@@ -17,10 +17,10 @@ from peercore.base import randomness
 from peercore.base.attempts import Attempts
 from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
+from peercore.base.platform.interfaces import interfaces
 from peercore.base.url import parse_url, scheme_of
 from peercore.node.connector import Connector
 from peercore.node.nat.address_holder import AddressHolder
-from peercore.transports.interfaces import interfaces
 
 logger = get_logger("peercore.node")
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from peercore.base import clock, routes
 from peercore.base.logs import get_logger
 from peercore.base.loop_io import io_of
+from peercore.base.platform import route_changes
 from peercore.transports.addresses import source_of
 from peercore.transports.quic import admission
 from peercore.transports.quic.udp import Address, Arrival, UdpSocket
@@ -203,7 +204,7 @@ class Endpoint(asyncio.DatagramProtocol):
     def _add(self, connection: Connection) -> None:
         self.connections.add(connection)
         if self._unwatch is None and self._socket is not None:  # from the start, since a handshake cannot migrate
-            self._unwatch = routes.watch(self._on_routes_changed)
+            self._unwatch = route_changes.watch(self._on_routes_changed)
 
     def _on_arrivals(self, arrivals: list[Arrival]) -> None:
         """Route a batch of datagrams, and then let each affected connection transmit once."""

@@ -18,6 +18,7 @@ from typing import Any
 
 from peercore.base import routes
 from peercore.base.extras import needs_extra
+from peercore.base.platform import require_linux
 from peercore.base.url import parse_url
 from peercore.base.waiting import poll_until, wait_for
 from peercore.transports.addresses import public_form
@@ -35,6 +36,7 @@ class QuicTransport(Transport):
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)
+        require_linux("QUIC")
         if importlib.util.find_spec("qh3") is None:
             with needs_extra("quic", "quic://"):
                 raise ModuleNotFoundError(name="qh3")

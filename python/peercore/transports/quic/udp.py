@@ -17,6 +17,7 @@ from contextlib import suppress
 from itertools import groupby
 
 from peercore.base.fork import reset_after_fork
+from peercore.base.platform import require_linux
 
 Address = tuple[str, int]
 """An IP address and a port. An IPv4 address is never in its IPv6 form."""
@@ -50,6 +51,7 @@ class UdpSocket:
         on_arrivals: Callable[[list[Arrival]], None],
         on_refused: Callable[[Address, bytes], None],
     ) -> None:
+        require_linux("QUIC")
         if not hasattr(select, "epoll"):
             raise OSError(errno.ENOSYS, "QUIC needs select.epoll, which gevent has removed")
         self._loop = asyncio.get_running_loop()

@@ -1,7 +1,8 @@
 """Lists the host's current IP addresses, with those first that other hosts are most likely to reach.
 
 A node that listens on a wildcard address must advertise real ones, and should not prefer a container bridge. The
-standard library cannot list them, so this module uses Linux's ioctls (see netdevice(7)) and /proc/net.
+standard library cannot list them, so the Linux build uses ioctls (see netdevice(7)) and /proc/net. The POSIX build has
+only getifaddrs(3), which tells neither routes nor drivers, and judges a device by its name.
 """
 
 from __future__ import annotations
@@ -12,11 +13,13 @@ import socket
 import struct
 from contextlib import suppress
 from functools import lru_cache
-from ipaddress import IPv4Interface, IPv6Address, IPv6Interface
+from ipaddress import IPv4Interface, IPv6Address, IPv6Interface, ip_interface
 from pathlib import Path
 from typing import NamedTuple
 
+from peercore import _core
 from peercore.base import clock
+from peercore.base.platform import POSIX
 
 _SIOCGIFCONF = 0x8912
 _SIOCGIFFLAGS = 0x8913
@@ -29,25 +32,50 @@ _ETHTOOL_GDRVINFO = 3
 _DRVINFO_BYTES = 196
 _GUEST_NAMES = ("docker", "cali", "cilium", "flannel", "kube-", "nodelocaldns", "tunl", "vboxnet", "vmnet")
 """Name prefixes of devices for containers and virtual machines. Most are not bridges, so `_is_bridge` misses them."""
+_BRIDGE_NAMES = ("bridge", "vmenet", "vnic", "feth", "br-", "virbr", "lxcbr", "lxdbr", "podman", "cni")
+"""The usual name prefixes of the bridges to such guests, on macOS and on Linux."""
+_LAN_NAMES = ("en", "eth", "wl")
+"""Name prefixes of Ethernet and Wi-Fi devices. Others, such as a VPN's ``utun``, lead to fewer of a user's hosts."""
 
 
 class Interface(NamedTuple):
-    """One address of the host. `for_guests`: it leads to the host's own containers or virtual machines."""
+    """One address of the host.
+
+    `for_guests`: it leads to the host's own containers or virtual machines. `is_preferred`: its device has a default
+    route or, in the POSIX build, is connected to a LAN.
+    """
 
     address: IPv4Interface | IPv6Interface
     is_up: bool
     for_guests: bool
-    has_default_route: bool
+    is_preferred: bool
 
 
 def interfaces() -> tuple[Interface, ...]:
     """Return the host's addresses, apart from IPv6's link-local ones. Raises OSError without a free descriptor."""
+    if POSIX:
+        return _judge_by_name(tuple(_core.interface_addresses()))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         # The first call returns the size of the table of IPv4 addresses, and the second fills it.
         size = struct.unpack("iP", fcntl.ioctl(probe, _SIOCGIFCONF, struct.pack("iP", 0, 0)))[0]
         table = array.array("B", bytes(size + _IFREQ_BYTES))
         filled = fcntl.ioctl(probe, _SIOCGIFCONF, struct.pack("iP", len(table), table.buffer_info()[0]))
     return _describe(table.tobytes()[: struct.unpack("iP", filled)[0]], int(clock.monotonic()))
+
+
+@lru_cache(maxsize=1)
+def _judge_by_name(listed: tuple[tuple[str, bytes, bytes, bool], ...]) -> tuple[Interface, ...]:
+    """Describe the result of getifaddrs. Apple's ``awdl`` and ``llw`` drop out, having only link-local addresses."""
+    found = []
+    for name, packed, mask, is_running in listed:
+        address = ip_interface((packed, int.from_bytes(mask, "big").bit_count()))
+        if address.version == 6 and address.is_link_local:
+            continue
+        # A device gives itself a link-local IPv4 address if no DHCP server responds.
+        is_on_lan = name.startswith(_LAN_NAMES) and not address.is_link_local
+        found.append(Interface(address, is_running, name.startswith(_GUEST_NAMES + _BRIDGE_NAMES), is_on_lan))
+    found.sort(key=lambda each: (each.address.is_link_local, each.address.version))
+    return tuple(sorted(found, key=_rank))
 
 
 @lru_cache(maxsize=1)
@@ -77,7 +105,7 @@ def _describe(ipv4_table: bytes, _second: int) -> tuple[Interface, ...]:
 def _rank(each: Interface) -> tuple[bool, ...]:
     # A bridge may also be the host's way to its LAN, but on the network of its guests the host is the gateway.
     is_gateway = each.for_guests and int(each.address.ip) == int(each.address.network.network_address) + 1
-    return not each.is_up, each.for_guests, is_gateway, not each.has_default_route
+    return not each.is_up, each.for_guests, is_gateway, not each.is_preferred
 
 
 def _rows(name: str) -> list[list[str]]:
