@@ -6,15 +6,19 @@ string(REGEX REPLACE "^version *= *\"([0-9.]+)[^\"]*\".*" "\\1" PEERCORE_VERSION
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS pyproject.toml)
 project(peercore VERSION ${PEERCORE_VERSION} LANGUAGES NONE)
 
-if(NOT CMAKE_SYSTEM_NAME STREQUAL "Linux")
-  message(FATAL_ERROR "peercore needs Linux (epoll, eventfd, timerfd), not ${CMAKE_SYSTEM_NAME}: "
-                      "on macOS or Windows, build it in a Linux container.")
+if(CMAKE_SYSTEM_NAME MATCHES "^(Windows|CYGWIN|MSYS)")
+  message(FATAL_ERROR "peercore does not run on Windows. Use a Linux container, or add an environment marker so that "
+                      "pip and uv skip peercore on Windows. The install guide shows how:\n"
+                      "  ${PROJECT_SOURCE_DIR}/docs/services/install.md#in-a-team-with-macs-or-windows")
+elseif(NOT CMAKE_SYSTEM_NAME MATCHES "^(Linux|Darwin)$")
+  message(FATAL_ERROR "peercore builds only on Linux and macOS, not on ${CMAKE_SYSTEM_NAME}.")
 endif()
 
 list(APPEND CMAKE_MODULE_PATH "${CMAKE_CURRENT_SOURCE_DIR}/cpp/cmake")
 include(RequirePackage)
 include(Compiler)
 include(Options)
+include(Homebrew)
 include(Dependencies)
 include(Unity)
 

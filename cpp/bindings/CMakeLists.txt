@@ -5,6 +5,9 @@ require_pybind11()
 # The sources that use pybind11 are the module's own. Those that use only CPython's API compile quickly, and share many
 # private names, so they are a library with a lighter precompiled header and without groups.
 file(GLOB_RECURSE sources RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" CONFIGURE_DEPENDS *.cpp)
+if(APPLE)
+  list(REMOVE_ITEM sources base/gil.cpp)  # macOS ends a thread without unwinding its stack
+endif()
 foreach(source IN LISTS sources)
   file(STRINGS "${source}" uses_pybind11 REGEX "py::|pybind11::" LIMIT_COUNT 1)
   if(uses_pybind11)
@@ -44,7 +47,7 @@ foreach(folders "pool|wire|crypto" "queue|ratelimit" "registry|routing" "node|on
 endforeach()
 unity_group(_core others ${pybind11_sources})
 # Which function, and why: gil.cpp.
-if(Python_VERSION VERSION_LESS 3.14)
+if(Python_VERSION VERSION_LESS 3.14 AND NOT APPLE)
   target_link_options(_core PRIVATE -Wl,--wrap=__gxx_personality_v0)
 endif()
 target_compile_definitions(

@@ -12,11 +12,27 @@ if(CMAKE_CXX_COMPILER OR compiler_path OR EXISTS "$ENV{CXX}")
   enable_language(CXX)
 else()
   list(JOIN compiler_names ", " compiler_names)
-  note_unmet("a C++ compiler was not found (looked for ${compiler_names})" g++ gcc-c++)
+  note_unmet("a C++ compiler was not found (looked for ${compiler_names})" APT g++ DNF gcc-c++)
 endif()
 
 if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 11)
-  note_unmet("GCC ${CMAKE_CXX_COMPILER_VERSION} is too old: 11 or later is required" g++ gcc-c++)
+  note_unmet("GCC ${CMAKE_CXX_COMPILER_VERSION} is too old: 11 or later is required" APT g++ DNF gcc-c++)
 elseif(CMAKE_CXX_COMPILER_ID STREQUAL "Clang" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 14)
-  note_unmet("Clang ${CMAKE_CXX_COMPILER_VERSION} is too old: 14 or later is required" clang clang)
+  note_unmet("Clang ${CMAKE_CXX_COMPILER_VERSION} is too old: 14 or later is required" APT clang DNF clang)
+elseif(CMAKE_CXX_COMPILER_ID STREQUAL "AppleClang" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 16)
+  note_unmet("Apple Clang ${CMAKE_CXX_COMPILER_VERSION} is too old: the Command Line Tools 16 or later are required")
+endif()
+
+# The compiler is asked, because it chooses the deployment target itself if none is set. tests/macos builds for 14.
+if(APPLE AND CMAKE_CXX_COMPILER_LOADED)
+  try_compile(targets_supported_macos SOURCE_FROM_CONTENT target.cpp [[
+    #if __ENVIRONMENT_MAC_OS_X_VERSION_MIN_REQUIRED__ < 140000
+    #error
+    #endif
+    int main() {}
+  ]] NO_CACHE)
+  if(NOT targets_supported_macos)
+    note_unmet("macOS 14 or later is required, also as MACOSX_DEPLOYMENT_TARGET if that is set")
+    unset(CMAKE_OSX_DEPLOYMENT_TARGET CACHE)  # so that the next attempt reads the environment variable again
+  endif()
 endif()

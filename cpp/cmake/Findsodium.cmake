@@ -1,9 +1,16 @@
 # libsodium has no CMake files of its own. Makes the target `sodium`.
 #
-# Slim container images lack the shared library, so the static one is preferred. `-Dsodium_LIBRARY=` overrides that.
-
-# Another libsodium in the process, such as PyNaCl's, must not mix with this one.
-set(sodium_hide_symbols -Wl,--exclude-libs,libsodium.a)
+# Slim container images lack the shared library, so on Linux the static one is preferred. `-Dsodium_LIBRARY=` overrides
+# that.
+#
+# Another libsodium in the process, such as PyNaCl's, must not mix with this one. macOS ensures that by itself, because
+# it binds each symbol to the library that had it at link time.
+if(APPLE)
+  set(sodium_names libsodium.dylib)
+else()
+  set(sodium_names libsodium.a sodium)
+  set(sodium_hide_symbols -Wl,--exclude-libs,libsodium.a)
+endif()
 
 # An archive that was compiled without -fPIC cannot be part of an extension module.
 function(check_sodium_library result library)
@@ -16,7 +23,7 @@ function(check_sodium_library result library)
 endfunction()
 
 find_path(sodium_INCLUDE_DIR sodium.h)
-find_library(sodium_LIBRARY NAMES libsodium.a sodium NAMES_PER_DIR VALIDATOR check_sodium_library)
+find_library(sodium_LIBRARY NAMES ${sodium_names} NAMES_PER_DIR VALIDATOR check_sodium_library)
 mark_as_advanced(sodium_INCLUDE_DIR sodium_LIBRARY)
 
 if(EXISTS "${sodium_INCLUDE_DIR}/sodium/version.h")

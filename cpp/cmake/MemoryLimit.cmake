@@ -1,7 +1,8 @@
 # Ninja starts a compiler for every core. The largest units need up to 1 GB each, so in a small container on a large
 # host the build would be killed. These functions limit the number of compilers by the available memory.
 
-# available_memory(<result> <root>): in MiB, or empty if unknown. <root> is the directory that holds proc/ and sys/.
+# available_memory(<result> <root>): in MiB, or empty if unknown, as on macOS. <root> is the directory that holds proc/
+# and sys/.
 function(available_memory result root)
   set(limits "")
   if(EXISTS "${root}/proc/meminfo")

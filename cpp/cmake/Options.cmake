@@ -14,6 +14,9 @@ else()
   set(PEERCORE_POSIX ON)
 endif()
 option(PEERCORE_PORTABLE "Carry the libraries along, for a wheel that other machines install" OFF)
+if(PEERCORE_PORTABLE AND APPLE)
+  message(FATAL_ERROR "PEERCORE_PORTABLE is only for Linux: there is no macOS wheel.")
+endif()
 set(PEERCORE_LICENCES "" CACHE PATH "Directory with the licence texts of those libraries, if they are not Debian's")
 option(PEERCORE_BENCHMARKS "Build the C++ benchmarks" OFF)
 option(PEERCORE_FUZZ "Build the fuzzers (clang only)" OFF)
@@ -49,8 +52,10 @@ endif()
 # Linked by every target of this project, never by what it depends on.
 add_library(peercore_flags INTERFACE)
 target_compile_options(peercore_flags INTERFACE -Wall -Wextra -Wconversion -Wshadow -Wnon-virtual-dtor)
-# The extension calls CPython's functions all the time: by their addresses, not through a table of jumps to them.
-target_compile_options(peercore_flags INTERFACE -fno-plt)
+if(NOT APPLE)
+  # The extension calls CPython's functions all the time: by their addresses, not through a table of jumps to them.
+  target_compile_options(peercore_flags INTERFACE -fno-plt)
+endif()
 if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_SYSTEM_PROCESSOR STREQUAL "x86_64")
   # GCC would copy and clear short blocks with `rep`, which takes longer to start than memcpy takes in all.
   target_compile_options(peercore_flags INTERFACE -mstringop-strategy=libcall)

@@ -1,5 +1,6 @@
 """What peercore needs of the platform: said in one sentence where it is missing, and loaded in the right order."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -20,9 +21,18 @@ def refusal(*arguments):
     return " ".join(done.stderr.split())
 
 
-def test_cmake_refuses_macos(tmp_path):
-    said = refusal("-S", ROOT, "-B", tmp_path, "-DCMAKE_SYSTEM_NAME=Darwin", "-DCMAKE_CXX_COMPILER_WORKS=ON")
-    assert "peercore needs Linux (epoll, eventfd, timerfd), not Darwin" in said
+def test_on_windows_cmake_points_to_the_section_on_environment_markers(tmp_path):
+    said = refusal("-S", ROOT, "-B", tmp_path, "-GNinja", "-DCMAKE_SYSTEM_NAME=Windows")
+
+    page, anchor = re.search(r"(docs/\S+)#(\S+)", said).groups()
+    sections = (ROOT / page).read_text().split("\n## ")
+    (section,) = (each for each in sections if each.splitlines()[0].lower().replace(" ", "-") == anchor)
+    assert "sys_platform" in section
+
+
+def test_cmake_refuses_other_systems(tmp_path):
+    said = refusal("-S", ROOT, "-B", tmp_path, "-GNinja", "-DCMAKE_SYSTEM_NAME=FreeBSD")
+    assert "peercore builds only on Linux and macOS, not on FreeBSD" in said
 
 
 def import_core(*options):

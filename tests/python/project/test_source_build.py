@@ -1,8 +1,9 @@
-"""The CMake build finds its libraries on other distributions, says what is missing, and respects the memory limit."""
+"""The CMake build finds its libraries on other systems, says what is missing, and respects the memory limit."""
 
 import os
 import re
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -60,6 +61,92 @@ def test_without_a_compiler_the_error_names_the_packages_of_the_dockerfile(tmp_p
     assert "a C++ compiler was not found (looked for no-such-compiler)" in result.stderr
     packages = re.search(r"apt-get update\s+apt-get install (.*)", result.stderr)[1].split()
     assert " ".join(sorted(packages)) in (ROOT / "docs/services/install.md").read_text()
+
+
+APPLE_SDK = {
+    "sdk/include/zlib.h": "",
+    "sdk/lib/libz.tbd": "",
+    "sdk/include/sqlite3.h": "",
+    "sdk/lib/libsqlite3.tbd": "",
+}
+HOMEBREW = {
+    **{f"brew/include/{name}": "" for name in ("asio.hpp", "sodium.h")},
+    **{f"brew/lib/{name}": "" for name in ("libsodium.a", "libsodium.dylib", "libzstd.dylib")},
+    **{
+        f"brew/opt/openssl@3/{name}": ""
+        for name in ("include/openssl/ssl.h", "lib/libssl.dylib", "lib/libcrypto.dylib")
+    },
+    **{f"brew/opt/sqlite/{name}": "" for name in ("include/sqlite3.h", "lib/libsqlite3.dylib")},
+    "brew/include/zstd.h": zstd_header(1, 5, 7),
+}
+
+
+def configure_for_macos(root, *options, version=14, **environment):
+    """Configure with this machine's compiler, and with only the libraries and the `brew` command under `root`."""
+    write_files(root, {**APPLE_SDK, "bin/brew": f"#!/bin/sh\necho {root}/brew"})
+    (root / "bin/brew").chmod(0o755)
+    settings = {
+        "SYSTEM_NAME": "Darwin",
+        "SYSTEM_VERSION": "23.0",
+        "SYSTEM_PREFIX_PATH": root / "sdk",
+        "CXX_FLAGS": f"-D__ENVIRONMENT_MAC_OS_X_VERSION_MIN_REQUIRED__={version}0000",
+        "TRY_COMPILE_TARGET_TYPE": "STATIC_LIBRARY",
+        "INSTALL_NAME_TOOL": "true",
+        "FIND_ROOT_PATH": root,
+        "FIND_ROOT_PATH_MODE_INCLUDE": "ONLY",
+        "FIND_ROOT_PATH_MODE_LIBRARY": "ONLY",
+    }
+    defines = [f"-DCMAKE_{name}={value}" for name, value in settings.items()]
+    return configure(root / "build", *defines, *options, HOMEBREW_PREFIX="", **environment)
+
+
+@pytest.mark.integration
+def test_on_macos_the_error_names_the_brew_command_after_which_the_build_is_configured(tmp_path):
+    refused = configure_for_macos(tmp_path)
+    assert refused.stderr.count("CMake Error") == 1
+    assert "only Apple's SQLite3 was found" in refused.stderr
+    assert "brew install openssl@3 zstd sqlite libsodium asio\n" in refused.stderr
+    assert "apt-get" not in refused.stderr
+
+    write_files(tmp_path, HOMEBREW)
+    result = configure_for_macos(tmp_path)
+
+    assert result.returncode == 0, result.stderr
+    assert cached(tmp_path / "build", "SQLite3_LIBRARY") == tmp_path / "brew/opt/sqlite/lib/libsqlite3.dylib"
+    assert cached(tmp_path / "build", "SQLite3_INCLUDE_DIR") == tmp_path / "brew/opt/sqlite/include"
+    assert cached(tmp_path / "build", "sodium_LIBRARY") == tmp_path / "brew/lib/libsodium.dylib"
+
+
+@pytest.mark.integration
+def test_on_macos_the_users_prefix_comes_before_homebrew(tmp_path):
+    write_files(tmp_path, {**HOMEBREW, "own/include/sqlite3.h": "", "own/lib/libsqlite3.dylib": ""})
+
+    configure_for_macos(tmp_path, CMAKE_PREFIX_PATH=str(tmp_path / "own")).check_returncode()
+
+    assert cached(tmp_path / "build", "SQLite3_LIBRARY") == tmp_path / "own/lib/libsqlite3.dylib"
+
+
+@pytest.mark.integration
+def test_an_old_macos_and_a_macos_wheel_are_refused(tmp_path):
+    write_files(tmp_path, HOMEBREW)
+
+    assert "macOS 14 or later is required" in configure_for_macos(tmp_path, version=13).stderr
+    assert "there is no macOS wheel" in configure_for_macos(tmp_path, "-DPEERCORE_PORTABLE=ON").stderr
+
+
+@pytest.mark.integration
+def test_pip_makes_the_posix_build_only_while_it_is_asked_for(tmp_path):
+    def is_posix(*settings, **environment):
+        compile_nothing = ["cmake.define.PEERCORE_PYTHON=OFF", "build.tool-args=-n"]
+        options = [f"-C{each}" for each in (f"build-dir={tmp_path}/build", *compile_nothing, *settings)]
+        command = [sys.executable, "-m", "pip", "wheel", "--no-build-isolation", "--no-deps", "-w", tmp_path]
+        others = {name: value for name, value in os.environ.items() if name != "PEERCORE_POSIX"}
+        subprocess.run([*command, *options, ROOT], env=others | environment, check=True)
+        return str(cached(tmp_path / "build", "PEERCORE_POSIX")) == "ON"
+
+    assert is_posix(PEERCORE_POSIX="ON")
+    assert not is_posix()
+    assert is_posix("cmake.define.PEERCORE_POSIX=ON")
 
 
 def test_uv_watches_every_source_of_the_package():
