@@ -62,3 +62,26 @@ jobs:
           key: ${{ matrix.what }}-${{ github.sha }}
           restore-keys: ${{ matrix.what }}-
       - run: make ${{ matrix.what }}
+
+  # macOS is experimental, so a failure here blocks nothing. The Makefile needs Debian, so this job installs as a user does.
+  macos:
+    name: macOS (experimental)
+    runs-on: macos-latest
+    continue-on-error: true
+    timeout-minutes: 90
+    env:
+      CCACHE_DISABLE: 1 # CCACHE_DIR is for the containers
+    steps:
+      - uses: actions/checkout@v5
+      - run: brew install asio libsodium openssl@3 sqlite zstd python@3.13
+      - run: python3.13 -m venv build/venv
+      - run: build/venv/bin/pip install -v ".[demo,test]"
+      - run: build/venv/bin/python -W error -c "import peercore._core"
+        id: import
+      - run: build/venv/bin/peercore demo switch team
+        timeout-minutes: 10
+      - if: ${{ !cancelled() && steps.import.outcome == 'success' }}
+        timeout-minutes: 45
+        run: >-
+          build/venv/bin/python -m pytest -n auto --dist loadfile -p tests.plugins.quick_files
+          -m "not (integration or slow or released or outside or soak)" --continue-on-collection-errors
