@@ -65,11 +65,12 @@ export PYTHONDONTWRITEBYTECODE :=
 # The order of sets decides what happens in a simulated scenario, which would otherwise fail by chance.
 # The release check chooses a random seed.
 HASH_SEED ?= 0
-test-python test-integration-python test-long: export PYTHONHASHSEED := $(HASH_SEED)
+test-python test-integration-python test-long posix-test-python: export PYTHONHASHSEED := $(HASH_SEED)
 
 export VENV := build/venv
 STAMPS := build/stamps
 VENV_PYTHON := $(VENV)/bin/python
+POSIX_PYTHON := build/posix/venv/bin/python
 NATIVE_SOURCES := $(shell find cpp -type f) CMakeLists.txt pyproject.toml
 CXX_SOURCES := $(shell find cpp tests benchmarks -name '*.cpp')
 CXX_HEADERS := $(shell find cpp tests benchmarks -name '*.hpp')
@@ -98,6 +99,7 @@ SIM_ARGS = $(SEED) $(SIM_S:%=--seconds %) --jobs $(JOBS)
 marked = $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
 export ON_EVERY_CHANGE := not (released or outside or soak)
 export QUICK := not (integration or slow) and $(ON_EVERY_CHANGE)
+QUICK_PYTEST_ARGS = $(WORKERS) -p tests.plugins.brief_progress -p tests.plugins.quick_files -m "$(QUICK)" $(PYTEST_ARGS)
 HELP = grep -hE '^[a-z-]+:.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*\#\# */\1\t/' | expand -t 18
 
 .PHONY: FORCE $(shell grep -oE '^[a-z][a-z-]*:' Makefile | tr -d :)
@@ -139,8 +141,7 @@ test-cpp: unit-tests  ## the C++ half of test
 
 test-python: test-package  ## the Python half of test
 	$(call step,Python tests)
-	@$(VENV_PYTHON) -m pytest $(WORKERS) -p tests.plugins.brief_progress -p tests.plugins.quick_files \
-	  -m "$(QUICK)" $(PYTEST_ARGS)
+	@$(VENV_PYTHON) -m pytest $(QUICK_PYTEST_ARGS)
 
 test-integration:  ## the tests that need servers, namespaces, many processes or real seconds
 	@$(MAKE) test-integration-cpp
@@ -254,12 +255,14 @@ sanitize-address: | deps-check
 # Only these components know threads. tests/python/project/test_shape.py keeps the others free of them.
 THREADED := base|crypto|dht|net|storage
 THREADED_PARTS = $(filter $(subst |, ,$(THREADED)),$(COMPONENTS))
+TSAN_BUILD := build/tsan
+TSAN_POSIX := OFF
 sanitize-thread: | deps-check
 ifneq ($(THREADED_PARTS),)
 	$(call step,C++ tests under TSAN)
-	$(call configure,build/tsan,$(call with_sanitizer,thread))
-	$(call build,build/tsan,--target $(THREADED_PARTS:%=%_tests))
-	.ci/ctest build/tsan -R '^$(call any_of,$(THREADED_PARTS))\.'
+	$(call configure,$(TSAN_BUILD),$(call with_sanitizer,thread) -DPEERCORE_POSIX=$(TSAN_POSIX))
+	$(call build,$(TSAN_BUILD),--target $(THREADED_PARTS:%=%_tests))
+	.ci/ctest $(TSAN_BUILD) -R '^$(call any_of,$(THREADED_PARTS))\.'
 endif
 
 sanitize-python: test-package $(STAMPS)/sanitized-package
@@ -267,6 +270,7 @@ sanitize-python: test-package $(STAMPS)/sanitized-package
 
 sanitize-changed:  ## the sanitizers and a short fuzz run, for the C++ code that has not passed them as it is
 	@.ci/unless-passed --parts $(PARTS) -- make sanitize-address sanitize-thread
+	@.ci/unless-passed --parts tests/cpp/base tests/cpp/net -- make posix-sanitize-thread
 	@.ci/unless-passed --parts $(filter tests/fuzz/%,$(PARTS)) -- make fuzz FUZZ_S=5
 	@$(foreach each,$(BINDINGS), \
 	  .ci/unless-passed --bindings $(each) make sanitize-python SANITIZED='$(call tests_of,$(each))' \
@@ -348,6 +352,55 @@ $(STAMPS)/arm-venv: tests/arm/python tests/arm/requirements.txt $(STAMPS)/arm-sy
 	@.ci/arm venv $(BUILD_TOOLS)
 	@touch $@
 
+# --- macOS and the POSIX build ----------------------------------------------------------------------------------------
+
+test-posix:  ## the quick tests, the demo and TSAN on the POSIX build, which is the code that macOS runs
+	@for step in symbols test-cpp test-python demo sanitize-thread; do $(MAKE) posix-$$step; done
+
+posix-package: $(STAMPS)/posix-package
+
+posix-symbols: posix-package $(STAMPS)/zig
+	@.ci/posix-symbols build/posix/venv/lib/*/site-packages/peercore/_core.*.so
+
+posix-test-cpp: | deps-build
+	$(call step,C++ unit tests of the POSIX build)
+	$(call configure,build/posix/unit,-DCMAKE_BUILD_TYPE=Development -DPEERCORE_POSIX=ON)
+	$(call build,build/posix/unit,--target $(COMPONENTS:%=%_tests))
+	@.ci/ctest build/posix/unit -E $(INTEGRATION_CTESTS)
+
+# In this build, tests/conftest.py hides from peercore what only Linux has.
+posix-test-python: posix-package $(STAMPS)/extra-test
+	$(call step,Python tests of the POSIX build)
+	@$(POSIX_PYTHON) -m pytest $(QUICK_PYTEST_ARGS)
+
+posix-demo: posix-package $(STAMPS)/extra-test $(STAMPS)/extra-demo,mcp
+	$(call step,Demo of the POSIX build)
+	$(POSIX_PYTHON) tests/plugins/hidden_linux.py $(POSIX_PYTHON) -m peercore demo $(DEMO_ACTS) $(DEMO_ARGS)
+
+posix-sanitize-thread:
+	@$(MAKE) sanitize-thread TSAN_BUILD=build/posix/tsan TSAN_POSIX=ON
+
+# This installation has a copy of the Python sources. libsodium is shared, as on macOS, so that its own calls of Linux
+# do not count as ours.
+$(STAMPS)/posix-package: $(NATIVE_SOURCES) $(STAMPS)/native-files $(STAMPS)/venv $(shell find python -name '*.py')
+	$(call step,Building the extension without Linux-only calls)
+	@touch $@.begun
+	@.ci/venv-on-top build/posix/venv
+	@.ci/install-package build/posix/venv build/posix/wheel cmake.build-type=Development cmake.define.PEERCORE_POSIX=ON \
+	  cmake.define.sodium_LIBRARY="$$(c++ -print-file-name=libsodium.so)"
+	@$(POSIX_PYTHON) -c 'from peercore import _core; assert _core.POSIX, _core.__file__'
+	@mv $@.begun $@
+
+check-macos: $(STAMPS)/zig  ## cross-compile and link the extension for macOS on arm64; needs micromamba
+	@.ci/check-macos
+
+# A C++ compiler, with the headers and the list of symbols of macOS's system library.
+$(STAMPS)/zig: tests/macos/requirements.txt | $(STAMPS)/venv
+	$(call step,Python package ziglang)
+	@rm -rf build/macos/zig build/macos/objects
+	$(VENV_PYTHON) -m pip install -q --no-compile --target build/macos/zig -r $<
+	@touch $@
+
 # --- what is needed ---------------------------------------------------------------------------------------------------
 
 deps-build:  ## install the Debian packages that the build needs, where missing
@@ -386,9 +439,9 @@ $(STAMPS)/extra-%: pyproject.toml $(STAMPS)/venv
 	flock $(VENV) $(VENV_PYTHON) -m pip install -q --no-compile --only-deps ".[$*]"
 	@touch $@
 
-# The list as well as the files, because deleting a source changes the build too.
+# The list as well as the files, because deleting a source changes the build too. So does PEERCORE_POSIX.
 $(STAMPS)/native-files: FORCE
-	@printf '%s\n' $(sort $(NATIVE_SOURCES)) | { $(keep); }
+	@printf '%s\n' $(sort $(NATIVE_SOURCES)) $(PEERCORE_POSIX) | { $(keep); }
 
 # One build of the extension is installed at a time. The stamp `package` says that the optimized build is installed and
 # current, and `any-package` that either build is. A stamp has the time at which its build began, so that a source which

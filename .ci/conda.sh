@@ -1,4 +1,5 @@
 # Builds peercore with a toolchain from conda-forge, for `make dist-manylinux` and `make test-platforms`.
+# `make check-macos` uses only conda_prefix.
 #
 # A toolchain is a directory with three prefixes: compiler, libraries and python. They are separate because the
 # compiler searches its own prefix, and because Python depends on other versions of the same libraries.

@@ -174,8 +174,8 @@ def test_the_quick_tests_run_first(clone, arguments):
     assert run_ci(clone, *arguments, failing="test") == (1, ["prepare-ci", "test"])
 
 
-def test_only_the_release_check_sanitizes_and_fuzzes(clone):
-    slow = {"sanitize-address", "sanitize-python", "fuzz"}
+def test_only_the_release_check_sanitizes_fuzzes_and_checks_the_port(clone):
+    slow = {"sanitize-address", "sanitize-python", "fuzz", "test-posix", "check-macos"}
     assert slow.isdisjoint(run_ci(clone)[1])
     assert slow <= set(run_ci(clone, "--release")[1])
 

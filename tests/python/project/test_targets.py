@@ -20,8 +20,8 @@ TESTS = [path for path in (ROOT / "tests").rglob("*.py") if not path.is_relative
 
 @pytest.fixture(scope="module")
 def commands():
-    """The commands behind the test targets of `.ci/run`, each as a list of words."""
-    targets = re.findall(r"stage [^#&\n]* make (test[a-z-]*)", (ROOT / ".ci/run").read_text())
+    """The commands behind the test targets of `.ci/run`, each as a list of words. The POSIX build does not count."""
+    targets = re.findall(r"stage [^#&\n]* make (test(?!-posix)[a-z-]*)", (ROOT / ".ci/run").read_text())
     printed = subprocess.check_output(["make", "-n", *targets], cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
     return [shlex.split(line) for line in printed.replace("\\\n", "").splitlines() if re.search(r"(py|c)test ", line)]
 
