@@ -77,5 +77,5 @@ def sync_folder(folder: str) -> None:
         finally:
             os.close(descriptor)
     except OSError as error:  # some folders may be written but not read, and some file systems cannot sync one
-        if error.errno not in (errno.EACCES, errno.EINVAL, errno.ENOTSUP):
+        if error.errno not in (errno.EACCES, errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP):
             raise

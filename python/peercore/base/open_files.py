@@ -21,18 +21,22 @@ from peercore.base.logs import get_logger
 
 logger = get_logger("peercore.node")
 
+_OPEN_MAX = 10_240  # macOS has no hard limit by default, but may refuse a soft limit above this
+
 _failures = LogThrottle(1, 10.0)
 _inherited: tuple[int, int] | None = None  # the original limits, if `raise_limit` has changed them
 
 
 def raise_limit() -> None:
-    """Raise this process's soft limit to its hard limit, if the system permits that."""
+    """Raise this process's soft limit to its hard limit, or else as far as the system is sure to permit."""
     global _inherited
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        with suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-            _inherited = soft, hard
+    for wanted in (hard, _OPEN_MAX):
+        if soft < wanted <= hard:
+            with suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                _inherited = soft, hard
+                return
 
 
 def limit_restorer() -> Callable[[], None] | None:

@@ -11,8 +11,9 @@ import sysconfig
 from datetime import datetime, timezone
 from importlib.metadata import PackageNotFoundError
 from importlib.metadata import version as distribution_version
-from pathlib import Path
 from typing import Any
+
+from peercore.base.platform import machine
 
 PACKAGES = (
     "fastapi",
@@ -59,9 +60,10 @@ def describe(opponent: str) -> dict[str, Any]:
         "python_build": python_build(),
         "python_executable": sys.executable,
         "native": dict(core.build_info()),
+        "experimental": machine.EXPERIMENTAL,
         "sqlite": sqlite3.sqlite_version,
         "packages": {name: version_of(name) for name in PACKAGES},
-        "cpu": cpu_model(),
+        "cpu": machine.cpu_model() or platform.processor() or platform.machine(),
         "cpus": os.cpu_count(),
         "load": round(os.getloadavg()[0], 2),
         "system": platform.platform(),
@@ -87,13 +89,3 @@ def python_build() -> str:
     if "--with-lto" in options:
         parts.append("LTO")
     return ", ".join(parts)
-
-
-def cpu_model() -> str:
-    """Return the processor's name as the kernel gives it."""
-    try:
-        lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
-    except OSError:
-        return platform.processor()
-    names = (line.partition(":")[2].strip() for line in lines if line.startswith("model name"))
-    return next(names, platform.processor())

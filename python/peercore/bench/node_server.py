@@ -9,16 +9,18 @@ from __future__ import annotations
 import asyncio
 import importlib
 import json
-import os
 import resource
 import sys
 from typing import Any
 
+from peercore.base.open_files import raise_limit
+from peercore.base.platform.machine import pin_to_cpu
 from peercore.bench.serving import serve, stdin_closed, tcp_listener
 from peercore.identity import Identity
 from peercore.node.node import Node
 
 # The message types: a request to echo, a one-way message, and a request for the number of one-way messages.
+_MAX_LINKS = 1 << 20
 ASK = "ask"
 NOTE = "note"
 COUNT = "count"
@@ -51,8 +53,8 @@ class Counter:
 
 async def serve_node(host: str, **options: Any) -> None:
     """Serve with a `peercore.Node`."""
-    max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
+    raise_limit()
+    max_files = min(resource.getrlimit(resource.RLIMIT_NOFILE)[0], _MAX_LINKS)  # the limit may be infinite
     counter = Counter()
     async with Node(Identity.create(), f"tcp://{host}:0", max_links_per_source=max_files, **options) as running:
         running.on(ASK, lambda message: message.payload)
@@ -86,5 +88,5 @@ async def serve_v1_2(host: str) -> None:
 
 if __name__ == "__main__":
     if len(sys.argv) > 4:
-        os.sched_setaffinity(0, {int(sys.argv[4])})
+        pin_to_cpu(int(sys.argv[4]))
     asyncio.run(getattr(importlib.import_module(sys.argv[1]), sys.argv[2])(sys.argv[3]))

@@ -18,6 +18,9 @@ from statistics import median
 from time import perf_counter_ns
 from typing import Any
 
+from peercore.base.platform.files import sync_data
+from peercore.base.platform.machine import mount_table
+
 IN_MEMORY = ("tmpfs", "ramfs")
 _PROBES = 40
 
@@ -62,15 +65,11 @@ def on_disk(wanted: Path | None = None, memory_allowed: bool = False) -> Iterato
         yield Disk(Path(folder).resolve(), kind, _sync_us(Path(folder)))
 
 
-def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:
+def file_system_of(path: Path) -> str:
     """Return the type of the file system that holds `path`, such as ext4; "unknown" where the kernel does not say."""
-    try:
-        lines = mounts.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
-    except OSError:
-        return "unknown"
     best = -1
     kind = "unknown"
-    for line in lines:
+    for line in mount_table():
         _device, point, type_, *_rest = line.split(" ")
         folder = Path(point.replace("\\040", " "))
         # The last mount on the same point covers the ones before it.
@@ -86,7 +85,7 @@ def _sync_us(folder: Path) -> float:
         for _ in range(_PROBES):
             file.write(bytes(4096))
             start = perf_counter_ns()
-            os.fdatasync(file.fileno())
+            sync_data(file.fileno())
             taken.append((perf_counter_ns() - start) / 1000)
     return median(taken)
 

@@ -132,6 +132,8 @@ def conditions(report: Report) -> dict[str, str]:
         "packages": ", ".join(f"{name} {version}" for name, version in about["packages"].items() if version),
         "SQLite in Python": about["sqlite"],
     }
+    if experimental := about.get("experimental"):
+        found["peercore"] += f", {experimental}"
     if "disk" in about:
         found["disk"] = f"{about['disk']['file_system']}, fdatasync {about['disk']['fdatasync_us']} µs"
     if about.get("nginx"):

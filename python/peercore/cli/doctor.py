@@ -52,11 +52,11 @@ def examine(
 ) -> dict[str, Any]:
     """Return the report as plain data, ready for JSON. nodes: addresses to visit, as the identity in `key_file`.
 
-    Keys: ``python`` and ``packages`` (versions), ``build`` (from the compiled core), ``native_paths`` (name -> bool),
-    ``overlay`` (see `_overlay`), ``links`` (address -> what `link_check.visit` finds of that node's), ``checks`` (list
-    of ``name``, ``ok``, ``detail``), ``warnings`` (list of str, no failures), ``test_warnings`` (those about test
-    files, which ``warnings`` sums up in its last entry), ``suggestions`` (list of str), ``ok`` (bool, all checks) and
-    ``verdict`` (one sentence).
+    Keys: ``python`` and ``packages`` (versions), ``build`` (from the compiled core), ``experimental`` (what to call an
+    experimental build, else None), ``native_paths`` (name -> bool), ``overlay`` (see `_overlay`), ``links`` (address ->
+    what `link_check.visit` finds of that node's), ``checks`` (list of ``name``, ``ok``, ``detail``), ``warnings`` (list
+    of str, no failures), ``test_warnings`` (those about test files, which ``warnings`` sums up in its last entry),
+    ``suggestions`` (list of str), ``ok`` (bool, all checks) and ``verdict`` (one sentence).
     """
     # Check every module in `peercore.services`, and every module that the overlay needs.
     modules = {found.name: f"{services.__name__}.{found.name}" for found in pkgutil.iter_modules(services.__path__)}
@@ -84,6 +84,7 @@ def examine(
             "platform": platform.platform(),
         },
         "build": build,
+        "experimental": _experimental() if build else None,
         "native_paths": native_paths,
         "packages": {name: _version(name) for name in _OPTIONAL},
         "overlay": overlay,
@@ -239,6 +240,12 @@ def _native() -> tuple[dict[str, Any], dict[str, bool], list[dict[str, Any]]]:
     return dict(core.build_info()), paths, checks
 
 
+def _experimental() -> str | None:
+    from peercore.base.platform.machine import EXPERIMENTAL  # it needs the core, and doctor also runs without one
+
+    return EXPERIMENTAL
+
+
 def _import_check(name: str, module: str) -> dict[str, Any]:
     try:
         imported = importlib.import_module(module)
@@ -292,6 +299,8 @@ def _summary(report: dict[str, Any]) -> Iterator[str]:
     overlay = report["overlay"]
     checks = report["checks"]
     yield f"peercore {report['peercore'] or 'without its core'} on Python {report['python']['version']}."
+    if report["experimental"]:
+        yield f"This is {report['experimental']}."
     if replaced := [service["name"] for service in overlay["replaced"] if service["file"]]:
         yield f"In {overlay['folder']}, it replaces {', '.join(replaced)}."
     yield f"{sum(check['ok'] for check in checks)} of {len(checks)} checks passed. Use --verbose for the full report."
@@ -305,6 +314,8 @@ def _version_rows(report: dict[str, Any]) -> list[tuple[str, ...]]:
         ("Python", f"{python['implementation']} {python['version']}, {python['executable']}"),
         ("platform", python["platform"]),
     ]
+    if report["experimental"]:
+        rows.append(("status", report["experimental"]))
     labels = {"compiler": "compiler", "build_type": "build", "cxx_standard": "C++", "pybind11": "pybind11"}
     rows += [(label, str(build[key])) for key, label in labels.items() if key in build]
     rows.append(("linked libraries", *map(str, build.get("libraries") or ["none"])))

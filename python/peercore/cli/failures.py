@@ -14,12 +14,11 @@ from contextlib import contextmanager
 import typer
 
 from peercore.base.logs import printable
-from peercore.base.platform import NotPorted
-from peercore.base.platform.stdout import reader_watch
 from peercore.cli.program import PROGRAM
 
 _FAILED = 1
 _MISSING_PACKAGE = 2
+_NOT_PORTED = 2
 _INTERRUPTED = 130
 
 
@@ -27,10 +26,11 @@ _INTERRUPTED = 130
 def reported(command: str = "", *expected: type[Exception]) -> Iterator[None]:
     """Turn what can go wrong in a command into one line on stderr and an exit code.
 
-    That is 1, or 2 for a missing package, or 130 when it is interrupted. expected: errors whose text is meant for the
-    user, as OSError and NotPorted always are. A reader that left, as behind ``| head``, is no failure.
+    That is 1, or 2 for a missing package or a feature that this build lacks, or 130 when it is interrupted. expected:
+    errors whose text is meant for the user; OSError is always one. A reader that left, as behind ``| head``, is no
+    failure.
     """
-    caught: tuple[type[Exception], ...] = (OSError, NotPorted, *expected)
+    caught: tuple[type[Exception], ...] = (OSError, *expected)
     try:
         try:
             yield
@@ -49,6 +49,13 @@ def reported(command: str = "", *expected: type[Exception]) -> Iterator[None]:
             raise typer.Exit(0) from None
         complain(command, _reason(error))
         raise typer.Exit(_MISSING_PACKAGE if isinstance(error, ModuleNotFoundError) else _FAILED) from None
+    except NotImplementedError as error:
+        from peercore.base.platform import NotPorted  # it needs the core, and doctor also runs without one
+
+        if not isinstance(error, NotPorted):
+            raise
+        complain(command, str(error))
+        raise typer.Exit(_NOT_PORTED) from None
 
 
 @contextmanager
@@ -73,6 +80,8 @@ def _reason(error: Exception) -> str:
 
 def _reader_left() -> bool:
     """Whether it is stdout that broke, and not a connection of the command's own."""
+    from peercore.base.platform.stdout import reader_watch  # it needs the core
+
     with reader_watch() as watch:
         return bool(watch.poll(0))
 

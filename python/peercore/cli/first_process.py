@@ -26,7 +26,8 @@ def leave_pid_1() -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, former)
         return
     while True:
-        received = signal.sigwaitinfo(awaited)
+        # macOS lacks this call, but there PID 1 is always launchd.
+        received = signal.sigwaitinfo(awaited)  # type: ignore[attr-defined, unused-ignore]
         if received.si_signo == signal.SIGCHLD:
             _reap(command)
         # The kernel sends a terminal's Ctrl-C to both processes, so forwarding it would deliver it twice.

@@ -112,6 +112,9 @@ def main(args: Sequence[str]) -> int:
     except (UsageError, ValueError, ImportError, peercore.OverlayError) as error:
         print(f"peercore run: {error}\nTry: peercore run --help", file=sys.stderr)
         return _USAGE_ERROR
+    except NotImplementedError as error:  # NotPorted, whose import would load the core for every program
+        print(f"peercore run: {error}", file=sys.stderr)
+        return _USAGE_ERROR
     prepare = {"module": _prepare_module, "code": _prepare_code, "script": _prepare_script}[command.kind]
     try:
         program = prepare(command)

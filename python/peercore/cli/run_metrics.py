@@ -16,10 +16,15 @@ import sys
 
 from peercore.base.extras import needs_extra
 from peercore.base.monitored import COLLECTOR
+from peercore.base.platform import require_linux
 
 
 def start_collector(address: str) -> None:
-    """Serve at ``PORT`` or ``HOST:PORT``. Raises ValueError if that is no address or is taken, and ImportError."""
+    """Serve at ``PORT`` or ``HOST:PORT``.
+
+    Raises ValueError if that is no address or is taken, ImportError, and NotPorted.
+    """
+    require_linux("option --metrics")
     host, _, port = address.rpartition(":")
     if not (port.isascii() and port.isdigit() and 0 < int(port) < 65536):
         raise ValueError(f"option --metrics needs PORT or HOST:PORT, with a port from 1 to 65535, got {address!r}")

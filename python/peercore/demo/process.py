@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any
 
@@ -135,7 +135,8 @@ def started(output: Path, command: Sequence[str], **options: Any) -> Iterator[Pr
 
 def _end(child: subprocess.Popen[bytes]) -> None:
     if child.poll() is None:
-        os.killpg(child.pid, signal.SIGKILL)  # with its workers
+        with suppress(PermissionError):  # macOS refuses if the whole group has just exited
+            os.killpg(child.pid, signal.SIGKILL)  # with its workers
     child.communicate()
 
 

@@ -74,7 +74,8 @@ class _Workers(Monitor):
         with suppress(OSError):
             while True:
                 stream, _ = self._listener.accept()
-                (worker,) = struct.unpack("i", stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 4))
+                option = socket.SO_PEERCRED  # type: ignore[attr-defined, unused-ignore]  # Linux build only
+                (worker,) = struct.unpack("i", stream.getsockopt(socket.SOL_SOCKET, option, 4))
                 self._answered[worker] = -1
                 threading.Thread(target=self._serve, args=(worker, Connection(stream.detach())), daemon=True).start()
 

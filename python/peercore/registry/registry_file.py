@@ -49,7 +49,7 @@ _LOCK_POLL_S = 0.002
 _TURN_S = 0.25
 _BREAK_S = 0.01
 _STALE_TEMP_FILE_S = 60.0  # a temporary file of this age was left by a killed process
-_LOCKS_UNSUPPORTED = {errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP}
+_LOCKS_UNSUPPORTED = {errno.ENOLCK, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP}  # the last two differ on macOS
 # O_NOFOLLOW keeps root from writing through a symbolic link that the directory's owner has planted.
 _LOCK_FLAGS = os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 _MAX_LOCK_FILES = 100  # attempts to lock, if the lock file keeps being replaced

@@ -139,15 +139,16 @@ def test_wrong_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: py
         assert text in " ".join(capsys.readouterr().err.split())
 
 
-def test_file_system_of_the_innermost_mount(tmp_path: Path) -> None:
-    mounts = tmp_path / "mounts"
+def test_file_system_of_the_innermost_mount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     inner = tmp_path / "a b"
     escaped = str(inner).replace(" ", r"\040")
-    mounts.write_text(f"/dev/sda / ext4 rw 0 0\nx {tmp_path} xfs rw 0 0\ny {escaped} tmpfs rw 0 0\n")
-    assert file_system_of(inner / "deep", mounts) == "tmpfs"
-    assert file_system_of(tmp_path, mounts) == "xfs"
-    assert file_system_of(Path("/"), mounts) == "ext4"
-    assert file_system_of(inner, tmp_path / "none") == "unknown"
+    mounts = ["/dev/sda / ext4 rw 0 0", f"x {tmp_path} xfs rw 0 0", f"y {escaped} tmpfs rw 0 0"]
+    monkeypatch.setattr(queue_disk, "mount_table", lambda: mounts)
+    assert file_system_of(inner / "deep") == "tmpfs"
+    assert file_system_of(tmp_path) == "xfs"
+    assert file_system_of(Path("/")) == "ext4"
+    mounts.clear()
+    assert file_system_of(inner) == "unknown"
 
 
 def test_children_are_not_sanitized(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,7 +22,7 @@ import peercore
 from benchmarks.servers import free_port
 from peercore.metrics.components import COMPONENTS
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.linux_only("run --metrics")]
 
 APPLICATION = """
 import os

@@ -17,6 +17,7 @@ from peercore.base.platform import POSIX
 if TYPE_CHECKING:
     import sqlite3
 
+_UNSUPPORTED = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL}
 _CHUNK_BYTES = 1 << 20
 _STAT_BLOCK_BYTES = 512
 
@@ -28,7 +29,7 @@ def sync(descriptor: int) -> None:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
             return
         except OSError as error:
-            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # some file systems have only fsync
+            if error.errno not in _UNSUPPORTED:  # some file systems have only fsync
                 raise
     os.fsync(descriptor)
 
