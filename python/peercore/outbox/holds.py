@@ -5,6 +5,9 @@ its last send timed out. Stalled recipients share half of the slots, so that hea
 those slots taken is *parked* until it is its turn. `Schedule` claims nothing for a paused or parked recipient, and
 releases its leases.
 
+A pause that the recipient has not asked for is *optional*. `Outbox.idle` promises that every due message has been
+tried, so there is no such pause while somebody waits in it.
+
 All of this is in memory, so each outbox learns it from its own sends.
 """
 
@@ -22,6 +25,7 @@ class Health(NamedTuple):
 
     pause_s: float = 0.0  # how long to send it nothing
     is_stalled: bool | None = None  # None if the send did not get far enough to tell
+    is_pause_optional: bool = False
 
 
 class Holds:
@@ -32,6 +36,7 @@ class Holds:
         self.stalled: set[str] = set()
         self.parked: dict[str, None] = {}  # an ordered set of stalled recipients, none of which is paused
         self.paused: dict[str, float] = {}  # when each pause ends
+        self.optional: set[str] = set()  # the paused recipients whose whole pause is optional
         self.next_resume = math.inf  # no pause ends before this
 
     def __contains__(self, recipient_id: str) -> bool:
@@ -49,6 +54,10 @@ class Holds:
             self.stalled.discard(recipient_id)
             self.parked.pop(recipient_id, None)
         if health.pause_s:
+            if not health.is_pause_optional:
+                self.optional.discard(recipient_id)
+            elif recipient_id not in self.paused:
+                self.optional.add(recipient_id)
             until = self.paused[recipient_id] = max(now + health.pause_s, self.paused.get(recipient_id, now))
             self.next_resume = min(self.next_resume, until)
             self.parked.pop(recipient_id, None)
@@ -56,6 +65,7 @@ class Holds:
     def lift(self, recipient_id: str) -> None:
         """Stop holding a recipient. It stays stalled until a send shows otherwise."""
         self.paused.pop(recipient_id, None)
+        self.optional.discard(recipient_id)
         self.parked.pop(recipient_id, None)
 
     def resume(self, now: float) -> list[str]:
@@ -64,7 +74,7 @@ class Holds:
             return []
         resumed = [recipient_id for recipient_id, until in self.paused.items() if not _is_ahead(until, now)]
         for recipient_id in resumed:
-            del self.paused[recipient_id]
+            self.lift(recipient_id)
         self.next_resume = min(self.paused.values(), default=math.inf)
         return resumed
 

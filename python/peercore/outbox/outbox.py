@@ -183,6 +183,7 @@ class Outbox:
         """Wait until nothing is in progress and a new scan finds nothing due; False if it is stopped before."""
         if self.is_stopping:
             return False
+        self.schedule.end_optional_pauses()
         self._on_store_change(None, False)
         waiter: asyncio.Future[None] = self.loop.create_future()
         self._idle_waiters.append(waiter)
@@ -562,6 +563,8 @@ class Outbox:
 
     def note_health(self, recipient_id: str, health: Health) -> None:
         """Take in what a send in progress has shown about its recipient."""
+        if health.is_pause_optional and self._idle_waiters:
+            health = health._replace(pause_s=0.0)
         self.schedule.note_health(recipient_id, health, self._store.now())
         if health.pause_s:
             self._wake()  # the claiming task has to set its timer for the end of the pause

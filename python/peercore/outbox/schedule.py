@@ -411,6 +411,12 @@ class Schedule:
         elif was_held:
             self.changed(recipient_id)
 
+    def end_optional_pauses(self) -> None:
+        """Resume the recipients that have not asked for their pause."""
+        for recipient_id in list(self.holds.optional):
+            self.holds.lift(recipient_id)
+            self.changed(recipient_id)
+
     def may_continue(self, lease: Lease) -> bool:
         """Whether a send that has ended may keep its slot for the recipient's next message."""
         return lease.outcome is Outcome.DONE and self.in_flight <= self.concurrency and not self.waiting

@@ -82,7 +82,7 @@ class HttpDeliveryWorker(DeliveryWorker):
     - 429, 502 to 504, 521 to 524 and a failure to connect postpone the message, under `DeliveryWorker`'s rule for an
       open circuit breaker. A ``Retry-After`` in such a response pauses this worker's sends to the whole recipient, for
       1 to 300 s. With ``order="none"``, a postponement after a 429, a failure to connect or an open circuit breaker
-      also pauses the recipient, for 1 s. ``queue.mark_peer_online`` ends a pause.
+      also pauses the recipient, for 1 s, except during `idle`. ``queue.mark_peer_online`` ends a pause.
     - Everything else is a failed attempt. That includes an unregistered recipient, and a redirect. The error names the
       redirect's ``Location``.
 
@@ -203,9 +203,9 @@ class HttpDeliveryWorker(DeliveryWorker):
         pauses = not self._settings.in_order and _concerns_all_messages(error)
         pause_s = _PAUSE_S if pauses and result.postpone_s else 0.0
         if error is not None and was_rejected_by_pool(error):  # no request was made
-            return Health(pause_s)
+            return Health(pause_s, is_pause_optional=True)
         if isinstance(error, PeerUnavailable):
-            return Health(pause_s, is_stalled=getattr(error.__cause__, "timed_out", False))
+            return Health(pause_s, is_stalled=getattr(error.__cause__, "timed_out", False), is_pause_optional=True)
         return Health(is_stalled=result.timed_out or isinstance(error, asyncio.TimeoutError))
 
 

@@ -350,9 +350,10 @@ async def test_retry_after_pauses_the_whole_recipient(queue, pool, bob, wall_clo
     assert sorted(bob.accepted) == sorted(ids)
 
 
-@both_engines
-@pytest.mark.parametrize("cause", [429, "refused", "breaker"])
-async def test_without_order_an_outage_pauses_the_whole_recipient(queue, pool, bob, wall_clock, cause):
+every_outage = pytest.mark.parametrize("cause", [429, "refused", "breaker"])
+
+
+async def begin_outage(pool, bob, cause):
     if cause == "refused":
         await bob.stop()
     elif cause == "breaker":
@@ -360,10 +361,21 @@ async def test_without_order_an_outage_pauses_the_whole_recipient(queue, pool, b
         await pool._circuit_breakers["bob"].record_failure()
     else:
         bob.handler = responding(cause)
+
+
+async def until_paused(worker):
+    """Wait without `idle`, which would end the pause."""
+    await until(lambda: worker.stats()["postponed"] and worker._outbox.schedule.is_idle())
+
+
+@both_engines
+@every_outage
+async def test_without_order_an_outage_pauses_the_whole_recipient(queue, pool, bob, wall_clock, cause):
+    await begin_outage(pool, bob, cause)
     ids = await asyncio.gather(*(put(queue) for _ in range(40)))
     async with HttpDeliveryWorker(queue, pool, order="none", lease_seconds=HOUR) as worker:
-        await worker.idle()
-        assert 0 < worker.stats()["postponed"] <= 8
+        await until_paused(worker)
+        assert worker.stats()["postponed"] <= 8
         if cause == "refused":
             await bob.start()
         bob.handler = accept
@@ -375,16 +387,47 @@ async def test_without_order_an_outage_pauses_the_whole_recipient(queue, pool, b
 
 
 @both_engines
+@every_outage
+@pytest.mark.parametrize("is_paused_already", [False, True])
+async def test_without_order_idle_tries_every_due_message_despite_an_outage(queue, pool, bob, cause, is_paused_already):
+    """A program that runs from cron stops its worker after `idle`."""
+    await begin_outage(pool, bob, cause)
+    await asyncio.gather(*(put(queue) for _ in range(40)))
+    async with HttpDeliveryWorker(queue, pool, order="none", lease_seconds=HOUR) as worker:
+        if is_paused_already:
+            await until_paused(worker)
+        await worker.idle()
+    assert worker.stats()["postponed"] == 40
+
+
+async def test_idle_keeps_a_retry_after_that_arrives_during_a_pause(queue, pool, bob):
+    async def ask_for_a_pause_later(request):
+        if await request.json() == {"slow": False}:
+            return await responding(429)(request)
+        await until(lambda: worker.stats()["postponed"])
+        return await responding(429, Retry_After="60")(request)
+
+    bob.handler = ask_for_a_pause_later
+    await asyncio.gather(*(put(queue, "bob", {"slow": slow}) for slow in (False, True)))
+    worker = HttpDeliveryWorker(queue, pool, order="none", lease_seconds=HOUR)
+    async with worker:
+        await until_paused(worker)
+        await put(queue)
+        await worker.idle()
+    assert len(bob.requests) == 2
+
+
+@both_engines
 async def test_an_old_message_that_gets_a_429_pauses_its_recipient_only_briefly(queue, pool, bob, wall_clock):
     bob.handler = responding(429)
     await put(queue)
     wall_clock.advance(HOUR)  # its own delay is then 10 s
     async with HttpDeliveryWorker(queue, pool, order="none") as worker:
-        await worker.idle()
+        await until_paused(worker)
         bob.handler = accept
         later = await put(queue)
         wall_clock.advance(2)
-        await worker.idle()
+        await until(lambda: bob.accepted)
     assert bob.accepted == [later]
 
 
@@ -392,8 +435,8 @@ async def test_an_old_message_that_gets_a_429_pauses_its_recipient_only_briefly(
 async def test_without_order_a_5xx_pauses_nothing(queue, pool, bob, status):
     bob.handler = responding(status)
     await asyncio.gather(*(put(queue) for _ in range(40)))
-    await send_due(queue, pool, order="none")
-    assert len(bob.requests) == 40
+    async with HttpDeliveryWorker(queue, pool, order="none"):
+        await until(lambda: len(bob.requests) == 40)  # the clock stands still, so a pause would never end
 
 
 @pytest.mark.integration
