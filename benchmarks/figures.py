@@ -11,15 +11,15 @@ import json
 import os
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
-from typing import NamedTuple
 
 from benchmarks.connection_pool import epoll_server
 from benchmarks.measurements import SUBJECTS, page
 from benchmarks.run_scale import run_scale
+from benchmarks.webhooks.workloads import LIVE
 from peercore.bench import components, plot
 from peercore.bench.harness import installed
 from peercore.bench.report import Report, Row, Section
@@ -37,40 +37,25 @@ START, END = "<!-- figures -->", "<!-- /figures -->"
 """The README's table is between these lines."""
 
 
-class Alternatives(NamedTuple):
-    """The other libraries that a row of the README's table compares with. It shows only the fastest.
-
-    `row` is the name of their rows in the report, and `prefixes` are the beginnings of their own names. `remark` is
-    appended to the name, for a comparison that uses another call than the table's row.
-    """
-
-    row: str
-    prefixes: tuple[str, ...]
-    remark: str = ""
-
-
 def _bar(label: str, new_label: str) -> Headline:
     return next(bar for bar in BARS if bar.label == label)._replace(label=new_label)
 
 
-_SEARCH = _bar("find_by_capability among 10,000", "Registry: `find_by_capability`, 10,000 agents")
+_WEBHOOK = Headline("**Whole webhook**: from a durable `enqueue` to its stored delivery", "webhooks", LIVE)
+_WEBHOOK_NOTE = """The webhooks go to 100 recipients, from SQLite in WAL mode. The hand-written outbox uses `sqlite3`
+and aiohttp, and has no leases or retries."""
 _CHECK = _bar("check_rate_limit", "Rate limiter: `check_rate_limit`")
-_GET = _bar("HTTP get, 50 in flight", "Pool: `get`, 50 concurrent")
-_ENQUEUE = _bar("durable enqueue, 100 at once", "Queue: durable `enqueue`, 100 concurrent")
 HEADLINES = (
+    _WEBHOOK,
     _bar("a whole FastAPI server", "**Whole FastAPI server**: a rate-limited registry lookup"),
-    _SEARCH,
+    _bar("find_by_capability among 10,000", "Registry: `find_by_capability`, 10,000 agents"),
     _bar("route_message to a peer", "Router: `route_message` to a peer"),
     _CHECK,
-    _GET,
-    _ENQUEUE,
+    _bar("HTTP get, 50 in flight", "Pool: `get`, 50 concurrent"),
+    _bar("durable enqueue, 100 at once", "Queue: durable `enqueue`, 100 concurrent"),
 )
-ALTERNATIVES = {
-    _SEARCH.label: Alternatives(_SEARCH.row, ("dict index",)),
-    _CHECK.label: Alternatives("allow, warm cache", ("rust-py-rate-limit", "aiolimiter"), ", for `allow`"),
-    _GET.label: Alternatives(_GET.row, ("aiohttp", "aiosonic", "wreq")),
-    _ENQUEUE.label: Alternatives(_ENQUEUE.row, ("persist-queue", "group commit")),
-}
+OTHER_CALLS = {_CHECK: ("allow, warm cache", ", for `allow`")}
+"""For a headline whose alternatives lack its call: the row of the call that they have, and a remark that says so."""
 
 
 def record() -> Report:
@@ -112,32 +97,34 @@ def _speedup(row: Row) -> float:
     return row.ratio.median
 
 
-def _over_fastest(report: Report, alternatives: Alternatives | None) -> str:
-    """Return the speedup over the fastest alternative, without times: they are from other rounds than the row's."""
-    if alternatives is None:
-        return ""
-    rows = [
-        row for row in report.rows if row.name == alternatives.row and row.opponent.startswith(alternatives.prefixes)
-    ]
+def _over_fastest(report: Report, headline: Headline) -> str:
+    """Return the speedup over the fastest side besides the baseline, be it a library or hand-written code.
+
+    It has no times, because they are from other rounds than the row's.
+    """
+    name, remark = OTHER_CALLS.get(headline, (headline.row, ""))
+    rows = [row for row in report.rows if row.name == name and row.opponent not in ("", headline.opponent)]
     if not rows:
-        raise ValueError(f"the report has no figure for the alternatives to {alternatives.row}")
+        return "none measured"
     fastest = min(rows, key=_speedup)
-    return f"{times(_speedup(fastest))}× ({fastest.opponent}{alternatives.remark})"
+    return f"{times(_speedup(fastest))}× ({fastest.opponent}{remark})"
 
 
-def _table(report: Report) -> str:
+def _table(report: Report, components: Collection[str]) -> str:
+    headlines = [headline for headline in HEADLINES if headline.component in components]
     lines = [
         (
             row.name,
             figure(row.theirs, row.unit),
             figure(row.ours, row.unit),
             f"{times(_speedup(row))}×",
-            _over_fastest(report, ALTERNATIVES.get(row.name)),
+            _over_fastest(report, headline),
         )
-        for row in _rows(report, HEADLINES)
+        for headline, row in zip(headlines, _rows(report, headlines), strict=True)
     ]
     headings = ("Time per call", "Baseline", "peercore", "Speedup", "Over the fastest alternative measured")
-    return markdown_table(headings, lines)
+    table = markdown_table(headings, lines)
+    return f"{table}\n\n{_WEBHOOK_NOTE}" if _WEBHOOK in headlines else table
 
 
 def caption(report: Report) -> str:
@@ -157,16 +144,18 @@ def draw(report: Report, path: Path) -> None:
 def update(root: Path, source: Path | None = None) -> Report:
     """Write the texts below `root` from the report `source`, which becomes the record, or else from the record.
 
+    A component that is newer than the record appears with the first report that has it, and is required from then on.
     Raises ValueError, and writes nothing, for a quick or incomplete report and for a README without the markers."""
     report = load(source or root / FIGURES)
     if report.quick:
         raise ValueError("a quick run's figures are not to be quoted")
     _rows(report, BARS)
-    table = f"{START}\n{_table(report)}\n{END}"
+    shown = {section.component for each in (load(root / FIGURES), report) for section in each.sections}
+    table = f"{START}\n{_table(report, shown)}\n{END}"
     readme, places = re.subn(f"(?s){START}.*?{END}", lambda _: table, (root / README).read_text(encoding="utf-8"))
     if places != 1:
         raise ValueError(f"{README} must have {START} and {END} once, not {places} times")
-    for path, text in {FIGURES: report.as_json(), README: readme, MEASUREMENTS: page(report)}.items():
+    for path, text in {FIGURES: report.as_json(), README: readme, MEASUREMENTS: page(report, shown)}.items():
         (root / path).write_text(text, encoding="utf-8")
     return report
 

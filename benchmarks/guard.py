@@ -84,7 +84,7 @@ def _serve(scale: Scale) -> None:
         def time_webhooks(workload: webhooks.Workload) -> float:
             return loop.run_until_complete(testbed.time_each(webhooks.Testbed.open_peercore, workload))
 
-        testbed = stack.enter_context(webhooks.testbed(scale))
+        testbed = stack.enter_context(webhooks.testbed(scale, disk=None))
         sides |= {name: Side(name, partial(time_mesh, *how)) for name, how in _MESH.items()}
         sides |= {name: Side(name, partial(time_webhooks, each)) for name, each in webhooks.WORKLOADS.items()}
         for name in _METHODS:

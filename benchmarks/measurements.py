@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 from dataclasses import replace
 from typing import NamedTuple
 
 from benchmarks import small_deployment
+from benchmarks.webhooks.workloads import WORKLOADS
 from peercore.bench.baseline import V1_2
 from peercore.bench.connection_pool import CONCURRENT, SINGLE_NGINX
 from peercore.bench.report import Report, Row, Section
@@ -35,6 +37,17 @@ implementation of the v1.2 services. See [Benchmarks](../../benchmarks/README.md
 The ratio is their result divided by peercore's, so above 1 peercore is faster or uses less. The implementations
 alternate for several rounds, and each row shows the round with the median ratio. The machine's speed varies between
 rounds, so two rows can show different times for the same call. Compare times only within a row."""
+
+_WEBHOOKS = """Each row shows the sending process's CPU time for one message, from its durable `enqueue` until its
+delivery is stored. 100 concurrent producers enqueue payloads of 200 bytes, and the receiver is nginx on loopback.
+peercore runs an `HttpDeliveryWorker` with its defaults. All sides use SQLite in WAL mode, unless the row names another
+store. The backlog's rows exclude the enqueues.
+
+- The hand-written outbox has one `sqlite3` writer thread with group commit, batched reads, and one aiohttp request at a
+  time for each recipient. It does less than peercore: it has no leases, no retries and no bound on duplicates.
+- v1.2 has no worker, so the baseline has a task for each recipient that fetches, posts and marks its messages. It
+  commits each write separately, so both sides of those rows send a tenth of the messages.
+- *The plain live stream* is peercore's own, to 100 recipients."""
 
 _MESH = """Messages, streams and calls run between processes, over loopback TCP. The `mesh.send` rows show the CPU
 time of all processes until a message is handled. The receiver is online, so peercore does not store these messages.
@@ -71,12 +84,14 @@ ten lowest ratios, and `python -m benchmarks.methods` prints them all. The first
 function. In the second, peercore sends to ten targets concurrently, and the baseline sends sequentially."""
 
 SUBJECTS = {
+    "webhooks": Subject("A webhook's whole path", tuple(WORKLOADS), _WEBHOOKS),
     "rate_limiter": Subject(
         "The rate limiter",
         ("whole server", "check_rate_limit, all admitted", "other libraries", "shared memory", "Redis"),
         "The Redis rows and the whole server (one uvicorn worker, loaded by wrk) show wall time, and the others CPU\n"
-        "time. peercore's middleware is pure ASGI, whereas the baseline's is a `BaseHTTPMiddleware`. `limits` and\n"
-        "`rust-py-rate-limit` use a fixed window, and the latter is synchronous.",
+        "time. peercore's middleware is pure ASGI, whereas the baseline's is a `BaseHTTPMiddleware`. That accounts\n"
+        "for the whole server's gain. `limits` and `rust-py-rate-limit` use a fixed window, and the latter is\n"
+        "synchronous.",
     ),
     "persistent_offline_queue": Subject(
         "The persistent queue",
@@ -102,8 +117,8 @@ SUBJECTS = {
     "connection_pool": Subject(
         "The connection pool",
         (CONCURRENT.name, SINGLE_NGINX.name, *small_deployment.PARTS["connection_pool"]),
-        "The client and server are separate processes on loopback. Times are per request.",
-        ("aiosonic", "asyncio streams"),
+        "The client and server are separate processes on loopback. Times are per request. The client on asyncio\n"
+        "streams is hand-written for this server, and handles no errors.",
     ),
     "message_router": Subject(
         "The message router",
@@ -139,7 +154,7 @@ SUBJECTS = {
         ("over TCP", "requests", "over QUIC", "over WebSocket", "through brokers", "through NATs"),
         "Each row uses two processes. peercore encrypts, and the alternatives do not. Where peercore uses shared\n"
         "memory, they use loopback. The QUIC pause is the longest of nine address changes.",
-        ("memory://", "SLIM", "asyncio streams"),
+        ("memory://", "SLIM"),
     ),
     "bandwidth": Subject(
         "Low-bandwidth links",
@@ -164,14 +179,15 @@ def _shown(section: Section) -> list[Row]:
     return [replace(row, opponent="baseline over HTTP") if row.opponent == V1_2 else row for row in rows]
 
 
-def page(report: Report) -> str:
-    """Return the page. Raises ValueError if the report lacks a component, or a figure that the page would show."""
+def page(report: Report, components: Collection[str]) -> str:
+    """Return the page for these components. Raises ValueError if the report lacks one, or a figure to be shown."""
+    subjects = {component: subject for component, subject in SUBJECTS.items() if component in components}
     sections = {section.component: section for section in report.sections if section.rows}
-    if missing := [component for component in SUBJECTS if component not in sections]:
+    if missing := [component for component in subjects if component not in sections]:
         raise ValueError(f"the report has no figure for {', '.join(missing)}")
     listed = "".join(f"| {name} | {text} |\n" for name, text in conditions(report).items())
     blocks = [_INTRODUCTION, f"| Condition | |\n| --- | --- |\n{listed}".rstrip()]
-    for component, subject in SUBJECTS.items():
+    for component, subject in subjects.items():
         rows = _shown(sections[component])
         if absent := [f"{row.name} ({row.opponent}: {row.absent})" for row in rows if row.absent]:
             raise ValueError(f"the report has no figure for {'; '.join(absent)}")

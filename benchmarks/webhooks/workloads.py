@@ -66,11 +66,11 @@ Open = Callable[["Testbed", Workload], Awaitable[Outbox]]
 class Testbed:
     """The receiver and the stores. `testbed` makes one."""
 
-    def __init__(self, stack: ExitStack, scale: Scale) -> None:
+    def __init__(self, stack: ExitStack, scale: Scale, disk: Disk | None) -> None:
         self._stack = stack
         self._scale = scale
         self._schemas = (f"webhooks_{number}" for number in itertools.count())
-        self._disk: Disk = stack.enter_context(on_disk(memory_allowed=scale.quick))
+        self._disk: Disk = disk or stack.enter_context(on_disk(memory_allowed=scale.quick))
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="peercore-nginx-"))
         self.receiver = stack.enter_context(nginx.running(Path(folder), locations=_LOCATIONS))
 
@@ -140,7 +140,7 @@ class Testbed:
 
 
 @contextmanager
-def testbed(scale: Scale) -> Iterator[Testbed]:
-    """Run the servers while the context lasts."""
+def testbed(scale: Scale, disk: Disk | None) -> Iterator[Testbed]:
+    """Run the servers while the context lasts. The queue files go to `disk`, or else to a temporary directory."""
     with ExitStack() as stack:
-        yield Testbed(stack, scale)
+        yield Testbed(stack, scale, disk)

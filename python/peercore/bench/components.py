@@ -32,7 +32,7 @@ SERVICES = (
 )
 """Components of which a v1.2 services folder has a module."""
 _ONLY_IN_CHECKOUT = (
-    *("methods", "replay_protection", "onion", "topics", "groups", "dht", "bandwidth"),
+    *("webhooks", "methods", "replay_protection", "onion", "topics", "groups", "dht", "bandwidth"),
     *("agents", "mesh", "gateway", "spaces", "tasks"),
 )
 COMPONENTS = (*SERVICES, "node", "cbor", *_ONLY_IN_CHECKOUT)
@@ -69,7 +69,7 @@ def run(
         about["nginx"] = nginx.version()
     with ExitStack() as stack:
         disk = None
-        if "persistent_offline_queue" in names or "methods" in names:
+        if {"persistent_offline_queue", "webhooks", "methods"} & set(names):
             disk = stack.enter_context(on_disk(folder, memory_allowed=scale.quick))
             about["disk"] = disk.as_dict()
         works = [partial(_section, name, wanted.get(name, ()), services, scale, disk) for name in names]

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import peercore
-from benchmarks.figures import ALTERNATIVES, BARS, HEADLINES
+from benchmarks.figures import BARS, HEADLINES, OTHER_CALLS
 from peercore import _core
 from peercore.bench import baseline, child_environment, environment, queue_disk
 from peercore.bench.components import COMPONENTS, SERVICES, chosen, run
@@ -289,6 +289,6 @@ def test_every_part_runs_in_a_checkout(component: str) -> None:
     assert all(len(curve["points"]) >= 2 for curve in report["curves"])
     skipped_parts = [row for row in report["rows"] if row["absent"] == "not installed" and not row["unit"]]
     assert not skipped_parts
-    alternatives = [each._replace(row=ALTERNATIVES[each.label].row) for each in HEADLINES if each.label in ALTERNATIVES]
-    headlines = {stem(each.row) for each in (*BARS, *alternatives) if each.component == component}
+    alternatives = [each._replace(row=row) for each, (row, _) in OTHER_CALLS.items()]
+    headlines = {stem(each.row) for each in (*BARS, *HEADLINES, *alternatives) if each.component == component}
     assert headlines <= {stem(row["name"]) for row in report["rows"]}

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 import shutil
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from benchmarks.figures import FIGURES, MEASUREMENTS, PLOT, README, caption, load, update
+from benchmarks.figures import FIGURES, MEASUREMENTS, PLOT, README, START, caption, load, update
+from benchmarks.measurements import SUBJECTS
+from peercore.bench import components
+from peercore.bench.scale import QUICK
 
 ROOT = Path(__file__).parents[3]
 DOCUMENTS = (FIGURES, README, MEASUREMENTS)
@@ -51,11 +55,33 @@ def test_a_new_report_changes_its_rows_everywhere(copy: Path) -> None:
     assert " | baseline | 2.40 µs | 480 ns | 5.0× (4.9–5.2) |" in measurements
 
 
-def test_the_readme_names_the_fastest_alternative(copy: Path) -> None:
+@pytest.mark.parametrize("opponent", ["aiosonic", "asyncio streams, json.loads"])
+def test_the_readme_names_the_fastest_alternative(copy: Path, opponent: str) -> None:
     rows = json.loads(texts(ROOT)[0])["rows"]
     faster = {"theirs": 6.0, "ours": 12.0, "ratio": {"median": 0.5, "low": 0.4, "high": 0.6}}
-    update(copy, report(copy, rows=[row | faster if row["opponent"] == "aiosonic" else row for row in rows]))
-    assert " | 0.50× (aiosonic) |" in texts(copy)[1]
+    update(copy, report(copy, rows=[row | faster if row["opponent"] == opponent else row for row in rows]))
+    assert f" | 0.50× ({opponent}) |" in texts(copy)[1]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("nginx_server")
+def test_measured_webhooks_lead_the_table_and_are_required_from_then_on(copy: Path) -> None:
+    recorded = load(ROOT / FIGURES)
+    others = [section for section in recorded.sections if section.component != "webhooks"]
+    (copy / FIGURES).write_text(replace(recorded, sections=others).as_json())
+    without_webhooks = shutil.copy(copy / FIGURES, copy / "without_webhooks.json")
+    measured = components.run({"webhooks": SUBJECTS["webhooks"].parts}, None, None, QUICK, print)
+    source = copy / "report.json"
+    source.write_text(replace(recorded, sections=[*others, *measured.sections]).as_json())
+
+    update(copy, source)
+    _, readme, measurements = texts(copy)
+    first_row = readme.partition(START)[2].splitlines()[3]
+    assert first_row.startswith("| **Whole webhook**")
+    assert first_row.endswith("× (hand-written outbox) |")
+    assert all(f"| {row.name} | {row.opponent} |" in measurements for row in measured.rows)
+    with pytest.raises(ValueError, match=r"no figure for .*webhooks"):
+        update(copy, without_webhooks)
 
 
 def test_the_plot_is_of_the_recorded_run() -> None:

@@ -1,0 +1,97 @@
+"""The rows of the webhook benchmark. Each workload is a part."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+from benchmarks.webhooks import workloads
+from benchmarks.webhooks.workloads import BACKLOG, FEW, LIVE, WORKLOADS, Open, Testbed, Workload
+from peercore.bench import baseline
+from peercore.bench.harness import PEERCORE, Bench, Parts
+from peercore.bench.http_bodies import POSTED_JSON, SINK
+from peercore.bench.report import Row, compared
+from peercore.bench.rounds import ResultsDiffer, Side, divided, interleave
+from peercore.services.connection_pool import PooledConnectionManager
+
+HANDWRITTEN = "hand-written outbox"
+PLAIN = "the plain live stream"
+AS_JSON = "post(json=)"
+BYTES = "post(data=bytes), 100 in flight"
+_UNIT = "µs CPU"
+_DOES_LESS = "the hand-written outbox has no leases, no retries, and no bound on duplicates"
+_IS_SMALLER = "both sides send a tenth of the messages, because v1.2 commits each write by itself"
+_IN_FLIGHT = 100
+
+
+class WebhookBench(Bench):
+    """Runs the receiver and the stores."""
+
+    testbed: Testbed
+
+    @property
+    def rounds(self) -> int:
+        """Few, because a sample takes seconds."""
+        return self.scale.pick(7, 1)
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Run the servers while the context lasts."""
+        with workloads.testbed(self.scale, self.disk) as self.testbed:
+            yield
+
+
+def _outbox_rows(name: str, bench: WebhookBench) -> list[Row]:
+    def side(side_name: str, open_outbox: Open, workload: Workload) -> Side:
+        return Side(side_name, lambda: bench.loop.run_until_complete(bench.testbed.time_each(open_outbox, workload)))
+
+    def row(workload: Workload, other: Side, note: str = "") -> Row:
+        samples = interleave([side(PEERCORE, Testbed.open_peercore, workload), other], bench.rounds)
+        return compared(name, other.name, divided(samples, 1000), unit=_UNIT, note=note)
+
+    whole = WORKLOADS[name]
+    if name not in (LIVE, FEW, BACKLOG):
+        return [row(whole, side(PLAIN, Testbed.open_peercore, WORKLOADS[LIVE]))]
+    smaller = whole._replace(messages=whole.messages // 10)
+    return [
+        row(smaller, side(baseline.OURS, Testbed.open_baseline, smaller), _IS_SMALLER),
+        row(whole, side(HANDWRITTEN, Testbed.open_handwritten, whole), _DOES_LESS),
+    ]
+
+
+def _post_rows(bench: WebhookBench) -> list[Row]:
+    pool = PooledConnectionManager()
+    pool.register_peer("receiver", bench.testbed.receiver.url, max_connections=_IN_FLIGHT)
+    each = bench.scale.pick(100, 2)
+
+    async def post(body: dict[str, Any]) -> None:
+        for _ in range(each):
+            response = await pool.post("receiver", SINK, **body)
+        if response != json.loads(POSTED_JSON):
+            raise ResultsDiffer(f"{BYTES}: unexpected response {response!r:.200}")
+
+    async def time_each(**body: Any) -> float:
+        began = time.process_time_ns()
+        await asyncio.gather(*(post(body) for _ in range(_IN_FLIGHT)))
+        return (time.process_time_ns() - began) / (each * _IN_FLIGHT)
+
+    def sample(**body: Any) -> float:
+        return bench.loop.run_until_complete(time_each(**body))
+
+    sides = [
+        Side(PEERCORE, partial(sample, data=json.dumps(workloads.PAYLOAD).encode())),
+        Side(AS_JSON, partial(sample, json=workloads.PAYLOAD)),
+    ]
+    try:
+        return [compared(BYTES, AS_JSON, divided(interleave(sides, bench.scale.wall_rounds), 1000), unit=_UNIT)]
+    finally:
+        bench.loop.run_until_complete(pool.stop())
+
+
+BENCH = WebhookBench
+PARTS: Parts = {**{name: partial(_outbox_rows, name) for name in WORKLOADS}, BYTES: _post_rows}
