@@ -32,6 +32,7 @@ COUNTERPARTS = {
 """What only `peercore.base.platform` may use, in the other branch of a line that uses the macOS name beside it."""
 
 _FOLDERS = ("/proc/", "/sys/", "/dev/shm/")
+_SIMULATED_DISKS = ("/dev/shm/sim-", "/proc/self/cwd")  # state directories that the simulator gives to its members
 _INTERFACE_IOCTLS = range(0x8900, 0x8A00)  # SIOCGIFADDR and its relatives
 _PATH_EVENTS = {"open", "os.listdir", "os.scandir", "os.mkdir", "sqlite3.connect"}
 _SOCKET_EVENTS = {"socket.bind", "socket.connect", "socket.sendto"}
@@ -81,7 +82,7 @@ def _linux_only_target(event: str, arguments: tuple[object, ...]) -> str | None:
     path = os.fsdecode(target)
     if event in _SOCKET_EVENTS and path[:1] in ("", "\0"):  # Linux gives an abstract name to an empty one
         return f"the abstract socket {path!r}"
-    return path if f"{path}/".startswith(_FOLDERS) else None
+    return path if f"{path}/".startswith(_FOLDERS) and not path.startswith(_SIMULATED_DISKS) else None
 
 
 def _audit(event: str, arguments: tuple[object, ...]) -> None:
