@@ -1,6 +1,13 @@
+if(PEERCORE_POSIX)
+  set(other_platform linux)
+else()
+  set(other_platform posix)
+endif()
+
 # One folder, one library, one namespace: the target_link_libraries lines are the dependency graph.
 function(add_component name)
   file(GLOB_RECURSE sources RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" CONFIGURE_DEPENDS src/${name}/*.cpp)
+  list(FILTER sources EXCLUDE REGEX "/platform/${other_platform}/")
   add_library(peercore_${name} STATIC ${sources})
   target_include_directories(peercore_${name} PRIVATE src)
   unity_group(peercore_${name} ${name} ${sources})  # so private names must differ within a component
@@ -8,7 +15,10 @@ endfunction()
 
 add_component(base)
 target_include_directories(peercore_base PUBLIC include)
-target_link_libraries(peercore_base PRIVATE peercore_flags)
+target_link_libraries(peercore_base PUBLIC Threads::Threads PRIVATE peercore_flags)
+if(APPLE)
+  target_compile_definitions(peercore_base PUBLIC __APPLE_USE_RFC_3542)  # for IPV6_PKTINFO
+endif()
 
 add_component(crypto)
 target_link_libraries(peercore_crypto PUBLIC peercore_base OpenSSL::Crypto PRIVATE sodium peercore_flags)
@@ -59,6 +69,9 @@ target_link_libraries(peercore_onion PUBLIC peercore_base peercore_crypto PRIVAT
 add_component(net)
 target_include_directories(peercore_net SYSTEM PRIVATE ${ASIO_INCLUDE_DIR})
 target_compile_definitions(peercore_net PRIVATE ASIO_STANDALONE ASIO_NO_DEPRECATED)
+if(PEERCORE_POSIX)
+  target_compile_definitions(peercore_net PRIVATE ASIO_DISABLE_EPOLL ASIO_DISABLE_EVENTFD ASIO_DISABLE_TIMERFD)
+endif()
 target_link_libraries(peercore_net PUBLIC peercore_base peercore_pool peercore_wire Threads::Threads
                       PRIVATE OpenSSL::SSL peercore_flags)
 

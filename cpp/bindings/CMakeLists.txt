@@ -53,7 +53,6 @@ endif()
 target_compile_definitions(
   _core PRIVATE PEERCORE_VERSION="${PROJECT_VERSION}" PEERCORE_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
                 PEERCORE_SANITIZERS="${PEERCORE_SANITIZE}")
-target_compile_definitions(_core PRIVATE PEERCORE_POSIX=$<BOOL:${PEERCORE_POSIX}>)
 install(TARGETS _core LIBRARY DESTINATION peercore)
 include(Licences)
 install_licence(pybind11 "${pybind11_INCLUDE_DIR}/.."

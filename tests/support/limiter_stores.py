@@ -1,5 +1,6 @@
 """Stores for rate limiters: shared memory that is removed afterwards, a Redis Cluster, and Redis with sentinels."""
 
+import glob
 import socket
 import time
 import uuid
@@ -9,6 +10,7 @@ from pathlib import Path
 import redis
 
 from benchmarks import servers
+from peercore.base.shared_memory import path_of, remove
 from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
 
 SLOW = 0.001
@@ -21,7 +23,13 @@ def limiter_on(store, burst=10, rate=SLOW, **options):
 
 
 def shm_files(url):
-    return sorted(Path("/dev/shm").glob(f"peercore-{url.removeprefix('shm://')}.*"))
+    """Return the files that the limiters of a store map."""
+    return sorted(Path(each) for each in glob.glob(path_of(f"{url.removeprefix('shm://')}.{'?' * 32}")))
+
+
+def remove_shm_files(url):
+    for path in shm_files(url):
+        remove(str(path))
 
 
 @contextmanager
@@ -30,8 +38,7 @@ def shared_memory():
     try:
         yield url
     finally:
-        for path in shm_files(url):
-            path.unlink()
+        remove_shm_files(url)
 
 
 def command(server, *words, password=None):

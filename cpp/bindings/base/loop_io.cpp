@@ -339,6 +339,7 @@ std::shared_ptr<LoopIo> running_io() {
       .def(
           "next_deadline", [](const LoopIo& self) { return self.next_deadline().value_or(Seconds{HUGE_VAL}).count(); },
           "Return when the earliest timer is due, or infinity.")
+      .def("has_posted_work", &LoopIo::has_posted_work, "Return whether work has been posted for the next `drain`.")
       .def(
           "drain",
           [](LoopIo& self) {

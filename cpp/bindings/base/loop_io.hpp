@@ -68,6 +68,8 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   [[nodiscard]] int fd() const noexcept { return driver_->fd(); }
   [[nodiscard]] Seconds now() const noexcept { return driver_->now(); }
   [[nodiscard]] std::optional<Seconds> next_deadline() const noexcept { return driver_->timers().next(); }
+  /// Whether work has been posted for the next turn. The descriptor may show that only a moment later.
+  [[nodiscard]] bool has_posted_work() const { return !driver_->inbox()->is_empty(); }
   /// The loop's reader callback: runs a turn. False with a Python error set: KeyboardInterrupt or SystemExit.
   [[nodiscard]] bool drain();
   /// Busy-polls while `pending()`, for at most `max_time`. Trades CPU for the latency of waking an idle core.

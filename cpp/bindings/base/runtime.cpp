@@ -5,6 +5,8 @@
 #include "base/bindings.hpp"
 #include "base/native_method.hpp"
 #include "peercore/base/assert.hpp"
+#include "peercore/base/platform/system.hpp"
+#include "peercore/net/interfaces.hpp"
 #include "peercore/storage/sqlite.hpp"
 
 namespace peercore::bindings {
@@ -53,6 +55,21 @@ pybind11::dict native_paths() {
   return paths;
 }
 
+pybind11::list interface_addresses() {
+  const auto found = net::interface_addresses();
+  if (!found) {
+    PyErr_SetFromErrno(PyExc_OSError);
+    throw pybind11::error_already_set();
+  }
+  pybind11::list all;
+  for (const net::InterfaceAddress& each : *found) {
+    const pybind11::object device = steal_or_raise(PyUnicode_DecodeFSDefault(each.device.c_str()));
+    all.append(
+        pybind11::make_tuple(device, pybind11::bytes(each.address), pybind11::bytes(each.netmask), each.is_running));
+  }
+  return all;
+}
+
 // The library that Python has loaded is used, and it may be older than the one that this module was built with.
 void require_supported_sqlite() {
   constexpr int kOldestSqlite = 3'034'000;
@@ -75,9 +92,11 @@ void require_supported_sqlite() {
   const char* const assertions = std::getenv("PEERCORE_ASSERTIONS");
   assertions_enabled = assertions != nullptr && std::string_view(assertions) == "1";
   module.attr("ASSERTIONS_ENABLED") = assertions_enabled;
-  module.attr("POSIX") = PEERCORE_POSIX != 0;
+  module.attr("POSIX") = platform::is_posix_build();
   module.def("error_table", error_table, "Return the core's error messages, each with its exception class.");
   module.def("build_info", build_info, "Return how this module was built: versions, compiler, linked libraries.");
+  module.def("interface_addresses", interface_addresses,
+             "Return the host's IP addresses as (device, packed address, packed netmask, is running).");
   module.def("native_paths", native_paths, "Return the native operations by name, and whether a service uses each.");
 }
 

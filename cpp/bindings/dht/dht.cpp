@@ -1,5 +1,4 @@
 #include <fcntl.h>
-#include <sys/eventfd.h>
 
 #include <memory>
 #include <optional>
@@ -10,6 +9,7 @@
 
 #include "base/bindings.hpp"
 #include "peercore/base/mutex.hpp"
+#include "peercore/base/platform/events.hpp"
 #include "peercore/crypto/bytes.hpp"
 #include "peercore/crypto/random.hpp"
 #include "peercore/dht/server.hpp"
@@ -69,21 +69,20 @@ py::object to_python(std::string_view value) {
   return scalar ? std::visit(ToPython{}, *scalar) : py::none();
 }
 
-net::FileDescriptor descriptor_or_raise(int fd) {
-  if (fd < 0) {
-    PyErr_SetFromErrno(PyExc_OSError);
-    throw py::error_already_set();
-  }
-  return net::FileDescriptor(fd);
+[[noreturn]] void raise_errno() {
+  PyErr_SetFromErrno(PyExc_OSError);
+  throw py::error_already_set();
 }
 
 /// A DHT node on its own thread. Outcomes wait in a list, and `fileno` is readable while there are any.
 /// Thread safety: the GIL. It is kept while waiting for the thread, which never blocks.
 class DhtHost {
  public:
-  DhtHost(int socket, const dht::Config& config)
-      : ready_(descriptor_or_raise(::eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC))) {
-    net::FileDescriptor own = descriptor_or_raise(::fcntl(socket, F_DUPFD_CLOEXEC, 0));
+  DhtHost(int socket, const dht::Config& config) : ready_(platform::Wakeup::create()) {
+    FileDescriptor own(ready_.is_open() ? ::fcntl(socket, F_DUPFD_CLOEXEC, 0) : -1);
+    if (!own.is_open()) {
+      raise_errno();
+    }
     thread_ = value_or_raise(net::LoopThread::start());
     Result<void> listening;
     thread_->call([&] {
@@ -99,7 +98,7 @@ class DhtHost {
   DhtHost& operator=(const DhtHost&) = delete;
   ~DhtHost() { close(); }
 
-  [[nodiscard]] int fileno() const noexcept { return ready_.get(); }
+  [[nodiscard]] int fileno() const noexcept { return ready_.fd(); }
 
   void join(std::uint64_t ticket, const std::vector<std::pair<std::string, std::uint16_t>>& seeds) {
     std::vector<dht::Endpoint> endpoints;
@@ -122,8 +121,7 @@ class DhtHost {
       return all;
     }
     std::vector<dht::Outcome> taken;
-    eventfd_t ignored = 0;
-    ::eventfd_read(ready_.get(), &ignored);
+    ready_.clear();
     {
       const MutexLock lock(mutex_);
       taken.swap(outcomes_);
@@ -183,11 +181,11 @@ class DhtHost {
       const MutexLock lock(mutex_);
       std::move(more.begin(), more.end(), std::back_inserter(outcomes_));
     }
-    ::eventfd_write(ready_.get(), 1);
+    ready_.signal();
   }
 
   net::ForkGuard guard_;
-  net::FileDescriptor ready_;
+  platform::Wakeup ready_;
   Mutex mutex_;
   std::vector<dht::Outcome> outcomes_ PEERCORE_GUARDED_BY(mutex_);
   std::unique_ptr<net::LoopThread> thread_;  ///< null when closed

@@ -121,7 +121,7 @@ std::unique_ptr<net::ByteStream> stream_of(NodeHost& host, const py::object& med
                                            net::LocalStream::Role role) {
   LoopIo& driver = host.driver();
   if (py::isinstance<py::int_>(medium)) {
-    net::FileDescriptor socket(medium.cast<int>());
+    FileDescriptor socket(medium.cast<int>());
     std::unique_ptr<net::Stream> stream;
     if (scheme == "memory") {  // both ends are nodes, so they can go on to shared memory
       stream = std::make_unique<net::LocalStream>(driver.io(), std::move(socket), role);

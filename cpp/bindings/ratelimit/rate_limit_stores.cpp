@@ -42,12 +42,13 @@ bool decide(RateLimiterObject* self, PyObject* key, PyObject* config, LimitReque
 }
 
 // The caller keeps other processes from opening the file meanwhile.
-void use_shared_file(py::handle object, int fd, std::size_t capacity, const SharedTable::Secret& secret) {
+void use_shared_file(py::handle object, int fd, const std::string& path, std::size_t capacity,
+                     const SharedTable::Secret& secret) {
   RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
   if (capacity > SharedTable::kMaxCapacity) {
     throw py::value_error("max_buckets must be at most " + std::to_string(SharedTable::kMaxCapacity));
   }
-  auto file = value_or_raise(SharedFile::map(fd, SharedTable::bytes_for(capacity)));
+  auto file = value_or_raise(SharedFile::map(fd, path, SharedTable::bytes_for(capacity)));
   if (SharedTable::is_blank(file->contents())) {
     file->create_lock();
   }
@@ -160,6 +161,10 @@ bool SharedBuckets::lock() noexcept {
                     "the rate limiter's shared memory has been locked for 5 s: continue or end the stopped worker");
     return false;
   }
+  if (locked == SharedFile::Locked::failed) {
+    PyErr_SetFromErrnoWithFilename(PyExc_OSError, "the lock file of the rate limiter's shared memory");
+    return false;
+  }
   if (locked == SharedFile::Locked::holder_died) {
     table.repair();  // without memory for it the process ends, and the next one repairs
   }
@@ -195,7 +200,7 @@ PyObject* take_shared(RateLimiterObject* self, PyObject* key, double cost) {
 
 [[gnu::cold]] void add_store_methods() {
   def_method<RateLimiterObject>("_use_shared_file", &use_shared_file,
-                                "Takes an open file, and the capacity and secret for an empty one.");
+                                "Takes an open file with its path, and the capacity and secret for an empty one.");
   def_method<RateLimiterObject>(
       "_use_remote", [](py::handle self) { checked_cast<RateLimiterObject>(self).store = LimiterStore::remote; },
       "Leave the async checks to their Python bodies.");

@@ -10,6 +10,7 @@
 #include "base/datetime.hpp"
 #include "base/errors.hpp"
 #include "base/registration.hpp"
+#include "peercore/base/platform/system.hpp"
 #include "peercore/crypto/random.hpp"
 
 namespace peercore::bindings {
@@ -33,7 +34,7 @@ AgentStore& as_store(PyObject* object) noexcept { return *reinterpret_cast<Agent
 
 std::chrono::nanoseconds coarse_time() noexcept {
   timespec time{};
-  ::clock_gettime(CLOCK_MONOTONIC_COARSE, &time);
+  ::clock_gettime(platform::coarse_monotonic_clock(), &time);
   return std::chrono::seconds(time.tv_sec) + std::chrono::nanoseconds(time.tv_nsec);
 }
 

@@ -1,8 +1,8 @@
 // The methods of an AgentStore that run when a registry is opened, loaded, saved or closed.
-#include <fcntl.h>
-#include <sys/stat.h>
+#include <string>
 
 #include "base/bindings.hpp"
+#include "peercore/base/platform/system.hpp"
 #include "registry/agent_store.hpp"
 
 namespace peercore::bindings {
@@ -12,13 +12,9 @@ namespace py = pybind11;
 
 std::optional<registry::ChangeLog>& log_of(py::handle store) { return checked_cast<AgentStore>(store).state->log; }
 
-void attach_log(py::handle store, int fd, int folder_fd, bool alone) {
+void attach_log(py::handle store, int fd, const std::string& path, int folder_fd, bool alone) {
   // The log is named after the folder's inode, which a new folder gets as soon as the old one is deleted.
-  struct statx folder {};
-  const bool has_birth =
-      ::statx(folder_fd, "", AT_EMPTY_PATH, STATX_BTIME, &folder) == 0 && (folder.stx_mask & STATX_BTIME) != 0;
-  const std::int64_t birth = has_birth ? folder.stx_btime.tv_sec * 1'000'000'000 + folder.stx_btime.tv_nsec : 0;
-  log_of(store) = value_or_raise(registry::ChangeLog::open(fd, alone, birth, {}));
+  log_of(store) = value_or_raise(registry::ChangeLog::open(fd, path, alone, platform::birth_time_ns(folder_fd), {}));
 }
 
 }  // namespace

@@ -1,8 +1,9 @@
 #include "peercore/base/clock.hpp"
 
+#include <cmath>
 #include <ctime>
 
-#include <cmath>
+#include "peercore/base/platform/system.hpp"
 
 namespace peercore {
 namespace {
@@ -15,9 +16,9 @@ Seconds read(clockid_t id) noexcept {
 
 }  // namespace
 
-Seconds SystemClock::monotonic() const noexcept { return read(CLOCK_MONOTONIC); }
+Seconds SystemClock::monotonic() const noexcept { return read(platform::monotonic_clock()); }
 Seconds SystemClock::wall() const noexcept { return read(CLOCK_REALTIME); }
-Seconds SystemClock::coarse_monotonic() noexcept { return read(CLOCK_MONOTONIC_COARSE); }
+Seconds SystemClock::coarse_monotonic() noexcept { return read(platform::coarse_monotonic_clock()); }
 
 std::chrono::nanoseconds SystemClock::exact_wall() noexcept {
   timespec now{};
@@ -27,7 +28,7 @@ std::chrono::nanoseconds SystemClock::exact_wall() noexcept {
 
 std::chrono::microseconds SystemClock::coarse_wall() noexcept {
   timespec now{};
-  clock_gettime(CLOCK_REALTIME_COARSE, &now);
+  clock_gettime(platform::coarse_wall_clock(), &now);
   return std::chrono::seconds(now.tv_sec) + std::chrono::microseconds(now.tv_nsec / 1000);
 }
 

@@ -1,13 +1,16 @@
 #include "peercore/base/large_memory.hpp"
 
-#include <sys/mman.h>
 #include <unistd.h>
 
 #include <cstdint>
 #include <new>
 
+#include "peercore/base/platform/system.hpp"
+
 namespace peercore {
 namespace {
+
+using platform::MemoryAdvice;
 
 // Below, aligning wastes too much.
 constexpr std::size_t kMinLargeBytes = 2 * kLargePage;
@@ -17,29 +20,29 @@ constexpr std::uintptr_t round_up(std::uintptr_t value, std::size_t page = kLarg
 }
 
 // Applies to the whole pages inside the range. A kernel that does not know the advice changes nothing.
-void advise(void* memory, std::size_t size, std::size_t page, int advice) noexcept {
+void advise(void* memory, std::size_t size, std::size_t page, MemoryAdvice advice) noexcept {
   const auto address = reinterpret_cast<std::uintptr_t>(memory);
   const std::uintptr_t first = round_up(address, page);
   const std::uintptr_t last = (address + size) / page * page;
   if (first < last) {
     // NOLINTNEXTLINE(performance-no-int-to-ptr)
-    static_cast<void>(::madvise(reinterpret_cast<void*>(first), last - first, advice));
+    platform::advise_memory(reinterpret_cast<void*>(first), last - first, advice);
   }
 }
 
 }  // namespace
 
-void prefer_large_pages(void* memory, std::size_t size) noexcept { advise(memory, size, kLargePage, MADV_HUGEPAGE); }
+void prefer_large_pages(void* memory, std::size_t size) noexcept {
+  advise(memory, size, kLargePage, MemoryAdvice::large_pages);
+}
 
 void bring_in(void* memory, std::size_t size) noexcept {
-  constexpr int kPopulateWrite = 23;  // MADV_POPULATE_WRITE, which older headers do not have
-  advise(memory, size, static_cast<std::size_t>(::sysconf(_SC_PAGESIZE)), kPopulateWrite);
+  advise(memory, size, static_cast<std::size_t>(::sysconf(_SC_PAGESIZE)), MemoryAdvice::populate);
 }
 
 void join_pages(void* memory, std::size_t size) noexcept {
-  constexpr int kCollapse = 25;  // MADV_COLLAPSE, which older headers do not have
   prefer_large_pages(memory, size);
-  advise(memory, size, kLargePage, kCollapse);
+  advise(memory, size, kLargePage, MemoryAdvice::collapse);
 }
 
 Memory allocate_memory(std::size_t size) {

@@ -1,29 +1,23 @@
 #include "peercore/base/shared_file.hpp"
 
-#include <pthread.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 #include <cerrno>
 #include <cstdint>
-#include <ctime>
 #include <system_error>
+
+#include "peercore/base/platform/system.hpp"
 
 namespace peercore {
 namespace {
-
-static_assert(sizeof(pthread_mutex_t) <= SharedFile::kLockBytes);
-
-pthread_mutex_t* mutex_in(std::span<std::byte> memory) noexcept {
-  return reinterpret_cast<pthread_mutex_t*>(memory.data());
-}
 
 Error last_error() { return {Errc::invalid_argument, std::generic_category().message(errno)}; }
 
 }  // namespace
 
-Result<std::unique_ptr<SharedFile>> SharedFile::map(int fd, std::size_t content_bytes) {
+Result<std::unique_ptr<SharedFile>> SharedFile::map(int fd, const std::string& path, std::size_t content_bytes) {
   struct stat status {};
   if (::fstat(fd, &status) != 0) {
     return last_error();
@@ -43,45 +37,20 @@ Result<std::unique_ptr<SharedFile>> SharedFile::map(int fd, std::size_t content_
   if (!reserve(file->memory_.first(kLockBytes))) {
     return Error{Errc::out_of_memory, "the file system is full"};
   }
+  file->lock_ = platform::SharedLock::create(file->memory_.first<kLockBytes>(), fd, path);
+  if (file->lock_ == nullptr) {
+    return last_error();
+  }
   return file;
 }
 
 SharedFile::~SharedFile() { ::munmap(memory_.data(), memory_.size()); }
 
 bool SharedFile::reserve(std::span<std::byte> part) noexcept {
-  constexpr int kPopulateWrite = 23;  // MADV_POPULATE_WRITE, which older headers lack
   const std::size_t into_page =
       reinterpret_cast<std::uintptr_t>(part.data()) % static_cast<std::size_t>(::sysconf(_SC_PAGESIZE));
-  // A kernel before 5.14 says EINVAL: there the pages come with the first write.
-  return ::madvise(part.data() - into_page, part.size() + into_page, kPopulateWrite) == 0 || errno == EINVAL;
+  // Where the system does not know this advice, the pages come with the first write.
+  return platform::advise_memory(part.data() - into_page, part.size() + into_page, platform::MemoryAdvice::populate);
 }
-
-void SharedFile::create_lock() noexcept {
-  pthread_mutexattr_t attributes;
-  ::pthread_mutexattr_init(&attributes);
-  ::pthread_mutexattr_setpshared(&attributes, PTHREAD_PROCESS_SHARED);
-  ::pthread_mutexattr_setrobust(&attributes, PTHREAD_MUTEX_ROBUST);
-  ::pthread_mutex_init(mutex_in(memory_), &attributes);
-  ::pthread_mutexattr_destroy(&attributes);
-}
-
-SharedFile::Locked SharedFile::lock(std::chrono::seconds timeout) noexcept {
-  // In slices: a waiter that is killed just as it is woken can take the wake-up of the others with it.
-  constexpr std::chrono::milliseconds kSlice{10};
-  int status = ::pthread_mutex_trylock(mutex_in(memory_));
-  for (auto slices = timeout / kSlice; slices > 0 && (status == EBUSY || status == ETIMEDOUT); --slices) {
-    const auto end = std::chrono::system_clock::now().time_since_epoch() + kSlice;
-    const auto seconds = std::chrono::floor<std::chrono::seconds>(end);
-    const timespec deadline{seconds.count(), std::chrono::nanoseconds(end - seconds).count()};
-    status = ::pthread_mutex_timedlock(mutex_in(memory_), &deadline);
-  }
-  if (status == EOWNERDEAD) {
-    ::pthread_mutex_consistent(mutex_in(memory_));  // if this process dies too, the next one is told the same
-    return Locked::holder_died;
-  }
-  return status == 0 ? Locked::yes : Locked::timed_out;
-}
-
-void SharedFile::unlock() noexcept { ::pthread_mutex_unlock(mutex_in(memory_)); }
 
 }  // namespace peercore

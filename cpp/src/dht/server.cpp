@@ -1,13 +1,14 @@
 #include "peercore/dht/server.hpp"
 
-#include <linux/errqueue.h>
 #include <netinet/in.h>
-#include <sys/epoll.h>
 #include <sys/socket.h>
 
 #include <algorithm>
-#include <cerrno>
+#include <cstring>
 #include <utility>
+
+#include "peercore/base/platform/control_messages.hpp"
+#include "peercore/base/platform/sockets.hpp"
 
 namespace peercore::dht {
 
@@ -21,6 +22,7 @@ namespace {
 constexpr std::size_t kBatch = 16;
 // Above the longest message, 8,213 bytes and a seal. The rest of a longer datagram would be ignored anyway.
 constexpr std::size_t kDatagramBytes = 8448;
+constexpr unsigned kControlBytes = 128;
 
 Endpoint endpoint_of(const SocketAddress& address, bool ipv6) {
   if (!ipv6) {
@@ -38,79 +40,52 @@ SocketAddress address_of(const Endpoint& endpoint, bool ipv6) {
     address.v6.sin6_port = htons(endpoint.port);
     std::memcpy(&address.v6.sin6_addr, endpoint.ip.data(), endpoint.ip.size());
   } else {
-    address.v4 = {AF_INET, htons(endpoint.port), {}, {}};
+    address.v4 = {};
+    address.v4.sin_family = AF_INET;
+    address.v4.sin_port = htons(endpoint.port);
     std::memcpy(&address.v4.sin_addr, &endpoint.ip[12], 4);
   }
   return address;
 }
 
-template <class Info>
-void write_control(msghdr& header, int level, int type, const Info& info) {
-  header.msg_controllen = CMSG_SPACE(sizeof info);
-  cmsghdr* const control = CMSG_FIRSTHDR(&header);
-  control->cmsg_len = CMSG_LEN(sizeof info);
-  control->cmsg_level = level;
-  control->cmsg_type = type;
-  std::memcpy(CMSG_DATA(control), &info, sizeof info);
-}
-
 }  // namespace
 
 struct Server::Buffers {
-  std::array<mmsghdr, kBatch> headers;
+  std::array<platform::DatagramHeader, kBatch> headers;
   std::array<iovec, kBatch> pieces;
   std::array<SocketAddress, kBatch> addresses;
   std::array<std::array<char, kDatagramBytes>, kBatch> received;
-  alignas(cmsghdr) std::array<std::array<char, 128>, kBatch> controls;
+  alignas(cmsghdr) std::array<std::array<char, kControlBytes>, kBatch> controls;
   std::vector<Endpoint> sources;  ///< the own address for each outgoing datagram; missing or empty: the system's choice
 
   void point(std::size_t i, char* bytes, std::size_t size) {
     pieces[i] = {bytes, size};
     headers[i] = {};
-    headers[i].msg_hdr.msg_name = &addresses[i];
-    headers[i].msg_hdr.msg_namelen = sizeof(SocketAddress);
-    headers[i].msg_hdr.msg_iov = &pieces[i];
-    headers[i].msg_hdr.msg_iovlen = 1;
-    headers[i].msg_hdr.msg_control = controls[i].data();
+    headers[i].message.msg_name = &addresses[i];
+    headers[i].message.msg_namelen = sizeof(SocketAddress);
+    headers[i].message.msg_iov = &pieces[i];
+    headers[i].message.msg_iovlen = 1;
+    headers[i].message.msg_control = controls[i].data();
   }
 
-  std::size_t receive(int socket, int flags) {
+  std::span<platform::DatagramHeader> for_receiving() {
     for (std::size_t i = 0; i < kBatch; ++i) {
       point(i, received[i].data(), kDatagramBytes);
-      headers[i].msg_hdr.msg_controllen = controls[i].size();
+      headers[i].message.msg_controllen = kControlBytes;
     }
-    return static_cast<std::size_t>(
-        std::max(0, ::recvmmsg(socket, headers.data(), kBatch, flags | MSG_DONTWAIT, nullptr)));
+    return headers;
   }
 
-  [[nodiscard]] std::string_view datagram(std::size_t i) const { return {received[i].data(), headers[i].msg_len}; }
+  [[nodiscard]] std::string_view datagram(std::size_t i) const { return {received[i].data(), headers[i].size}; }
 
-  // Zeros if the datagram came without it.
-  template <class Info>
-  [[nodiscard]] Info read_control(std::size_t i, int level, int type) {
-    Info info{};
-    msghdr* const header = &headers[i].msg_hdr;
-    for (cmsghdr* each = CMSG_FIRSTHDR(header); each != nullptr; each = CMSG_NXTHDR(header, each)) {
-      if (each->cmsg_level == level && each->cmsg_type == type && each->cmsg_len >= CMSG_LEN(sizeof info)) {
-        std::memcpy(&info, CMSG_DATA(each), sizeof info);
-      }
-    }
-    return info;
-  }
-
-  // Other errors, such as a smaller MTU on the path, say nothing about the node.
-  [[nodiscard]] bool says_unreachable(std::size_t i, bool ipv6) {
-    const auto error = ipv6 ? read_control<sock_extended_err>(i, IPPROTO_IPV6, IPV6_RECVERR)
-                            : read_control<sock_extended_err>(i, IPPROTO_IP, IP_RECVERR);
-    return error.ee_errno == ECONNREFUSED || error.ee_errno == EHOSTUNREACH;
-  }
-
-  [[nodiscard]] Endpoint destination(std::size_t i, bool ipv6) {
+  [[nodiscard]] Endpoint destination(std::size_t i, bool ipv6) const {
+    const msghdr& message = headers[i].message;
     SocketAddress address{};
     if (ipv6) {
-      address.v6.sin6_addr = read_control<in6_pktinfo>(i, IPPROTO_IPV6, IPV6_PKTINFO).ipi6_addr;
+      address.v6.sin6_addr = platform::read_control<in6_pktinfo>(message, IPPROTO_IPV6, IPV6_PKTINFO).ipi6_addr;
     } else {
-      address.v4 = {AF_INET, 0, read_control<in_pktinfo>(i, IPPROTO_IP, IP_PKTINFO).ipi_spec_dst, {}};
+      address.v4 = {};
+      address.v4.sin_addr = platform::read_control<in_pktinfo>(message, IPPROTO_IP, IP_PKTINFO).ipi_spec_dst;
     }
     return endpoint_of(address, ipv6);
   }
@@ -118,14 +93,16 @@ struct Server::Buffers {
   void send_from(std::size_t i, const Endpoint& source, bool ipv6) {
     const SocketAddress address = address_of(source, ipv6);
     if (!ipv6) {
-      write_control(headers[i].msg_hdr, IPPROTO_IP, IP_PKTINFO, in_pktinfo{0, address.v4.sin_addr, {}});
+      const in_pktinfo info{0, address.v4.sin_addr, {}};
+      platform::write_control(headers[i].message, IPPROTO_IP, IP_PKTINFO, &info, sizeof info);
     } else if (!IN6_IS_ADDR_LINKLOCAL(&address.v6.sin6_addr)) {  // which would need its interface too
-      write_control(headers[i].msg_hdr, IPPROTO_IPV6, IPV6_PKTINFO, in6_pktinfo{address.v6.sin6_addr, 0});
+      const in6_pktinfo info{address.v6.sin6_addr, 0};
+      platform::write_control(headers[i].message, IPPROTO_IPV6, IPV6_PKTINFO, &info, sizeof info);
     }
   }
 };
 
-Server::Server(net::LoopDriver& loop, net::FileDescriptor socket, const Config& config, OnOutcomes on_outcomes)
+Server::Server(net::LoopDriver& loop, FileDescriptor socket, const Config& config, OnOutcomes on_outcomes)
     : loop_(loop),
       socket_(std::move(socket)),
       ipv6_(config.ipv6),
@@ -140,14 +117,11 @@ Server::~Server() {
 
 Result<void> Server::listen() {
   // ICMP errors tell at once of a node that has ended.
+  platform::keep_bounced_datagrams(socket_.get(), ipv6_);
   const int on = 1;
-  ::setsockopt(socket_.get(), IPPROTO_IP, IP_RECVERR, &on, sizeof on);
-  if (ipv6_) {
-    ::setsockopt(socket_.get(), IPPROTO_IPV6, IPV6_RECVERR, &on, sizeof on);
-  }
   ::setsockopt(socket_.get(), ipv6_ ? IPPROTO_IPV6 : IPPROTO_IP, ipv6_ ? IPV6_RECVPKTINFO : IP_PKTINFO, &on, sizeof on);
   perform();
-  return loop_.poller().add(socket_.get(), EPOLLIN, *this);
+  return loop_.poller().add(socket_.get(), net::kReadable, *this);
 }
 
 void Server::join(std::uint64_t ticket, const std::vector<Endpoint>& seeds) {
@@ -163,14 +137,16 @@ void Server::start(Command command) {
 void Server::on_ready(std::uint32_t events) {
   const Time time = now();
   Buffers& in = *buffers_;
-  if ((events & EPOLLERR) != 0) {
-    for (std::size_t i = 0, count = in.receive(socket_.get(), MSG_ERRQUEUE); i < count; ++i) {
-      if (in.says_unreachable(i, ipv6_)) {
+  if ((events & net::kError) != 0) {
+    const std::size_t count = platform::receive_bounced_datagrams(socket_.get(), in.for_receiving());
+    for (std::size_t i = 0; i < count; ++i) {
+      if (platform::says_unreachable(in.headers[i], ipv6_)) {
         node_.on_refused(in.datagram(i), time);
       }
     }
   }
-  for (std::size_t i = 0, count = in.receive(socket_.get(), 0); i < count; ++i) {
+  const std::size_t count = platform::receive_datagrams(socket_.get(), in.for_receiving());
+  for (std::size_t i = 0; i < count; ++i) {
     const Endpoint from = endpoint_of(in.addresses[i], ipv6_);
     node_.on_datagram(from, in.datagram(i), time);
     // On a host with several addresses, the asker's NAT or firewall admits only a response from the one that it asked.
@@ -193,14 +169,15 @@ void Server::perform() {
     for (std::size_t i = 0; i < count; ++i) {
       buffers_->addresses[i] = address_of(outgoing[at + i].to, ipv6_);
       buffers_->point(i, outgoing[at + i].bytes.data(), outgoing[at + i].bytes.size());
+      buffers_->headers[i].message.msg_namelen = ipv6_ ? sizeof(sockaddr_in6) : sizeof(sockaddr_in);  // macOS insists
       if (at + i < buffers_->sources.size() && buffers_->sources[at + i] != Endpoint{}) {
         buffers_->send_from(i, buffers_->sources[at + i], ipv6_);
       }
     }
-    const int sent = ::sendmmsg(socket_.get(), buffers_->headers.data(), static_cast<unsigned>(count), MSG_DONTWAIT);
+    const std::size_t sent = platform::send_datagrams(socket_.get(), std::span(buffers_->headers).first(count));
     // A failure may only report an ICMP error for an earlier datagram. After the second it is lost, as on the way.
     if (sent > 0 || ++failures == 2) {
-      at += static_cast<std::size_t>(std::max(sent, 1));
+      at += std::max<std::size_t>(sent, 1);
       failures = 0;
     }
   }

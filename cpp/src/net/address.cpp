@@ -11,6 +11,8 @@
 #include <cstddef>
 #include <cstring>
 
+#include "peercore/base/platform/sockets.hpp"
+
 namespace peercore::net {
 namespace {
 
@@ -61,10 +63,10 @@ std::string text_of(const sockaddr_in6& v6) {
 std::string text_of(const sockaddr_un& local, std::size_t size) {
   const std::size_t length = size - std::min(size, offsetof(sockaddr_un, sun_path));
   std::string path(static_cast<const char*>(local.sun_path), length);
-  if (!path.empty() && path.front() == '\0') {
+  if (!path.empty() && path.front() == '\0' && platform::has_abstract_sockets()) {
     path.front() = '@';
-  } else if (!path.empty() && path.back() == '\0') {
-    path.pop_back();
+  } else {
+    path.erase(std::min(path.find('\0'), path.size()));  // macOS may pad it with zeros
   }
   return path;
 }
@@ -94,6 +96,10 @@ Result<Address> Address::unix_socket(std::string_view path) {
                                              std::to_string(path.size())};
   }
   const bool abstract = path.front() == '\0';
+  if (abstract && !platform::has_abstract_sockets()) {
+    return Error{Errc::invalid_argument,
+                 "abstract Unix sockets are not available in peercore's macOS (POSIX) build: use a path"};
+  }
   if (!abstract && path.find('\0') != std::string_view::npos) {
     return Error{Errc::invalid_argument, "the path of a Unix socket contains a zero byte"};
   }
@@ -131,7 +137,7 @@ std::optional<Address> Address::shortcut() const {
   const auto six = unwrap<sockaddr_in6>(*this);
   const bool v4 = family() == AF_INET && ntohl(unwrap<sockaddr_in>(*this).sin_addr.s_addr) >> 24U == kLoopbackNetwork;
   const bool v6 = family() == AF_INET6 && IN6_IS_ADDR_LOOPBACK(&six.sin6_addr);
-  if (!v4 && !v6) {
+  if ((!v4 && !v6) || !platform::has_abstract_sockets()) {
     return std::nullopt;
   }
   using namespace std::string_literals;

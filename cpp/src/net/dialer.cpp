@@ -42,7 +42,7 @@ class Dial::Attempt final : private Poller::Handler {
     SystemCalls& calls = dial_.loop_.calls();
     is_tcp_ = address.family() != AF_UNIX;
     is_shortcut_ = dial_.is_shortcut(address);
-    socket_.reset(calls.socket(address.family(), SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0));
+    socket_.reset(calls.socket(address.family(), SOCK_STREAM, 0));
     if (!socket_.is_open()) {
       return fail(errno);
     }
@@ -56,7 +56,7 @@ class Dial::Attempt final : private Poller::Handler {
     if (errno != EINPROGRESS && errno != EINTR) {
       return fail(errno);
     }
-    auto added = dial_.loop_.poller().add(socket_.get(), EPOLLOUT, *this);
+    auto added = dial_.loop_.poller().add(socket_.get(), kWritable, *this);
     waits_ = added.ok();
     return waits_ ? State::in_progress : fail(added.error().message());
   }
@@ -235,7 +235,7 @@ void Dial::begin_tls(FileDescriptor socket) {
     return;
   }
   handshaking_ = std::make_unique<TlsStream>(loop_.calls(), std::move(socket), std::move(codec), loop_.tls_buffers());
-  if (auto added = loop_.poller().add(handshaking_->fd(), EPOLLIN, *this); !added) {
+  if (auto added = loop_.poller().add(handshaking_->fd(), kReadable, *this); !added) {
     finish(failed(added.error().message()));
     return;
   }

@@ -8,13 +8,13 @@
 namespace peercore::net {
 
 Result<std::unique_ptr<Doorbell>> Doorbell::create(Poller& poller, SystemCalls& calls) {
-  FileDescriptor event(calls.eventfd());
+  platform::Wakeup event = calls.wakeup();
   if (!event.is_open()) {
     return Error{Errc::connect_failed, "no eventfd: " + describe_errno(errno)};
   }
   std::unique_ptr<Doorbell> made(new Doorbell(poller, std::move(event)));
   // Edge-triggered, so the counter need not be read.
-  PEERCORE_RETURN_IF_ERROR(poller.add(made->fd(), EPOLLIN | EPOLLET, *made));
+  PEERCORE_RETURN_IF_ERROR(poller.add(made->fd(), kReadable | kEdgeTriggered, *made));
   return made;
 }
 
@@ -29,7 +29,7 @@ void Doorbell::remove(const SharedChannel& channel) noexcept {
 
 bool Doorbell::is_ready(const Entry& entry) const noexcept {
   const std::optional<std::uint32_t> wanted = poller_.wanted(entry.socket);
-  return wanted && entry.channel->is_ready((*wanted & EPOLLIN) != 0);
+  return wanted && entry.channel->is_ready((*wanted & kReadable) != 0);
 }
 
 bool Doorbell::is_ready() const noexcept {
@@ -56,7 +56,7 @@ std::size_t Doorbell::dispatch() {
   for (std::size_t i = 0; i < count; ++i) {
     // A handler may remove any channel.
     if (std::find(channels_.begin(), channels_.end(), ready.at(i)) != channels_.end()) {
-      poller_.inject(ready.at(i).socket, EPOLLIN);
+      poller_.inject(ready.at(i).socket, kReadable);
     }
   }
   return count;
@@ -66,7 +66,7 @@ bool Doorbell::rest() noexcept {
   bool ready = false;
   for (const Entry& entry : channels_) {
     const std::optional<std::uint32_t> wanted = poller_.wanted(entry.socket);
-    ready = (wanted && !entry.channel->wait((*wanted & EPOLLIN) != 0)) || ready;
+    ready = (wanted && !entry.channel->wait((*wanted & kReadable) != 0)) || ready;
   }
   return !ready;
 }

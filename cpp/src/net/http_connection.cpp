@@ -1,9 +1,5 @@
 #include "peercore/net/http_connection.hpp"
 
-#include <linux/sockios.h>
-#include <sys/epoll.h>
-#include <sys/ioctl.h>
-
 #include <algorithm>
 #include <cerrno>
 #include <charconv>
@@ -12,6 +8,7 @@
 #include <vector>
 
 #include "peercore/base/assert.hpp"
+#include "peercore/base/platform/sockets.hpp"
 
 namespace peercore::net {
 namespace {
@@ -207,18 +204,18 @@ void HttpConnection::on_ready(std::uint32_t events) {
     idle_event();
     return;
   }
-  if ((events & EPOLLOUT) != 0 && !write_error_) {
+  if ((events & kWritable) != 0 && !write_error_) {
     if (stream_->has_unsent() && stream_->flush().kind == Kind::failed) {
       write_error_ = stream_->error();
     } else if (exchange_->unsent() > 0) {
-      if (!flush() || (events & ~static_cast<std::uint32_t>(EPOLLOUT)) == 0) {
+      if (!flush() || (events & ~kWritable) == 0) {
         return;
       }
     } else {
       watch();
     }
   }
-  if ((events & ~static_cast<std::uint32_t>(EPOLLOUT)) != 0 || write_error_.has_value() || stream_->has_buffered()) {
+  if ((events & ~kWritable) != 0 || write_error_.has_value() || stream_->has_buffered()) {
     read();
   }
 }
@@ -255,10 +252,8 @@ bool HttpConnection::waits_for_peer() const noexcept {
 
 // A FIN acknowledges all that the peer had received when it closed. A reset does not, and proves nothing.
 bool HttpConnection::undelivered() const noexcept {
-  int unacknowledged = 0;
   return exchange_->written_ == 0 || (peer_closed_ && origin_.settings_of(*exchange_).target.unix_path.empty() &&
-                                      ::ioctl(stream_->fd(), SIOCOUTQ, &unacknowledged) == 0 &&
-                                      static_cast<std::size_t>(unacknowledged) >= exchange_->written_);
+                                      platform::unacknowledged_bytes(stream_->fd()).value_or(0) >= exchange_->written_);
 }
 
 void HttpConnection::record_activity() noexcept {

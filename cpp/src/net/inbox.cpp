@@ -1,27 +1,19 @@
 #include "peercore/net/inbox.hpp"
 
-#include <unistd.h>
-
 #include <algorithm>
 #include <utility>
 
 namespace peercore::net {
 
 Result<std::shared_ptr<Inbox>> Inbox::create(Poller& poller, SystemCalls& calls) {
-  FileDescriptor event(calls.eventfd());
+  platform::Wakeup event = calls.wakeup();
   if (!event.is_open()) {
-    return Error{Errc::connect_failed, "no eventfd: " + describe_errno(errno)};
+    return Error{Errc::connect_failed, "no wake-up descriptor: " + describe_errno(errno)};
   }
-  const int fd = event.get();
+  const int fd = event.fd();
   std::shared_ptr<Inbox> inbox(new Inbox(poller, std::move(event)));
-  PEERCORE_RETURN_IF_ERROR(poller.add(fd, EPOLLIN, *inbox));
+  PEERCORE_RETURN_IF_ERROR(poller.add(fd, kReadable, *inbox));
   return inbox;
-}
-
-void Inbox::signal() noexcept {
-  const std::uint64_t one = 1;
-  // It fails only when the counter is full, and then the loop is signalled already.
-  static_cast<void>(::write(event_.get(), &one, sizeof one));
 }
 
 bool Inbox::post(Item item) {
@@ -35,9 +27,17 @@ bool Inbox::post(Item item) {
   }
   items_.push_back(std::move(item));
   if (items_.size() == 1) {
-    signal();
+    event_.signal();
   }
   return true;
+}
+
+bool Inbox::is_empty() {
+  if (guard_.forked()) {
+    return true;
+  }
+  const MutexLock lock(mutex_);
+  return items_.empty();
 }
 
 bool Inbox::take(Item& item) {
@@ -54,8 +54,7 @@ void Inbox::on_ready(std::uint32_t /*events*/) {
   std::size_t left = 0;
   {
     const MutexLock lock(mutex_);
-    std::uint64_t count = 0;
-    static_cast<void>(::read(event_.get(), &count, sizeof count));
+    event_.clear();
     left = std::min(items_.size(), kMaxItems);
   }
   Item item;
@@ -65,7 +64,7 @@ void Inbox::on_ready(std::uint32_t /*events*/) {
   }
   const MutexLock lock(mutex_);
   if (!items_.empty()) {
-    signal();
+    event_.signal();
   }
 }
 
@@ -74,14 +73,14 @@ void Inbox::close() {
     return;
   }
   std::deque<Item> dropped;
-  FileDescriptor event;
+  platform::Wakeup event;
   if (!guard_.forked()) {
     const MutexLock lock(mutex_);
     closed_ = true;
     dropped.swap(items_);
     event = std::move(event_);
   }
-  std::exchange(poller_, nullptr)->remove(event.get(), *this);
+  std::exchange(poller_, nullptr)->remove(event.fd(), *this);
 }
 
 }  // namespace peercore::net

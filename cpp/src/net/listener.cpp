@@ -78,7 +78,7 @@ Listener::~Listener() {
 
 Result<void> Listener::begin(const Address& at) {
   SystemCalls& calls = loop_.calls();
-  socket_.reset(calls.socket(at.family(), SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0));
+  socket_.reset(calls.socket(at.family(), SOCK_STREAM, 0));
   if (!socket_.is_open()) {
     return listen_error(at);
   }
@@ -95,7 +95,7 @@ Result<void> Listener::begin(const Address& at) {
     return listen_error(at);
   }
   address_.size = size;
-  return loop_.poller().add(socket_.get(), EPOLLIN, *this);
+  return loop_.poller().add(socket_.get(), kReadable, *this);
 }
 
 bool Listener::bind(const Address& at) {
@@ -113,7 +113,7 @@ bool Listener::is_abandoned(const Address& at) const {
   const std::string path = file_of(at);
   bool abandoned = false;
   if (!path.empty() && ::lstat(path.c_str(), &status) == 0 && S_ISSOCK(status.st_mode)) {
-    const FileDescriptor probe(loop_.calls().socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0));
+    const FileDescriptor probe(loop_.calls().socket(AF_UNIX, SOCK_STREAM, 0));
     abandoned = probe.is_open() && loop_.calls().connect(probe.get(), at.get(), at.size) != 0 && errno == ECONNREFUSED;
   }
   errno = EADDRINUSE;
@@ -174,7 +174,7 @@ void Listener::pause() {
 }
 
 void Listener::on_timer(Timer /*timer*/, std::uint64_t /*tag*/) {
-  if (!loop_.poller().modify(socket_.get(), EPOLLIN, *this)) {
+  if (!loop_.poller().modify(socket_.get(), kReadable, *this)) {
     pause();
   }
 }

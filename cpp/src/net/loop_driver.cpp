@@ -1,30 +1,10 @@
 #include "peercore/net/loop_driver.hpp"
 
 #include <sched.h>
-#include <unistd.h>
 
 #include <algorithm>
-#include <cmath>
 
 namespace peercore::net {
-namespace {
-
-// Rounded up, so that it never fires early. {0, 0} would disarm, and a negative time is invalid.
-timespec to_timespec(Seconds when) noexcept {
-  const double seconds = std::clamp(when.count(), 0.0, 1e12);
-  const double whole = std::floor(seconds);
-  timespec out{static_cast<time_t>(whole), static_cast<long>(std::ceil((seconds - whole) * 1e9))};
-  if (out.tv_nsec >= 1'000'000'000) {
-    ++out.tv_sec;
-    out.tv_nsec = 0;
-  }
-  if (out.tv_sec == 0 && out.tv_nsec == 0) {
-    out.tv_nsec = 1;
-  }
-  return out;
-}
-
-}  // namespace
 
 Result<std::unique_ptr<LoopDriver>> LoopDriver::create(const Clock& clock, SystemCalls& calls) {
   std::unique_ptr<LoopDriver> driver(new LoopDriver(clock, calls));
@@ -33,11 +13,6 @@ Result<std::unique_ptr<LoopDriver>> LoopDriver::create(const Clock& clock, Syste
     return poller.error();
   }
   driver->poller_ = std::move(poller).value();
-  driver->timer_.reset(calls.timerfd_create());
-  if (!driver->timer_.is_open()) {
-    return Error{Errc::connect_failed, "no timer: " + describe_errno(errno)};
-  }
-  PEERCORE_RETURN_IF_ERROR(driver->poller_->add(driver->timer_.get(), EPOLLIN, *driver));
   auto inbox = Inbox::create(*driver->poller_, calls);
   if (!inbox) {
     return inbox.error();
@@ -58,24 +33,20 @@ void LoopDriver::on_scheduled() {
   }
 }
 
-// Most timeouts are cancelled and moved later, so the timerfd is only ever moved earlier. A spurious wake-up rearms it.
+// Most timeouts are cancelled and moved later, so the alarm is only ever moved earlier. A spurious wake-up rearms it.
 void LoopDriver::arm() {
   const std::optional<Seconds> next = timers_.next();
   if (!next || (armed_for_ && *armed_for_ <= *next) || guard_.forked()) {
     return;
   }
-  if (calls_.timerfd_settime(timer_.get(), to_timespec(*next)) == 0) {
+  if (poller_->set_alarm(*next, *this)) {
     armed_for_ = next;
   } else {
     inbox_->post([] {});  // retry in the next turn, or the timer might never fire
   }
 }
 
-void LoopDriver::on_ready(std::uint32_t /*events*/) {
-  std::uint64_t count = 0;
-  static_cast<void>(::read(timer_.get(), &count, sizeof count));
-  armed_for_.reset();
-}
+void LoopDriver::on_ready(std::uint32_t /*events*/) { armed_for_.reset(); }
 
 std::size_t LoopDriver::turn(std::size_t max) {
   if (guard_.forked()) {
@@ -125,7 +96,8 @@ bool LoopDriver::poll_briefly() noexcept {
 // does not time out.
 bool LoopDriver::is_poll_round_done(std::size_t events, std::size_t max) noexcept {
   seen_ += events;
-  if (events == std::min(max, Poller::kMaxEvents) && seen_ < poller_->size()) {
+  const std::size_t sources = poller_->size() + 1;  // with the alarm
+  if (events == std::min(max, Poller::kMaxEvents) && seen_ < sources) {
     return false;
   }
   seen_ = 0;

@@ -1,12 +1,12 @@
 #include "peercore/net/plain_stream.hpp"
 
-#include <netinet/in.h>
-#include <netinet/tcp.h>
-
 #include <array>
 #include <cerrno>
 #include <cstring>
 #include <string>
+
+#include "peercore/base/platform/control_messages.hpp"
+#include "peercore/base/platform/sockets.hpp"
 
 namespace peercore::net {
 namespace {
@@ -19,21 +19,11 @@ struct alignas(cmsghdr) Control {
   std::array<char, CMSG_SPACE(PlainStream::kMaxDescriptors * sizeof(int))> bytes;
 };
 
-// The system goes on sending what a socket has left when it is closed or shut down. With the settings of `tune_tcp`, it
-// would repeat that to a silent peer every second for a quarter of an hour. With its defaults, it backs off.
-void restore_default_timers(int fd) noexcept {
-  constexpr int kRtoMaxMs = 44;  // TCP_RTO_MAX_MS, which the headers of older systems lack
-  const auto set = [&](int name, int ms) { return ::setsockopt(fd, IPPROTO_TCP, name, &ms, sizeof ms) == 0; };
-  if (set(TCP_USER_TIMEOUT, 0)) {  // that fails for a Unix socket
-    set(kRtoMaxMs, 120'000);
-  }
-}
-
 }  // namespace
 
 PlainStream::~PlainStream() {
   if (socket_.is_open() && !guard_.forked()) {
-    restore_default_timers(socket_.get());
+    platform::restore_tcp_timers(socket_.get());
   }
 }
 
@@ -83,7 +73,7 @@ Stream::Io PlainStream::write(std::string_view head, std::string_view body) {
     std::array<iovec, 2> parts{part(head), part(body)};
     msghdr message{};
     message.msg_iov = parts.data();
-    message.msg_iovlen = parts.size();
+    message.msg_iovlen = 2;
     sent = calls_.sendmsg(socket_.get(), message, MSG_NOSIGNAL);
   }
   return sent >= 0 ? Io{Io::Kind::done, static_cast<std::size_t>(sent)} : failed_io("sending");
@@ -100,12 +90,7 @@ Stream::Io PlainStream::send_descriptors(std::span<const int> descriptors) {
   message.msg_iov = &part;
   message.msg_iovlen = 1;
   message.msg_control = control.bytes.data();
-  message.msg_controllen = CMSG_SPACE(descriptors.size_bytes());
-  cmsghdr& header = *reinterpret_cast<cmsghdr*>(control.bytes.data());
-  header.cmsg_level = SOL_SOCKET;
-  header.cmsg_type = SCM_RIGHTS;
-  header.cmsg_len = CMSG_LEN(descriptors.size_bytes());
-  std::memcpy(CMSG_DATA(&header), descriptors.data(), descriptors.size_bytes());
+  platform::write_control(message, SOL_SOCKET, SCM_RIGHTS, descriptors.data(), descriptors.size_bytes());
   return calls_.sendmsg(socket_.get(), message, MSG_NOSIGNAL) == 1 ? Io{Io::Kind::done, 1} : failed_io("sending");
 }
 
@@ -119,20 +104,18 @@ Stream::Io PlainStream::read(char* into, std::size_t size, std::vector<FileDescr
   message.msg_iov = &part;
   message.msg_iovlen = 1;
   message.msg_control = control.bytes.data();
-  message.msg_controllen = control.bytes.size();
-  const ssize_t got = calls_.recvmsg(socket_.get(), message, MSG_CMSG_CLOEXEC);
+  message.msg_controllen = sizeof control.bytes;
+  const ssize_t got = calls_.recvmsg(socket_.get(), message);
   if (got <= 0) {
     return got == 0 ? Io{Io::Kind::closed, 0} : failed_io("receiving");
   }
-  for (cmsghdr* header = CMSG_FIRSTHDR(&message); header != nullptr; header = CMSG_NXTHDR(&message, header)) {
-    if (header->cmsg_level == SOL_SOCKET && header->cmsg_type == SCM_RIGHTS) {
-      for (std::size_t at = CMSG_LEN(0); at + sizeof(int) <= header->cmsg_len; at += sizeof(int)) {
-        int descriptor = -1;
-        std::memcpy(&descriptor, reinterpret_cast<const char*>(header) + at, sizeof descriptor);
-        descriptors_received.emplace_back(descriptor);
-      }
+  platform::for_each_control(message, SOL_SOCKET, SCM_RIGHTS, [&](const char* data, std::size_t bytes) {
+    for (std::size_t at = 0; at + sizeof(int) <= bytes; at += sizeof(int)) {
+      int descriptor = -1;
+      std::memcpy(&descriptor, data + at, sizeof descriptor);
+      descriptors_received.emplace_back(descriptor);
     }
-  }
+  });
   if ((message.msg_flags & MSG_CTRUNC) != 0) {
     descriptors_received.emplace_back();
   }
@@ -140,12 +123,12 @@ Stream::Io PlainStream::read(char* into, std::size_t size, std::vector<FileDescr
 }
 
 std::uint32_t PlainStream::wanted_events(bool reading, bool writing) const noexcept {
-  return (reading ? static_cast<std::uint32_t>(EPOLLIN) : 0U) | (writing ? static_cast<std::uint32_t>(EPOLLOUT) : 0U);
+  return (reading ? kReadable : 0U) | (writing ? kWritable : 0U);
 }
 
 void PlainStream::shutdown() noexcept {
   if (socket_.is_open() && !guard_.forked()) {
-    restore_default_timers(socket_.get());
+    platform::restore_tcp_timers(socket_.get());
     // It fails only when the connection is gone already.
     static_cast<void>(calls_.shutdown(socket_.get(), SHUT_WR));
   }

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <cerrno>
+#include <span>
 
 namespace peercore::net {
 namespace {
@@ -16,24 +17,17 @@ constexpr std::uint64_t pack(int fd, std::uint32_t generation) noexcept {
 }  // namespace
 
 Result<std::unique_ptr<Poller>> Poller::create(SystemCalls& calls) {
-  FileDescriptor epoll(calls.epoll_create());
-  if (!epoll.is_open()) {
-    return failed("no epoll set");
+  auto set = calls.event_set();
+  if (set == nullptr) {
+    return failed("no poller");
   }
-  return std::unique_ptr<Poller>(new Poller(calls, std::move(epoll)));
+  return std::unique_ptr<Poller>(new Poller(std::move(set)));
 }
 
 Poller::Entry* Poller::find(int fd, const Handler& handler) noexcept {
   const auto index = static_cast<std::size_t>(fd);
   const bool known = fd >= 0 && index < entries_.size() && entries_[index].handler == &handler;
   return known ? &entries_[index] : nullptr;
-}
-
-int Poller::control(int operation, int fd, const Entry& entry) noexcept {
-  epoll_event event{};
-  event.events = entry.events;
-  event.data.u64 = pack(fd, entry.generation);
-  return calls_.epoll_ctl(epoll_.get(), operation, fd, &event);
 }
 
 Result<void> Poller::add(int fd, std::uint32_t events, Handler& handler) {
@@ -52,7 +46,7 @@ Result<void> Poller::add(int fd, std::uint32_t events, Handler& handler) {
   }
   entry.events = events;
   ++entry.generation;
-  if (control(EPOLL_CTL_ADD, fd, entry) != 0) {
+  if (!set_->add(fd, events, pack(fd, entry.generation))) {
     return failed("cannot wait for a socket");
   }
   entry.handler = &handler;
@@ -71,9 +65,7 @@ Result<void> Poller::modify(int fd, std::uint32_t events, Handler& handler) {
   if (entry->events == events) {
     return {};
   }
-  Entry changed = *entry;
-  changed.events = events;
-  if (control(EPOLL_CTL_MOD, fd, changed) != 0) {
+  if (!set_->modify(fd, events, pack(fd, entry->generation))) {
     return failed("cannot wait for a socket");
   }
   entry->events = events;
@@ -88,9 +80,13 @@ void Poller::remove(int fd, const Handler& handler) noexcept {
   entry->handler = nullptr;
   --size_;
   if (!guard_.forked()) {
-    // It fails only for a descriptor that is closed already, which the system has then removed itself.
-    static_cast<void>(control(EPOLL_CTL_DEL, fd, *entry));
+    set_->remove(fd);
   }
+}
+
+bool Poller::set_alarm(Seconds when, Handler& handler) noexcept {
+  alarm_handler_ = &handler;
+  return !guard_.forked() && set_->set_alarm(when);
 }
 
 std::optional<std::uint32_t> Poller::wanted(int fd) const noexcept {
@@ -110,18 +106,19 @@ std::size_t Poller::dispatch(std::size_t max) {
     return 0;
   }
   // On the stack: a handler may run code that dispatches again.
-  std::array<epoll_event, kMaxEvents> events;
-  const int asked = static_cast<int>(std::min(max, kMaxEvents));
-  const int found = asked > 0 ? calls_.epoll_poll(epoll_.get(), events.data(), asked) : 0;
-  for (int i = 0; i < found; ++i) {
-    const epoll_event& event = events[static_cast<std::size_t>(i)];
-    const std::uint64_t packed = event.data.u64;
-    const Entry& entry = entries_[static_cast<std::uint32_t>(packed)];
-    if (entry.handler != nullptr && entry.generation == static_cast<std::uint32_t>(packed >> 32U)) {
-      entry.handler->on_ready(event.events);
+  std::array<platform::EventSet::Event, kMaxEvents> events;
+  const std::size_t found = max > 0 ? set_->fetch(std::span(events).first(std::min(max, kMaxEvents))) : 0;
+  for (const auto& [tag, ready] : std::span(events).first(found)) {
+    if (tag == platform::EventSet::kAlarm) {
+      alarm_handler_->on_ready(ready);
+      continue;
+    }
+    const Entry& entry = entries_[static_cast<std::uint32_t>(tag)];
+    if (entry.handler != nullptr && entry.generation == static_cast<std::uint32_t>(tag >> 32U)) {
+      entry.handler->on_ready(ready);
     }
   }
-  return static_cast<std::size_t>(std::max(found, 0));
+  return found;
 }
 
 }  // namespace peercore::net

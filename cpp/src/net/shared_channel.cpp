@@ -1,10 +1,11 @@
 #include "peercore/net/shared_channel.hpp"
 
-#include <fcntl.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 
 #include <utility>
+
+#include "peercore/base/platform/sockets.hpp"
 
 namespace peercore::net {
 namespace {
@@ -22,8 +23,7 @@ std::unique_ptr<SharedChannel> SharedChannel::create(SystemCalls& calls, FileDes
 
 std::unique_ptr<SharedChannel> SharedChannel::open(const FileDescriptor& memory) {
   struct stat status {};
-  const int seals = ::fcntl(memory.get(), F_GET_SEALS);
-  const bool lasts = seals >= 0 && (static_cast<unsigned>(seals) & F_SEAL_SHRINK) != 0;
+  const bool lasts = platform::is_sealed_against_shrinking(memory.get());
   const bool fits = ::fstat(memory.get(), &status) == 0 && status.st_size == static_cast<off_t>(kBytes);
   return lasts && fits ? map(memory, 1) : nullptr;
 }

@@ -84,7 +84,8 @@ class ChangeLog::Locked {
   // A holder that died has left nothing half done. One that is stopped is waited for only once.
   explicit Locked(ChangeLog& log) noexcept : log_(log) {
     const std::chrono::seconds timeout(log.lock_is_stuck_ ? 0 : 1);
-    log.lock_is_stuck_ = log.file_->lock(timeout) == SharedFile::Locked::timed_out;
+    const SharedFile::Locked locked = log.file_->lock(timeout);
+    log.lock_is_stuck_ = locked == SharedFile::Locked::timed_out || locked == SharedFile::Locked::failed;
   }
   Locked(const Locked&) = delete;
   Locked& operator=(const Locked&) = delete;
@@ -102,9 +103,9 @@ class ChangeLog::Locked {
 ChangeLog::ChangeLog(std::unique_ptr<SharedFile> file, std::uint32_t compact_at) noexcept
     : file_(std::move(file)), header_(reinterpret_cast<Header*>(file_->contents().data())), compact_at_(compact_at) {}
 
-Result<ChangeLog> ChangeLog::open(int fd, bool alone, std::int64_t owner, const Sizes& sizes) {
+Result<ChangeLog> ChangeLog::open(int fd, const std::string& path, bool alone, std::int64_t owner, const Sizes& sizes) {
   static_assert(sizeof(Header) == 80 && sizeof(Prefix) == 24, "the layout is a file format");
-  auto file = SharedFile::map(fd, sizeof(Header) + 2 * std::size_t{sizes.max});
+  auto file = SharedFile::map(fd, path, sizeof(Header) + 2 * std::size_t{sizes.max});
   if (!file) {
     return file.error();
   }

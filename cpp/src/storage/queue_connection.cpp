@@ -57,10 +57,10 @@ Result<void> QueueConnection::ensure_open() {
 Result<void> QueueConnection::set_up(Open& open) {
   Database& database = open.database;
   database.set_busy_timeout(options_.busy_timeout, busy_waits_);
-  // `WalBuffer` also relies on FULL.
-  const std::string pragmas = "PRAGMA synchronous = FULL; PRAGMA temp_store = MEMORY; PRAGMA cache_size = -" +
-                              std::to_string(options_.cache_bytes / 1024) +
-                              (role_ == Role::reader ? "; PRAGMA query_only = ON" : "");
+  // `WalBuffer` also relies on FULL. On macOS only `fullfsync` flushes the drive's cache, and others ignore it.
+  const std::string pragmas =
+      "PRAGMA fullfsync = ON; PRAGMA synchronous = FULL; PRAGMA temp_store = MEMORY; PRAGMA cache_size = -" +
+      std::to_string(options_.cache_bytes / 1024) + (role_ == Role::reader ? "; PRAGMA query_only = ON" : "");
   PEERCORE_RETURN_IF_ERROR(database.execute(pragmas.c_str()));
   if (auto checked = check_schema(database); !checked) {
     return checked.error().code == Errc::store_schema

@@ -14,6 +14,7 @@
 #include <thread>
 #include <utility>
 
+#include "peercore/base/platform/system.hpp"
 #include "peercore/storage/ofd_locks.hpp"
 
 // The module must load on an older SQLite in order to report that it is too old.
@@ -297,7 +298,7 @@ void Database::reserve_journal(std::int64_t bytes) const noexcept {
   if (file < 0) {
     return;
   }
-  while (bytes >= kSmallestUseful && ::fallocate(file, FALLOC_FL_KEEP_SIZE, 0, bytes) != 0 && errno != EOPNOTSUPP) {
+  while (bytes >= kSmallestUseful && !platform::preallocate(file, bytes)) {
     bytes /= 2;
   }
   ::close(file);

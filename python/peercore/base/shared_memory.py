@@ -1,4 +1,4 @@
-"""Safely opens the files in /dev/shm through which one user's worker processes share memory.
+"""Safely opens the files in /dev/shm, or /tmp on macOS, through which one user's worker processes share memory.
 
 Anybody can create files there, so another user could plant a file or a symlink under the expected name.
 """
@@ -10,7 +10,22 @@ import os
 import stat
 from collections.abc import Iterator
 
-FOLDER = "/dev/shm"
+from peercore.base.platform import shared_memory as platform
+
+FOLDER = platform.FOLDER
+
+
+def path_of(name: str) -> str:
+    """Return the path of the file with this name."""
+    return f"{FOLDER}/{platform.NAME_PREFIX}{name}"
+
+
+def remove(path: str) -> None:
+    """Remove a file that no process uses. Its lock file goes first, before a new file under that path can need it."""
+    for suffix in platform.LOCK_SUFFIXES:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path + suffix)
+    os.unlink(path)
 
 
 @contextlib.contextmanager

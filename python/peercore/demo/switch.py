@@ -7,6 +7,7 @@ It starts ``stack.py`` on the plain-Python services and under ``peercore run``, 
 from __future__ import annotations
 
 import asyncio
+import glob
 import json
 import os
 import shutil
@@ -144,8 +145,8 @@ def play(stage: Stage) -> Switch:
     try:
         shared = _admitted(stage, f"{_RUN} --limiter-store shm://{store}")
     finally:
-        for file in Path(shared_memory.FOLDER).glob(f"peercore-{store}.*"):
-            file.unlink()
+        for file in glob.glob(shared_memory.path_of(f"{store}.*")):
+            os.unlink(file)
     return replace(result, admitted_apart=apart, admitted_shared=shared)
 
 

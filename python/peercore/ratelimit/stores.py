@@ -77,11 +77,11 @@ def use_shared_memory(limiter: _core.RateLimiter, url: str, name: str, capacity:
         shown = "" if "@" in store or "=" in store else f", got {store!r}"
         raise ValueError(f"the NAME in shm://NAME must be 1 to 200 letters, digits, '_', '.' and '-'{shown}")
     digest = hashlib.sha256(name.encode("utf-8", "surrogatepass")).hexdigest()[:32]
-    path = f"{shared_memory.FOLDER}/peercore-{store}.{digest}"
+    path = shared_memory.path_of(f"{store}.{digest}")
     with shared_memory.private_file(path, advice="remove it, or use another NAME") as fd:
         fcntl.flock(fd, fcntl.LOCK_EX)
         try:
-            limiter._use_shared_file(fd, capacity, struct.unpack("2Q", os.urandom(16)))
+            limiter._use_shared_file(fd, os.fsencode(path), capacity, struct.unpack("2Q", os.urandom(16)))
         except ValueError as error:
             raise ValueError(f"cannot use {path}: {error}. Remove the file, or use another NAME") from None
         except MemoryError:

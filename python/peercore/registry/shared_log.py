@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 from peercore import _core
 from peercore.base import shared_memory
 from peercore.base.marked_lock import sleep
+from peercore.base.platform.shared_memory import PIN_DIRECTORY
 from peercore.registry.change import DAMAGED, HEARTBEAT, Change
 from peercore.registry.journal import Journal
 from peercore.registry.registry_file import RegistryFile
@@ -58,7 +59,7 @@ class LogFile:
     def __init__(self, folder: Path, store: _core.AgentStore, *, create: bool = True) -> None:
         self._folder = folder
         # Kept open, so that no new folder gets this inode while the log is in use.
-        self._folder_fd = os.open(folder, os.O_PATH | os.O_DIRECTORY)
+        self._folder_fd = os.open(folder, PIN_DIRECTORY)
         try:
             self._folder_status = found = os.fstat(self._folder_fd)
             self.path = f"{_prefix()}{found.st_dev:x}.{found.st_ino:x}"
@@ -81,7 +82,7 @@ class LogFile:
             if not _try_lock(fd, fcntl.LOCK_SH) or not os.fstat(fd).st_nlink:  # the last user is removing it
                 return False
             if not alone:
-                store.attach(fd, self._folder_fd, False)
+                store.attach(fd, os.fsencode(self.path), self._folder_fd, False)
             return True
 
     def _attach_alone(self, store: _core.AgentStore, fd: int) -> None:
@@ -89,10 +90,10 @@ class LogFile:
         left = os.fstat(fd)
         if left.st_size and not RegistryFile(self._folder / _FILE_NAME).was_replaced_after(left.st_mtime_ns):
             with contextlib.suppress(ValueError):
-                store.attach(fd, self._folder_fd, True)
+                store.attach(fd, os.fsencode(self.path), self._folder_fd, True)
                 return
         os.ftruncate(fd, 0)
-        store.attach(fd, self._folder_fd, True)
+        store.attach(fd, os.fsencode(self.path), self._folder_fd, True)
 
     def touch(self) -> None:
         """Update the file's modification time, which a write through the mapping does not do."""
@@ -135,13 +136,13 @@ def remove_abandoned_logs() -> None:
 
 
 def _prefix() -> str:
-    return f"{shared_memory.FOLDER}/peercore-registry.{os.geteuid()}."
+    return shared_memory.path_of(f"registry.{os.geteuid()}.")
 
 
 def _remove_if_unused(path: str) -> None:
     with contextlib.suppress(OSError), shared_memory.private_file(path, create=False) as fd:
         if _try_lock(fd, fcntl.LOCK_EX) and os.fstat(fd).st_nlink:
-            os.unlink(path)
+            shared_memory.remove(path)
 
 
 def _try_lock(fd: int, kind: int) -> bool:

@@ -19,7 +19,7 @@ TEST(DhtServer, TwoJoinOverLoopback) {
   thread->call([&] {
     sockaddr_in address{};
     for (std::uint64_t i = 0; i < 2; ++i) {
-      net::FileDescriptor socket(::socket(AF_INET, SOCK_DGRAM, 0));
+      FileDescriptor socket(::socket(AF_INET, SOCK_DGRAM, 0));
       address = {AF_INET, 0, {htonl(INADDR_LOOPBACK)}, {}};
       socklen_t size = sizeof address;
       EXPECT_EQ(::bind(socket.get(), reinterpret_cast<sockaddr*>(&address), size), 0);

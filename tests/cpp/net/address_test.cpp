@@ -4,6 +4,8 @@
 #include <gtest/gtest.h>
 #include <netinet/in.h>
 
+#include "base/platform/linux_only.hpp"
+
 namespace peercore::net::testing {
 namespace {
 
@@ -32,10 +34,19 @@ TEST(Address, NamesAreNot) {
 
 TEST(Address, UnixSockets) {
   EXPECT_EQ(Address::unix_socket("/run/peer.sock").value().text(), "/run/peer.sock");
-  EXPECT_EQ(Address::unix_socket(std::string_view("\0name", 5)).value().text(), "@name");
   EXPECT_EQ(Address::unix_socket(std::string(107, 'x')).value().text(), std::string(107, 'x'));
   for (const std::string& bad : {std::string(), std::string(108, 'x'), std::string("a\0b", 3)}) {
     EXPECT_EQ(Address::unix_socket(bad).error().code, Errc::invalid_argument);
+  }
+}
+
+TEST(Address, OnlyTheLinuxBuildHasAbstractNames) {
+  const auto address = Address::unix_socket(std::string_view("\0name", 5));
+  if (platform::is_posix_build()) {
+    EXPECT_TRUE(address.error().detail.starts_with("abstract Unix sockets are not available"));
+    EXPECT_FALSE(Address::numeric("127.0.0.1", 80)->shortcut());
+  } else {
+    EXPECT_EQ(address.value().text(), "@name");
   }
 }
 
@@ -46,6 +57,7 @@ TEST(Address, ComparesByValue) {
 }
 
 TEST(Address, ThoseOfThisMachineAloneHaveAShortcut) {
+  LINUX_ONLY("A link over shared memory");
   const auto shortcut = [](const char* host) {
     const auto found = Address::numeric(host, 80)->shortcut();
     return found ? found->text() : "";

@@ -12,6 +12,7 @@
 #include <thread>
 #include <utility>
 
+#include "base/platform/linux_only.hpp"
 #include "net/failing_calls.hpp"
 #include "net/listener.hpp"
 #include "net/loop_runner.hpp"
@@ -104,7 +105,7 @@ class DialerTest : public ::testing::Test {
   }
   void expect_nothing_left() {
     dial_.reset();
-    EXPECT_EQ(loop_.driver->poller().size(), 2U);  // the timer and the inbox
+    EXPECT_EQ(loop_.driver->poller().size(), 1U);  // the inbox
     EXPECT_EQ(loop_.driver->timers().size(), 0U);
   }
 };
@@ -145,6 +146,7 @@ TEST_F(DialerTest, ConnectsToAUnixSocket) {
 }
 
 TEST_F(DialerTest, OnThisMachineItTakesTheShortcutOfItsUser) {
+  LINUX_ONLY("A link over shared memory");
   Listener listener;
   DialTarget target = to("127.0.0.1", listener.port());
   target.shortcut = true;

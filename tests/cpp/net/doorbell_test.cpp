@@ -19,7 +19,7 @@ class Reader final : public Poller::Handler {
   std::function<void()> then = [] {};
 
   void on_ready(std::uint32_t events) override {
-    EXPECT_EQ(events, EPOLLIN);
+    EXPECT_EQ(events, kReadable);
     ++calls;
     then();
   }
@@ -42,7 +42,7 @@ class DoorbellTest : public ::testing::Test {
   std::unique_ptr<Doorbell> bell_ = std::move(Doorbell::create(*poller_, SystemCalls::real())).value();
 
   void add(Link& link) {
-    ASSERT_TRUE(poller_->add(link.fd(), EPOLLIN, link.reader));
+    ASSERT_TRUE(poller_->add(link.fd(), kReadable, link.reader));
     bell_->add(*link.ours, link.fd());
   }
   [[nodiscard]] bool rings() const {

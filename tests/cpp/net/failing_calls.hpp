@@ -4,6 +4,8 @@
 #include <cerrno>
 #include <cstddef>
 #include <limits>
+#include <memory>
+#include <utility>
 
 #include "peercore/net/system_calls.hpp"
 
@@ -39,9 +41,9 @@ class FailingCalls final : public SystemCalls {
     const iovec& first = message.msg_iov[0];
     return real().send(fd, first.iov_base, first.iov_len < most_bytes ? first.iov_len : most_bytes, flags);
   }
-  ssize_t recvmsg(int fd, msghdr& message, int flags) override {
+  ssize_t recvmsg(int fd, msghdr& message) override {
     message.msg_iov[0].iov_len = std::min(message.msg_iov[0].iov_len, most_bytes);
-    return fails() ? -1 : real().recvmsg(fd, message, flags);
+    return fails() ? -1 : real().recvmsg(fd, message);
   }
   int socket(int family, int type, int protocol) override {
     return fails() ? -1 : real().socket(family, type, protocol);
@@ -62,19 +64,33 @@ class FailingCalls final : public SystemCalls {
   int socket_error(int fd) override { return fails() ? -1 : real().socket_error(fd); }
   int is_connected_to_itself(int fd) override { return fails() ? -1 : real().is_connected_to_itself(fd); }
   int is_same_user(int fd) override { return fails() ? -1 : (other_user ? 0 : real().is_same_user(fd)); }
-  int epoll_create() override { return fails() ? -1 : real().epoll_create(); }
-  int epoll_ctl(int epoll, int operation, int fd, epoll_event* event) override {
-    return fails() ? -1 : real().epoll_ctl(epoll, operation, fd, event);
-  }
-  int epoll_poll(int epoll, epoll_event* events, int most) override {
-    return fails() ? -1 : real().epoll_poll(epoll, events, most);
-  }
-  int eventfd() override { return fails() ? -1 : real().eventfd(); }
   int shared_memory(std::size_t size) override { return fails() ? -1 : real().shared_memory(size); }
-  int timerfd_create() override { return fails() ? -1 : real().timerfd_create(); }
-  int timerfd_settime(int fd, const timespec& when) override { return fails() ? -1 : real().timerfd_settime(fd, when); }
+  std::unique_ptr<platform::EventSet> event_set() override {
+    return fails() ? nullptr : std::make_unique<FailingSet>(*this);
+  }
+  platform::Wakeup wakeup() override { return fails() ? platform::Wakeup() : real().wakeup(); }
 
  private:
+  class FailingSet final : public platform::EventSet {
+   public:
+    explicit FailingSet(FailingCalls& calls) : calls_(calls) {}
+
+    [[nodiscard]] int fd() const noexcept override { return real_->fd(); }
+    bool add(int fd, std::uint32_t events, std::uint64_t tag) override {
+      return !calls_.fails() && real_->add(fd, events, tag);
+    }
+    bool modify(int fd, std::uint32_t events, std::uint64_t tag) noexcept override {
+      return !calls_.fails() && real_->modify(fd, events, tag);
+    }
+    void remove(int fd) noexcept override { real_->remove(fd); }
+    bool set_alarm(Seconds when) noexcept override { return !calls_.fails() && real_->set_alarm(when); }
+    std::size_t fetch(std::span<Event> into) noexcept override { return calls_.fails() ? 0 : real_->fetch(into); }
+
+   private:
+    FailingCalls& calls_;
+    std::unique_ptr<EventSet> real_ = real().event_set();
+  };
+
   bool fails() {
     if (made++ != fail_at) {
       return false;

@@ -10,6 +10,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/platform/readable.hpp"
 #include "net/failing_calls.hpp"
 
 namespace peercore::net::testing {
@@ -21,23 +22,24 @@ class InboxTest : public ::testing::Test {
   std::shared_ptr<Inbox> inbox_ = std::move(Inbox::create(*poller_)).value();
 
   ~InboxTest() override { inbox_->close(); }
-  bool waiting() const {
-    pollfd one{poller_->fd(), POLLIN, 0};
-    return ::poll(&one, 1, 0) == 1;
+  bool waiting() const { return peercore::testing::becomes_readable(poller_->fd()); }
+  bool idle() {
+    return poller_->dispatch(10) == 0 && !peercore::testing::is_readable(poller_->fd()) && inbox_->is_empty();
   }
 };
 
 TEST_F(InboxTest, ItemsRunInOrderInTheLoopsTurn) {
   std::vector<int> ran;
-  EXPECT_FALSE(waiting());
+  EXPECT_TRUE(idle());
   for (int i = 0; i < 3; ++i) {
     EXPECT_TRUE(inbox_->post([&ran, i] { ran.push_back(i); }));
   }
   EXPECT_TRUE(ran.empty());
+  EXPECT_FALSE(inbox_->is_empty());
   EXPECT_TRUE(waiting());
   EXPECT_EQ(poller_->dispatch(10), 1U);
   EXPECT_EQ(ran, (std::vector{0, 1, 2}));
-  EXPECT_FALSE(waiting());
+  EXPECT_TRUE(idle());
 }
 
 TEST_F(InboxTest, WhatAnItemPostsRunsInTheNextTurn) {
@@ -53,7 +55,7 @@ TEST_F(InboxTest, WhatAnItemPostsRunsInTheNextTurn) {
   EXPECT_TRUE(waiting());
   poller_->dispatch(10);
   EXPECT_EQ(ran, 4);
-  EXPECT_FALSE(waiting());
+  EXPECT_TRUE(idle());
 }
 
 TEST_F(InboxTest, ATurnIsBounded) {
@@ -134,7 +136,7 @@ TEST_F(InboxTest, AChildsPostReachesNobody) {
   int status = -1;
   ASSERT_EQ(::waitpid(child, &status, 0), child);
   EXPECT_EQ(status, 0);
-  EXPECT_FALSE(waiting());
+  EXPECT_TRUE(idle());
 }
 
 TEST(Inbox, FailuresOfTheSystemAreReported) {

@@ -7,8 +7,8 @@
 #include <cstdint>
 #include <string>
 
+#include "peercore/base/file_descriptor.hpp"
 #include "peercore/net/address.hpp"
-#include "peercore/net/file_descriptor.hpp"
 
 namespace peercore::net::testing {
 

@@ -13,6 +13,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/platform/linux_only.hpp"
 #include "net/failing_calls.hpp"
 #include "net/loop_runner.hpp"
 #include "peercore/net/dialer.hpp"
@@ -71,6 +72,7 @@ TEST_F(ListenerTest, TakesConnectionsOnAPortOfTheSystemsChoice) {
 }
 
 TEST_F(ListenerTest, ThatOfThisMachineAloneHasAShortcut) {
+  LINUX_ONLY("A link over shared memory");
   const auto take = [this](std::unique_ptr<Stream> stream, const Address& from) {
     streams_.push_back(std::move(stream));
     from_.push_back(from);
@@ -188,7 +190,7 @@ TEST_F(ListenerTest, WithoutDescriptorsItPausesAndTakesThemLater) {
   const FileDescriptor far = connect(listener->address());
   for (const int reason : {EMFILE, ENFILE, ENOMEM}) {
     calls_.fail_with = reason;
-    calls_.fail_at = calls_.made + 1;  // after epoll_wait
+    calls_.fail_at = calls_.made + 1;  // after the poller's fetch
     loop_.driver->turn();
     ASSERT_TRUE(streams_.empty());
     EXPECT_EQ(loop_.driver->poller().dispatch(Poller::kMaxEvents), 0U) << "the loop would spin";
@@ -235,7 +237,7 @@ TEST_F(ListenerTest, EveryCallMayFail) {
     EXPECT_EQ(loop_.driver->poller().size(), before);
     EXPECT_TRUE(std::filesystem::is_empty(folder.path()));
   }
-  EXPECT_EQ(failures, 5);  // socket, bind, listen, getsockname, epoll_ctl
+  EXPECT_EQ(failures, 5);  // socket, bind, listen, getsockname, the poller's add
 }
 
 TEST_F(ListenerTest, TheCallbackMayDestroyIt) {

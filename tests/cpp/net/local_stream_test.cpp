@@ -31,7 +31,7 @@ struct End final : Poller::Handler {
   bool ended = false;
 
   End(FileDescriptor socket, Role role) : stream(std::make_unique<LocalStream>(*loop.driver, std::move(socket), role)) {
-    EXPECT_TRUE(loop.driver->poller().add(stream->fd(), EPOLLIN, *this));
+    EXPECT_TRUE(loop.driver->poller().add(stream->fd(), kReadable, *this));
   }
   ~End() { close(); }
   End(const End&) = delete;
@@ -173,11 +173,11 @@ TEST_F(LocalStreamTest, WhatDoesNotFitFollowsWhenThereIsRoom) {
         caller_.stream->write(std::string_view(much).substr(sent, 7), std::string_view(much).substr(sent + 7));
     sent += io.bytes;
     if (io.kind == Kind::would_block) {
-      EXPECT_EQ(caller_.stream->wanted_events(true, true), EPOLLIN) << "the socket has room: it would tell for ever";
+      EXPECT_EQ(caller_.stream->wanted_events(true, true), kReadable) << "the socket has room: it would tell for ever";
       const std::size_t before = called_.got.size();
       called_.loop.run_until([&] { return called_.got.size() > before; });
       caller_.loop.run_until([] { return true; });
-      EXPECT_EQ(caller_.stream->wanted_events(true, true), EPOLLIN | EPOLLOUT);
+      EXPECT_EQ(caller_.stream->wanted_events(true, true), kReadable | kWritable);
     }
   }
   called_.loop.run_until([&] { return called_.got.size() == much.size(); });

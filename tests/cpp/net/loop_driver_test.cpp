@@ -3,7 +3,6 @@
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
 #include <poll.h>
-#include <sys/eventfd.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -14,6 +13,7 @@
 #include <vector>
 
 #include "net/failing_calls.hpp"
+#include "peercore/base/platform/system.hpp"
 
 namespace peercore::net::testing {
 namespace {
@@ -42,6 +42,8 @@ class LoopDriverTest : public ::testing::Test {
     pollfd one{loop_->fd(), POLLIN, 0};
     return ::poll(&one, 1, milliseconds) == 1;
   }
+  // In the POSIX build the descriptor stays readable until a turn has found nothing.
+  bool sleeps() { return (!platform::is_posix_build() || loop_->turn() == 0) && !readable(0); }
 };
 
 TEST_F(LoopDriverTest, WithNothingToDoThereIsNoWakeUp) {
@@ -57,7 +59,7 @@ TEST_F(LoopDriverTest, ATimerWakesTheLoopAndNeverFiresEarly) {
     loop_->turn();
     EXPECT_EQ(recorder_.tags.empty(), loop_->now() < when);
   }
-  EXPECT_FALSE(readable(0));
+  EXPECT_TRUE(sleeps());
 }
 
 TEST_F(LoopDriverTest, AnEarlierTimerMovesTheAlarmForward) {
@@ -67,7 +69,7 @@ TEST_F(LoopDriverTest, AnEarlierTimerMovesTheAlarmForward) {
   EXPECT_TRUE(readable(30'000));
   loop_->turn();
   EXPECT_THAT(recorder_.tags, ElementsAre(1));
-  EXPECT_FALSE(readable(0));
+  EXPECT_TRUE(sleeps());
 }
 
 TEST_F(LoopDriverTest, ATimerThatATimerSetsWakesTheLoopToo) {
@@ -102,11 +104,11 @@ TEST_F(LoopDriverTest, WhatHasComeIsSeenBeforeTimersThatWouldEndTheWaitForIt) {
     int times = 0;
   };
   constexpr std::size_t kSockets = 20;
-  std::vector<FileDescriptor> sockets;
+  std::vector<platform::Wakeup> sockets;
   std::vector<Reader> readers(kSockets);
   for (Reader& reader : readers) {
-    sockets.emplace_back(::eventfd(1, EFD_NONBLOCK));  // readable for good, as nobody reads
-    ASSERT_TRUE(loop_->poller().add(sockets.back().get(), EPOLLIN, reader));
+    sockets.emplace_back(platform::Wakeup::create()).signal();  // readable for good, as nobody reads
+    ASSERT_TRUE(loop_->poller().add(sockets.back().fd(), kReadable, reader));
   }
   int seen = 0;
   recorder_.then = [&] {
@@ -119,7 +121,7 @@ TEST_F(LoopDriverTest, WhatHasComeIsSeenBeforeTimersThatWouldEndTheWaitForIt) {
   }
   EXPECT_EQ(seen, 20);
   for (std::size_t i = 0; i < kSockets; ++i) {
-    loop_->poller().remove(sockets[i].get(), readers[i]);
+    loop_->poller().remove(sockets[i].fd(), readers[i]);
   }
 }
 
@@ -136,7 +138,7 @@ TEST_F(LoopDriverTest, ACancelledTimerCausesOneWakeUpAtMost) {
   loop_->cancel(loop_->schedule(Seconds{0}, recorder_, 0));
   EXPECT_TRUE(readable(30'000));
   loop_->turn();
-  EXPECT_FALSE(readable(0));
+  EXPECT_TRUE(sleeps());
   EXPECT_TRUE(recorder_.tags.empty());
 }
 
@@ -182,7 +184,7 @@ TEST(LoopDriver, FailuresOfTheSystemAreReported) {
     EXPECT_EQ(loop.error().code, Errc::connect_failed);
     ++failures;
   }
-  EXPECT_EQ(failures, 5U);  // epoll set, timer, eventfd, and both of them into the set
+  EXPECT_EQ(failures, 3U);  // the set, the inbox's descriptor, and adding that
 }
 
 TEST(LoopDriver, ATimerThatCouldNotBeSetIsSetByTheNextTurn) {

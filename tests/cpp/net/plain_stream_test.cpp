@@ -114,8 +114,8 @@ TEST_F(PlainStreamTest, FailuresOfTheSystemAreErrors) {
 
 TEST_F(PlainStreamTest, ItWaitsForWhatIsWanted) {
   EXPECT_EQ(stream_.wanted_events(false, false), 0U);
-  EXPECT_EQ(stream_.wanted_events(true, false), EPOLLIN);
-  EXPECT_EQ(stream_.wanted_events(true, true), EPOLLIN | EPOLLOUT);
+  EXPECT_EQ(stream_.wanted_events(true, false), kReadable);
+  EXPECT_EQ(stream_.wanted_events(true, true), kReadable | kWritable);
   EXPECT_FALSE(stream_.has_buffered());
   EXPECT_FALSE(stream_.has_unsent());
   EXPECT_EQ(stream_.flush().kind, Kind::done);

@@ -2,7 +2,6 @@
 
 #include <gmock/gmock.h>
 #include <gtest/gtest.h>
-#include <poll.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -10,6 +9,7 @@
 #include <functional>
 #include <utility>
 
+#include "base/platform/readable.hpp"
 #include "net/failing_calls.hpp"
 #include "net/socket_pair.hpp"
 
@@ -31,25 +31,24 @@ class EventRecorder final : public Poller::Handler {
 
 std::unique_ptr<Poller> make_poller() { return std::move(Poller::create()).value(); }
 
-bool readable(int fd) {
-  pollfd one{fd, POLLIN, 0};
-  return ::poll(&one, 1, 0) == 1;
-}
+using peercore::testing::becomes_readable;
+using peercore::testing::is_readable;
 
 TEST(Poller, ItsDescriptorIsReadableWhileAHandlerHasSomething) {
   const auto poller = make_poller();
   const SocketPair pair;
   EventRecorder handler;
-  ASSERT_TRUE(poller->add(pair.ours.get(), EPOLLIN, handler));
-  EXPECT_FALSE(readable(poller->fd()));
+  ASSERT_TRUE(poller->add(pair.ours.get(), kReadable, handler));
+  EXPECT_FALSE(is_readable(poller->fd()));
   EXPECT_EQ(poller->dispatch(10), 0U);
   pair.send("x");
-  EXPECT_TRUE(readable(poller->fd()));
+  EXPECT_TRUE(becomes_readable(poller->fd()));
   EXPECT_EQ(poller->dispatch(10), 1U);
-  EXPECT_EQ(handler.last, EPOLLIN);
+  EXPECT_EQ(handler.last, kReadable);
   EXPECT_EQ(poller->dispatch(10), 1U);  // level-triggered
   poller->remove(pair.ours.get(), handler);
-  EXPECT_FALSE(readable(poller->fd()));
+  EXPECT_EQ(poller->dispatch(10), 0U);
+  EXPECT_FALSE(is_readable(poller->fd()));
   EXPECT_EQ(poller->size(), 0U);
 }
 
@@ -60,9 +59,9 @@ TEST(Poller, ModifyChangesWhatIsWaitedFor) {
   ASSERT_TRUE(poller->add(pair.ours.get(), 0, handler));
   pair.send("x");
   EXPECT_EQ(poller->dispatch(10), 0U);
-  ASSERT_TRUE(poller->modify(pair.ours.get(), EPOLLIN | EPOLLOUT, handler));
+  ASSERT_TRUE(poller->modify(pair.ours.get(), kReadable | kWritable, handler));
   poller->dispatch(10);
-  EXPECT_EQ(handler.last, EPOLLIN | EPOLLOUT);
+  EXPECT_EQ(handler.last, kReadable | kWritable);
 }
 
 TEST(Poller, AHangUpIsReportedWhateverIsWaitedFor) {
@@ -72,7 +71,7 @@ TEST(Poller, AHangUpIsReportedWhateverIsWaitedFor) {
   ASSERT_TRUE(poller->add(pair.ours.get(), 0, handler));
   pair.theirs.reset();
   EXPECT_EQ(poller->dispatch(10), 1U);
-  EXPECT_NE(handler.last & EPOLLHUP, 0U);
+  EXPECT_NE(handler.last & kHangUp, 0U);
 }
 
 TEST(Poller, ATurnIsBounded) {
@@ -80,12 +79,12 @@ TEST(Poller, ATurnIsBounded) {
   const std::vector<SocketPair> pairs(5);
   EventRecorder handler;
   for (const SocketPair& pair : pairs) {
-    ASSERT_TRUE(poller->add(pair.ours.get(), EPOLLIN, handler));
+    ASSERT_TRUE(poller->add(pair.ours.get(), kReadable, handler));
     pair.send("x");
   }
   EXPECT_EQ(poller->dispatch(2), 2U);
   EXPECT_EQ(handler.calls, 2);
-  EXPECT_TRUE(readable(poller->fd()));
+  EXPECT_TRUE(becomes_readable(poller->fd()));
   EXPECT_EQ(poller->dispatch(0), 0U);
 }
 
@@ -101,8 +100,8 @@ TEST(Poller, RemovedDuringDispatchMeansNoCall) {
   };
   first.then = remove_both;
   second.then = remove_both;
-  ASSERT_TRUE(poller->add(a.ours.get(), EPOLLIN, first));
-  ASSERT_TRUE(poller->add(b.ours.get(), EPOLLIN, second));
+  ASSERT_TRUE(poller->add(a.ours.get(), kReadable, first));
+  ASSERT_TRUE(poller->add(b.ours.get(), kReadable, second));
   a.send("x");
   b.send("x");
   EXPECT_EQ(poller->dispatch(10), 2U);
@@ -120,12 +119,12 @@ TEST(Poller, AnOldEventIsNotGivenToTheNextOwnerOfTheDescriptor) {
     poller->remove(a.ours.get(), first);
     poller->remove(b.ours.get(), second);
     EXPECT_EQ(owner.calls, 0);
-    EXPECT_TRUE(poller->add(other.ours.get(), EPOLLIN, heir));
+    EXPECT_TRUE(poller->add(other.ours.get(), kReadable, heir));
   };
   first.then = [&](std::uint32_t) { replace_other(b, second); };
   second.then = [&](std::uint32_t) { replace_other(a, first); };
-  ASSERT_TRUE(poller->add(a.ours.get(), EPOLLIN, first));
-  ASSERT_TRUE(poller->add(b.ours.get(), EPOLLIN, second));
+  ASSERT_TRUE(poller->add(a.ours.get(), kReadable, first));
+  ASSERT_TRUE(poller->add(b.ours.get(), kReadable, second));
   a.send("x");
   b.send("x");
   poller->dispatch(10);
@@ -144,10 +143,10 @@ TEST(Poller, AHandlerMayAddOthersDuringDispatch) {
   first.then = [&](std::uint32_t) {
     poller->remove(first_pair.ours.get(), first);
     for (const SocketPair& pair : more) {
-      EXPECT_TRUE(poller->add(pair.ours.get(), EPOLLIN, added));
+      EXPECT_TRUE(poller->add(pair.ours.get(), kReadable, added));
     }
   };
-  ASSERT_TRUE(poller->add(first_pair.ours.get(), EPOLLIN, first));
+  ASSERT_TRUE(poller->add(first_pair.ours.get(), kReadable, first));
   first_pair.send("x");
   EXPECT_EQ(poller->dispatch(10), 1U);
   EXPECT_EQ(poller->size(), 300U);
@@ -158,10 +157,10 @@ TEST(Poller, MistakesAreErrors) {
   const SocketPair pair;
   EventRecorder handler;
   EventRecorder other;
-  EXPECT_EQ(poller->add(-1, EPOLLIN, handler).error().code, Errc::invalid_argument);
-  EXPECT_EQ(poller->modify(pair.ours.get(), EPOLLIN, handler).error().code, Errc::invalid_argument);
-  ASSERT_TRUE(poller->add(pair.ours.get(), EPOLLIN, handler));
-  EXPECT_EQ(poller->add(pair.ours.get(), EPOLLIN, other).error().code, Errc::invalid_argument);
+  EXPECT_EQ(poller->add(-1, kReadable, handler).error().code, Errc::invalid_argument);
+  EXPECT_EQ(poller->modify(pair.ours.get(), kReadable, handler).error().code, Errc::invalid_argument);
+  ASSERT_TRUE(poller->add(pair.ours.get(), kReadable, handler));
+  EXPECT_EQ(poller->add(pair.ours.get(), kReadable, other).error().code, Errc::invalid_argument);
   poller->remove(pair.ours.get(), other);
   EXPECT_EQ(poller->size(), 1U);
 }
@@ -170,17 +169,17 @@ TEST(Poller, FailuresOfTheSystemAreReportedAndLeaveNothingBehind) {
   FailingCalls calls;
   calls.fail_with = EMFILE;
   calls.fail_at = 0;
-  EXPECT_EQ(Poller::create(calls).error().detail, "no epoll set: Too many open files");
+  EXPECT_EQ(Poller::create(calls).error().detail, "no poller: Too many open files");
   const auto poller = std::move(Poller::create(calls)).value();
   const SocketPair pair;
   EventRecorder handler;
   calls.fail_at = calls.made;
-  EXPECT_EQ(poller->add(pair.ours.get(), EPOLLIN, handler).error().code, Errc::connect_failed);
+  EXPECT_EQ(poller->add(pair.ours.get(), kReadable, handler).error().code, Errc::connect_failed);
   EXPECT_EQ(poller->size(), 0U);
   ASSERT_TRUE(poller->add(pair.ours.get(), 0, handler));
   calls.fail_at = calls.made;
-  EXPECT_FALSE(poller->modify(pair.ours.get(), EPOLLIN, handler));
-  ASSERT_TRUE(poller->modify(pair.ours.get(), EPOLLIN, handler));
+  EXPECT_FALSE(poller->modify(pair.ours.get(), kReadable, handler));
+  ASSERT_TRUE(poller->modify(pair.ours.get(), kReadable, handler));
   pair.send("x");
   calls.fail_at = calls.made;
   EXPECT_EQ(poller->dispatch(10), 0U);
@@ -191,16 +190,16 @@ TEST(Poller, AChildLeavesTheParentsSetAlone) {
   const auto poller = make_poller();
   const SocketPair pair;
   EventRecorder handler;
-  ASSERT_TRUE(poller->add(pair.ours.get(), EPOLLIN, handler));
+  ASSERT_TRUE(poller->add(pair.ours.get(), kReadable, handler));
   pair.send("x");
   const pid_t child = ::fork();
   if (child == 0) {
     const SocketPair fresh;
     const bool as_told = poller->dispatch(10) == 0 && !poller->modify(pair.ours.get(), 0, handler) &&
-                         poller->add(fresh.ours.get(), EPOLLIN, handler).error().code == Errc::forked;
+                         poller->add(fresh.ours.get(), kReadable, handler).error().code == Errc::forked;
     poller->remove(pair.ours.get(), handler);
     const auto own = make_poller();
-    const bool own_works = own->add(fresh.ours.get(), EPOLLIN, handler).ok();
+    const bool own_works = own->add(fresh.ours.get(), kReadable, handler).ok();
     ::_exit(as_told && own_works ? 0 : 1);
   }
   int status = -1;

@@ -8,7 +8,7 @@
 #include <string>
 #include <string_view>
 
-#include "peercore/net/file_descriptor.hpp"
+#include "peercore/base/file_descriptor.hpp"
 
 namespace peercore::net::testing {
 

@@ -123,7 +123,7 @@ TEST_F(TlsStreamTest, MuchMoreThanTheSocketTakes) {
     const auto io = client_->write(part, part);
     if (io.kind == Kind::would_block) {
       EXPECT_TRUE(client_->has_unsent());
-      EXPECT_EQ(client_->wanted_events(true, false), EPOLLIN | EPOLLOUT);
+      EXPECT_EQ(client_->wanted_events(true, false), kReadable | kWritable);
       got += read(*server_);
       continue;
     }
@@ -137,7 +137,7 @@ TEST_F(TlsStreamTest, MuchMoreThanTheSocketTakes) {
   }
   EXPECT_TRUE(got == sent);
   EXPECT_FALSE(client_->has_unsent());
-  EXPECT_EQ(client_->wanted_events(true, false), EPOLLIN);
+  EXPECT_EQ(client_->wanted_events(true, false), kReadable);
 }
 
 TEST_F(TlsStreamTest, BytesThatWaitInsideAreTold) {

@@ -62,7 +62,7 @@ TEST_F(ConnectionTest, LeavesNothingInTheLoop) {
   run_until([&] { return !left.delivered.empty(); });
   left.node.reset();
   right.node.reset();
-  EXPECT_EQ(loop.driver->poller().size(), 2U);  // the timer and the inbox
+  EXPECT_EQ(loop.driver->poller().size(), 1U);  // the inbox
   EXPECT_EQ(loop.driver->timers().size(), 0U);
 }
 
@@ -71,7 +71,7 @@ TEST_F(ConnectionTest, AnotherProtocolEndsItAlone) {
   run_until([&] { return !left.delivered.empty(); });
   const net::Address to = at.address().value();
   for (const std::string& text : {std::string("GET / HTTP/1.1\r\nHost: x\r\n\r\n"), std::string(5000, '\xff')}) {
-    const net::FileDescriptor stranger(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
+    const FileDescriptor stranger(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
     ASSERT_EQ(::connect(stranger.get(), to.get(), to.size), 0);
     ASSERT_GT(::send(stranger.get(), text.data(), text.size(), MSG_NOSIGNAL), 0);
     std::string rest(1, '\0');

@@ -102,7 +102,7 @@ TEST_F(NodeLinksTest, HandshakesThatNeverEndMakeRoom) {
   config.max_handshakes = 8;
   right.start(config);
   at = right.listen();
-  std::vector<net::FileDescriptor> silent;
+  std::vector<FileDescriptor> silent;
   for (int i = 0; i < 50; ++i) {
     silent.emplace_back(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
     const net::Address to = at.address().value();

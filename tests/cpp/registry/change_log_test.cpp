@@ -1,7 +1,6 @@
 #include "peercore/registry/change_log.hpp"
 
 #include <gtest/gtest.h>
-#include <sys/mman.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -10,6 +9,8 @@
 #include <string>
 #include <tuple>
 #include <vector>
+
+#include "base/platform/temporary_file.hpp"
 
 namespace peercore::registry {
 namespace {
@@ -20,12 +21,11 @@ using Lines = std::vector<std::string>;
 
 class ChangeLogTest : public ::testing::Test {
  protected:
-  ~ChangeLogTest() override { ::close(fd_); }
-
   ChangeLog open(bool alone = false, std::int64_t owner = 1) {
-    return ChangeLog::open(fd_, alone, owner, {.compact_at = 1000, .max = 8000}).value();
+    return ChangeLog::open(fd(), path(), alone, owner, {.compact_at = 1000, .max = 8000}).value();
   }
-  [[nodiscard]] int fd() const noexcept { return fd_; }
+  [[nodiscard]] int fd() const noexcept { return file_.fd.get(); }
+  [[nodiscard]] const std::string& path() const noexcept { return file_.path; }
 
   static Appended hear(ChangeLog& log, std::string_view id, std::int64_t time, Guard guard = Guard::none) {
     return log.append({.id = id, .value = time}, guard);
@@ -51,7 +51,7 @@ class ChangeLogTest : public ::testing::Test {
   }
 
  private:
-  int fd_ = ::memfd_create("change log", 0);
+  peercore::testing::TemporaryFile file_;
 };
 
 TEST_F(ChangeLogTest, OthersReadEachRecordOnceAndTheWriterOnlyItsChanges) {
@@ -134,8 +134,8 @@ TEST_F(ChangeLogTest, AnotherVersionIsRefusedAndLeftAlone) {
   std::ignore = open(true);
   const std::uint32_t version = 2;
   ASSERT_EQ(::pwrite(fd(), &version, sizeof version, SharedFile::kLockBytes + 4), 4);
-  EXPECT_FALSE(ChangeLog::open(fd(), true, 1, {}));
-  EXPECT_FALSE(ChangeLog::open(fd(), false, 1, {}));
+  EXPECT_FALSE(ChangeLog::open(fd(), path(), true, 1, {}));
+  EXPECT_FALSE(ChangeLog::open(fd(), path(), false, 1, {}));
 }
 
 TEST_F(ChangeLogTest, NumbersThatNoWriterCanHaveLeftAreRefused) {
@@ -143,7 +143,7 @@ TEST_F(ChangeLogTest, NumbersThatNoWriterCanHaveLeftAreRefused) {
     std::ignore = open(true, offset);
     const std::uint64_t number = std::uint64_t{1} << 63U;
     ASSERT_EQ(::pwrite(fd(), &number, sizeof number, static_cast<off_t>(SharedFile::kLockBytes) + offset), 8);
-    EXPECT_FALSE(ChangeLog::open(fd(), true, offset, {})) << offset;
+    EXPECT_FALSE(ChangeLog::open(fd(), path(), true, offset, {})) << offset;
   }
 }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import enum
+import glob
 import importlib
 import itertools
 import socket
@@ -24,6 +25,7 @@ from starlette.responses import JSONResponse
 from starlette.routing import Route
 
 from peercore import Identity
+from peercore.base.shared_memory import path_of
 
 BURST = 3
 """The messages that a host admits between two calls of `refill`."""
@@ -85,8 +87,8 @@ class Host:
 
     def remove(self) -> None:
         self._reserved.close()
-        for path in Path("/dev/shm").glob(f"peercore-{self._store}.*"):
-            path.unlink()
+        for path in glob.glob(path_of(f"{self._store}.*")):
+            Path(path).unlink()
 
     def agents(self) -> set[str]:
         return {entry.entity_id for entry in self.registry.find_by_capability("chat")}

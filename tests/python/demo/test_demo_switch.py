@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import json
 import re
 import signal
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 from demo_processes import alive, children, until
 
+from peercore.base.shared_memory import path_of
 from peercore.bench import baseline
 from peercore.demo import switch
 from peercore.demo.stage import Stage
@@ -26,7 +28,7 @@ MODULES = {PLAIN: dict.fromkeys(WORK, "services.x"), NATIVE: dict.fromkeys(WORK,
 
 def files_of_the_store(said: str) -> list[Path]:
     (store,) = re.findall(r"shm://([\w-]+)", said)
-    return list(Path("/dev/shm").glob(f"peercore-{store}.*"))
+    return [Path(each) for each in glob.glob(path_of(f"{store}.*"))]
 
 
 def descendants(pid: int) -> list[int]:

@@ -16,6 +16,7 @@ from celery import Celery
 from waiting import SAFETY_S, until
 
 from benchmarks import servers
+from peercore.base.shared_memory import path_of
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
 pytestmark = pytest.mark.integration
@@ -45,7 +46,7 @@ def stack(redis, asgi_server):
         return servers.Server(command, folder, port, "", environment=environment, is_ready=is_ready)
 
     yield SimpleNamespace(server=server, redis=redis)
-    for path in glob.glob(f"/dev/shm/peercore-{shared}.*"):
+    for path in glob.glob(path_of(f"{shared}.*")):
         os.unlink(path)
 
 

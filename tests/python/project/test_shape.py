@@ -81,13 +81,24 @@ def test_the_gil_is_let_go_in_one_place() -> None:
     assert {line.split(":")[0] for line in found} == {"cpp/bindings/base/gil.hpp"}
 
 
+def test_only_the_platform_folders_ask_which_system_this_is() -> None:
+    def outside(paths: list[Path]) -> list[Path]:
+        return [path for path in paths if "/base/platform/" not in str(path)]
+
+    in_cpp = re.compile(r"__APPLE__|__linux__|__GLIBC__|PEERCORE_POSIX|#include <(linux/|sys/(epoll|eventfd|timerfd))")
+    assert matches(in_cpp, outside(files("cpp", suffixes=".hpp .cpp"))) == []
+    in_python = re.compile(r"\bsys\.platform\b|\b(if|not|and|or) (\w+\.)?(POSIX|MACOS)\b")
+    assert matches(in_python, outside(files("python", suffixes=".py"))) == []
+
+
 def test_module_is_a_table_of_contents() -> None:
     assert len((ROOT / "cpp/bindings/module.cpp").read_text(encoding="utf-8").splitlines()) <= 40
 
 
 @pytest.mark.parametrize("source", files("cpp/src", suffixes=".cpp"), ids=lambda path: path.stem)
 def test_every_core_source_has_its_tests(source: Path) -> None:
-    relative = source.relative_to(ROOT / "cpp/src")
+    # The two sources of a platform header share one test.
+    relative = Path(re.sub(r"/platform/(linux|posix)/", "/platform/", str(source.relative_to(ROOT / "cpp/src"))))
     test = ROOT / "tests/cpp" / relative.with_name(f"{source.stem}_test.cpp")
     assert test.is_file()
     assert re.search(r"\bTEST(_F|_P)?\(", test.read_text(encoding="utf-8"))

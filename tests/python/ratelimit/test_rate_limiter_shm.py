@@ -12,6 +12,8 @@ import pytest
 from limiter_stores import limiter_on, shared_memory, shm_files
 from manual_clock import ManualClock
 
+from peercore.base.shared_memory import path_of
+
 SAMPLE = Path(__file__).parents[2] / "data/limiter/shm_v1.bin"
 
 
@@ -58,7 +60,7 @@ async def test_cleanup_and_the_view_of_buckets_reach_the_file(store):
 
 
 def install(store, contents):
-    path = Path(f"/dev/shm/peercore-{store.removeprefix('shm://')}.{hashlib.sha256(b'a').hexdigest()[:32]}")
+    path = Path(path_of(f"{store.removeprefix('shm://')}.{hashlib.sha256(b'a').hexdigest()[:32]}"))
     path.touch(0o600)
     path.write_bytes(contents)
     return path

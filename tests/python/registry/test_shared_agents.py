@@ -207,7 +207,8 @@ def test_the_kept_sample_of_a_log_is_read(tmp_path):
     assert registry.find_by_id("naive").solana_address == "address"
 
 
-@pytest.mark.parametrize("user", ["killed", "running"])
+# It takes the directory's birth time, which macOS reports in `stat`, and Linux only in `statx`.
+@pytest.mark.parametrize("user", [pytest.param("killed", marks=pytest.mark.linux_only("statx")), "running"])
 async def test_a_new_folder_in_the_place_of_a_deleted_one_is_empty(tmp_path, user):
     (folder := tmp_path / "agents").mkdir()
     killed_after(folder, "registry.register('a', 'A', 'e', [])")

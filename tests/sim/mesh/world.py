@@ -9,7 +9,6 @@ import heapq
 import itertools
 import math
 import random
-import select
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
@@ -117,7 +116,6 @@ class Loop(asyncio.BaseEventLoop):
         self.driver: _core.LoopIo | None = None
         self._alarm = self._driver_due = math.inf
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
-        self._poll = select.poll()
         super().__init__()
 
     def freeze(self, *, suspends: bool = False) -> None:
@@ -158,7 +156,7 @@ class Loop(asyncio.BaseEventLoop):
                 handle._run()
         self._world.enter(None)
         if self.driver:
-            self._driver_due = now if self._poll.poll(0) else self.driver.next_deadline()
+            self._driver_due = now if self.driver.has_posted_work() else self.driver.next_deadline()
         while timers and timers[0][2]._cancelled:
             heapq.heappop(timers)
         due = min(self._driver_due, timers[0][0]) if timers else self._driver_due
@@ -217,9 +215,8 @@ class Loop(asyncio.BaseEventLoop):
         raise Stuck(f"{function} wants a thread, whose timing no seed would repeat")
 
     def add_reader(self, descriptor: int, drain: Any) -> None:
-        """Only the core's driver has a descriptor here. It is readable when a stream has woken its link."""
+        """Only the core's driver has a descriptor here. `turn` asks the driver itself whether it has work."""
         self.driver, self._drain = drain.__self__, asyncio.Handle(drain, (), self)
-        self._poll.register(descriptor, select.POLLIN)
 
 
 def running_loop() -> Any:

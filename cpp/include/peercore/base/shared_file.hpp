@@ -4,7 +4,9 @@
 #include <cstddef>
 #include <memory>
 #include <span>
+#include <string>
 
+#include "peercore/base/platform/shared_lock.hpp"
 #include "peercore/base/result.hpp"
 
 namespace peercore {
@@ -15,10 +17,12 @@ namespace peercore {
 class SharedFile {
  public:
   /// Bytes before `contents`.
-  static constexpr std::size_t kLockBytes = 64;
+  static constexpr std::size_t kLockBytes = platform::SharedLock::kBytes;
 
-  /// Maps an open file, which the caller may close afterwards. An empty one is first sized for `content_bytes`.
-  [[nodiscard]] static Result<std::unique_ptr<SharedFile>> map(int fd, std::size_t content_bytes);
+  /// Maps the open file at `path`. An empty one is first sized for `content_bytes`. The caller may close `fd`
+  /// afterwards, and a `flock` on it then lasts as long as this object.
+  [[nodiscard]] static Result<std::unique_ptr<SharedFile>> map(int fd, const std::string& path,
+                                                               std::size_t content_bytes);
 
   SharedFile(const SharedFile&) = delete;
   SharedFile& operator=(const SharedFile&) = delete;
@@ -30,20 +34,17 @@ class SharedFile {
   [[nodiscard]] static bool reserve(std::span<std::byte> part) noexcept;
 
   /// Precondition: no other process uses the file yet.
-  void create_lock() noexcept;
+  void create_lock() noexcept { lock_->initialize(); }
 
-  enum class Locked {
-    yes,
-    holder_died,  ///< the caller has the lock, and the contents may be half changed
-    timed_out,
-  };
-  [[nodiscard]] Locked lock(std::chrono::seconds timeout) noexcept;
-  void unlock() noexcept;
+  using Locked = platform::SharedLock::Locked;
+  [[nodiscard]] Locked lock(std::chrono::seconds timeout) noexcept { return lock_->lock(timeout); }
+  void unlock() noexcept { lock_->unlock(); }
 
  private:
   explicit SharedFile(std::span<std::byte> memory) noexcept : memory_(memory) {}
 
   std::span<std::byte> memory_;
+  std::unique_ptr<platform::SharedLock> lock_;
 };
 
 }  // namespace peercore

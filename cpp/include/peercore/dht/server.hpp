@@ -7,9 +7,9 @@
 #include <vector>
 
 #include "peercore/base/clock.hpp"
+#include "peercore/base/file_descriptor.hpp"
 #include "peercore/base/result.hpp"
 #include "peercore/dht/node.hpp"
-#include "peercore/net/file_descriptor.hpp"
 #include "peercore/net/loop_driver.hpp"
 
 namespace peercore::dht {
@@ -20,7 +20,7 @@ class Server final : private net::Poller::Handler, private net::TimerHeap::Handl
   using OnOutcomes = std::function<void(std::vector<Outcome>)>;
 
   /// `socket` is bound, and of the family AF_INET6 if `config.ipv6`. `loop` outlives the server.
-  Server(net::LoopDriver& loop, net::FileDescriptor socket, const Config& config, OnOutcomes on_outcomes);
+  Server(net::LoopDriver& loop, FileDescriptor socket, const Config& config, OnOutcomes on_outcomes);
   Server(const Server&) = delete;
   Server& operator=(const Server&) = delete;
   ~Server();
@@ -40,7 +40,7 @@ class Server final : private net::Poller::Handler, private net::TimerHeap::Handl
   [[nodiscard]] Time now() const noexcept { return {loop_.now(), SystemClock::coarse_wall()}; }
 
   net::LoopDriver& loop_;
-  net::FileDescriptor socket_;
+  FileDescriptor socket_;
   bool ipv6_;
   Node node_;
   OnOutcomes on_outcomes_;

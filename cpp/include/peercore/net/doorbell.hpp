@@ -4,8 +4,8 @@
 #include <memory>
 #include <vector>
 
+#include "peercore/base/platform/events.hpp"
 #include "peercore/base/result.hpp"
-#include "peercore/net/file_descriptor.hpp"
 #include "peercore/net/poller.hpp"
 #include "peercore/net/shared_channel.hpp"
 #include "peercore/net/system_calls.hpp"
@@ -21,18 +21,18 @@ class Doorbell final : private Poller::Handler {
   /// A limit, because every loop iteration polls all channels.
   static constexpr std::size_t kMaxChannels = 64;
 
-  /// Errors as Poller::add's.
+  /// Errors as Poller::add's. It always fails in the POSIX build, which has no such channels.
   [[nodiscard]] static Result<std::unique_ptr<Doorbell>> create(Poller& poller, SystemCalls& calls);
   Doorbell(const Doorbell&) = delete;
   Doorbell& operator=(const Doorbell&) = delete;
-  ~Doorbell() { poller_.remove(event_.get(), *this); }
+  ~Doorbell() { poller_.remove(event_.fd(), *this); }
 
   /// Passed to peer processes, which `ring` it.
-  [[nodiscard]] int fd() const noexcept { return event_.get(); }
+  [[nodiscard]] int fd() const noexcept { return event_.fd(); }
   static void ring(int bell) noexcept;
 
   [[nodiscard]] bool is_full() const noexcept { return channels_.size() == kMaxChannels; }
-  /// Reports EPOLLIN to the handler of `socket` when `channel` is ready; for reading only while it watches EPOLLIN.
+  /// Reports kReadable to the handler of `socket` when `channel` is ready; for reading only while it asks for that.
   void add(SharedChannel& channel, int socket) { channels_.push_back({&channel, socket}); }
   void remove(const SharedChannel& channel) noexcept;
 
@@ -51,12 +51,12 @@ class Doorbell final : private Poller::Handler {
     friend bool operator==(const Entry&, const Entry&) = default;
   };
 
-  Doorbell(Poller& poller, FileDescriptor event) noexcept : poller_(poller), event_(std::move(event)) {}
+  Doorbell(Poller& poller, platform::Wakeup event) noexcept : poller_(poller), event_(std::move(event)) {}
   [[nodiscard]] bool is_ready(const Entry& entry) const noexcept;
   void on_ready(std::uint32_t /*events*/) override {}  // `dispatch` polls anyway
 
   Poller& poller_;
-  FileDescriptor event_;
+  platform::Wakeup event_;
   std::vector<Entry> channels_;
 };
 

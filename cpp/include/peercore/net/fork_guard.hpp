@@ -5,7 +5,7 @@
 
 namespace peercore::net {
 
-/// Detects a fork. A child must not touch what it shares with its parent (an epoll set, a connection) or what it lacks
+/// Detects a fork. A child must not touch what it shares with its parent (a poller, a connection) or what it lacks
 /// (a thread). Thread-safe; a check is one relaxed load.
 class ForkGuard {
  public:

@@ -8,9 +8,9 @@
 #include <string>
 #include <vector>
 
+#include "peercore/base/file_descriptor.hpp"
 #include "peercore/base/result.hpp"
 #include "peercore/net/address.hpp"
-#include "peercore/net/file_descriptor.hpp"
 #include "peercore/net/fork_guard.hpp"
 #include "peercore/net/loop_driver.hpp"
 #include "peercore/net/stream.hpp"

@@ -9,7 +9,7 @@
 #include <vector>
 
 #include "peercore/base/clock.hpp"
-#include "peercore/net/file_descriptor.hpp"
+#include "peercore/base/file_descriptor.hpp"
 #include "peercore/net/fork_guard.hpp"
 #include "peercore/net/loop_driver.hpp"
 #include "peercore/net/plain_stream.hpp"

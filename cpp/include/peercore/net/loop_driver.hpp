@@ -10,7 +10,6 @@
 #include "peercore/base/clock.hpp"
 #include "peercore/base/result.hpp"
 #include "peercore/net/doorbell.hpp"
-#include "peercore/net/file_descriptor.hpp"
 #include "peercore/net/fork_guard.hpp"
 #include "peercore/net/inbox.hpp"
 #include "peercore/net/poller.hpp"
@@ -97,12 +96,11 @@ class LoopDriver final : public Scheduler, private Poller::Handler {
   SystemCalls& calls_;
   ForkGuard guard_;
   std::unique_ptr<Poller> poller_;
-  FileDescriptor timer_;
   std::shared_ptr<Inbox> inbox_;
   std::unique_ptr<Doorbell> doorbell_;  ///< created on demand
   TlsBuffers tls_buffers_;
   std::optional<AcceptFailure> accept_failure_;
-  std::optional<Seconds> armed_for_;  ///< the timerfd's deadline, if armed
+  std::optional<Seconds> armed_for_;  ///< the time of the poller's alarm, if set
   std::size_t seen_ = 0;              ///< events since timers last ran
   bool polled_ = true;                ///< the last turn polled descriptors and timers
   bool in_turn_ = false;

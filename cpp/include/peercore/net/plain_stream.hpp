@@ -4,7 +4,7 @@
 #include <span>
 #include <vector>
 
-#include "peercore/net/file_descriptor.hpp"
+#include "peercore/base/file_descriptor.hpp"
 #include "peercore/net/fork_guard.hpp"
 #include "peercore/net/stream.hpp"
 #include "peercore/net/system_calls.hpp"

@@ -26,7 +26,7 @@ class RandomPool {
  private:
   void refill();
 
-  std::array<std::uint8_t, 256> pool_{};  // the maximum that getrandom never truncates
+  std::array<std::uint8_t, 256> pool_{};  // the maximum of `platform::fill_random`
   std::size_t at_ = pool_.size();
   ForkGuard guard_;
 };

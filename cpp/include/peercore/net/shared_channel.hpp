@@ -9,7 +9,7 @@
 #include <string_view>
 #include <utility>
 
-#include "peercore/net/file_descriptor.hpp"
+#include "peercore/base/file_descriptor.hpp"
 #include "peercore/net/system_calls.hpp"
 
 namespace peercore::net {

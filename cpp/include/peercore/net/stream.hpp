@@ -30,12 +30,12 @@ class Stream : public ByteStream, private Poller::Handler {
   /// Checks an idle connection without consuming data: would_block means open and quiet, done means unexpected bytes.
   /// TLS session tickets are processed on the way.
   [[nodiscard]] virtual Io peek() = 0;
-  /// The epoll events to wait for. TLS may have to write in order to read.
+  /// The events to wait for. TLS may have to write in order to read.
   [[nodiscard]] virtual std::uint32_t wanted_events(bool reading, bool writing) const noexcept = 0;
   [[nodiscard]] virtual int fd() const noexcept = 0;
 
  private:
-  void on_ready(std::uint32_t events) final { watcher_->on_ready((events & (EPOLLHUP | EPOLLERR)) != 0); }
+  void on_ready(std::uint32_t events) final { watcher_->on_ready((events & (kHangUp | kError)) != 0); }
 
   Poller* poller_ = nullptr;
   Watcher* watcher_ = nullptr;

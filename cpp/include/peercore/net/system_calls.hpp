@@ -1,12 +1,13 @@
 #pragma once
 
-#include <sys/epoll.h>
 #include <sys/socket.h>
 #include <sys/types.h>
 
 #include <cstddef>
-#include <ctime>
+#include <memory>
 #include <string>
+
+#include "peercore/base/platform/events.hpp"
 
 namespace peercore::net {
 
@@ -25,8 +26,10 @@ class SystemCalls {
   virtual ssize_t recv(int fd, void* into, std::size_t size, int flags) = 0;
   virtual ssize_t send(int fd, const void* from, std::size_t size, int flags) = 0;
   virtual ssize_t sendmsg(int fd, const msghdr& message, int flags) = 0;
-  virtual ssize_t recvmsg(int fd, msghdr& message, int flags) = 0;
+  /// Received descriptors are closed on exec.
+  virtual ssize_t recvmsg(int fd, msghdr& message) = 0;
 
+  /// The new socket is non-blocking and closed on exec.
   virtual int socket(int family, int type, int protocol) = 0;
   virtual int connect(int fd, const sockaddr* to, socklen_t size) = 0;
   virtual int bind(int fd, const sockaddr* to, socklen_t size) = 0;
@@ -46,23 +49,15 @@ class SystemCalls {
   /// 1 if the peer of a Unix socket runs as this user, 0 if not, -1 with `errno`.
   virtual int is_same_user(int fd) = 0;
 
-  virtual int epoll_create() = 0;
-  virtual int epoll_ctl(int epoll, int operation, int fd, epoll_event* event) = 0;
-  /// Never waits.
-  virtual int epoll_poll(int epoll, epoll_event* events, int max) = 0;
-
-  /// Non-blocking, closed on exec.
-  virtual int eventfd() = 0;
-  /// A zeroed memfd of `size` bytes, sealed against resizing. Closed on exec.
+  /// See `platform::create_sealed_memory`.
   virtual int shared_memory(std::size_t size) = 0;
-  /// Monotonic, non-blocking, closed on exec.
-  virtual int timerfd_create() = 0;
-  /// Absolute time of the monotonic clock; {0, 0} disarms.
-  virtual int timerfd_settime(int fd, const timespec& when) = 0;
+
+  /// These two fail as their `create` does.
+  virtual std::unique_ptr<platform::EventSet> event_set() = 0;
+  virtual platform::Wakeup wakeup() = 0;
 };
 
-/// Sets TCP_NODELAY, and keepalive probes after 60 s of silence. Caps the retransmission timeout at a second
-/// (Linux 6.15), so that a connection recovers soon after an outage. Failures are ignored.
+/// Sets TCP_NODELAY, keepalive probes and `platform::tcp_timer_options`. Failures are ignored.
 void tune_tcp(SystemCalls& calls, int fd);
 
 /// "Connection refused" for ECONNREFUSED. Thread-safe.

@@ -48,7 +48,8 @@ class ChangeLog {
 
   /// Reads begin after the last saved record. If the caller is `alone` with the file, it is emptied when it is new or
   /// was left by another `owner`. Errors: invalid_argument (no such log), out_of_memory.
-  [[nodiscard]] static Result<ChangeLog> open(int fd, bool alone, std::int64_t owner, const Sizes& sizes);
+  [[nodiscard]] static Result<ChangeLog> open(int fd, const std::string& path, bool alone, std::int64_t owner,
+                                              const Sizes& sizes);
 
   /// Whether `read` may return something. Takes no lock.
   [[nodiscard]] bool has_news() const noexcept;

@@ -10,6 +10,8 @@
 
 #ifdef __SSE2__
 #include <emmintrin.h>
+
+#include "peercore/base/platform/system.hpp"
 #endif
 
 // The innermost loops of a JSON reader (RFC 8259, as Python's json module takes it), inline because a call for each
@@ -140,7 +142,7 @@ inline const char* take_many_digits(const char* at, const char* end, std::uint64
 // [at, end) of a number's text is not empty and well-formed.
 inline Number any_real(const char* at, const char* end) noexcept {
   Number number;
-  const auto [stop, error] = std::from_chars(at, end, number.real);
+  const auto [stop, error] = platform::parse_double(at, end, number.real);
   if (error == std::errc{} && stop == end) {
     number.kind = NumberKind::real;
   }

@@ -4,7 +4,7 @@
 
 #include <utility>
 
-namespace peercore::net {
+namespace peercore {
 
 /// Owns one file descriptor. Closing it in a forked child does not affect the parent.
 class FileDescriptor {
@@ -36,4 +36,4 @@ class FileDescriptor {
   int fd_ = -1;
 };
 
-}  // namespace peercore::net
+}  // namespace peercore
