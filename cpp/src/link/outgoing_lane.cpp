@@ -21,7 +21,8 @@ constexpr std::size_t kLargePayload = std::size_t{1} << 20U;
 Tail copy(std::string_view payload) {
   Memory memory = allocate_memory(payload.size());
   std::memcpy(memory.get(), payload.data(), payload.size());
-  return {{memory.get(), payload.size()}, std::shared_ptr<char[]>(std::move(memory))};
+  const std::string_view bytes(memory.get(), payload.size());
+  return {bytes, std::shared_ptr<char[]>(std::move(memory))};
 }
 
 void borrow(ByteQueue& queue, const Tail& tail, std::size_t writable) {

@@ -10,9 +10,9 @@
 
 #ifdef __SSE2__
 #include <emmintrin.h>
+#endif
 
 #include "peercore/base/platform/system.hpp"
-#endif
 
 // The innermost loops of a JSON reader (RFC 8259, as Python's json module takes it), inline because a call for each
 // token would cost as much as the token. All of them look at [at, end) only.
