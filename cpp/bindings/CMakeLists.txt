@@ -50,6 +50,11 @@ unity_group(_core others ${pybind11_sources})
 if(Python_VERSION VERSION_LESS 3.14 AND NOT APPLE)
   target_link_options(_core PRIVATE -Wl,--wrap=__gxx_personality_v0)
 endif()
+if(APPLE)
+  # asio exports its symbols, which the loader would merge with those of another extension's version of it.
+  target_link_options(
+    _core PRIVATE LINKER:-exported_symbol,_PyInit__core LINKER:-exported_symbol,_peercore_set_sodium_random)
+endif()
 target_compile_definitions(
   _core PRIVATE PEERCORE_VERSION="${PROJECT_VERSION}" PEERCORE_BUILD_TYPE="${CMAKE_BUILD_TYPE}"
                 PEERCORE_SANITIZERS="${PEERCORE_SANITIZE}")
