@@ -7,6 +7,7 @@ from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 from peercore.base import atomic_file
+from peercore.base.platform import files
 from peercore.registry import registry_file
 
 NOW = 1_767_323_045.5  # 2026-01-02T03:04:05.500000+00:00
@@ -102,7 +103,7 @@ def on_a_loop(action):
 
 def use_disk(patch, disk):
     """Put a FailingDisk in the place of `os` wherever the registry's file is written."""
-    for module in (registry_file, atomic_file):
+    for module in (registry_file, atomic_file, files):
         patch.setattr(module, "os", disk)
 
 

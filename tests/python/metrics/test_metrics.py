@@ -18,6 +18,7 @@ from waiting import until
 from watched import everything
 
 from peercore import Identity, Node, Relay, metrics
+from peercore.base.platform import POSIX
 from peercore.metrics.components import COMPONENTS, UP
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
@@ -45,6 +46,8 @@ async def test_every_component_shows_every_metric(tmp_path: Path) -> None:
         found = samples(registry)
     assert {labels["component"] for labels in found["peercore_up"]} == set(COMPONENTS)
     expected = {f"peercore_{kind}_{each.name}" for kind, component in COMPONENTS.items() for each in component.metrics}
+    if POSIX:  # it has no QUIC
+        expected = {name for name in expected if "_quic_" not in name}
     assert expected - {name.removesuffix("_bucket") for name in found} == set()
 
 

@@ -276,13 +276,13 @@ def test_folder_that_cannot_be_made(tmp_path):
     with pytest.raises(OSError, match="file"):
         PersistentOfflineQueue(str(tmp_path / "file" / "queue.db"))
     with pytest.raises(OSError, match="nowhere"):
-        PersistentOfflineQueue("/proc/nowhere/queue.db")
+        PersistentOfflineQueue("/dev/fd/nowhere/queue.db")
 
 
 async def test_folder_that_cannot_be_written():
-    queue = PersistentOfflineQueue("/proc/queue.db")
+    queue = PersistentOfflineQueue("/dev/fd/queue.db")  # not even root can create a file there
     for _ in range(2):
-        with pytest.raises(sqlite3.OperationalError, match=r"unable to open.*/proc/queue\.db"):
+        with pytest.raises(sqlite3.OperationalError, match=r"unable to open.*/fd/queue\.db"):
             await put(queue)
     await queue.close()
 
