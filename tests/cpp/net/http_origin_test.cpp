@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "net/http_client_fixture.hpp"
+#include "peercore/base/platform/system.hpp"
 
 namespace peercore::net::testing {
 namespace {
@@ -158,6 +159,12 @@ TEST_F(HttpOriginTest, APostThatCrossedThePeersCloseIsSentAgain) {
   origin->submit(post.exchange);
   server = FileDescriptor();
   http.uncork();
+  if (platform::is_posix_build()) {  // it cannot prove that the request never arrived
+    run_until_done(post);
+    EXPECT_TRUE(post.exchange.error);
+    EXPECT_EQ(origin->counters().resent, 0U);
+    return;
+  }
   loop.run_until([&] { return origin->counters().resent == 1; });
   const FileDescriptor fresh = listener.accept(0);
   EXPECT_NE(receive(fresh, post), "");
