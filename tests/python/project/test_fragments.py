@@ -183,7 +183,12 @@ async def test_a_service_fragment_runs(location, run, service_names):
     await run(FRAGMENTS[location].replace("127.0.0.1:8001", address), service_names)
 
 
-@pytest.mark.parametrize("location", MESH_FRAGMENTS)
+def with_platform_marker(location):
+    marks = [pytest.mark.linux_only("processes=True")] if "processes=True" in FRAGMENTS[location] else []
+    return pytest.param(location, marks=marks)
+
+
+@pytest.mark.parametrize("location", [with_platform_marker(each) for each in MESH_FRAGMENTS])
 async def test_a_mesh_fragment_runs(location, run, mesh_names):
     # An event consumer would loop forever, so it stops after the first event.
     await run(FRAGMENTS[location].replace("event.ack()", "event.ack(); break"), mesh_names)

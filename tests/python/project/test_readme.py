@@ -101,7 +101,8 @@ def test_documented_names_are_there_after_a_plain_import(tmp_path: Path) -> None
     left_out = ("changelog.md", "api.md")  # `make docs` imports what api.md lists
     text = "".join(page.read_text() for page in PAGES if page.name not in left_out and page.parent.name != "formats")
     names = set(re.findall(r"(?<!from )\bpeercore(?:\.[A-Za-z]\w*)+", text)) | {"peercore.services.rate_limiter"}
-    names -= {"peercore.json", "peercore.service", "peercore.notify"}  # two files, and a setting of PostgreSQL
+    names -= {"peercore.json", "peercore.posix", "peercore.service"}  # files
+    names -= {"peercore.notify"}  # a setting of PostgreSQL
     assert "peercore.cbor" in names
     code = f"""
 import peercore
