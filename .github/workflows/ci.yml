@@ -63,7 +63,7 @@ jobs:
           restore-keys: ${{ matrix.what }}-
       - run: make ${{ matrix.what }}
 
-  # macOS is experimental, so a failure here blocks nothing. The Makefile needs Debian, so this job installs as a user does.
+  # macOS is experimental, so a failure here blocks nothing. The job does without the Makefile, which needs Debian.
   macos:
     name: macOS (experimental)
     runs-on: macos-latest
