@@ -17,6 +17,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from peercore.base import database
+from peercore.base.platform import files
 from tests.sim.mesh.world import World, running_loop
 
 WRITEBACK_S = 30.0
@@ -155,6 +156,8 @@ def install() -> None:
 
     database.SerialThread, sqlite3.connect, shutil.disk_usage = _Thread, connect_and_note, usage
     os.fsync, os.fdatasync, os.pwrite = note_sync, note_sync, write_at
+    # The POSIX build would preallocate through `write_at`, and so give a seed another run than the Linux build does.
+    files._fill = lambda descriptor, start, end: os.posix_fallocate(descriptor, start, end - start)
 
 
 def _check_room(is_needed: bool) -> None:
