@@ -214,6 +214,7 @@ async def test_a_clock_that_is_far_off_is_logged(
 
 
 @pytest.mark.parametrize(("host", "key"), [("127.0.0.1", None), ("[::1]", b"k" * 32)], indirect=["host"])
+@pytest.mark.linux_only("Noticing a closed UDP port")
 async def test_a_node_that_has_ended_is_dropped_without_waiting(host: str, key: bytes | None) -> None:
     new = partial(Dht, f"udp://{host}:0", network_key=key)
     async with new() as seed, new(seed.address) as node:

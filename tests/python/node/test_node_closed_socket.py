@@ -4,10 +4,13 @@ import os
 import socket
 from contextlib import suppress
 
+import pytest
 from node_pairs import identity
 from waiting import SAFETY_S, until
 
 from peercore import Node, Relay
+
+pytestmark = pytest.mark.linux_only("Tuning the retransmissions of TCP")
 
 
 def other_end_of(client):
