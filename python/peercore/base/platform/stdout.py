@@ -6,10 +6,14 @@ import os
 import select
 import sys
 import threading
+import time
 from contextlib import suppress
 from typing import Any, Protocol
 
+from peercore.base import clock
 from peercore.base.platform import POSIX
+
+_RETRY_S = 10.0
 
 
 class ReaderWatch(Protocol):
@@ -47,13 +51,12 @@ class _PollWatch:
             # macOS reports a hang-up only if some event is asked for. This one does not occur.
             self._poll.register(sys.stdout.fileno(), select.POLLRDBAND)
 
-    def poll(self, timeout_s: float | None, /) -> bool:
-        timeout_ms = None if timeout_s is None else timeout_s * 1000
-        for descriptor, events in self._poll.poll(timeout_ms):
-            if events & (select.POLLERR | select.POLLHUP):
-                return True
-            self._poll.unregister(descriptor)  # it cannot be watched, as a terminal on macOS
-            self._poll.poll(timeout_ms)
+    def poll(self, timeout_s: float, /) -> bool:
+        deadline = clock.monotonic() + timeout_s
+        if any(events & (select.POLLERR | select.POLLHUP) for _, events in self._poll.poll(timeout_s * 1000)):
+            return True
+        # macOS returns early for a terminal, and may do so without any event for what is readable, such as a file.
+        time.sleep(max(0.0, deadline - clock.monotonic()))
         return False
 
     def fileno(self) -> int:
@@ -63,7 +66,8 @@ class _PollWatch:
         return self._fired
 
     def _wait(self, writer: int) -> None:
-        self.poll(None)
+        while not self.poll(_RETRY_S):
+            pass
         with suppress(OSError):  # the watch has been closed
             os.write(writer, b"\0")  # closing would not do, if a forked child has a copy
         os.close(writer)

@@ -2,9 +2,14 @@
 
 import os
 import select
+import time
 from contextlib import redirect_stdout
 from pathlib import Path
+from types import SimpleNamespace
 
+import pytest
+
+from peercore.base.platform import stdout as platform_stdout
 from peercore.base.platform.stdout import reader_watch
 
 
@@ -22,3 +27,16 @@ def test_it_fires_when_the_reader_of_a_pipe_goes() -> None:
 def test_it_never_fires_for_a_file(tmp_path: Path) -> None:
     with (tmp_path / "output").open("w") as stdout, redirect_stdout(stdout), reader_watch() as watch:
         assert not watch.poll(0.01)
+
+
+@pytest.mark.parametrize("events", [[], [(1, select.POLLNVAL)]], ids=["file", "terminal"])
+def test_a_poll_that_returns_early_as_on_macos_does_not_fire_it(
+    monkeypatch: pytest.MonkeyPatch, events: list[tuple[int, int]]
+) -> None:
+    monkeypatch.setattr(platform_stdout, "POSIX", True)
+    monkeypatch.setattr(select, "poll", lambda: SimpleNamespace(register=lambda *_: None, poll=lambda _: events))
+    with reader_watch() as watch:
+        assert select.select([watch], [], [], 0.1)[0] == []
+        start = time.monotonic()
+        assert not watch.poll(0.05)
+        assert time.monotonic() - start > 0.04
