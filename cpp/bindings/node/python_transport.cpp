@@ -8,6 +8,7 @@
 #include "base/bindings.hpp"
 #include "base/errors.hpp"
 #include "node/node_host.hpp"
+#include "peercore/base/platform/sockets.hpp"
 #include "peercore/net/local_stream.hpp"
 #include "peercore/net/plain_stream.hpp"
 #include "peercore/node/peer_id.hpp"
@@ -123,7 +124,8 @@ std::unique_ptr<net::ByteStream> stream_of(NodeHost& host, const py::object& med
   if (py::isinstance<py::int_>(medium)) {
     FileDescriptor socket(medium.cast<int>());
     std::unique_ptr<net::Stream> stream;
-    if (scheme == "memory") {  // both ends are nodes, so they can go on to shared memory
+    // Both ends of memory:// are nodes, so they can go on to shared memory.
+    if (scheme == "memory" && platform::has_shared_memory_links()) {
       stream = std::make_unique<net::LocalStream>(driver.io(), std::move(socket), role);
     } else {
       stream = std::make_unique<net::PlainStream>(driver.io().calls(), std::move(socket));

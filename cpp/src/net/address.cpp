@@ -137,7 +137,7 @@ std::optional<Address> Address::shortcut() const {
   const auto six = unwrap<sockaddr_in6>(*this);
   const bool v4 = family() == AF_INET && ntohl(unwrap<sockaddr_in>(*this).sin_addr.s_addr) >> 24U == kLoopbackNetwork;
   const bool v6 = family() == AF_INET6 && IN6_IS_ADDR_LOOPBACK(&six.sin6_addr);
-  if ((!v4 && !v6) || !platform::has_abstract_sockets()) {
+  if ((!v4 && !v6) || !platform::has_shared_memory_links()) {
     return std::nullopt;
   }
   using namespace std::string_literals;

@@ -32,7 +32,9 @@ void restore_tcp_timers(int fd) noexcept;
 
 // ---- Links through shared memory, which the POSIX build lacks. There the other functions fail with ENOSYS.
 
-/// Whether Unix sockets can have abstract names. Such a link begins on one.
+[[nodiscard]] bool has_shared_memory_links() noexcept;
+
+/// Whether Unix sockets can have abstract names. Between processes, such a link begins on one.
 [[nodiscard]] bool has_abstract_sockets() noexcept;
 
 /// 1 if the peer of a Unix socket runs as this user, 0 if not, -1 with `errno`.

@@ -73,6 +73,8 @@ std::optional<std::size_t> unacknowledged_bytes(int fd) noexcept {
 
 // ---- Links through shared memory
 
+bool has_shared_memory_links() noexcept { return true; }
+
 bool has_abstract_sockets() noexcept { return true; }
 
 int is_same_user(int fd) noexcept {

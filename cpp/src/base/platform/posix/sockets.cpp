@@ -51,6 +51,8 @@ std::optional<std::size_t> unacknowledged_bytes(int /*fd*/) noexcept { return st
 
 // ---- Links through shared memory
 
+bool has_shared_memory_links() noexcept { return false; }
+
 bool has_abstract_sockets() noexcept { return false; }
 
 int is_same_user(int /*fd*/) noexcept { return not_available(); }
