@@ -55,7 +55,8 @@ void use_shared_file(py::handle object, int fd, const std::string& path, std::si
   ratelimit::BucketTable& own = self.state->table;
   const SharedTable table =
       value_or_raise(SharedTable::open(file->contents(), secret, SharedFile::reserve, own.rules(), own.counters()));
-  auto shared = std::make_unique<SharedBuckets>(SharedBuckets{std::move(file), table});
+  auto shared =
+      std::make_unique<SharedBuckets>(SharedBuckets{std::move(file), table, platform::SharedLock::lock_path(path)});
   // No link in a file that was found is followed before it has been rebuilt.
   throw_unless(shared->locked([](SharedTable& found) { found.repair(); }));
   self.state->shared = std::move(shared);
@@ -162,7 +163,7 @@ bool SharedBuckets::lock() noexcept {
     return false;
   }
   if (locked == SharedFile::Locked::failed) {
-    PyErr_SetFromErrnoWithFilename(PyExc_OSError, "the lock file of the rate limiter's shared memory");
+    PyErr_SetFromErrnoWithFilename(PyExc_OSError, lock_path.c_str());
     return false;
   }
   if (locked == SharedFile::Locked::holder_died) {

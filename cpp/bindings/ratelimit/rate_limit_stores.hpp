@@ -2,6 +2,7 @@
 
 #include <memory>
 #include <optional>
+#include <string>
 
 #include "base/python_api.hpp"
 #include "peercore/base/shared_file.hpp"
@@ -13,6 +14,7 @@ namespace peercore::bindings {
 struct SharedBuckets {
   std::unique_ptr<SharedFile> file;
   ratelimit::SharedTable table;
+  std::string lock_path;  ///< for errors
 
   /// False with a Python error set. Runs Python code for a key that is no text.
   [[nodiscard]] bool digest(PyObject* key, ratelimit::SharedTable::Digest& out) const;

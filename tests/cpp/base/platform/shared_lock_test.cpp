@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <sys/file.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -105,6 +106,22 @@ TEST_F(SharedLockTest, TheCallersFlockLastsAsLongAsTheMappingAndDoesNotCollide) 
   EXPECT_NE(::flock(other.get(), LOCK_EX | LOCK_NB), 0);
   file_.reset();
   EXPECT_EQ(::flock(other.get(), LOCK_EX | LOCK_NB), 0);
+}
+
+TEST_F(SharedLockTest, WorksWithoutAFreeDescriptor) {
+  const pid_t child = ::fork();
+  if (child == 0) {
+    const rlimit few{64, 64};
+    bool works = ::setrlimit(RLIMIT_NOFILE, &few) == 0;
+    for (int i = 0; i < 3 && works; ++i) {
+      while (::dup(STDERR_FILENO) >= 0) {
+      }
+      works = file_->lock(kNoWait) == Locked::yes;
+      file_->unlock();
+    }
+    ::_exit(works ? 0 : 1);
+  }
+  EXPECT_EQ(status_of(child), 0);
 }
 
 TEST_F(SharedLockTest, WorksAfterItsLockFileWasRemoved) {

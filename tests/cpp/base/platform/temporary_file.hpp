@@ -7,6 +7,7 @@
 #include <string>
 
 #include "peercore/base/file_descriptor.hpp"
+#include "peercore/base/platform/shared_lock.hpp"
 
 namespace peercore::testing {
 
@@ -23,7 +24,7 @@ struct TemporaryFile {
     ::unlink(path.c_str());
   }
 
-  [[nodiscard]] std::string lock_path() const { return path + ".lock"; }
+  [[nodiscard]] std::string lock_path() const { return platform::SharedLock::lock_path(path); }
 };
 
 }  // namespace peercore::testing

@@ -22,10 +22,12 @@ class SharedLock {
     failed,  ///< with `errno`: the POSIX build could not open its lock file
   };
 
-  /// `state` is in the mapping of the file `fd`, which is at `path`. The POSIX build creates `path` + ".lock".
+  /// `state` is in the mapping of the file `fd`, which is at `path`. The POSIX build creates `lock_path(path)`.
   /// A `flock` on `fd` lasts as long as both the mapping and this object. Null, with `errno`, when descriptors run out.
   [[nodiscard]] static std::unique_ptr<SharedLock> create(std::span<std::byte, kBytes> state, int fd,
                                                           const std::string& path);
+
+  [[nodiscard]] static std::string lock_path(const std::string& path) { return path + ".lock"; }
 
   SharedLock() = default;
   SharedLock(const SharedLock&) = delete;

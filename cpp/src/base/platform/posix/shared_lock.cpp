@@ -2,7 +2,7 @@
 // in the shared memory, which then stays set. It needs a file of its own, because the callers `flock` the mapped one.
 //
 // A `flock` belongs to an open file, which threads and forked children would share. The lock file is therefore opened
-// for each use. That also lets it be removed, as the cleaner of /tmp does.
+// for each use. So all processes also agree on a new one after the cleaner of /tmp has removed an idle one.
 
 #include "peercore/base/platform/shared_lock.hpp"
 
@@ -28,18 +28,15 @@ static_assert(HeldFlag::is_always_lock_free);
 
 class FileLock final : public SharedLock {
  public:
-  FileLock(HeldFlag& held, FileDescriptor mapped, std::string path) noexcept
-      : held_(held), mapped_(std::move(mapped)), path_(std::move(path)) {
-    ::fstat(mapped_.get(), &mapped_status_);
+  FileLock(HeldFlag& held, int mapped, std::string path) noexcept
+      : held_(held), mapped_(mapped), path_(std::move(path)) {
+    ::fstat(mapped_, &mapped_status_);
+    keep_spare();
   }
 
-  // A daemon closes all descriptors after its fork, and reuses their numbers.
   ~FileLock() override {
-    struct stat now {};
-    if (::fstat(mapped_.get(), &now) != 0 || now.st_dev != mapped_status_.st_dev ||
-        now.st_ino != mapped_status_.st_ino) {
-      static_cast<void>(mapped_.release());
-    }
+    close_copy(spare_);
+    close_copy(mapped_);
   }
 
   void initialize() noexcept override { held_ = 0; }
@@ -49,7 +46,11 @@ class FileLock final : public SharedLock {
     const auto deadline = std::chrono::steady_clock::now() + timeout;
     for (std::chrono::microseconds pause{10};; pause = std::min(2 * pause, kMaxPause)) {
       const Locked locked = try_lock();
-      if (locked != Locked::timed_out || std::chrono::steady_clock::now() >= deadline) {
+      if (locked != Locked::timed_out) {
+        return locked;
+      }
+      keep_spare();
+      if (std::chrono::steady_clock::now() >= deadline) {
         return locked;
       }
       std::this_thread::sleep_for(pause);
@@ -57,15 +58,20 @@ class FileLock final : public SharedLock {
   }
 
   void unlock() noexcept override {
-    const FileDescriptor file(locked_fd_);
+    const int file = locked_fd_;
     held_ = 0;
-    ::flock(file.get(), LOCK_UN);  // closing is not enough if another thread has forked meanwhile
+    ::flock(file, LOCK_UN);  // closing is not enough if another thread has forked meanwhile
+    ::close(file);
+    keep_spare();
   }
 
  private:
   [[nodiscard]] Locked try_lock() noexcept {
-    // Anybody can plant a file or a symlink in /tmp, and would then be able to hold the lock or to remove it.
-    FileDescriptor file(::open(path_.c_str(), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, S_IRUSR | S_IWUSR));
+    FileDescriptor file(open_lock_file());
+    if (!file.is_open() && errno == EMFILE) {
+      close_copy(spare_.exchange(-1));
+      file.reset(open_lock_file());
+    }
     if (!file.is_open()) {
       return Locked::failed;
     }
@@ -74,6 +80,7 @@ class FileLock final : public SharedLock {
     if ((!is_locked && errno != EWOULDBLOCK) || ::fstat(file.get(), &status) != 0) {
       return Locked::failed;
     }
+    // Anybody can plant a file in /tmp, and would then be able to hold the lock or to remove it.
     if (status.st_uid != mapped_status_.st_uid || (status.st_mode & (S_IRWXG | S_IRWXO)) != 0) {
       errno = EACCES;
       return Locked::failed;
@@ -86,8 +93,27 @@ class FileLock final : public SharedLock {
     return was_held ? Locked::holder_died : Locked::yes;
   }
 
+  [[nodiscard]] int open_lock_file() const noexcept {
+    return ::open(path_.c_str(), O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, S_IRUSR | S_IWUSR);
+  }
+
+  void keep_spare() noexcept {
+    if (spare_ < 0) {
+      close_copy(spare_.exchange(::fcntl(mapped_, F_DUPFD_CLOEXEC, 0)));
+    }
+  }
+
+  // Only if it still is a descriptor of the mapped file. A daemon closes all descriptors, and reuses their numbers.
+  void close_copy(int fd) const noexcept {
+    struct stat now {};
+    if (::fstat(fd, &now) == 0 && now.st_dev == mapped_status_.st_dev && now.st_ino == mapped_status_.st_ino) {
+      ::close(fd);
+    }
+  }
+
   HeldFlag& held_;
-  FileDescriptor mapped_;  // on macOS a mapping does not keep the caller's `flock` alive
+  int mapped_;                  // on macOS a mapping does not keep the caller's `flock` alive
+  std::atomic<int> spare_{-1};  // a copy of it, which makes room for the lock file when descriptors run out
   struct stat mapped_status_ {};
   std::string path_;
   int locked_fd_ = -1;  // only the holder uses it
@@ -96,11 +122,11 @@ class FileLock final : public SharedLock {
 }  // namespace
 
 std::unique_ptr<SharedLock> SharedLock::create(std::span<std::byte, kBytes> state, int fd, const std::string& path) {
-  FileDescriptor mapped(::fcntl(fd, F_DUPFD_CLOEXEC, 0));
-  if (!mapped.is_open()) {
+  const int mapped = ::fcntl(fd, F_DUPFD_CLOEXEC, 0);
+  if (mapped < 0) {
     return nullptr;
   }
-  return std::make_unique<FileLock>(*reinterpret_cast<HeldFlag*>(state.data()), std::move(mapped), path + ".lock");
+  return std::make_unique<FileLock>(*reinterpret_cast<HeldFlag*>(state.data()), mapped, lock_path(path));
 }
 
 }  // namespace peercore::platform
