@@ -61,6 +61,7 @@ async def test_an_mcp_server_gets_the_original_limit():
     assert int(await asyncio.to_thread(Path("limit").read_text)) == SOFT
 
 
+@pytest.mark.linux_only("processes=True")
 async def test_a_tasks_child_process_gets_the_original_limit(tmp_path):
     (tmp_path / "work.py").write_text(TASKS)
     async with Mesh(None, create=True, listen=HERE) as mesh:

@@ -27,6 +27,7 @@ from benchmarks.node.nat import (
     internet,
     relay_in,
 )
+from peercore.base.platform import POSIX
 from peercore.node.nat import check, hole_punch
 
 pytestmark = pytest.mark.integration
@@ -88,7 +89,7 @@ def test_two_hosts_behind_one_nat_link_at_their_local_addresses(net: Internet, s
         neighbour.run("ip route add default via 10.1.0.1")
         if scheme == "quic":
             net.routers[0].run("nft add rule inet filter forward iifname lan oifname office meta l4proto tcp drop")
-        pair = Pair(stack, net, (net.hosts[0], neighbour), listen="quic://0.0.0.0:0")
+        pair = Pair(stack, net, (net.hosts[0], neighbour), listen=None if POSIX else "quic://0.0.0.0:0")
         pair.runs_over(scheme)
         pair.relay.close()
         net.routers[0].run("ip link set wan0 down")

@@ -105,6 +105,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.linux_only("Ranking addresses by routes and drivers")
 def test_container_bridges_come_after_every_other_interface(namespaces: object) -> None:
     with pair() as (near, _):
         commands = []
