@@ -249,6 +249,7 @@ async def test_steps_of_the_mailboxs_clock_change_no_order_and_lose_nothing(post
 
 
 @pytest.mark.integration
+@pytest.mark.linux_only("Reserving space for the queue's journal")
 async def test_on_a_full_disk_it_refuses_new_mail_and_delivering_makes_room(post, disk):
     async with post.mailbox(), post.client(ALICE) as alice:
         await post.register(BOB)
