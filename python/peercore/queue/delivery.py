@@ -250,7 +250,9 @@ class DeliveryWorker:
     async def idle(self) -> None:
         """Wait until no send is in progress, and a new scan of the queue finds no message that is due.
 
-        The call does not wait for future retries, for recipients that are marked offline, or for other workers.
+        The call does not wait for future retries, for recipients that are marked offline or paused by a
+        ``Retry-After``, or for other workers. Retries that become due meanwhile prolong it, so give it a timeout if a
+        large backlog may keep failing.
 
         Raises
         ------
