@@ -109,6 +109,9 @@ TEST_F(SharedLockTest, TheCallersFlockLastsAsLongAsTheMappingAndDoesNotCollide) 
 }
 
 TEST_F(SharedLockTest, WorksWithoutAFreeDescriptor) {
+  // UBSAN needs a pipe to check a virtual call for the first time.
+  ASSERT_EQ(file_->lock(kNoWait), Locked::yes);
+  file_->unlock();
   const pid_t child = ::fork();
   if (child == 0) {
     const rlimit few{64, 64};
