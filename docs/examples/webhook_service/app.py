@@ -55,7 +55,7 @@ async def prepare(message: QueuedMessage, body: bytes) -> dict[str, str]:
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     # Without order, a payload that always fails does not block its customer's other webhooks.
-    worker = HttpDeliveryWorker(queue, pool, headers=prepare, order="none", cleanup_interval=3600)
+    worker = HttpDeliveryWorker(queue, pool, headers=prepare, order="none", pause_after_429=True, cleanup_interval=3600)
     async with pool, queue, worker:
         yield
     await engine.dispose()

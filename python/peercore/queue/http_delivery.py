@@ -15,7 +15,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
-from peercore.base.options import check_text
+from peercore.base.options import check_text, read_flag
 from peercore.outbox.errors import DoNotRetry, RetryLater
 from peercore.outbox.holds import Health
 from peercore.outbox.sender import call_hook
@@ -81,8 +81,8 @@ class HttpDeliveryWorker(DeliveryWorker):
     - A 2xx response is a delivery, whatever its body.
     - 429, 502 to 504, 521 to 524 and a failure to connect postpone the message, under `DeliveryWorker`'s rule for an
       open circuit breaker. A ``Retry-After`` in such a response pauses this worker's sends to the whole recipient, for
-      1 to 300 s. With ``order="none"``, a postponement after a 429, a failure to connect or an open circuit breaker
-      also pauses the recipient, for 1 s, except during `idle`. ``queue.mark_peer_online`` ends a pause.
+      1 to 300 s. With ``order="none"``, a postponement after a failure to connect or an open circuit breaker also
+      pauses the recipient, for 1 s, except during `idle`. ``queue.mark_peer_online`` ends a pause.
     - Everything else is a failed attempt. That includes an unregistered recipient, and a redirect. The error names the
       redirect's ``Location``.
 
@@ -111,6 +111,9 @@ class HttpDeliveryWorker(DeliveryWorker):
         `peercore.errors.DoNotRetry` or `peercore.errors.RetryLater` to decide about this message. A ``Retry-After``
         still pauses the recipient. Any other exception is logged, and changes nothing. The call counts toward
         ``send_timeout``.
+    pause_after_429
+        With ``order="none"``, whether a 429 without ``Retry-After`` causes that pause of 1 s too. That spares a
+        throttled endpoint its whole backlog. But if it throttles only some messages, they then delay its others.
     concurrency, per_recipient, dead_letter_expired
         As for `DeliveryWorker`, with other defaults.
     **options
@@ -130,6 +133,7 @@ class HttpDeliveryWorker(DeliveryWorker):
         path: str = "",
         headers: HeadersFunction | None = None,
         on_response: Callable[[QueuedMessage, Response], Any] | None = None,
+        pause_after_429: bool = False,
         concurrency: int = 256,
         per_recipient: int = 8,  # without order, this many requests still fit into a peer's 10 connections
         dead_letter_expired: bool = True,
@@ -145,6 +149,7 @@ class HttpDeliveryWorker(DeliveryWorker):
         if on_response is not None and not callable(on_response):
             raise TypeError(f"on_response must be callable, not {type(on_response).__name__}")
         check_text(path=path)
+        self._pause_after_429 = read_flag("pause_after_429", pause_after_429)
         self._pool = pool
         self._path = path
         self._headers = headers
@@ -200,7 +205,7 @@ class HttpDeliveryWorker(DeliveryWorker):
         """Return what a failed attempt has shown about its recipient."""
         error = result.exception
         # Where order is kept, the postponed message itself holds back the recipient's others.
-        pauses = not self._settings.in_order and _concerns_all_messages(error)
+        pauses = not self._settings.in_order and self._concerns_all_messages(error)
         pause_s = _PAUSE_S if pauses and result.postpone_s else 0.0
         if error is not None and was_rejected_by_pool(error):  # no request was made
             return Health(pause_s, is_pause_optional=True)
@@ -208,13 +213,13 @@ class HttpDeliveryWorker(DeliveryWorker):
             return Health(pause_s, is_stalled=getattr(error.__cause__, "timed_out", False), is_pause_optional=True)
         return Health(is_stalled=result.timed_out or isinstance(error, asyncio.TimeoutError))
 
-
-def _concerns_all_messages(error: BaseException | None) -> bool:
-    """Return whether a recipient's other messages would fail in the same way. One payload may be the cause of a 5xx."""
-    if isinstance(error, PeerUnavailable):
-        # A Retry-After has paused the recipient already.
-        return error.status in (None, _TOO_MANY_REQUESTS) and error.retry_after is None
-    return error is not None and is_instance(error, "peercore.pool.refusals", "CircuitBreakerOpenError")
+    def _concerns_all_messages(self, error: BaseException | None) -> bool:
+        """Return whether a recipient's other messages would fail in the same way. One payload may cause a 5xx."""
+        if isinstance(error, PeerUnavailable):
+            is_throttled = self._pause_after_429 and error.status == _TOO_MANY_REQUESTS
+            # A Retry-After has paused the recipient already.
+            return (error.status is None or is_throttled) and error.retry_after is None
+        return error is not None and is_instance(error, "peercore.pool.refusals", "CircuitBreakerOpenError")
 
 
 def _add_headers(headers: dict[str, str], added: Any) -> None:

@@ -265,7 +265,7 @@ async def test_on_response_decides_only_its_own_message(queue, pool, bob, decisi
 
     bob.handler = responding(429, **headers)
     await asyncio.gather(*(put(queue) for _ in range(20)))
-    await send_due(queue, pool, on_response=decide, order="none", per_recipient=1)
+    await send_due(queue, pool, on_response=decide, order="none", pause_after_429=True, per_recipient=1)
     assert len(bob.requests) == requests
 
 
@@ -373,7 +373,7 @@ async def until_paused(worker):
 async def test_without_order_an_outage_pauses_the_whole_recipient(queue, pool, bob, wall_clock, cause):
     await begin_outage(pool, bob, cause)
     ids = await asyncio.gather(*(put(queue) for _ in range(40)))
-    async with HttpDeliveryWorker(queue, pool, order="none", lease_seconds=HOUR) as worker:
+    async with HttpDeliveryWorker(queue, pool, order="none", pause_after_429=True, lease_seconds=HOUR) as worker:
         await until_paused(worker)
         assert worker.stats()["postponed"] <= 8
         if cause == "refused":
@@ -393,7 +393,7 @@ async def test_without_order_idle_tries_every_due_message_despite_an_outage(queu
     """A program that runs from cron stops its worker after `idle`."""
     await begin_outage(pool, bob, cause)
     await asyncio.gather(*(put(queue) for _ in range(40)))
-    async with HttpDeliveryWorker(queue, pool, order="none", lease_seconds=HOUR) as worker:
+    async with HttpDeliveryWorker(queue, pool, order="none", pause_after_429=True, lease_seconds=HOUR) as worker:
         if is_paused_already:
             await until_paused(worker)
         await worker.idle()
@@ -409,7 +409,7 @@ async def test_idle_keeps_a_retry_after_that_arrives_during_a_pause(queue, pool,
 
     bob.handler = ask_for_a_pause_later
     await asyncio.gather(*(put(queue, "bob", {"slow": slow}) for slow in (False, True)))
-    worker = HttpDeliveryWorker(queue, pool, order="none", lease_seconds=HOUR)
+    worker = HttpDeliveryWorker(queue, pool, order="none", pause_after_429=True, lease_seconds=HOUR)
     async with worker:
         await until_paused(worker)
         await put(queue)
@@ -422,7 +422,7 @@ async def test_an_old_message_that_gets_a_429_pauses_its_recipient_only_briefly(
     bob.handler = responding(429)
     await put(queue)
     wall_clock.advance(HOUR)  # its own delay is then 10 s
-    async with HttpDeliveryWorker(queue, pool, order="none") as worker:
+    async with HttpDeliveryWorker(queue, pool, order="none", pause_after_429=True) as worker:
         await until_paused(worker)
         bob.handler = accept
         later = await put(queue)
@@ -431,8 +431,8 @@ async def test_an_old_message_that_gets_a_429_pauses_its_recipient_only_briefly(
     assert bob.accepted == [later]
 
 
-@pytest.mark.parametrize("status", [500, 502, 503, 522])
-async def test_without_order_a_5xx_pauses_nothing(queue, pool, bob, status):
+@pytest.mark.parametrize("status", [429, 500, 502, 503, 522])
+async def test_without_order_a_429_or_5xx_pauses_nothing_by_default(queue, pool, bob, status):
     bob.handler = responding(status)
     await asyncio.gather(*(put(queue) for _ in range(40)))
     async with HttpDeliveryWorker(queue, pool, order="none"):
