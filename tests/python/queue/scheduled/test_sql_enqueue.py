@@ -189,6 +189,18 @@ async def test_unrelated_serializable_transactions_both_commit(queue, connect, h
     assert len(await queue.records()) == 20
 
 
+async def test_a_serializable_repeat_that_overlaps_the_delivery_succeeds_when_retried(queue, app):
+    await enqueue(app, message_id="a")
+    with pytest.raises(asyncpg.SerializationError):
+        async with app.transaction(isolation="serializable"):
+            await app.execute("SELECT")  # takes a snapshot in which the message is pending
+            await queue.mark_delivered("a")
+            await enqueue(app, message_id="a")
+    async with app.transaction(isolation="serializable"):
+        assert await enqueue(app, message_id="a") == "a"
+    assert await queue.purge() == {"delivered": 1}
+
+
 @pytest.mark.parametrize("isolation", ["read committed", "serializable"])
 @pytest.mark.parametrize("delay", [None, DAY])
 async def test_a_repeated_id_needs_the_same_content_in_any_spelling(queue, app, delay, isolation):
