@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -72,9 +73,14 @@ async def test_entries_are_read_before_the_first_wait() -> None:
 
 async def test_a_cancelled_call_leaves_the_validator_usable() -> None:
     validator, entries = EntrySignatureValidator(), signed_ones(100)
+    # The only thread is kept busy. Otherwise the check could finish before the task first waits for it.
+    executor, cancelled = ThreadPoolExecutor(max_workers=1), threading.Event()
+    executor.submit(cancelled.wait)
+    asyncio.get_running_loop().set_default_executor(executor)
     checking = asyncio.create_task(validator.validate_entries(entries))
     await asyncio.sleep(0)
     checking.cancel()
+    cancelled.set()
     with pytest.raises(asyncio.CancelledError):
         await checking
     assert all(result.valid for result in await validator.validate_entries(entries))
