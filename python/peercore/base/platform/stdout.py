@@ -6,7 +6,6 @@ import os
 import select
 import sys
 import threading
-import time
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -47,6 +46,7 @@ class _PollWatch:
     def __init__(self) -> None:
         self._poll = select.poll()
         self._fired: int | None = None
+        self._closed = threading.Event()
         with suppress(OSError, ValueError):  # no file descriptor
             # macOS reports a hang-up only if some event is asked for. This one does not occur.
             self._poll.register(sys.stdout.fileno(), select.POLLRDBAND)
@@ -56,7 +56,7 @@ class _PollWatch:
         if any(events & (select.POLLERR | select.POLLHUP) for _, events in self._poll.poll(timeout_s * 1000)):
             return True
         # macOS returns early for a terminal, and may do so without any event for what is readable, such as a file.
-        time.sleep(max(0.0, deadline - clock.monotonic()))
+        self._closed.wait(max(0.0, deadline - clock.monotonic()))
         return False
 
     def fileno(self) -> int:
@@ -66,10 +66,11 @@ class _PollWatch:
         return self._fired
 
     def _wait(self, writer: int) -> None:
-        while not self.poll(_RETRY_S):
-            pass
-        with suppress(OSError):  # the watch has been closed
-            os.write(writer, b"\0")  # closing would not do, if a forked child has a copy
+        while not self._closed.is_set():
+            if self.poll(_RETRY_S):
+                with suppress(OSError):  # the watch has been closed
+                    os.write(writer, b"\0")  # closing would not do, if a forked child has a copy
+                break
         os.close(writer)
 
     def __enter__(self) -> _PollWatch:
@@ -79,3 +80,4 @@ class _PollWatch:
         if self._fired is not None:
             os.close(self._fired)
             self._fired = None
+        self._closed.set()

@@ -2,6 +2,7 @@
 
 import os
 import select
+import threading
 import time
 from contextlib import redirect_stdout
 from pathlib import Path
@@ -30,13 +31,17 @@ def test_it_never_fires_for_a_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("events", [[], [(1, select.POLLNVAL)]], ids=["file", "terminal"])
-def test_a_poll_that_returns_early_as_on_macos_does_not_fire_it(
+def test_a_poll_that_returns_early_as_on_macos_neither_fires_it_nor_leaves_a_thread(
     monkeypatch: pytest.MonkeyPatch, events: list[tuple[int, int]]
 ) -> None:
     monkeypatch.setattr(platform_stdout, "POSIX", True)
     monkeypatch.setattr(select, "poll", lambda: SimpleNamespace(register=lambda *_: None, poll=lambda _: events))
+    earlier = set(threading.enumerate())
     with reader_watch() as watch:
         assert select.select([watch], [], [], 0.1)[0] == []
+        (thread,) = set(threading.enumerate()) - earlier
         start = time.monotonic()
         assert not watch.poll(0.05)
         assert time.monotonic() - start > 0.04
+    thread.join(10)
+    assert not thread.is_alive()
