@@ -191,11 +191,11 @@ async def test_unrelated_serializable_transactions_both_commit(queue, connect, h
 
 async def test_a_serializable_repeat_that_overlaps_the_delivery_succeeds_when_retried(queue, app):
     await enqueue(app, message_id="a")
+    await app.execute("BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT")  # takes a snapshot in which the message is pending
+    await queue.mark_delivered("a")
     with pytest.raises(asyncpg.SerializationError):
-        async with app.transaction(isolation="serializable"):
-            await app.execute("SELECT")  # takes a snapshot in which the message is pending
-            await queue.mark_delivered("a")
-            await enqueue(app, message_id="a")
+        await enqueue(app, message_id="a")
+    await app.execute("ROLLBACK")
     async with app.transaction(isolation="serializable"):
         assert await enqueue(app, message_id="a") == "a"
     assert await queue.purge() == {"delivered": 1}
