@@ -7,6 +7,7 @@ import asyncio
 import ctypes
 import shutil
 import sqlite3
+import sys
 import tempfile
 import time
 from contextlib import closing
@@ -85,6 +86,16 @@ def heap_bytes() -> int:
     mallinfo.restype, sqlite_used.restype = _MallocInfo, ctypes.c_int64
     _, _, _, _, mapped, _, _, in_arenas, _, _ = mallinfo().fields
     return in_arenas + mapped - sqlite_used()
+
+
+def grow_intern_table() -> None:
+    """Make CPython resize its table of interned strings now, so that this does not look like a leak later.
+
+    Short-lived strings, such as the parts of paths, use up the table's free entries. If many modules are loaded, it
+    then grows once, by almost 1 MiB.
+    """
+    for number in range(100_000):
+        sys.intern(f"short-lived {number}")
 
 
 def trim_heap() -> None:

@@ -26,7 +26,7 @@ from peercore.errors import NotPermitted
 from peercore.groups import Group
 from peercore.spaces import Change, Space
 from tests.soak.journal import ANSWER, ARRIVED, WRONG, obey, tell
-from tests.soak.mesh.holdings import heap_bytes, trim_heap
+from tests.soak.mesh.holdings import grow_intern_table, heap_bytes, trim_heap
 from tests.soak.mesh.ledger import ACKNOWLEDGED, ROSTER, STALL, SUBSCRIBED
 from tests.soak.mesh.seats import FOUNDER, GATEWAY, SHARERS, VISITOR, WITH_CHILDREN, seat_of
 from tests.soak.mesh.traffic import Traffic, checked, items_of
@@ -114,6 +114,7 @@ class Member:
                 background.append(asyncio.create_task(self._read_events()))
             if self.part.name == GATEWAY:
                 await stack.enter_async_context(self._traffic.gateway())
+                grow_intern_table()
             for task in background:
                 task.add_done_callback(_report_end)
                 stack.push_async_callback(_cancel, task)
