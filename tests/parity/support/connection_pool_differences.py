@@ -16,7 +16,7 @@ from typing import Any
 from connection_pool_sides import BASELINE, PEER, Side, outcome
 from difference import Difference
 
-from tests.servers.misbehaviour import BODY, FLAWLESS, MISBEHAVIOURS, WHOLE
+from tests.servers.misbehaviour import BODY, FLAWLESS, WHOLE
 from tests.servers.scripted import ScriptedServer, Step, answer, forever, hang, json_answer, pause, request, send
 
 _BUSY: list[Step] = [forever(request(), send(answer(status=503)))]
@@ -222,11 +222,11 @@ async def _metrics_after_stop(side: Side) -> Any:
 
 
 async def _unasked_answer(side: Side) -> Any:
-    kept = MISBEHAVIOURS["bytes on an idle connection"].script
-    with ScriptedServer(kept, FLAWLESS) as server:
+    with ScriptedServer([request(), send(WHOLE), hang()], FLAWLESS) as server:
         manager = side.manager(server.url)
         assert await manager.get(PEER, "/") == {"ok": True}
-        await asyncio.sleep(0.1)
+        server.connections[0].send(json_answer(b'{"stolen": true}'))  # the server's thread could be late under load
+        await asyncio.sleep(0.05)
         return await outcome(manager.get(PEER, "/"))
 
 
