@@ -169,15 +169,16 @@ class Traffic:
         """One MCP session, with the agent itself or with the catalog of the whole mesh."""
         path, tool = self._dice.choice([(f"/mcp/{to}/{to}-tools", "talk"), ("/mcp", f"{to}-tools_talk")])
         try:
-            return await asyncio.wait_for(self._session(path, tool, message), _CALL_TIMEOUT_S)
+            return await self._session(path, tool, message)
         except asyncio.TimeoutError:
             return UNSURE, path, "timed out"
 
     async def _session(self, path: str, tool: str, message: Message) -> Outcome:
+        """Only the tool's call times out. An abandoned session would keep its server's process for half an hour."""
         headers = {"Accept": "application/json"}
 
         async def post(**request: Any) -> Any:
-            return await self._http.post(path, json={"jsonrpc": "2.0", **request}, headers=headers)
+            return await self._http.post(path, json={"jsonrpc": "2.0", **request}, headers=headers, timeout=None)
 
         greeting = await post(id=1, method="initialize", params=_HELLO)
         if "mcp-session-id" not in greeting.headers:
@@ -185,9 +186,10 @@ class Traffic:
         headers["Mcp-Session-Id"] = greeting.headers["mcp-session-id"]
         try:
             await post(method="notifications/initialized")
-            response = await post(id=2, method="tools/call", params={"name": tool, "arguments": message})
+            call = post(id=2, method="tools/call", params={"name": tool, "arguments": message})
+            response = await asyncio.wait_for(call, _CALL_TIMEOUT_S)
         finally:
-            await self._http.delete(path, headers=headers)
+            await self._http.delete(path, headers=headers, timeout=None)
         if response.status_code != 200 or "json" not in response.headers["content-type"]:
             return UNSURE, path, response.status_code, response.text
         if "error" in (body := response.json()):
