@@ -100,7 +100,8 @@ async def test_a_second_latest_selects_no_older_failure(store, capsys, days_befo
     await store._table.clear_requests([record])
     await pass_days(store, days_after)
     assert await selected(store, capsys, latest=True) == (DIGESTS[-1:] if status == "failed" else [])
-    assert (await selected(store, capsys))[:2] == DIGESTS[:2]
+    # A restored job may change places with one that was submitted in the same millisecond.
+    assert sorted(await selected(store, capsys)) == sorted(DIGESTS if status == "failed" else DIGESTS[:2])
 
 
 async def test_latest_archives_no_job_that_has_an_archived_jobs_number(store, capsys):
