@@ -248,10 +248,10 @@ void PythonTransport::finish_dial(std::uint64_t number, Result<std::unique_ptr<n
           py::arg("number"), py::arg("medium"), py::arg("scheme"), "Complete a dial that the node has asked for.")
       .def(
           "fail_dial",
-          [](NodeHost& self, std::uint64_t number, const std::string& reason) {
-            running(self).transport().finish_dial(number, Error{Errc::connect_failed, reason});
+          [](NodeHost& self, std::uint64_t number, const std::string& reason, int os_error) {
+            running(self).transport().finish_dial(number, Error{Errc::connect_failed, reason, os_error});
           },
-          py::arg("number"), py::arg("reason"), "Fail a dial that the node has asked for.")
+          py::arg("number"), py::arg("reason"), py::arg("os_error"), "Fail a dial that the node has asked for.")
       .def(
           "relay_of",
           [](NodeHost& self, const std::string& peer_id) -> py::object {

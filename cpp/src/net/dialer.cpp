@@ -69,6 +69,7 @@ class Dial::Attempt final : private Poller::Handler {
   }
 
   [[nodiscard]] const std::string& reason() const noexcept { return reason_; }
+  [[nodiscard]] int os_error() const noexcept { return os_error_; }
   [[nodiscard]] FileDescriptor take_socket() noexcept { return std::move(socket_); }
 
  private:
@@ -83,7 +84,7 @@ class Dial::Attempt final : private Poller::Handler {
     return State::connected;
   }
   State fail(int os_error) {
-    dial_.os_error_ = os_error;
+    os_error_ = os_error;
     return fail(describe_errno(os_error));
   }
   State fail(std::string reason) {
@@ -105,6 +106,7 @@ class Dial::Attempt final : private Poller::Handler {
   bool is_shortcut_ = false;
   bool waits_ = false;
   std::string reason_;
+  int os_error_ = 0;
 };
 
 Dial::Dial(LoopDriver& loop, Resolver& resolver, DialTarget target, Done done)
@@ -162,7 +164,7 @@ void Dial::race_for(const Result<Resolver::Addresses>& found) {
 
 void Dial::follow(const ConnectRace::Step& step) {
   if (step.failed) {
-    finish(failed(reasons_));
+    finish(failed(reasons_, os_error_));
   } else if (step.start) {
     wait_for_next_start();
     begin_attempt(*step.start);
@@ -183,7 +185,7 @@ void Dial::begin_attempt(std::size_t index) {
       connected(index);
       break;
     case Attempt::State::failed:
-      attempt_failed(index, attempts_[index]->reason());
+      attempt_failed(index);
       break;
     case Attempt::State::in_progress:
       break;
@@ -194,13 +196,14 @@ void Dial::attempt_ready(std::size_t index) {
   if (attempts_[index]->outcome() == Attempt::State::connected) {
     connected(index);
   } else {
-    attempt_failed(index, attempts_[index]->reason());
+    attempt_failed(index);
   }
 }
 
-void Dial::attempt_failed(std::size_t index, const std::string& reason) {
+void Dial::attempt_failed(std::size_t index) {
   if (!is_shortcut(addresses_[index])) {  // an internal detail
-    reasons_ += (reasons_.empty() ? "" : "; ") + addresses_[index].text() + ": " + reason;
+    reasons_ += (reasons_.empty() ? "" : "; ") + addresses_[index].text() + ": " + attempts_[index]->reason();
+    os_error_ = attempts_[index]->os_error();
   }
   attempts_[index].reset();
   follow(race_->on_failed(index, loop_.now()));
@@ -272,8 +275,8 @@ void Dial::leave_poller() noexcept {
 
 // ---- Completion
 
-Error Dial::failed(const std::string& reasons) const {
-  return {Errc::connect_failed, "cannot connect to " + target_.text() + " (" + reasons + ")"};
+Error Dial::failed(const std::string& reasons, int os_error) const {
+  return {Errc::connect_failed, "cannot connect to " + target_.text() + " (" + reasons + ")", os_error};
 }
 
 Error Dial::timeout() const {

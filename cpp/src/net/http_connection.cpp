@@ -86,7 +86,7 @@ void HttpConnection::dial(Seconds deadline) {
 
 void HttpConnection::on_dialed(Result<std::unique_ptr<Stream>> dialed) {
   if (!dialed) {
-    exchange_->os_error = dialed.error().code == Errc::connect_failed ? dialing_->os_error() : 0;
+    exchange_->os_error = dialed.error().os_error;
     fail(dialed.error());
     return;
   }

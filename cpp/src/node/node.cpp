@@ -7,7 +7,6 @@
 #include "peercore/base/assert.hpp"
 #include "peercore/base/backoff.hpp"
 #include "peercore/crypto/random.hpp"
-#include "peercore/net/system_calls.hpp"
 
 namespace peercore::node {
 namespace {
@@ -39,12 +38,11 @@ std::string_view likely_cause(Connection& connection, bool has_network_key) {
   return was_silent ? "; the other node may require a network_key" : "";
 }
 
-// An Error has no errno, but a transport ends its text with the system's words in brackets. A broker or a relay that
-// refuses the connection says nothing about the peer.
+// A broker or a relay that refuses the connection says nothing about the peer.
 DialFailure failure_of(const Route& route, const Error& error) {
-  const auto is = [&](int number) { return error.detail.ends_with(net::describe_errno(number) + ")"); };
+  const bool nothing_listens = error.os_error == ECONNREFUSED || error.os_error == ENOENT;
   const bool is_direct = rank_of(route.scheme) <= rank_of("ws");
-  return is_direct && (is(ECONNREFUSED) || is(ENOENT)) ? DialFailure::gone : DialFailure::other;
+  return is_direct && nothing_listens ? DialFailure::gone : DialFailure::other;
 }
 
 DialFailure failure_of(const Connection& connection) {

@@ -13,7 +13,6 @@ import asyncio
 import errno
 import inspect
 import itertools
-import os
 from collections.abc import Callable, Iterable
 
 from peercore import _core
@@ -224,10 +223,10 @@ class Connector:
                 stream.close()
         except Exception as error:
             reason = f"cannot connect to {address}: {type(error).__name__}: {error}"
-            if isinstance(error, ConnectionRefusedError | FileNotFoundError):
-                reason += f" ({os.strerror(errno.ECONNREFUSED)})"  # the wording of a native dial when nothing listens
+            # By the class, because a transport need not set `errno`.
+            nothing_listens = isinstance(error, ConnectionRefusedError | FileNotFoundError)
             if core is not None and core.running:
-                core.fail_dial(number, reason)
+                core.fail_dial(number, reason, errno.ECONNREFUSED if nothing_listens else 0)
 
     async def _search(self, peer_id: str) -> None:
         """Ask all protocols at once, and use their results in their order."""

@@ -189,6 +189,7 @@ TEST_F(DialerTest, RefusedByAllItTellsEveryReason) {
   EXPECT_EQ(error.code, Errc::connect_failed);
   EXPECT_EQ(error.detail, "cannot connect to peer.test:" + text + " (127.0.0.1:" + text +
                               ": Connection refused; 127.0.0.2:" + text + ": Connection refused)");
+  EXPECT_EQ(error.os_error, ECONNREFUSED);
   expect_nothing_left();
 }
 

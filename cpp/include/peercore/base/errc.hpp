@@ -120,6 +120,8 @@ inline constexpr int kLastErrc = static_cast<int>(Errc::link_lost);
 struct Error {
   Errc code;
   std::string detail;
+  /// The `errno` with which a connection attempt failed, such as ECONNREFUSED. 0 for other errors.
+  int os_error = 0;
 
   /// `detail` when there is one, else the category's message for the code.
   [[nodiscard]] std::string message() const;

@@ -45,16 +45,13 @@ struct DialTarget {
 /// Dial.
 class Dial final : private TimerHeap::Handler, private Poller::Handler {
  public:
-  /// The stream, or Errc::host_not_found, connect_failed (with each address's reason), connect_timeout (with the stage
-  /// reached), tls_failed, tls_certificate, invalid_argument (Unix path).
+  /// The stream, or Errc::host_not_found, connect_failed (with each address's reason, and the last one's `os_error`),
+  /// connect_timeout (with the stage reached), tls_failed, tls_certificate, invalid_argument (Unix path).
   using Done = std::function<void(Result<std::unique_ptr<Stream>>)>;
 
   Dial(const Dial&) = delete;
   Dial& operator=(const Dial&) = delete;
   ~Dial();
-
-  /// The `errno` of the last address that failed, or 0.
-  [[nodiscard]] int os_error() const noexcept { return os_error_; }
 
  private:
   friend class Dialer;
@@ -68,7 +65,7 @@ class Dial final : private TimerHeap::Handler, private Poller::Handler {
   void race_for(const Result<Resolver::Addresses>& found);
   void follow(const ConnectRace::Step& step);
   void begin_attempt(std::size_t index);
-  void attempt_failed(std::size_t index, const std::string& reason);
+  void attempt_failed(std::size_t index);
   void attempt_ready(std::size_t index);
   void connected(std::size_t index);
   void begin_tls(FileDescriptor socket);
@@ -84,7 +81,7 @@ class Dial final : private TimerHeap::Handler, private Poller::Handler {
   void finish(Result<std::unique_ptr<Stream>> result);
   void give_up() noexcept;
   void leave_poller() noexcept;
-  [[nodiscard]] Error failed(const std::string& reasons) const;
+  [[nodiscard]] Error failed(const std::string& reasons, int os_error = 0) const;
   [[nodiscard]] Error timeout() const;
 
   LoopDriver& loop_;
@@ -101,7 +98,7 @@ class Dial final : private TimerHeap::Handler, private Poller::Handler {
   std::optional<ConnectRace> race_;
   std::vector<std::unique_ptr<Attempt>> attempts_;
   std::string reasons_;  ///< of the attempts that failed
-  int os_error_ = 0;
+  int os_error_ = 0;     ///< of the last of them
   std::unique_ptr<TlsStream> handshaking_;
 };
 
