@@ -8,6 +8,7 @@
 #include "base/bindings.hpp"
 #include "base/gil.hpp"
 #include "peercore/net/fork_guard.hpp"
+#include "peercore/queue/retry_policy.hpp"
 #include "peercore/storage/ofd_locks.hpp"
 #include "peercore/wire/json/value.hpp"
 #include "queue/queue_calls.hpp"
@@ -520,6 +521,27 @@ using Class = py::class_<Engine>;
       });
 }
 
+// The core's rules that the engine for PostgreSQL applies too.
+[[gnu::cold]] void register_queue_rules(py::module_& module) {
+  module.def("equal_payloads", wire::json::equal_json_text, py::arg("left"), py::arg("right"),
+             "Return whether two JSON texts differ at most in white space and escapes.");
+  module.def(
+      "is_last_attempt",
+      [](std::int64_t retry_count, double max_retries) {
+        const queue::Scalar limit{max_retries};
+        return queue::is_last_attempt(retry_count, &limit);
+      },
+      py::arg("retry_count"), py::arg("max_retries"), "Return whether a message's next failure is final.");
+  module.def(
+      "queue_retry_delay",
+      [](std::int64_t retry_count, double jitter, double chance) {
+        return Seconds(queue::RetryPolicy{jitter}.delay(retry_count, chance)).count();
+      },
+      py::arg("retry_count"), py::arg("jitter"), py::arg("chance"),
+      "Return the seconds before a message's next attempt. `chance` is a random number from 0 to 1.");
+  module.attr("MAX_QUEUE_RETRY_DELAY_S") = Seconds(queue::RetryPolicy::kMaxDelay).count();
+}
+
 }  // namespace
 
 [[gnu::cold]] void register_queue_engine(py::module_& module) {
@@ -572,6 +594,7 @@ using Class = py::class_<Engine>;
       "Return the JSON text of a value made of built-in types, or None where json.dumps has to decide.");
   module.def("is_readable_payload", wire::json::is_json, py::arg("text"),
              "Return whether a text is JSON that the queue reads back.");
+  register_queue_rules(module);
   module.attr("WORKER_DIED") = Queue::kWorkerDied;
   module.attr("MESSAGE_EXPIRED") = Queue::kExpired;
   module.attr("LAST_ERROR") = Queue::kLastError;

@@ -11,7 +11,8 @@ namespace {
 // Whatever is not a number above zero counts as zero.
 double positive(double value) noexcept { return value > 0.0 ? value : 0.0; }
 
-// v1.2's `retry_count >= max_retries - 1`, without overflow. NULL and text, on which v1.2 fails, are the default.
+}  // namespace
+
 bool is_last_attempt(std::int64_t retry_count, const Scalar* max_retries) noexcept {
   if (const auto* real = std::get_if<double>(max_retries)) {
     return static_cast<double>(retry_count) >= *real - 1;
@@ -20,8 +21,6 @@ bool is_last_attempt(std::int64_t retry_count, const Scalar* max_retries) noexce
   const std::int64_t max = integer != nullptr ? *integer : kDefaultMaxRetries;
   return retry_count >= max || retry_count == max - 1;
 }
-
-}  // namespace
 
 std::chrono::microseconds RetryPolicy::delay(std::int64_t retry_count, double chance) const noexcept {
   constexpr double kMicroseconds = 1e6;

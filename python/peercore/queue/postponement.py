@@ -9,9 +9,9 @@ is therefore left for attempts that count. `expiry` looks after the messages tha
 from __future__ import annotations
 
 import sys
-import traceback
 from typing import Any
 
+from peercore import _core
 from peercore.base.retry_after import parse_retry_after
 from peercore.outbox.errors import RetryLater
 from peercore.outbox.schedule import to_epoch
@@ -20,7 +20,7 @@ from peercore.queue.backoff import MIN_DELAY_S
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import REPLAY_LIFETIME_S
 
-MAX_DELAY_S = 300.0
+MAX_DELAY_S = _core.MAX_QUEUE_RETRY_DELAY_S
 """The longest delay before a retry. If a retry is over twice as far away, the engines assume a clock change."""
 
 _MIN_AUTOMATIC_DELAY_S = 1.0
@@ -87,12 +87,12 @@ def retry_after_delay(header: str, now: float) -> float:
 
 def was_rejected_by_pool(error: BaseException) -> bool:
     """Return whether one of the pools refused to send, without contacting the peer."""
-    if is_instance(error, "peercore.ratelimit.errors", "RateLimitExceeded"):
-        # The rate limiter raises this class too, perhaps after `send` has had an effect. Only its origin tells.
-        modules = [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
-        return bool(modules) and modules[-1].startswith("peercore.pool.")
-    is_breaker_open = is_instance(error, "peercore.pool.refusals", "CircuitBreakerOpenError")
-    return is_breaker_open or is_instance(error, "peercore.pool.errors", "PoolSaturated")
+    # A plain `RateLimitExceeded` does not count: the rate limiter may raise it after `send` has had an effect.
+    return (
+        is_instance(error, "peercore.ratelimit.errors", "PeerRateLimitExceeded")
+        or is_instance(error, "peercore.pool.refusals", "CircuitBreakerOpenError")
+        or is_instance(error, "peercore.pool.errors", "PoolSaturated")
+    )
 
 
 def _retry_after(error: Any) -> str | None:

@@ -148,10 +148,10 @@ DIFFERENCES = [
     ),
     Difference(
         "more than 120 messages a minute",
-        "the documented exception; v1.2 cannot import it, so its side of this is no limit",
+        "a subclass of the documented exception; v1.2 cannot import it, so its side of this is no limit",
         _above_the_rate,
         v1_2="ImportError",
-        native="RateLimitExceeded",
+        native="PeerRateLimitExceeded",
         compat=True,
     ),
     Difference(

@@ -12,6 +12,10 @@ namespace peercore::queue {
 /// v1.2's `max_retries` of a row that holds none.
 inline constexpr std::int64_t kDefaultMaxRetries = 5;
 
+/// Whether the next failure is final: v1.2's `retry_count >= max_retries - 1`, without overflow. Null and text, on
+/// which v1.2 fails, count as the default.
+[[nodiscard]] bool is_last_attempt(std::int64_t retry_count, const Scalar* max_retries) noexcept;
+
 /// What follows a failed attempt to deliver. Pure arithmetic.
 struct RetryPolicy {
   /// The maximum delay before jitter, as in v1.2.

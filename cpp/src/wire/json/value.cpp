@@ -1,6 +1,7 @@
 #include "peercore/wire/json/value.hpp"
 
-#include <string>
+#include <cstdint>
+#include <vector>
 
 #include "peercore/wire/json/scan.hpp"
 #include "peercore/wire/json/text.hpp"
@@ -70,16 +71,39 @@ const char* container_end(const char* at, const char* end, std::size_t max_depth
   }
 }
 
-// Removes the white space outside strings. `text` must be valid JSON.
-std::string without_space(std::string_view text) {
-  const char* const end = text.data() + text.size();
-  std::string compact;
-  for (const char* at = skip_space(text.data(), end); at != end;) {
-    const char* const stop = *at == '"' ? string_end(at, end) : at + 1;
-    compact.append(at, stop);
-    at = skip_space(stop, end);
+// Takes a whole string, or one other character, from the rest of a valid JSON text. Empty at its end.
+std::string_view take_token(std::string_view& rest) noexcept {
+  const char* const end = rest.data() + rest.size();
+  const char* const at = skip_space(rest.data(), end);
+  if (at == end) {
+    return {};
   }
-  return compact;
+  const char* const stop = *at == '"' ? string_end(at, end) : at + 1;
+  rest = {stop, end};
+  return {at, stop};
+}
+
+// The code points of a valid string, which is given with its quotes.
+std::vector<std::uint32_t> characters_of(std::string_view string) {
+  const TextShape shape = measure_text(string.data() + 1, string.data() + string.size());
+  std::vector<std::uint32_t> characters(shape.characters);
+  copy_text(string.data() + 1, shape.end, characters.data());
+  return characters;
+}
+
+// Both texts must be valid JSON.
+bool have_equal_tokens(std::string_view left, std::string_view right) {
+  while (true) {
+    const std::string_view one = take_token(left);
+    const std::string_view other = take_token(right);
+    if (one.empty() || other.empty()) {
+      return one == other;
+    }
+    const bool are_strings = one.front() == '"' && other.front() == '"';
+    if (one != other && !(are_strings && characters_of(one) == characters_of(other))) {
+      return false;
+    }
+  }
 }
 
 }  // namespace
@@ -102,7 +126,7 @@ bool is_json(std::string_view text) noexcept {
 
 bool equal_json_text(std::string_view left, std::string_view right) {
   // Without white space `1 2` would equal `12`; in valid JSON two such tokens are never adjacent.
-  return left == right || (is_json(left) && is_json(right) && without_space(left) == without_space(right));
+  return left == right || (is_json(left) && is_json(right) && have_equal_tokens(left, right));
 }
 
 }  // namespace peercore::wire::json

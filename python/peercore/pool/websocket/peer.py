@@ -28,7 +28,7 @@ from peercore.pool.websocket.link import Heartbeat, Link, Redial, cancel, runnin
 from peercore.pool.websocket.offline import Message, OfflineMessages
 from peercore.pool.websocket.options import WebSocketPoolOptions
 from peercore.pool.websocket.rate import RateWindow
-from peercore.ratelimit.errors import RateLimitExceeded
+from peercore.ratelimit.errors import PeerRateLimitExceeded
 
 MessageHandler = Callable[[Message], Awaitable[Any]]
 
@@ -159,7 +159,7 @@ class Peer:
         if limit is None or type(message) is Heartbeat:
             return None
         if not self.ensure_rate().try_acquire(limit):
-            raise RateLimitExceeded(f"Rate limit exceeded for peer {self.id}: {limit} messages per minute")
+            raise PeerRateLimitExceeded(f"Rate limit exceeded for peer {self.id}: {limit} messages per minute")
         return self.rate
 
     # -- receiving

@@ -186,7 +186,7 @@ async def _count_death(db: QueueSession, row: Any, now: datetime) -> tuple[Any, 
     """A worker died while it sent only this message. Return the row as it is then, and whether to give it up."""
     sql = "SELECT count(*) + 1 FROM peercore_attempts WHERE message = $1 AND error_message = $2"
     deaths = await db.connection.fetchval(sql, row["id"], _core.WORKER_DIED.encode())
-    if deaths >= _MAX_WORKER_DEATHS or writes.is_last_attempt(row):
+    if deaths >= _MAX_WORKER_DEATHS or _core.is_last_attempt(row["retry_count"], row["max_retries"]):
         return row, True
     await writes.retry(db, [(row, _core.WORKER_DIED, now, False)], now)
     return {**row, "retry_count": row["retry_count"] + 1, "next_retry_at": now}, False

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import json
 import math
-import re
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta, timezone
 from typing import Any
@@ -29,7 +28,6 @@ MAX_EXACT = 2**53  # a float8 represents integers exactly up to this size
 CONTENT_FIELDS = ("message_id", "sender_id", "recipient_id", "message_type", "payload", "priority", "max_retries")
 """The fields in which a repeated message equals the stored one."""
 
-_STRING_OR_SPACE = re.compile(r'("[^"\\]*(?:\\.[^"\\]*)*")|\s+')
 _MESSAGE_TIMES = ("created_at", "expires_at", "next_retry_at")
 _TIMES = (*_MESSAGE_TIMES, "delivered_at", "failed_at")
 _MUTABLE = {"status", "retry_count", "error_message", *_TIMES}  # an update of these columns outdates their `originals`
@@ -180,16 +178,7 @@ def has_content(row: Row, record: Record) -> bool:
     stored = to_record(row)
     if any(record[name] != stored[name] for name in CONTENT_FIELDS if name != "payload"):
         return False
-    here = _as_text(record["payload"])
-    there = _as_text(stored["payload"])
-    return here == there or _canonical_json(here) == _canonical_json(there)
-
-
-def _canonical_json(text: str) -> str:
-    """Remove the white space, and escape strings as Python does. `peercore_enqueue` stores any encoder's JSON."""
-    if not _core.is_readable_payload(text):
-        return text
-    return _STRING_OR_SPACE.sub(lambda found: json.dumps(json.loads(found[1])) if found[1] else "", text)
+    return _core.equal_payloads(_as_text(record["payload"]), _as_text(stored["payload"]))
 
 
 def text_of(row: Row, column: str) -> str:

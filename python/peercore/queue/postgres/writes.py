@@ -12,13 +12,11 @@ from datetime import datetime
 from typing import Any
 
 from peercore import _core
-from peercore.base.backoff import backoff_delay
 from peercore.outbox.store import ALONE, SUSPECT, Generation, Verdict
 from peercore.queue.engine import Attempts, Deleted, Filter
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows, scheduled
 from peercore.queue.postgres.session import QueueSession
-from peercore.queue.postponement import MAX_DELAY_S
 from peercore.queue.records import SCHEDULED
 
 _UNLEASED = "lease_owner = NULL, lease_until = NULL"
@@ -94,12 +92,12 @@ async def mark_failed(
             row = found.get(rows.key(message_id))
             if row is None or not (row["status"] == "pending" or db.options.v1_2) or not _may_report(row, owner, now):
                 verdicts.append("lost")
-            elif is_final or is_last_attempt(row):
+            elif is_final or _core.is_last_attempt(row["retry_count"], row["max_retries"]):
                 verdicts.append("dead")
                 dead.append((row, error))
             else:
                 verdicts.append("retry")
-                delay_s = backoff_delay(row["retry_count"], 1.0, MAX_DELAY_S) * (1 + db.options.retry_jitter * jitter)
+                delay_s = _core.queue_retry_delay(row["retry_count"], db.options.retry_jitter, jitter)
                 retries.append((row, error, rows.shifted(now, delay_s), not is_refusal))
         await retry(db, retries, now)
         await give_up(db, dead, now)
@@ -158,11 +156,6 @@ def _may_report(row: rows.Row, owner: str, now: datetime) -> bool:
     if not owner or row["lease_owner"] is None:
         return not owner
     return bool(row["lease_owner"] in (owner, owner + SUSPECT, owner + ALONE) or row["lease_until"] <= now)
-
-
-def is_last_attempt(row: rows.Row) -> bool:
-    """Whether the next failure is final."""
-    return bool(row["retry_count"] >= row["max_retries"] - 1)
 
 
 async def retry(db: QueueSession, failures: list[tuple[Any, str, datetime, bool]], now: datetime) -> None:

@@ -212,7 +212,17 @@ TEST(EqualJsonText, IgnoresWhiteSpaceBetweenTokensOnly) {
   EXPECT_FALSE(equal_json_text("[1]", "[1,2]"));
   EXPECT_FALSE(equal_json_text("[1,2]", "[1]"));
   EXPECT_FALSE(equal_json_text(R"({"a":1,"b":2})", R"({"b":2,"a":1})"));
-  EXPECT_FALSE(equal_json_text(R"("\u00e9")", "\"\xC3\xA9\""));
+}
+
+TEST(EqualJsonText, ComparesStringsByTheirCharacters) {
+  EXPECT_TRUE(equal_json_text(R"({"\u00e9": "\/\n"})", "{\"\xC3\xA9\":\"/\\u000A\"}"));
+  EXPECT_TRUE(equal_json_text(R"("\ud83d\ude00")", "\"\xF0\x9F\x98\x80\""));
+  EXPECT_TRUE(equal_json_text(R"("\ud83d\u0000")", R"("\uD83D\u0000")"));
+  EXPECT_FALSE(equal_json_text(R"("\u00e8")", "\"\xC3\xA9\""));
+  EXPECT_FALSE(equal_json_text(R"(["a\u0022,\u0022b"])", R"(["a","b"])"));
+  EXPECT_FALSE(equal_json_text(R"("")", R"("\u0000")"));
+  EXPECT_FALSE(equal_json_text(R"("1")", "1"));
+  EXPECT_FALSE(equal_json_text("1", "12"));
 }
 
 TEST(EqualJsonText, WhatIsNotJsonEqualsOnlyItself) {

@@ -16,7 +16,7 @@ inline constexpr std::size_t kMaxJsonDepth = 500;
 /// Whether `text` is one such value of at most kMaxJsonDepth levels, with or without white space around it.
 [[nodiscard]] bool is_json(std::string_view text) noexcept;
 
-/// Whether two JSON texts are equal but for white space between their tokens.
+/// Whether two JSON texts are equal but for white space between their tokens, and for which characters they escape.
 [[nodiscard]] bool equal_json_text(std::string_view left, std::string_view right);
 
 }  // namespace peercore::wire::json
