@@ -160,7 +160,7 @@ SUBJECTS = {
         "Low-bandwidth links",
         ("status reports",),
         "The link is emulated with three network namespaces and a token bucket filter on the router.",
-        ("0.5.9", "payload meanwhile"),
+        ("the last release", "payload meanwhile"),
     ),
     "dht": Subject("The DHT", ("set_get",)),
 }

@@ -1,4 +1,4 @@
-"""The programs at both ends of a line. They print JSON, and those that 0.5.9 is measured with run on it too.
+"""The programs at both ends of a line. They print JSON, and also run on the last release.
 
 python agents.py serve HOST
 python agents.py SCENARIO PEER_AS_JSON OPTIONS_AS_JSON

@@ -1,6 +1,7 @@
-"""Limits, priorities and compression on a real slow line, beside release 0.5.9; and what they cost on a fast one.
+"""Limits, priorities and compression on a real slow line, and what they cost on a fast one.
 
-`make released` builds 0.5.9. PEERCORE_BENCH_BEFORE names the folder of another build to compare with.
+Some rows are compared with the last release, if `make released` has built it.
+PEERCORE_BENCH_BEFORE names the folder of another build to compare with.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from benchmarks import last_release
 from benchmarks.bandwidth.line import DEVICE, RATE, Line, play, slow_line
 from benchmarks.namespaces import NoNamespaces
 from peercore.bench.harness import PEERCORE, Bench, Parts, installed
@@ -18,8 +20,8 @@ from peercore.bench.report import Row, compared
 
 _BUILD = Path(__file__).parents[2] / "build"
 _PLOT = _BUILD / "bench" / "bandwidth.png"
-_BEFORE = Path(os.environ.get("PEERCORE_BENCH_BEFORE") or _BUILD / "released" / "0.5.9")
-_OLD = "the other build" if "PEERCORE_BENCH_BEFORE" in os.environ else "0.5.9"
+_BEFORE = Path(os.environ.get("PEERCORE_BENCH_BEFORE") or last_release.FOLDER)
+_OLD = "the other build" if "PEERCORE_BENCH_BEFORE" in os.environ else "the last release"
 _SITES = {PEERCORE: None} | ({_OLD: _BEFORE} if _BEFORE.is_dir() else {})
 _MEGABITS = (10, 2, 10)
 
@@ -32,11 +34,11 @@ def limit_rows(bench: Bench) -> list[Row]:
 
 
 def upload_rows(bench: Bench, line: Line) -> list[Row]:
-    """Critical requests beside a background upload; 0.5.9 has urgent ones beside a normal upload."""
+    """Critical requests beside a background upload."""
     size, runs = bench.scale.pick(4_000_000, 200_000), {side: [] for side in _SITES}  # type: ignore[var-annotated]
     for _ in range(bench.scale.pick(3, 1)):
         for side, site in _SITES.items():
-            runs[side].append(play(line, "upload", site, size=size, bulk="normal" if site else "background"))
+            runs[side].append(play(line, "upload", site, size=size, bulk="background"))
     latencies = {side: [1e3 * run["p95"] for run in each] for side, each in runs.items()}
     share = 100 * median(run["rate"] for run in runs[PEERCORE]) / RATE
     return [

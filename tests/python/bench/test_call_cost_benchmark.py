@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
+from benchmarks import last_release
 from benchmarks.mesh.call_cost import FLOORS, main, verdict
 from peercore.bench.report import compared
-
-RELEASED = Path(__file__).parents[3] / "build/released/0.7.0"
 
 
 def test_each_row_is_judged_by_its_own_floor() -> None:
@@ -20,5 +17,5 @@ def test_each_row_is_judged_by_its_own_floor() -> None:
 
 @pytest.mark.released
 def test_a_quick_run_prints_every_row(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([str(RELEASED), "--quick"]) is None
+    assert main([str(last_release.FOLDER), "--quick"]) is None
     assert [line.split(" | ")[0] for line in capsys.readouterr().out.splitlines()[2:5]] == [f"| {x}" for x in FLOORS]

@@ -6,11 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks import last_release
 from benchmarks.guard import ROWS, measure, verdict
 from peercore.bench.report import compared
 from peercore.bench.scale import QUICK
-
-RELEASED = Path(__file__).parents[3] / "build/released/0.11.0"
 
 
 def test_only_a_row_below_the_floor_fails() -> None:
@@ -21,7 +20,7 @@ def test_only_a_row_below_the_floor_fails() -> None:
 
 @pytest.mark.released
 def test_every_row_runs_on_the_release() -> None:
-    assert [row.name for row in measure(RELEASED, QUICK) if row.ratio] == list(ROWS)
+    assert [row.name for row in measure(last_release.FOLDER, QUICK) if row.ratio] == list(ROWS)
 
 
 @pytest.mark.released

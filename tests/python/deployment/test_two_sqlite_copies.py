@@ -12,6 +12,7 @@ import pytest
 from queue_files import execute, rows_of
 from stack_process import TIMEOUT_S, python
 
+from benchmarks import last_release
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 from tests.python.deployment import two_sqlite_scenarios as scenarios
 from tests.python.deployment.two_sqlite_scenarios import MESSAGES_PER_WRITER
@@ -19,7 +20,6 @@ from tests.python.queue.queue_process import BASELINE, NATIVE, QueueProcess
 
 pytestmark = pytest.mark.integration
 
-RELEASED = Path(__file__).parents[3] / "build/released/0.9.0"
 LIBRARY = b"libsqlite3.so"
 HAS_SHARED_SQLITE = hasattr(_sqlite3, "__file__") and LIBRARY in Path(_sqlite3.__file__).read_bytes()
 
@@ -67,8 +67,8 @@ def assert_intact(path, messages):
 def test_queues_the_application_and_another_process_share_a_file(path, journal, two_copies, side, monkeypatch):
     with monkeypatch.context() as patch:
         if side == NATIVE:
-            assert RELEASED.exists(), "run make released"
-            patch.setenv("PYTHONPATH", str(RELEASED))
+            assert last_release.FOLDER.exists(), "run make released"
+            patch.setenv("PYTHONPATH", str(last_release.FOLDER))
         other = QueueProcess(side, path)
     with other, ThreadPoolExecutor(1) as thread:
         stored = other.call("put_many", "bob", 1, "other")

@@ -1,4 +1,4 @@
-"""The DHT beside nodes of the releases that have it. `make released` builds them."""
+"""The DHT beside a node of the last release."""
 
 import asyncio
 import os
@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from dht_nodes import ANY_PORT
 
+from benchmarks import last_release
 from peercore import Identity, Node
 from peercore.discovery import Discovery
 
-BUILT = Path(__file__).parents[3] / "build/released"
 ECHO = """
 import asyncio, sys, peercore
 from peercore.discovery import Discovery
@@ -29,12 +29,8 @@ asyncio.run(main())
 
 
 @pytest.mark.released
-@pytest.mark.parametrize(
-    "release",
-    [BUILT / each for each in ("0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0")],
-    ids=lambda folder: folder.name,
-)
-async def test_a_released_node_shares_the_dht(release, caplog):
+async def test_a_released_node_shares_the_dht(caplog):
+    release = last_release.FOLDER
     async with Node(Identity.create()) as node, Discovery(node, ANY_PORT, [], ["call"]) as discovery:
         command, environ = [sys.executable, "-c", ECHO, discovery.address], {**os.environ, "PYTHONPATH": str(release)}
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)

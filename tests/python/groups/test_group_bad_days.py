@@ -1,8 +1,6 @@
 """Groups with absent members, full disks, old tokens and copies, strangers, and peers of an older release."""
 
 import asyncio
-import contextlib
-import logging
 import os
 import shutil
 import stat
@@ -377,50 +375,6 @@ async def test_a_kept_directory_becomes_private_and_delivers(start, tmp_path, mo
     await until(lambda: len(ben.got) == len(expected))
     assert sorted(map(str, ben.got)) == sorted(map(str, expected))
     assert (ben.team.name, ben.team.members[ann.id], ben.team.members[ben.id]) == ("sample", "owner", "admin")
-
-
-OLD_MEMBER = """
-import asyncio, sys
-from peercore import Identity, Node
-from peercore.groups import Groups
-
-async def main(peer_id, address):
-    async with Node(Identity.create()) as node, Groups(node) as groups:
-        node.add_peer(peer_id, address)
-        team = await groups.create("old", [peer_id])
-        print(node.peer_id, team.invite(), flush=True)
-        await asyncio.to_thread(sys.stdin.read)
-
-asyncio.run(main(*sys.argv[1:]))
-"""
-
-
-@pytest.mark.released
-async def test_a_member_of_release_0_6_0_is_named_with_both_versions(start, caplog):
-    ann, release = await start(1), ROOT / "build" / "released" / "0.6.0"
-    assert release.is_dir(), "`make released` builds it"
-    old = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-c", OLD_MEMBER, ann.id, ann.node.addresses[0]),
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        env={**os.environ, "PYTHONPATH": str(release)},
-    )
-    try:
-        old_id, token = (await old.stdout.readline()).decode().split()
-        text = f"node {old_id} speaks version 1 of the groups protocol, and its peer version 2"
-
-        def loggers():
-            return {each.name for each in caplog.records if each.levelno == logging.ERROR and text in each.getMessage()}
-
-        await until(lambda: loggers() == {"peercore.node"})
-        with pytest.raises(VersionMismatch, match=text):
-            await ann.groups.join(token)
-        await ann.groups.create("new", [old_id])
-        await until(lambda: "peercore.groups" in loggers())
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            old.kill()
-        await old.wait()
 
 
 async def test_a_member_that_joins_again_keeps_its_list_whatever_the_inviter_sends(start):

@@ -6,7 +6,6 @@ import contextlib
 import os
 import shutil
 import sqlite3
-import sys
 import time
 from pathlib import Path
 
@@ -353,65 +352,6 @@ async def test_the_files_of_an_earlier_release_become_private(post, tmp_path, mo
             await post.until_empty()
         files = [*Path(post.location).parent.glob("mail.db*"), *(tmp_path / "bob").iterdir()]
         assert [each.stat().st_mode & 0o777 for each in files] == [0o600] * 4
-
-
-RELEASED_PEER = """
-import asyncio, sys
-from peercore import Identity, Node
-from peercore.mailbox import Mailbox, MailboxClient
-from peercore.queue.offline_queue import PersistentOfflineQueue
-
-async def main(role, address, location, *keys):
-    post, bob, alice = map(Identity.load_or_create, keys)
-    node = Node(post, address) if role == "mailbox" else Node(alice, None)
-    async with node, PersistentOfflineQueue(location) as queue:
-        if role == "mailbox":
-            protocol = Mailbox(node, queue, [alice.peer_id, bob.peer_id])
-        else:
-            node.add_peer(post.peer_id, address)
-            node.on("note", lambda message: protocol.send(bob.peer_id, "note", message.payload))
-            protocol = MailboxClient(node, post.peer_id)
-        async with protocol:
-            print(flush=True)
-            await asyncio.to_thread(sys.stdin.read)
-
-asyncio.run(main(*sys.argv[1:]))
-"""
-
-
-@pytest.mark.released
-@pytest.mark.parametrize("role", ["mailbox", "client"])
-async def test_it_works_with_a_peer_of_release_0_6_0(post, tmp_path, role, monkeypatch, caplog):
-    monkeypatch.setattr(client_module, "_OLD_RETRY_DELAYS_S", (0.01, 0.01))
-    released = Path(__file__).parents[3] / "build/released/0.6.0"
-    assert released.is_dir(), "`make released` builds it"
-    keys = [tmp_path / f"{number}.pem" for number in range(3)]
-    for key, path in zip((MAILBOX, BOB, ALICE), keys, strict=True):
-        key.save(path)
-    failures = iter(range(role == "mailbox"))
-
-    def handler(message):
-        post.got.append(message)
-        if message.payload == 0 and next(failures, None) is not None:
-            raise ConnectionError
-
-    async with contextlib.AsyncExitStack() as stack:
-        if role == "client":
-            await stack.enter_async_context(post.mailbox())
-        words = [sys.executable, "-c", RELEASED_PEER, role, post.address, tmp_path / "old.db", *keys]
-        pipes = {"stdin": asyncio.subprocess.PIPE, "stdout": asyncio.subprocess.PIPE}
-        old = await asyncio.create_subprocess_exec(*words, env={**os.environ, "PYTHONPATH": str(released)}, **pipes)
-        stack.push_async_callback(old.wait)
-        stack.callback(old.stdin.close)
-        assert await old.stdout.readline()
-        bob = await stack.enter_async_context(post.client(BOB, handler))
-        if role == "mailbox":
-            await bob.send(BOB.peer_id, "without a handler")
-        for number in range(3):
-            await bob.send((BOB if role == "mailbox" else ALICE).peer_id, "note", number)
-        await until(lambda: 2 in post.payloads)
-    assert post.payloads == [0] * (role == "mailbox") + [0, 1, 2]
-    assert ("the mailbox has 1 (0.6.0)" in caplog.text) == (role == "mailbox")
 
 
 async def test_a_dead_letter_is_deleted_after_the_ttl(post, quick):

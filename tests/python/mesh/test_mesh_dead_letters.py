@@ -1,4 +1,4 @@
-"""Dead letters on the command line, on a `SyncMesh`, and next to earlier releases."""
+"""Dead letters on the command line, on a `SyncMesh`, and next to the last release."""
 
 import asyncio
 import json
@@ -7,7 +7,6 @@ import sys
 import time
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 from mesh_commands import ending, error_of, output_of, own_folders  # noqa: F401
@@ -15,14 +14,13 @@ from small_disk import small_disk
 from typer.testing import CliRunner
 from waiting import SAFETY_S, until
 
+from benchmarks import last_release
 from peercore import Mesh, SyncMesh
 from peercore.cli.mesh import app
 from peercore.errors import MailboxError, NodeClosed, RetryLater
 from peercore.mesh.mail import mail
-from peercore.mesh.mail.dead_letters import DeadLetterStore, Failure
 from peercore.mesh.ticket import Ticket
 
-RELEASE = Path(__file__).parents[3] / "build/released/0.9.0"
 RELEASED_HUB = """
 import asyncio, os, sys, peercore
 
@@ -38,14 +36,6 @@ async def main(folder, ticket, *words):
             await asyncio.sleep(0.01)
 
 asyncio.run(main(*sys.argv[1:]))
-"""
-RELEASED_STORE = """
-import asyncio, pathlib, sys
-from peercore.mesh.mail.dead_letters import DeadLetterStore
-
-store = DeadLetterStore(pathlib.Path(sys.argv[1]))
-asyncio.run(store.add("old", "ann", "note", bytes(1), "KeyError"))
-print(*(letter.id for letter in asyncio.run(store.letters())))
 """
 
 
@@ -203,19 +193,6 @@ async def test_the_command_lists_and_discards_a_retrying_message(meshes, monkeyp
     await until(lambda: not server.get_stats()["mail_waiting"])
 
 
-@pytest.mark.released
-async def test_the_last_release_reads_and_extends_a_file_with_failure_times(tmp_path):
-    store = DeadLetterStore(tmp_path)
-    await store.add("new", "ann", "note", bytes(1), Failure("KeyError", 7.0))
-    pipe = asyncio.subprocess.PIPE
-    environment = {**os.environ, "PYTHONPATH": str(RELEASE.with_name("0.10.0"))}
-    child = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", RELEASED_STORE, tmp_path, env=environment, stdout=pipe, stderr=pipe
-    )
-    assert await child.communicate() == (b"new old\n", b"")
-    assert [letter.failed_at for letter in await store.letters()] == [7.0, None]
-
-
 @pytest.mark.integration
 async def test_dead_letters_leave_disk_space_for_sending_and_for_their_own_removal(meshes, tmp_path):
     with small_disk(tmp_path / "disk") as disk:
@@ -234,7 +211,7 @@ async def test_dead_letters_leave_disk_space_for_sending_and_for_their_own_remov
 @asynccontextmanager
 async def released_hub(*arguments):
     pipe = asyncio.subprocess.PIPE
-    environment = {**os.environ, "PYTHONPATH": str(RELEASE)}
+    environment = {**os.environ, "PYTHONPATH": str(last_release.FOLDER)}
     child = await asyncio.create_subprocess_exec(
         sys.executable, "-c", RELEASED_HUB, *arguments, env=environment, stdin=pipe, stdout=pipe, stderr=pipe
     )

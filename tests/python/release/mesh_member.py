@@ -1,4 +1,4 @@
-"""A node with every protocol that 0.5.9 has on it. As a program it runs until its standard input ends."""
+"""A node with gossip, multi-hop and onion routing. As a program it runs until its standard input ends."""
 
 import asyncio
 import sys

@@ -5,16 +5,15 @@ Only the modules and classes in docs/reference/api.md are public. Run this at a 
     python tests/python/release/surface.py > tests/data/release_X/surface.lines
 """
 
-import contextlib
 import enum
 import inspect
-import io
 import json
 import pkgutil
 import re
 from pathlib import Path
 
-from peercore import cli
+from peercore.cli import app, run
+from peercore.cli.commands import command_of
 
 API_REFERENCE = Path(__file__).parents[3] / "docs/reference/api.md"
 PLAIN = (str, int, float, bool, type(None))
@@ -82,30 +81,35 @@ def _is_ours(kind):
     return kind.__module__.split(".")[0] == "peercore"
 
 
-def help_of(words):
-    """Return what `peercore WORDS --help` prints."""
-    with contextlib.redirect_stdout(io.StringIO()) as printed, contextlib.suppress(SystemExit):
-        cli.main([*words, "--help"])
-    return printed.getvalue()
+def commands():
+    """Return the flags of every command, by its words. An action such as `mesh jobs repeat` counts as a command."""
+    root = command_of(app.app)
+    found = {(): _flags(root)}
+    for name, command in root.commands.items():
+        if name == "run":  # it parses its arguments without typer
+            found[name,] = sorted(re.findall(r"^  (--?[a-z][\w-]*)", run.HELP, re.MULTILINE))
+        else:
+            found.update(_with_subcommands((name,), app.load_part(name) if name in app.PARTS else command))
+    return found
 
 
-def flags(words):
-    """Return the flags of a command."""
-    text = help_of(words).partition("\nCommands:")[0]  # the prose after that may mention the subcommands' flags
-    listed = re.findall(r"^  (-\S.*?)(?:  |$)", text.partition("\nOptions:")[2] or text, re.MULTILINE)
-    return sorted({flag for line in listed for flag in re.findall(r"(?<![\w-])--?[a-z][\w-]*", line)})
+def _with_subcommands(words, command):
+    yield words, _flags(command)
+    for parameter in command.params:
+        if parameter.name == "action":  # its metavar lists the actions, which share the command's flags
+            yield from (((*words, action), []) for action in parameter.metavar.strip("[]").split("|"))
+    for name, each in getattr(command, "commands", {}).items():
+        if not each.hidden:
+            yield from _with_subcommands((*words, name), each)
 
 
-def commands(words=()):
-    """Yield the words of every command."""
-    yield words
-    listed = "".join(re.findall(r"^Commands.*:\n((?:.+\n)+)", help_of(words), re.MULTILINE))
-    for name in re.findall(r"^  (\w[\w-]*)", listed, re.MULTILINE):
-        yield from commands((*words, name))
+def _flags(command):
+    options = [each for each in command.params if each.param_type_name == "option" and not each.hidden]
+    return sorted(flag for option in options for flag in (*option.opts, *option.secondary_opts))
 
 
 if __name__ == "__main__":
     for name, value in public_names().items():
         print(name, json.dumps(describe(value)))
-    for words in commands():
-        print("$", json.dumps([words, flags(words)]))
+    for words, flags in commands().items():
+        print("$", json.dumps([words, flags]))

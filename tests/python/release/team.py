@@ -1,4 +1,4 @@
-"""Members of earlier releases and of this one, each in a process of its own. `make released` builds the former."""
+"""Members of the last release and of this one, each in a process of its own."""
 
 import asyncio
 import json
@@ -12,17 +12,13 @@ from subprocess import PIPE
 from waiting import SAFETY_S, until
 
 import peercore
+from benchmarks import last_release
 
-OLD = "0.7.0"
-LAST = "0.11.0"
+LAST = last_release.VERSION
 NEW = peercore.__version__
-MIXED = [(NEW, OLD), (OLD, NEW), (NEW, LAST), (LAST, NEW)]
-_BUILT = Path(__file__).parents[3] / "build/released"
+MIXED = [(NEW, LAST), (LAST, NEW)]
 _PROGRAM = Path(__file__).with_name("team_member.py")
-# An author "who is unknown" is the expected reason for rejecting an unsigned job, which is logged after 10 s.
-_NOT_UNDERSTOOD = re.compile(
-    "invalid|(?<!who is )unknown|malformed|damaged|no handler|version|Traceback", re.IGNORECASE
-)
+_NOT_UNDERSTOOD = re.compile("invalid|unknown|malformed|damaged|no handler|version|Traceback", re.IGNORECASE)
 
 
 class Member:
@@ -60,7 +56,7 @@ class Team:
     """Starts members and commands. All runs on one folder share a journal."""
 
     def __init__(self, root):
-        self.root, self.processes, self.old_types = root, [], set()
+        self.root, self.processes = root, []
 
     async def start(self, release, folder, is_lasting=True, **options):
         options = {"folder": str(self.root / folder) if is_lasting else None, "name": folder, **options}
@@ -68,8 +64,6 @@ class Team:
         with log.open("a") as errors:
             member = Member(await self._spawn(release, _PROGRAM, journal, json.dumps(options), stderr=errors), log)
         assert await member.ask("peercore.__version__") == release
-        if release == OLD:
-            self.old_types.update(await member.ask("list(mesh.node._handlers._owners)"))
         return member
 
     async def join(self, release, name, inviter, admin=False, **options):
@@ -107,14 +101,8 @@ class Team:
 
     def complaints(self):
         """Return the logged lines that say that a member has not understood another."""
-        found = []
-        for log in self.root.glob("*.log"):
-            for line in filter(_NOT_UNDERSTOOD.search, log.read_text().splitlines()):
-                # 0.7.0 also misses the handlers of its own types, while a member starts or stops.
-                is_known = "no handler" in line and not self.old_types.isdisjoint(re.findall(r"peercore[\w.]+", line))
-                if not (is_known and OLD in log.name):
-                    found.append(f"{log.name}: {line}")
-        return found
+        lines = ((log.name, line) for log in self.root.glob("*.log") for line in log.read_text().splitlines())
+        return [f"{name}: {line}" for name, line in lines if _NOT_UNDERSTOOD.search(line)]
 
     async def kill(self):
         for process in self.processes:
@@ -123,7 +111,7 @@ class Team:
         await asyncio.wait_for(asyncio.gather(*(process.wait() for process in self.processes)), SAFETY_S)
 
     async def _spawn(self, release, *words, stderr=PIPE):
-        environment = None if release == NEW else {**os.environ, "PYTHONPATH": str(_BUILT / release)}
+        environment = None if release == NEW else {**os.environ, "PYTHONPATH": str(last_release.FOLDER)}
         options = {"stdin": PIPE, "stdout": PIPE, "stderr": stderr, "env": environment, "limit": 2**24}
         self.processes.append(await asyncio.create_subprocess_exec(sys.executable, *words, **options))
         return self.processes[-1]

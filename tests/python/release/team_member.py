@@ -30,8 +30,6 @@ class Load:
 
     def __init__(self, mesh, journal):
         self.mesh, self.journal, self.loops, self.is_ending = mesh, journal, [], False
-        # The numbers of the later release are higher, so that one order covers both runs.
-        self.first = 1_000_000 * int("{}{:0>2}".format(*peercore.__version__.split(".")))
         mesh.register_agent("echo", lambda method, params: params)
         mesh.on("number", lambda message: self.note("got", "mail", message.sender, message.payload))
         mesh.groups.on_message(lambda message: self.note("got", "group", *message.payload))
@@ -40,7 +38,9 @@ class Load:
     def note(self, *entry):
         print(json.dumps(entry), file=self.journal, flush=True)
 
-    async def begin(self):
+    async def begin(self, run):
+        """Start the work. Each `run` on a folder has higher numbers than the last, so that one order covers all."""
+        self.first = 1_000_000 * run
         self.space = await self.mesh.space("plan")
         await self.mesh.topics.subscribe("numbers", lambda message: self.note("got", "topic", *message.payload))
         others = [name for name in self.mesh.members if name != self.mesh.name]

@@ -1,12 +1,11 @@
-"""Schedules and a release that has none."""
+"""Schedules through a rollback and the next upgrade."""
 
 import pytest
 
-from tests.python.release.team import NEW
+from tests.python.release.team import LAST, NEW
 
 pytestmark = pytest.mark.released
 
-WITHOUT_SCHEDULES = "0.9.0"
 DECLARE = "mesh.tasks.schedule(Double(4), id='double', every=0.1, where='worker')"
 
 
@@ -19,12 +18,12 @@ async def test_a_rollback_finishes_a_scheduled_job_and_an_upgrade_resumes_the_sc
     [job_id] = await member.ask("list(mesh.tasks._submitter.jobs)")
     await member.stop()
 
-    member = await team.start(WITHOUT_SCHEDULES, "member", tasks_url=url)
-    worker = await team.join(WITHOUT_SCHEDULES, "worker", member)
+    member = await team.start(LAST, "member", tasks_url=url)
+    worker = await team.join(LAST, "worker", member)
     assert await member.ask(f"await (await mesh.tasks.get({job_id!r})).result()") == 8
     await member.stop()
 
     member = await team.start(NEW, "member", tasks_url=url)
     await member.ask(DECLARE)
     await member.until("mesh.tasks.get_stats()['done'] >= 2")
-    await worker.until("bool(mesh._overview.read()['jobs'])")  # the older dashboard ignores the schedules
+    await worker.until("bool(mesh._overview.read()['jobs'])")

@@ -1,4 +1,4 @@
-"""A space with so many holders that those of this release form a tree, which those of 0.8.0 know nothing of."""
+"""Spaces whose holders run the last release and this one."""
 
 import pytest
 
@@ -13,11 +13,10 @@ WRITE = f"{SPACE}.counter('writes').add() or await {SPACE}.append('note', bytes(
 PATCH = "__import__('unittest.mock').mock.patch.object"
 
 
-@pytest.mark.parametrize("old", ["0.8.0", LAST])
-async def test_news_and_syncs_reach_the_holders_of_both_releases(team, old):
+async def test_news_and_syncs_reach_the_holders_of_both_releases(team):
     members = {"m0": await team.start(NEW, "m0", create=True)}
     for number in range(1, 11):
-        members[f"m{number}"] = await team.join(old if number % 3 == 1 else NEW, f"m{number}", members["m0"])
+        members[f"m{number}"] = await team.join(LAST if number % 3 == 1 else NEW, f"m{number}", members["m0"])
     for member in members.values():
         await member.ask(SPACE)
     for member in members.values():
@@ -34,9 +33,8 @@ async def test_news_and_syncs_reach_the_holders_of_both_releases(team, old):
         assert [await each.ask(CONTENT) for each in members.values()] == [[count, count]] * 10
 
 
-@pytest.mark.parametrize("old", ["0.8.0", LAST])
-async def test_an_older_hub_takes_the_last_writes_of_a_member_that_stops(team, old):
-    hub = await team.start(old, "hub", create=True, hub=True)
+async def test_an_older_hub_takes_the_last_writes_of_a_member_that_stops(team):
+    hub = await team.start(LAST, "hub", create=True, hub=True)
     worker = await team.join(NEW, "worker", hub)
     # Without news and digests, only the handover can bring the writes to the hub.
     await worker.ask(f"{PATCH}({SPACE}._replica.channel, 'reserve', return_value=False).start() and None")

@@ -1,4 +1,4 @@
-"""What a release offered is still there, and what it stored still opens."""
+"""What the last release offered is still there, and what any release stored still opens."""
 
 import asyncio
 import json
@@ -19,10 +19,8 @@ from tests.python.release import surface
 
 DATA = Path(__file__).parents[2] / "data"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
-CORRECTED = {
-    # By default a 429 with Retry-After raises, while an explicit False still returns its body.
-    "peercore.services.connection_pool:PooledConnectionManager: the default of raise_for_status was False, is None",
-}
+# The breaks since the last release. Each has an upgrade step in the changelog.
+INTENDED_BREAKS = set()
 
 
 def breaks(released, present):
@@ -69,21 +67,35 @@ def test_a_release_records_only_what_the_api_reference_lists():
     assert [name for name in names if "JobStore" in name or ":MemberList" in name] == []
 
 
-@pytest.fixture(params=sorted(DATA.glob("release_*")), ids=lambda folder: folder.name)
-def lines(request):
-    split = (line.split(" ", 1) for line in (request.param / "surface.lines").read_text("utf-8").splitlines())
-    return [(name, json.loads(described)) for name, described in split]
+def test_the_commands_include_actions_and_subcommands_behind_an_argument():
+    commands = surface.commands()
+    assert ("mesh", "jobs", "repeat") in commands
+    assert "--follow" in commands["mesh", "space", "log"]
+    assert [words for words in commands if words[:2] == ("mesh", "space") and len(words) > 3] == []
 
 
-def test_every_name_takes_the_calls_that_it_took(lines):
-    names = {name: described for name, described in lines if name != "$"}
-    present = {name: surface.describe(pkgutil.resolve_name(name)) for name in names}
-    assert {f"{name}: {what}" for name in names for what in breaks(names[name], present[name])} <= CORRECTED
+def broken_names(lines):
+    for name, released in lines:
+        if name != "$":
+            present = surface.describe(pkgutil.resolve_name(name))
+            yield from (f"{name}: {what}" for what in breaks(released, present))
 
 
-def test_every_command_has_its_flags(lines):
-    commands = [described for name, described in lines if name == "$"]
-    assert [(words, flag) for words, flags in commands for flag in set(flags) - set(surface.flags(words))] == []
+def broken_commands(lines):
+    present = surface.commands()
+    for words, flags in (released for name, released in lines if name == "$"):
+        command = " ".join(["peercore", *words])
+        if tuple(words) in present:
+            yield from (f"{command}: {flag} is gone" for flag in flags if flag not in present[tuple(words)])
+        else:
+            yield f"{command} is gone"
+
+
+def test_the_names_and_commands_of_the_last_release_take_the_calls_that_they_took():
+    [recorded] = DATA.glob("release_*/surface.lines")
+    split = (line.split(" ", 1) for line in recorded.read_text("utf-8").splitlines())
+    lines = [(name, json.loads(described)) for name, described in split]
+    assert {*broken_names(lines), *broken_commands(lines)} == INTENDED_BREAKS
 
 
 @pytest.fixture

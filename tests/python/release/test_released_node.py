@@ -1,4 +1,4 @@
-"""Nodes built from the released commits and nodes of today form one mesh. `make released` builds the former."""
+"""Nodes of the last release and of this one form one network."""
 
 import ast
 import asyncio
@@ -12,22 +12,22 @@ from pathlib import Path
 import pytest
 from waiting import until
 
+from benchmarks import last_release
 from benchmarks.node.nat import Machine, internet, relay_in
-from peercore import Identity, Node, Relay
+from peercore import Identity, Node
 from peercore.node import Protocol
 from tests.python.release import mesh_member
 
 pytestmark = pytest.mark.released
 
-BUILT = Path(__file__).parents[3] / "build" / "released"
 WAYS = ["request", "large", "send", "onion", "circuit", "multi-hop"]
 
 
-@pytest.fixture(params=["0.5.9", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"])
-def release(request):
-    """The folder in which a release is installed."""
-    assert (BUILT / request.param).is_dir(), "`make released` builds it"
-    return BUILT / request.param
+@pytest.fixture
+def release():
+    """The folder in which the last release is installed."""
+    assert last_release.FOLDER.is_dir(), "`make released` builds it"
+    return last_release.FOLDER
 
 
 @contextmanager
@@ -67,36 +67,12 @@ async def test_released_nodes_and_ours_reach_and_relay_for_each_other(release):
             await asyncio.wait_for(converged(), 20)
 
 
-@pytest.mark.parametrize("release", ["0.5.9", "0.6.0"], indirect=True)
-async def test_a_released_node_answers_no_knock_and_takes_a_released_link_as_left(release):
-    with released_member(release) as old:
-        async with Node(Identity.create()) as node, Protocol(node) as protocol:
-            with pytest.raises(ConnectionError, match="answers no knocks"):
-                await protocol.knock(old["address"], old["peer_id"], b"")
-            await node.dial(old["address"])
-            assert protocol.release_link(old["peer_id"])
-            await until(lambda: node.get_stats()["links_left"] == 1)
-            await node.request(old["peer_id"], "members")
-
-
 async def released_command(release, *words):
     command, environment = (
         [sys.executable, "-m", "peercore", "node", *words],
         {**os.environ, "PYTHONPATH": str(release)},
     )
     return await asyncio.create_subprocess_exec(*command, env=environment, stdout=subprocess.PIPE)
-
-
-@pytest.mark.parametrize("release", ["0.5.9"], indirect=True)
-async def test_a_released_node_calls_a_reservation_and_gets_no_offer(release):
-    key = Identity.create()
-    with Relay(allow=[key.peer_id]) as relay:
-        async with Node(key, None, relays=relay.addresses) as node:
-            node.on("ask", lambda message: [node.transports[message.sender], node._core.relay_of(message.sender)])
-            old = await released_command(
-                release, "send", relay.addresses[0], "ask", "--request", "--peer-id", key.peer_id
-            )
-            assert json.loads((await old.communicate())[0]) == ["relay", None]
 
 
 _PUNCHER = """
@@ -115,7 +91,6 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.parametrize("release", ["0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"], indirect=True)
 @pytest.mark.parametrize("old_calls", [True, False])
 @pytest.mark.linux_only("QUIC")
 def test_a_released_node_and_one_on_quic_punch_by_tcp(release, old_calls, namespaces, tmp_path):
@@ -149,18 +124,3 @@ async def test_a_released_node_reaches_a_relaying_node_and_those_behind_it(relea
                 words = "send", node.addresses[0], "ask", "--request", "--peer-id", node.peer_id
                 old = await released_command(release, *words)
                 assert json.loads((await old.communicate())[0]) == 7
-
-
-async def test_a_released_relay_carries_our_links_and_grants_no_reservation(release):
-    async with Node(Identity.create()) as called:
-        called.on("echo", lambda message: message.payload)
-        old = await released_command(release, "relay", f"{called.peer_id}={called.addresses[0]}")
-        try:
-            addresses = json.loads(await old.stdout.readline())["addresses"]
-            async with Node(Identity.create(), None, relays=addresses) as caller:
-                caller.add_peer(called.peer_id, addresses)
-                assert await caller.request(called.peer_id, "echo", 7) == 7
-                assert caller.addresses == []
-        finally:
-            old.terminate()
-            await old.communicate()

@@ -1,4 +1,4 @@
-"""A team that runs an earlier release is upgraded one member at a time, on the same folders, while it works."""
+"""A team is upgraded from the last release, or rolled back to it, one member at a time while it works."""
 
 import asyncio
 import time
@@ -8,9 +8,9 @@ from itertools import pairwise, permutations
 import pytest
 from waiting import SAFETY_S
 
-from tests.python.release.team import LAST, NEW, OLD
+from tests.python.release.team import MIXED
 
-pytestmark = [pytest.mark.released, pytest.mark.parametrize("old", [OLD, "0.8.0", "0.9.0", "0.10.0", LAST])]
+pytestmark = [pytest.mark.released, pytest.mark.parametrize(("before", "after"), MIXED)]
 
 NAMES = ("worker", "hub", "founder", "admin")  # in this order, a hub of each release keeps mail during the upgrade
 
@@ -33,31 +33,30 @@ async def traffic(team, running):
         entries = [each for each in entries if added[each] < 3]
 
 
-async def test_nothing_is_lost_or_reordered_and_nobody_is_renamed(team, old):
-    running = {"founder": await team.start(old, "founder", create=True)}
+async def test_nothing_is_lost_or_reordered_and_nobody_is_renamed(team, before, after):
+    running = {"founder": await team.start(before, "founder", create=True)}
     for name in ("hub", "admin", "worker"):
-        running[name] = await team.join(old, name, running["founder"], admin=name == "admin", hub=name == "hub")
+        running[name] = await team.join(before, name, running["founder"], admin=name == "admin", hub=name == "hub")
     for member in running.values():
         await member.sees(*NAMES)
     await running["founder"].ask("mesh.groups.create('all', members=['hub', 'admin', 'worker'])")
     names = await running["founder"].ask("{each.peer_id: name for name, each in mesh.members.items()}")
     for member in running.values():
         await member.until("len(mesh.groups.all())", 1)
-        await member.ask("load.begin()")
+        await member.ask("load.begin(1)")
     await traffic(team, running)
 
-    versions = dict.fromkeys(NAMES, None if old == OLD else old)  # 0.7.0 states no version
+    versions = dict.fromkeys(NAMES, before)
     for name in NAMES:
         await running.pop(name).stop()
         await traffic(team, running)
-        running[name], versions[name] = await team.start(NEW, name, hub=name == "hub"), NEW
-        await running[name].ask("load.begin()")
+        running[name], versions[name] = await team.start(after, name, hub=name == "hub"), after
+        await running[name].ask("load.begin(2)")
         await traffic(team, running)
-        for each, member in running.items():
+        for member in running.values():
             await member.sees(*NAMES)
             assert await member.ask(f"names <= {set(names.items())}")
-            if versions[each]:
-                await member.until("{name: each.version for name, each in mesh.members.items()}", versions)
+            await member.until("{name: each.version for name, each in mesh.members.items()}", versions)
 
     await asyncio.gather(*(member.ask("load.end()") for member in running.values()))
     for name, member in running.items():
@@ -76,14 +75,14 @@ async def test_nothing_is_lost_or_reordered_and_nobody_is_renamed(team, old):
         assert sum(later != earlier + 1 for earlier, later in pairwise(published)) <= 2
 
 
-async def test_mail_that_only_the_hub_can_deliver_outlasts_its_upgrade(team, old):
-    hub = await team.start(old, "hub", create=True, hub=True)
-    await (await team.join(old, "receiver", hub)).stop()
-    sending = await team.join(old, "sender", hub)
+async def test_mail_that_only_the_hub_can_deliver_outlasts_its_upgrade(team, before, after):
+    hub = await team.start(before, "hub", create=True, hub=True)
+    await (await team.join(before, "receiver", hub)).stop()
+    sending = await team.join(before, "sender", hub)
     for number in range(3):
         await sending.ask(f"mesh.send('receiver', 'number', {number})")
     await sending.stop()
     await hub.stop()
-    await team.start(NEW, "hub", hub=True)
-    await team.start(NEW, "receiver")
+    await team.start(after, "hub", hub=True)
+    await team.start(after, "receiver")
     await team.has_got("receiver", "mail", "sender", [0, 1, 2])

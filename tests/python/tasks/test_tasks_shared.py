@@ -58,6 +58,19 @@ async def test_allow_must_admit_the_author_and_the_new_owner(team, join, queue_u
     await until(lambda: team.hooks == [("heir", author.name)])
 
 
+async def test_a_job_without_a_signature_passes_no_allow_until_its_author_takes_it_back(team, join, queue_url):
+    author = await join("author")
+    await author.tasks.submit(Refund(1), id="a")
+    await author.stop()
+    sql(queue_url, "UPDATE peercore_jobs SET extra = NULL")  # as in the rows that release 0.7.0 has stored
+    heir = await join("heir")
+    await team.worker(cls=Refund, allow=["author", "heir"])
+    await until(lambda: refusals_to(heir))
+    assert refusals_to(heir) == ["its allow= does not admit their author, who is unknown"]
+    await author.start()
+    assert await (await author.tasks.get("a")).result() == "author"
+
+
 async def test_polls_of_another_members_jobs_read_neither_fields_nor_an_old_result(team, join, monkeypatch):
     async def count_bytes(query):
         rows = await read(query)

@@ -19,6 +19,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+from benchmarks import last_release
 from benchmarks.namespaces import NoNamespaces
 from tests.soak.faults import KILL
 from tests.soak.mesh.database import Database, database
@@ -33,7 +34,6 @@ from tests.soak.process import Process
 
 _LINES = 30
 _WITH_A_START = KILL, RESTART, REPLACE, TAKEOVER, UPGRADE
-_RELEASE = Path(__file__).parents[3] / "build/released/0.11.0"
 _NO_MALLOC_CACHES = "GLIBC_TUNABLES=glibc.malloc.tcache_count=0"
 """The freed blocks that glibc keeps for each thread would count as used."""
 
@@ -60,7 +60,9 @@ class Week:
         options, loop = self.options, asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             loop.add_signal_handler(number, asyncio.current_task().cancel)
-        first = Part(FOUNDER, 0, options.seed, str(folder / FOUNDER), None, options.pace, store.url, str(_RELEASE))
+        first = Part(
+            FOUNDER, 0, options.seed, str(folder / FOUNDER), None, options.pace, store.url, str(last_release.FOLDER)
+        )
 
         def new_process(seat: str, part: Part) -> Process:
             command = net.hosts[seat].command("env", _NO_MALLOC_CACHES, sys.executable, "-m", "tests.soak.mesh.launch")
@@ -161,8 +163,8 @@ def main() -> int:
     parser.add_argument("--pace", type=float, default=1.0, help="messages a second of each member")
     parser.add_argument("--report", type=Path, default=Path("build/soak/mesh/report.json"), help="logs go beside it")
     week = Week(options := parser.parse_args())
-    if not (_RELEASE / "peercore").is_dir():
-        sys.exit(f"The soak of the mesh needs the last release in {_RELEASE}: run `make released`.")
+    if not (last_release.FOLDER / "peercore").is_dir():
+        sys.exit(f"The soak of the mesh needs the last release in {last_release.FOLDER}: run `make released`.")
     options.report.parent.mkdir(parents=True, exist_ok=True)
     print(f"Seed {options.seed}.", flush=True)
     for number in (signal.SIGTERM, signal.SIGHUP):
