@@ -34,6 +34,7 @@ _PEM_BLOCK = re.compile(f"{_PEM_BEGIN}([^-]*){_PEM_END}")
 _MAKE_ONE = "make an Ed25519 key with `openssl genpkey -algorithm ed25519 -out FILE`"
 # Regular expressions for files that users may pass by mistake, each with its error message. The first match wins.
 _OTHER_CONTENT = {
+    "\0": text_files.HAS_NUL,
     "BEGIN ENCRYPTED PRIVATE": "the key is encrypted; remove its password with `openssl pkey -in FILE -out NEW`",
     "BEGIN OPENSSH PRIVATE": "the key is in OpenSSH's format; convert it to PKCS #8 (`load_ssh_private_key` and "
     f"`private_bytes` of the cryptography package), or {_MAKE_ONE}",
@@ -270,7 +271,7 @@ def _seed_in(content: bytes) -> bytes:
     """Return the private key in a file's content; raises ValueError with the cause, which quotes none of it."""
     if len(content) > _MAX_FILE_BYTES:
         raise ValueError(f"it is longer than {_MAX_FILE_BYTES} bytes")
-    text = text_files.decode(content, "replace").replace("\0", "")  # PowerShell's >> adds UTF-16 to any file
+    text = content.decode("utf-8-sig", "replace")  # DER is binary, and the text around a PEM block does not matter
     keys = _PEM_BLOCK.findall(text)
     if len(keys) > 1:
         raise ValueError(f"it has {len(keys)} private keys; keep one")

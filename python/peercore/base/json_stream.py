@@ -12,6 +12,8 @@ import re
 from collections.abc import Iterator
 from typing import IO, Any
 
+from peercore.base.text_files import HAS_NUL
+
 _CHUNK_BYTES = 2**18
 _LOOKAHEAD = 32  # characters; closer to the end of the buffer, a token may be cut off
 _TOKEN = re.compile(r"[^ \t\r\n\ufeff]")  # files that were concatenated have a byte order mark each
@@ -19,13 +21,12 @@ _decode = json.JSONDecoder().raw_decode
 
 
 class JsonStream:
-    """JSON values in UTF-8, UTF-16 or UTF-32. Methods raise ValueError for anything else, and `line` says where."""
+    """JSON values in UTF-8. Methods raise ValueError for anything else, and `line` says where."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self.line = 1
         self._file = file
-        self._head = file.read(4)
-        self._decoder = codecs.getincrementaldecoder(json.detect_encoding(self._head))("surrogatepass")
+        self._decoder = codecs.getincrementaldecoder("utf-8-sig")("surrogatepass")
         self._text = ""
         self._position = 0
         self._ended = False
@@ -60,7 +61,8 @@ class JsonStream:
                 cut_off = error.pos + _LOOKAHEAD > len(self._text) or error.msg.startswith("Unterminated")
                 if not (cut_off and self._read_more()):
                     where = f" in line {self.line + lines}" if (lines := self._lines_to(error.pos)) else ""
-                    raise ValueError(f"not JSON: {error.msg.removesuffix(' at')}{where}") from None
+                    problem = HAS_NUL if self._text.startswith("\0", error.pos) else error.msg.removesuffix(" at")
+                    raise ValueError(f"not JSON: {problem}{where}") from None
             else:
                 if end + _LOOKAHEAD <= len(self._text) or not self._read_more():
                     self._move_to(end)
@@ -93,12 +95,11 @@ class JsonStream:
         data = self._file.read(max(_CHUNK_BYTES, 3 * len(rest)))  # grow geometrically, to limit reparsing
         self._ended = not data
         try:
-            more = self._decoder.decode(self._head + data, self._ended)
+            more = self._decoder.decode(data, self._ended)
         except UnicodeDecodeError as error:
             self.line += rest.count("\n") + error.object.count(b"\n", 0, error.start)
             byte = error.object[error.start]
             raise ValueError(f"byte 0x{byte:02x} is not valid {error.encoding}; save the file as UTF-8") from None
         self._text = rest + more
         self._position = 0
-        self._head = b""
         return True

@@ -1,16 +1,14 @@
-"""Reads the text files that users save, whichever editor or shell wrote them.
-
-Windows tools often write UTF-16, a byte order mark or CRLF. `json.detect_encoding` recognizes the encoding from the
-first bytes, which also works for files that are not JSON.
-"""
+"""Reads the text files that users save. They must be UTF-8, and may have a byte order mark and any line ending."""
 
 from __future__ import annotations
 
-import json
 import os
 
+HAS_NUL = "found a NUL byte, as in UTF-16; save the file as UTF-8"
+"""The error for UTF-16 without a byte order mark, which can be valid UTF-8. PowerShell's ``>>`` appends such text."""
 
-def read_text(path: str | os.PathLike[str], max_bytes: int, errors: str = "strict") -> str:
+
+def read_text(path: str | os.PathLike[str], max_bytes: int) -> str:
     """Return the text of a file or pipe, as `decode` does.
 
     Raises OSError, or ValueError if it is too long or no text. The caller adds the file's name to a ValueError.
@@ -19,16 +17,16 @@ def read_text(path: str | os.PathLike[str], max_bytes: int, errors: str = "stric
         data = file.read(max_bytes + 1)
     if len(data) > max_bytes:
         raise ValueError(f"longer than {max_bytes} bytes")
-    return decode(data, errors)
+    text = decode(data)
+    if "\0" in text:
+        raise ValueError(HAS_NUL)
+    return text
 
 
-def decode(data: bytes, errors: str = "strict") -> str:
-    """Return the text of UTF-8, UTF-16 or UTF-32, without its byte order mark and with ``\\n`` as the line ending.
-
-    Raises ValueError with the line of a byte that is not valid, unless `errors` is ``"replace"``.
-    """
+def decode(data: bytes, encoding: str = "utf-8-sig") -> str:
+    """Return the text with ``\\n`` as the line ending. Raises ValueError with the line of a byte that is not valid."""
     try:
-        text = data.decode(json.detect_encoding(data), errors)
+        text = data.decode(encoding)
     except UnicodeDecodeError as error:
         line = _with_newlines(error.object[: error.start].decode(error.encoding, "replace")).count("\n") + 1
         found = error.object[error.start : error.end]

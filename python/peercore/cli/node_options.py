@@ -159,10 +159,10 @@ def network_key_in(path: Path | None) -> bytes | None:
     try:
         digits = read_text(user_path("the key file", path), _MAX_KEY_FILE_BYTES).strip()
         if not re.fullmatch("[0-9a-fA-F]{64}", digits):
-            raise ValueError(f"{path} is not in that format")
+            raise ValueError("it is not in that format")
     except OSError as error:
         raise typer.BadParameter(str(error), param_hint="--network-key") from None
     except ValueError as error:
-        text = f"expected a file with 64 hex digits, as from `openssl rand -hex 32`: {error}"
+        text = f"expected a file with 64 hex digits, as from `openssl rand -hex 32`: {path}: {error}"
         raise typer.BadParameter(text, param_hint="--network-key") from None
     return bytes.fromhex(digits)

@@ -19,7 +19,6 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from peercore.base import text_files
 from peercore.registry import json_text
 from peercore.registry.change import Change
 from peercore.registry.listings import entry_of_listing
@@ -94,7 +93,7 @@ def read(path: Path) -> Snapshot:
     """Return the agents in a file. Raises SourceError if it holds none of the three kinds, OSError."""
     changes = unsaved_changes(path)  # read before the file, since a concurrent save moves them there
     try:
-        content = text_files.decode(_content(path))
+        content = json_text.decode(_content(path))
         document = json.loads(content)
     except (ValueError, RecursionError) as error:
         raise SourceError(f"{path}: not JSON: {json_text.syntax_error(error)}") from None

@@ -1,4 +1,4 @@
-"""Locates errors in hand-edited JSON files, so that messages can name the line.
+"""Decodes hand-edited JSON files and locates their errors, so that messages can name the line.
 
 The `json` module keeps no positions for parsed values. `registry_file` and `bootstrap` use this module to find them.
 """
@@ -10,7 +10,14 @@ import json
 import re
 from typing import Any
 
+from peercore.base import text_files
+
 _BETWEEN_ENTRIES = re.compile(r"[\s,]*")
+
+
+def decode(data: bytes) -> str:
+    """Decode a registry's file as `json.loads` does. In UTF-16 it would otherwise be set aside as damaged."""
+    return text_files.decode(data, json.detect_encoding(data))
 
 
 def syntax_error(error: Exception) -> str:

@@ -28,7 +28,6 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
-from peercore.base import text_files
 from peercore.base.atomic_file import atomic_write
 from peercore.base.logs import get_logger
 from peercore.base.marked_lock import sleep
@@ -157,8 +156,6 @@ class RegistryFile:
     def _damaged(self, why: str, stamp: Stamp | None, data: bytes) -> Document:
         """Recover the intact agents of a corrupt file, so that one syntax error does not lose them all."""
         found = Document(damage=why, stamp=stamp)
-        if json.detect_encoding(data).startswith(("utf-16", "utf-32")):
-            data = text_files.decode(data, "replace").encode()
         for match in _INNERMOST_OBJECT.finditer(data):
             with contextlib.suppress(KeyError, TypeError, ValueError, RecursionError):
                 entry = json.loads(match[0])
@@ -172,7 +169,7 @@ class RegistryFile:
         return found
 
     def _parsed(self, data: bytes) -> Document:
-        text = text_files.decode(data)
+        text = json_text.decode(data)
         document = _core.read_json(text)
         entries = document.get("services", []) if isinstance(document, dict) else None
         if not isinstance(entries, list):

@@ -103,7 +103,7 @@ def test_wrong_usage_has_exit_code_2_and_makes_no_key(tmp_path, capsys, words, c
 
 async def test_paths_may_begin_with_a_tilde_and_a_new_key_is_announced(start_node, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
-    (tmp_path / "mesh.key").write_text(f"{'5f' * 32}\r\n", encoding="utf-16")  # as PowerShell writes it
+    (tmp_path / "mesh.key").write_text(f"{'5f' * 32}\r\n", encoding="utf-8-sig")
     (tmp_path / "server").write_text(f"#!/bin/sh\nexec {sys.executable} -m mcp_server_time --local-timezone UTC")
     (tmp_path / "server").chmod(0o700)
     async with process(*AGENT, "serve", "time", "--network-key", "~/mesh.key", "--", "~/server") as server:

@@ -246,7 +246,7 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     "queue import": [
         ([], 2, "LINES"),
         *each({kind: "" for kind in NO_QUEUE if kind not in ("missing", "empty")}, "FILE", "lines"),
-        *each({"missing": "no such file", "folder": "directory", "rubbish": "line 1: not JSON"}, "new.db", "FILE"),
+        *each({"missing": "no such file", "folder": "directory", "rubbish": "not valid utf-8"}, "new.db", "FILE"),
         (["new.db", "list.json"], 1, "line 1: expected an object"),
         (["new.db", "queue.db"], 1, "is not valid utf-8"),
     ],

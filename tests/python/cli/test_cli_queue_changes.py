@@ -406,7 +406,7 @@ def test_import_refuses_a_value_with_its_line_and_takes_nothing(capsys, tmp_path
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("form", ["lines", "array", "indented"])
 def test_import_reads_files_as_editors_and_tools_save_them(tmp_path, monkeypatch, encoding, form):
     monkeypatch.setattr("peercore.base.json_stream._CHUNK_BYTES", 7)
@@ -416,6 +416,15 @@ def test_import_reads_files_as_editors_and_tools_save_them(tmp_path, monkeypatch
     (tmp_path / "lines").write_text(f"\n{text}\n", encoding, newline="\r\n")
     assert call("import", tmp_path / "queue.db", tmp_path / "lines") == 0
     assert rows(tmp_path / "queue.db", "message_id, priority") == [("é", 12345), ("😀", 12345)]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+def test_import_refuses_utf_16(capsys, tmp_path, encoding):
+    (tmp_path / "wide").write_text(json.dumps(TYPED), encoding)
+    assert call("import", tmp_path / "queue.db", tmp_path / "wide") == 1
+    error = capsys.readouterr().err
+    assert "wide, line 1" in error
+    assert "save the file as UTF-8" in error
 
 
 def test_an_import_that_is_cut_short_says_so_and_can_be_run_again(capsys, tmp_path):

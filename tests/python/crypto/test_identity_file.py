@@ -117,7 +117,6 @@ Z9w7lshQhqowtrbLDFw4rXAxZuE=
 FORMS = {
     "CRLF": PUBLISHED.replace("\n", "\r\n").encode(),
     "BOM": PUBLISHED.encode("utf-8-sig"),
-    "UTF-16": PUBLISHED.encode("utf-16"),
     "text around": f"Bag Attributes\n  clé\n{PUBLISHED}ED25519 Private-Key:\npriv:\n  d4:ee\n".encode(),
     "certificates": (CERTIFICATE + PUBLISHED + CERTIFICATE).encode(),
     "with public key": WITH_PUBLIC_KEY.encode(),
@@ -130,6 +129,13 @@ def test_the_key_is_found_however_the_file_was_saved(tmp_path: Path, form: str) 
     path = written(tmp_path / "key.pem", "")
     path.write_bytes(FORMS[form])
     assert Identity.load(path).public_key == PUBLISHED_PUBLIC_KEY
+
+
+def test_utf_16_is_refused_with_advice(tmp_path: Path) -> None:
+    path = written(tmp_path / "key.pem", "")
+    path.write_text(PUBLISHED, "utf-16")
+    with pytest.raises(ValueError, match=r"key\.pem.*save the file as UTF-8"):
+        Identity.load_or_create(path)
 
 
 def test_what_is_no_file_is_refused(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ def test_none_is_built_in() -> None:
     assert load_seeds({}) == []
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_the_stacks_file_is_read_in_order_without_its_bad_entries(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, encoding: str
 ) -> None:

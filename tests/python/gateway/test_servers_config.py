@@ -3,6 +3,7 @@
 import json
 import pwd
 import random
+import sys
 from contextlib import suppress
 
 import pytest
@@ -36,7 +37,7 @@ MISSPELT = [
 ]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_file_of_vs_code(tmp_path, monkeypatch, encoding):
     monkeypatch.setenv("SET", "yes")
     (path := tmp_path / ".vscode/mcp.json").parent.mkdir()
@@ -87,17 +88,39 @@ def test_another_unknown_key_gets_a_warning(tmp_path, key):
 
 def test_a_command_takes_the_entrys_variables_first(tmp_path, monkeypatch):
     monkeypatch.setenv("A", "outer")
-    (tmp_path / ".env").write_bytes(b"# caf\xe9\nB=x\nC=caf\xe9")
+    (tmp_path / ".env").write_text("# comment\nB=x\nC: y")
     entry = {"command": "${B}", "args": ["${A}", "${env:A}", "${C:-${A}}"], "env": {"A": "${A}+"}, "envFile": ".env"}
     (path := tmp_path / "c").write_text(json.dumps({"servers": {"a": entry}}))
     read = read_config(path)[0]["a"]
     assert (read.command, read.warnings[0].endswith("line 3")) == (["x", "outer+", "outer", "outer+"], True)
 
 
+def read_with_env_file(folder):
+    servers = {"a": {"command": "x", "envFile": ".env"}, "b": {"command": "x"}}
+    (path := folder / "c").write_text(json.dumps({"servers": servers}))
+    return read_config(path)
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16", "utf-16-le"])
+def test_an_env_file_in_another_encoding_keeps_its_server_from_starting(tmp_path, encoding):
+    (tmp_path / ".env").write_text("A=caf\xe9" if encoding == "cp1252" else "A=1", encoding)
+    entries, left_out = read_with_env_file(tmp_path)
+    assert list(entries) == ["b"]
+    assert str(tmp_path / ".env") in left_out["a"]
+    assert "save the file as UTF-8" in left_out["a"]
+
+
+def test_without_python_dotenv_only_the_servers_with_an_env_file_are_left_out(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "dotenv.parser", None)
+    (tmp_path / ".env").write_text("A=1")
+    entries, left_out = read_with_env_file(tmp_path)
+    assert list(entries) == ["b"]
+    assert "pip install 'peercore[mcp]'" in left_out["a"]
+
+
 def test_a_reference_in_an_env_file_stays_and_is_warned_of_without_its_value(tmp_path):
     (tmp_path / ".env").write_text("PLAIN=a$b # ${comment}\nURL=db://app:${hidden}@host")
-    (path := tmp_path / "c").write_text('{"servers": {"a": {"command": "x", "envFile": ".env"}}}')
-    entry = read_config(path)[0]["a"]
+    entry = read_with_env_file(tmp_path)[0]["a"]
     (warning,) = entry.warnings
     assert entry.env["URL"] == "db://app:${hidden}@host"
     assert [word for word in ("PLAIN", "URL", "hidden") if word in warning] == ["URL"]
@@ -131,23 +154,8 @@ def test_damage_raises_only_value_errors(tmp_path):
 def test_a_file_of_variables():
     text = "# c\n\nexport A = b c # d\nB='x\n#y' # z\nC=\"1\\n2\"\nD=a#b=\nE= # none"
     assert read_variables(text) == ({"A": "b c", "B": "x\n#y", "C": "1\n2", "D": "a#b=", "E": ""}, [])
-    assert read_variables('A="1\n2"\nB= "open\nC="3"\n[part]\nD=4') == ({"A": "1\n2", "C": "3", "D": "4"}, [3, 5])
+    assert read_variables('A="1\n2"\nB: b\nC="3"\n\n\n D="a"b"\nE=4') == ({"A": "1\n2", "C": "3", "E": "4"}, [3, 7])
     assert read_variables("A\nexport B # c") == ({}, [])
-
-
-@pytest.mark.parametrize(
-    ("line", "value"),
-    [
-        (r"A='it\'s'", "it's"),
-        (r"A='C:\d\'", "C:\\d\\"),
-        ('A="{"b": 2}" # c', '{"b": 2}'),
-        ("A=`'b' \"c\"`", "'b' \"c\""),
-        ("A: b", "b"),
-        ("'A'=b", "b"),
-    ],
-)
-def test_a_line_that_a_dotenv_reader_takes(line, value):
-    assert read_variables(f"{line}\nZ='z'") == ({"A": value, "Z": "z"}, [])
 
 
 @pytest.mark.parametrize(

@@ -55,9 +55,8 @@ def test_endpoints_with_a_semicolon_or_without_a_host():
     assert parse_peers("b@http://b/p;v=1;c@unix:///run/c") == [("b", "http://b/p;v=1"), ("c", "unix:///run/c")]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_as_windows_editors_save_it(written, encoding):
-    assert read_peers(written(json.dumps([entry(B)]).encode(encoding))) == [B]
+def test_a_file_may_have_a_byte_order_mark(written):
+    assert read_peers(written(json.dumps([entry(B)]).encode("utf-8-sig"))) == [B]
 
 
 def test_a_peer_with_its_url_is_not_taken_for_a_node_id():

@@ -22,10 +22,12 @@ from starlette.types import Scope
 from peercore.base import randomness
 from peercore.base.atomic_file import atomic_write
 from peercore.base.owners import hand_over
+from peercore.base.text_files import read_text
 from peercore.base.variables import unquoted
 
 TOKEN_VARIABLE = "PEERCORE_HTTP_TOKEN"
 AUTHORITY = re.compile(r"(?P<host>\[[0-9a-f:.]+\]|[a-z0-9_.-]+)(?::(?P<port>[0-9]{1,5}))?")
+_MAX_TOKEN_FILE_BYTES = 2**16
 _ORIGIN = re.compile(rf"(?P<scheme>[a-z][a-z0-9+.-]*)://{AUTHORITY.pattern}/?")
 _DEFAULT_PORTS = {"http": "80", "https": "443"}
 
@@ -49,7 +51,10 @@ def find_token(given: str | None, folder: Path | None) -> str:
         with suppress(FileExistsError), atomic_write(path, mode=0o600, overwrite=False) as file:
             hand_over(file.fileno(), folder)
             file.write(f"{token}\n".encode())
-    return _validate_token(f"the token in {path}", path.read_text("utf-8-sig", "replace").strip())
+    try:
+        return _validate_token("the token", read_text(path, _MAX_TOKEN_FILE_BYTES).strip())
+    except ValueError as error:
+        raise ValueError(f"{path}: {error}") from None
 
 
 def _validate_token(name: str, token: object) -> str:

@@ -313,7 +313,10 @@ class _EntryReader:
 
     def _read_env_file(self) -> dict[str, str]:
         text, shown = self._read_file("its envFile", self._given["envFile"])
-        variables, skipped = read_variables(text)
+        try:
+            variables, skipped = read_variables(text)
+        except ModuleNotFoundError as error:
+            raise ValueError(str(error)) from None  # the servers without an envFile still start
         if skipped:
             lines = ", ".join(f"line {each}" for each in skipped[:10])
             self._entry.warnings.append(
@@ -332,7 +335,7 @@ class _EntryReader:
         path = self._path(given)
         shown = Mask(self._entry.secrets)(str(path))
         try:
-            return read_text(path, _MAX_FILE_BYTES, "replace"), shown
+            return read_text(path, _MAX_FILE_BYTES), shown
         except (OSError, ValueError) as error:
             raise ValueError(f"{what} {shown} cannot be read: {getattr(error, 'strerror', error)}") from None
 

@@ -6,28 +6,17 @@ parsing, which preserves line and column numbers. Errors name a line but never q
 
 from __future__ import annotations
 
+import io
 import json
 import re
 from typing import Any
+
+from peercore.base.extras import needs_extra
 
 _STRING = r'("(?:[^"\\\n]|\\.)*")'
 # Both patterns match strings first, as group 1, so that the contents of a string are left alone.
 _COMMENT = re.compile(_STRING + r"|//.*|/\*[\s\S]*?\*/|[^\S\n ]")  # the last is a no-break space from a web page
 _TRAILING_COMMA = re.compile(_STRING + r"|,(?=\s*[\]}])")
-# Matches a blank line, a comment, or `[export] NAME=VALUE`. The value is in one of these groups: `double` and
-# `single` are quoted with escapes, `literal` is quoted without any, `nested` contains its own kind of quote, and
-# `bare` is unquoted.
-_ENV_LINE = re.compile(
-    r"""[^\S\n]* (?: (?:export[^\S\n]+)? '?(?P<name>[\w.-]+)'? (?: [^\S\n]* (?: = | :(?=[^\S\n]) ) (?P<value>
-            [^\S\n]* (?: "(?P<double>(?:[^"\\]|\\[\s\S])*)"
-                       | (?P<mark>['`]) (?P<literal>(?:(?!(?P=mark))[\s\S])*) (?P=mark)
-                       | '(?P<single>(?:[^'\\]|\\[\s\S])*)'
-                       | (?P<outer>["'`]) (?P<nested>.*?) (?P=outer) )
-          | (?![^\S\n]*["'`]) (?P<bare>.*) ) )? )?
-        [^\S\n]* (?:\#.*)? (?:\n|\Z)""",
-    re.VERBOSE,
-)
-_ESCAPES = {"n": "\n", "r": "\r", '"': '"', "\\": "\\"}
 
 
 class Document:
@@ -67,37 +56,21 @@ class _Number(float):
 def read_variables(text: str) -> tuple[dict[str, str], list[int]]:
     """Return the variables of a ``.env`` file, and the numbers of the lines that cannot be read.
 
-    It takes what python-dotenv or Node's dotenv takes. A name alone sets nothing.
+    A name alone sets nothing, and references to variables stay as they are. Raises ModuleNotFoundError.
     """
+    # `dotenv_values` would log each bad line without the file's name, every time that the file is checked for changes.
+    with needs_extra("mcp", "envFile"):
+        from dotenv.parser import parse_stream
+
     variables = {}
     skipped = []
-    position = 0
-    number = 1
-    while position < len(text):
-        line = _ENV_LINE.match(text, position)
-        value = _value_of(line) if line else ""
-        if line is None or "\0" in value or "\ufffd" in value:  # the latter stands for bytes of another encoding
-            skipped.append(number)
-        elif line["value"] is not None:
-            variables[line["name"]] = value
-
-        if line:
-            end = line.end()
-        else:
-            newline = text.find("\n", position)
-            end = len(text) if newline == -1 else newline + 1
-        number += text.count("\n", position, end)
-        position = end
+    for name, value, (source, line), is_bad in parse_stream(io.StringIO(text)):
+        if is_bad:
+            indentation = len(source) - len(source.lstrip())  # which includes the blank lines before the statement
+            skipped.append(line + source.count("\n", 0, indentation))
+        elif name is not None and value is not None:
+            variables[name] = value
     return variables, skipped
-
-
-def _value_of(line: re.Match[str]) -> str:
-    """Return the value in a match of `_ENV_LINE`, without quotes, escapes or a trailing comment."""
-    if line["double"]:
-        return re.sub(r"\\(.)", lambda found: _ESCAPES.get(found[1], found[0]), line["double"])
-    if line["single"]:
-        return re.sub(r"\\(['\\])", r"\1", line["single"])
-    return line["literal"] or line["nested"] or re.sub(r"\s#.*", "", line["bare"] or "").strip()
 
 
 def _line_at(text: str, position: int) -> int:
