@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 from peercore.services.message_router import MessageRouter
 
@@ -66,6 +68,27 @@ def router_for(service: Any, *agents: str, **options: Any) -> MessageRouter:
     router = MessageRouter(service, **options)
     router.registry = Agents(*agents)
     return router
+
+
+@contextmanager
+def python_deliveries() -> Iterator[list[str]]:
+    """Yield the names of the Python methods that routers hand messages to. It stays empty on the native path."""
+    called: list[str] = []
+
+    def recording(name: str) -> Any:
+        method = getattr(MessageRouter, name)
+
+        def record(*arguments: Any, **keywords: Any) -> Any:
+            called.append(name)
+            return method(*arguments, **keywords)
+
+        return patch.object(MessageRouter, name, record)
+
+    with ExitStack() as stack:
+        for name in dir(MessageRouter):
+            if name.startswith(("_deliver", "_continue")):
+                stack.enter_context(recording(name))
+        yield called
 
 
 async def hang(_: str) -> None:

@@ -94,17 +94,26 @@ Ref begin_send(const CapabilityRoute& route, PyObject* peer) {
   return Ref::steal(step == PYGEN_NEXT ? Py_BuildValue("(ON)", sending.get(), value) : value);
 }
 
+// A list of the ids in the dict `candidates`, best first. Null with a Python error set.
+Ref rank_candidates(const CapabilityRoute& route, PyObject* candidates, PyObject* peers) {
+  const Ref ids = Ref::steal(PySequence_Tuple(candidates));
+  return Ref::steal(ids ? route.state.rank(ids.get(), peers) : nullptr);
+}
+
 Ref delivered_to(PyObject* recipients) { return Ref::steal(Py_BuildValue("(O[][])", recipients)); }
 
 }  // namespace
 
-Ref begin_multicast(const CapabilityRoute& route) {
+Ref begin_multicast(const CapabilityRoute& route, bool include_self) {
   const Ref endpoints = find_endpoints(route);
   if (!endpoints || endpoints.get() == Py_None) {
     return endpoints ? call_by_name(route.router, capability_names_.deliver_multicast, route.message, route.capability)
                      : Ref();
   }
-  const Ref recipients = Ref::steal(remove_own_id(route, endpoints.get()) ? PyDict_Keys(endpoints.get()) : nullptr);
+  if (!include_self && !remove_own_id(route, endpoints.get())) {
+    return {};
+  }
+  const Ref recipients = Ref::steal(PyDict_Keys(endpoints.get()));
   const Ref tried = recipients ? configured_addresses(route, recipients.get()) : Ref();
   if (!tried) {
     return {};
@@ -129,7 +138,7 @@ Ref begin_multicast(const CapabilityRoute& route) {
   return delivered_to(recipients.get());
 }
 
-Ref begin_anycast(const CapabilityRoute& route) {
+Ref begin_anycast(const CapabilityRoute& route, bool first_only) {
   const Ref candidates = find_endpoints(route);
   if (!candidates || candidates.get() == Py_None) {
     return candidates ? call_by_name(route.router, capability_names_.deliver_anycast, route.message, route.capability)
@@ -146,8 +155,8 @@ Ref begin_anycast(const CapabilityRoute& route) {
   if (!PyDict_CheckExact(peers.get()) || PyDict_GET_SIZE(candidates.get()) == 0) {
     return in_python();
   }
-  const Ref ids = Ref::steal(PySequence_Tuple(candidates.get()));
-  const Ref ranked = Ref::steal(ids ? route.state.rank(ids.get(), peers.get()) : nullptr);
+  const Ref ranked =
+      first_only ? Ref::steal(PyDict_Keys(candidates.get())) : rank_candidates(route, candidates.get(), peers.get());
   if (!ranked) {
     return {};
   }

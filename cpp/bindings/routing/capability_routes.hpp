@@ -5,8 +5,7 @@
 
 namespace peercore::bindings {
 
-/// A multicast or anycast by a router without local agents, whose options are the defaults for that strategy. All
-/// objects are borrowed.
+/// A multicast or anycast by a router without local agents. All objects are borrowed.
 struct CapabilityRoute {
   PyObject* router;
   RouterState& state;
@@ -19,8 +18,9 @@ struct CapabilityRoute {
 /// any other case, they pass the work so far to a method of peercore.routing.router.MessageRouter.
 ///
 /// The result is what `_deliver` would return: a delivery, or a coroutine for one. Null with a Python error set.
-[[nodiscard]] Ref begin_multicast(const CapabilityRoute& route);
-[[nodiscard]] Ref begin_anycast(const CapabilityRoute& route);
+/// `include_self`: send to the peer service's own id too. `first_only`: try only the registry's first agent.
+[[nodiscard]] Ref begin_multicast(const CapabilityRoute& route, bool include_self);
+[[nodiscard]] Ref begin_anycast(const CapabilityRoute& route, bool first_only);
 
 /// Called once, before the others.
 void init_capability_routes();

@@ -3,6 +3,8 @@
 
 #include <array>
 #include <cstddef>
+#include <cstdint>
+#include <string_view>
 
 #include "base/errors.hpp"
 #include "base/native_method.hpp"
@@ -17,6 +19,9 @@
 namespace peercore::bindings {
 namespace {
 
+// The option `anycast`. The state of a round robin is in Python, so only the others begin here.
+enum class AnycastChoice : std::uint8_t { ranked, first, round_robin };
+
 struct RouterObject {
   PyObject_HEAD
   PyObject* dict;
@@ -26,10 +31,10 @@ struct RouterObject {
   PyObject* routes;          // dict: destination -> route
   PyObject* registry_peers;  // dict: peers whose address came from the registry
   RouterState* state;
-  bool raise_errors;      // whether exceptions of the peer service reach the caller
-  bool v1_2;              // results are v1.2's, which only `_deliver` makes
-  bool begins_multicast;  // the options allow `begin_multicast`
-  bool begins_anycast;    // the options allow `begin_anycast`
+  bool raise_errors;     // whether exceptions of the peer service reach the caller
+  bool reports_v1_2_id;  // a result has v1.2's `message_id`, and not the id of the duplicate check
+  bool multicast_self;   // a multicast goes to this node too
+  AnycastChoice anycast;
 
   auto references() noexcept { return std::array{&peer_service, &agents, &routes, &registry_peers}; }
   bool init() {
@@ -55,9 +60,10 @@ struct RouterObject {
 PyObject* direct_ = nullptr;
 PyObject* multicast_ = nullptr;
 PyObject* anycast_ = nullptr;
+PyObject* as_strategy_ = nullptr;  // any value -> a member or None
 
 struct Names {
-  PyObject *get, *msg_id, *nonce, *msg_type, *message, *send_message, *deliver;
+  PyObject *get, *msg_id, *nonce, *msg_type, *message, *unknown, *send_message, *deliver;
   PyObject* address_keyword;  // the tuple ("registry_address",)
 } names_{};
 
@@ -173,10 +179,17 @@ Ref id_of(PyObject* message) {
   return Ref::steal(PyUnicode_FromString(("msg_" + new_message_id()).c_str()));
 }
 
+// The member of RoutingStrategy that an argument stands for, or None. Null with a Python error set.
+Ref strategy_of(PyObject* given) {
+  if (given == nullptr || Py_TYPE(given) == Py_TYPE(direct_)) [[likely]] {
+    return Ref::share(given != nullptr ? given : direct_);
+  }
+  return Ref::steal(PyObject_CallOneArg(as_strategy_, given));
+}
+
 // Whether a message goes straight to `target`, so that there are no recipients to choose.
 bool goes_straight_to_target(const RouterObject& router, PyObject* strategy, PyObject* target) {
-  if (router.v1_2 || (strategy != direct_ && strategy != nullptr) || target == nullptr ||
-      !PyUnicode_CheckExact(target) || PyUnicode_GET_LENGTH(target) == 0) {
+  if (strategy != direct_ || target == nullptr || !PyUnicode_CheckExact(target) || PyUnicode_GET_LENGTH(target) == 0) {
     return false;
   }
   const auto lists_target = [target](PyObject* table) {
@@ -187,24 +200,41 @@ bool goes_straight_to_target(const RouterObject& router, PyObject* strategy, PyO
 }
 
 // Chooses the recipients and starts to send. Returns what `_deliver` does, or null with a Python error set.
-Ref start_delivery(NativeCall& call) {
+Ref start_delivery(NativeCall& call, PyObject* strategy) {
   const RouterObject& router = as_router(call.self);
-  const auto [message, strategy, target, capability] = call.first<4>();
+  const auto [message, given_strategy, target, capability] = call.first<4>();
   const bool has_capability =
       capability != nullptr && PyUnicode_CheckExact(capability) && PyUnicode_GET_LENGTH(capability) != 0;
   if (has_capability && router.peer_service != Py_None && PyDict_GET_SIZE(router.agents) == 0) {
     const Ref service = Ref::share(router.peer_service);
     const CapabilityRoute route{call.self, *router.state, service.get(), message, capability};
-    if (strategy == multicast_ && router.begins_multicast) {
-      return begin_multicast(route);
+    if (strategy == multicast_) {
+      return begin_multicast(route, router.multicast_self);
     }
-    if (strategy == anycast_ && router.begins_anycast && (target == nullptr || target == Py_None)) {
-      return begin_anycast(route);
+    if (strategy == anycast_ && router.anycast != AnycastChoice::round_robin &&
+        (target == nullptr || target == Py_None)) {
+      return begin_anycast(route, router.anycast == AnycastChoice::first);
     }
   }
-  const std::array arguments{call.self, message, strategy != nullptr ? strategy : direct_,
-                             target != nullptr ? target : Py_None, capability != nullptr ? capability : Py_None};
+  const std::array arguments{call.self, message, strategy, target != nullptr ? target : Py_None,
+                             capability != nullptr ? capability : Py_None};
   return call_method(names_.deliver, arguments);
+}
+
+// Gives a result v1.2's id, which is never the nonce or a new id. False with a Python error set.
+bool report_v1_2_id(PyObject* pending, PyObject* message) {
+  Ref id = field_of(message, names_.msg_id, names_.unknown);
+  if (!id) {
+    return false;
+  }
+  Py_XSETREF(as_result(pending)->values[field_message_id], id.release());
+  return true;
+}
+
+// Ends a call that sends nothing. `reason`: a str, or null with a Python error set.
+Step refuse(NativeCall& call, const Ref& reason, PyObject** result) {
+  const Ref outcome = Ref::steal(reason ? Py_BuildValue("([][][O])", reason.get()) : nullptr);
+  return return_value(call, outcome && complete_result(call.state, outcome.get()) ? call.state : nullptr, result);
 }
 
 // `value`: what the send or `_deliver` has returned, or null with its exception set.
@@ -219,28 +249,28 @@ Step resume_route(NativeCall& call, PyObject* value, PyObject** result) {
       outcome = Ref::steal(PyObject_CallMethod(call.self, "_failed", "OO", send.peer, outcome.get()));
     }
   }
-  const bool completed = outcome && complete_result(pending, outcome.get());
+  const bool completed = outcome && complete_result(pending, outcome.get()) &&
+                         (!router.reports_v1_2_id || report_v1_2_id(pending, call.arguments[0]));
   router.state->end_message(id.get(), completed && as_result(pending)->values[field_success] == Py_True);
   return return_value(call, completed ? pending : nullptr, result);
 }
 
 Step run_route(NativeCall& call, PyObject** result) {
   const RouterObject& router = as_router(call.self);
-  const auto [message, strategy, target] = call.first<3>();
+  const auto [message, given_strategy, target] = call.first<3>();
   const Ref id = id_of(message);
-  if (!id) {
+  const Ref strategy = id ? strategy_of(given_strategy) : Ref();
+  if (!strategy) {
     return Step::raised;
   }
-  const bool direct = goes_straight_to_target(router, strategy, target);
+  const bool direct = goes_straight_to_target(router, strategy.get(), target);
   call.state = new_result(Ref::share(id.get()), direct ? target : Py_None).release();
   PyObject* const pending = call.state;
   switch (pending != nullptr ? router.state->begin_message(id.get()) : RouterState::Begin::raised) {
     case RouterState::Begin::raised:
       return Step::raised;
-    case RouterState::Begin::duplicate: {
-      const Ref outcome = Ref::steal(Py_BuildValue("([][][s])", "Duplicate message"));
-      return return_value(call, outcome && complete_result(pending, outcome.get()) ? pending : nullptr, result);
-    }
+    case RouterState::Begin::duplicate:
+      return refuse(call, Ref::steal(PyUnicode_FromString("Duplicate message")), result);
     case RouterState::Begin::begun:
       break;
   }
@@ -248,7 +278,13 @@ Step run_route(NativeCall& call, PyObject** result) {
     return await_then<resume_route>(start_send(router, message, target, nullptr, as_result(pending)->send), call,
                                     result);
   }
-  return await_then<resume_route>(start_delivery(call), call, result);
+  if (strategy.get() == Py_None) {
+    router.state->end_message(id.get(), false);
+    const Ref name = Ref::steal(PyObject_Format(given_strategy, nullptr));
+    return refuse(call, Ref::steal(name ? PyUnicode_FromFormat("Unknown routing strategy: %U", name.get()) : nullptr),
+                  result);
+  }
+  return await_then<resume_route>(start_delivery(call, strategy.get()), call, result);
 }
 
 constexpr NativeOperation kRoute{
@@ -284,18 +320,26 @@ constexpr NativeOperation kRequest{
 
 // ---- the type
 
+AnycastChoice anycast_choice(std::string_view name) {
+  if (name == "first") {
+    return AnycastChoice::first;
+  }
+  return name == "ranked" ? AnycastChoice::ranked : AnycastChoice::round_robin;
+}
+
 PyObject* configure(PyObject* object, PyObject* args) {
-  int v1_2 = 0, raise_errors = 0, keep_failed = 0, skips_self = 0, ranks = 0;
+  int v1_2 = 0, raise_errors = 0, keep_failed = 0, multicast_self = 0;
   double keep_for = 0.0;
   Py_ssize_t max_ids = 0;
-  if (PyArg_ParseTuple(args, "ppdnppp:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed, &skips_self,
-                       &ranks) == 0) {
+  const char* anycast = nullptr;
+  if (PyArg_ParseTuple(args, "ppdnpps:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed,
+                       &multicast_self, &anycast) == 0) {
     return nullptr;
   }
-  as_router(object).v1_2 = v1_2 != 0;
+  as_router(object).reports_v1_2_id = v1_2 != 0;
   as_router(object).raise_errors = raise_errors != 0;
-  as_router(object).begins_multicast = v1_2 == 0 && skips_self != 0;
-  as_router(object).begins_anycast = v1_2 == 0 && ranks != 0;
+  as_router(object).multicast_self = multicast_self != 0;
+  as_router(object).anycast = anycast_choice(anycast);
   as_router(object).state->configure({Seconds{keep_for}, static_cast<std::size_t>(max_ids), keep_failed != 0});
   Py_RETURN_NONE;
 }
@@ -313,23 +357,24 @@ PyObject* rank(PyObject* object, PyObject* args) {
 }
 
 PyObject* bind(PyObject* /*type*/, PyObject* args) {
-  PyObject *direct = nullptr, *multicast = nullptr, *anycast = nullptr;
-  if (PyArg_ParseTuple(args, "OOO:_bind", &direct, &multicast, &anycast) == 0) {
+  PyObject *direct = nullptr, *multicast = nullptr, *anycast = nullptr, *as_strategy = nullptr;
+  if (PyArg_ParseTuple(args, "OOOO:_bind", &direct, &multicast, &anycast, &as_strategy) == 0) {
     return nullptr;
   }
   direct_ = Py_NewRef(direct);
   multicast_ = Py_NewRef(multicast);
   anycast_ = Py_NewRef(anycast);
+  as_strategy_ = Py_NewRef(as_strategy);
   Py_RETURN_NONE;
 }
 
 PyMethodDef methods[] = {
     {"_configure", configure, METH_VARARGS,
-     "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed, skips_self, ranks)."},
+     "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed, multicast_self, anycast)."},
     {"_sent_ages", Guarded<sent_ages>::call, METH_NOARGS, "Return a dict: id -> seconds since the message was begun."},
     {"_sent_count", sent_count, METH_NOARGS, "Return the number of known ids."},
     {"_rank", Guarded<rank>::call, METH_VARARGS, "_rank(peers, reachable): a list of the peers, best first."},
-    {"_bind", bind, METH_VARARGS | METH_CLASS, "Called once, with the strategies DIRECT, MULTICAST and ANYCAST."}};
+    {"_bind", bind, METH_VARARGS | METH_CLASS, "Called once, with DIRECT, MULTICAST, ANYCAST and `as_strategy`."}};
 
 PyMemberDef members[] = {
     {"_peer_service", T_OBJECT_EX, offsetof(RouterObject, peer_service), 0, "The peer service, or None."},
@@ -342,9 +387,9 @@ PyMemberDef members[] = {
 
 bool register_message_router(PyObject* module) {
   const auto intern = PyUnicode_InternFromString;
-  names_ = {
-      intern("get"),     intern("msg_id"),       intern("nonce"),    intern("msg_type"),
-      intern("message"), intern("send_message"), intern("_deliver"), Py_BuildValue("(N)", intern("registry_address"))};
+  names_ = {intern("get"),          intern("msg_id"),   intern("nonce"),
+            intern("msg_type"),     intern("message"),  intern("unknown"),
+            intern("send_message"), intern("_deliver"), Py_BuildValue("(N)", intern("registry_address"))};
   init_capability_routes();
   add_operations<RouterObject>({&kRoute, &kSend, &kRequest});
   return add_type<RouterObject>(module, {.name = "peercore._core.MessageRouter",

@@ -89,17 +89,14 @@ bool complete_result(PyObject* result, PyObject* outcome) {
   RoutingResultObject& self = *as_result(result);
   bool success = outcome == Py_True;
   if (!success) {
-    PyObject *recipients = nullptr, *failed = nullptr, *errors = nullptr, *shown_id = nullptr;
-    if (PyArg_ParseTuple(outcome, "O!OO|O", &PyList_Type, &recipients, &failed, &errors, &shown_id) == 0) {
+    PyObject *recipients = nullptr, *failed = nullptr, *errors = nullptr;
+    if (PyArg_ParseTuple(outcome, "O!OO", &PyList_Type, &recipients, &failed, &errors) == 0) {
       return false;
     }
     success = PyList_GET_SIZE(recipients) != 0;
     Py_XSETREF(self.values[field_recipients], Py_NewRef(recipients));
     Py_XSETREF(self.values[field_failed_recipients], Py_NewRef(failed));
     Py_XSETREF(self.values[field_errors], Py_NewRef(errors));
-    if (shown_id != nullptr) {
-      Py_XSETREF(self.values[field_message_id], Py_NewRef(shown_id));
-    }
   }
   self.completed_at = SystemClock::exact_wall();
   Py_XSETREF(self.values[field_success], PyBool_FromLong(success));

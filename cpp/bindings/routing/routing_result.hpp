@@ -49,8 +49,8 @@ struct RoutingResultObject {
 
 /// A result without an outcome. Null with a Python error set.
 [[nodiscard]] Ref new_result(Ref message_id, PyObject* peer);
-/// `outcome`: True if the one peer has the message, or else a tuple of recipients, failed recipients, errors and,
-/// optionally, the id to report. False with a Python error set.
+/// `outcome`: True if the one peer has the message, or else a tuple of recipients, failed recipients and errors.
+/// False with a Python error set.
 [[nodiscard]] bool complete_result(PyObject* result, PyObject* outcome);
 
 [[nodiscard]] bool init_routing_result(PyObject* module);

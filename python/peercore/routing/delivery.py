@@ -19,8 +19,10 @@ Test for success with ``is True``, because an exception is truthy too.
 """
 
 
-def failed_direct(target: str, outcome: Outcome) -> Delivery:
-    """Return what the caller is told when the only recipient was not reached."""
+def summarize_direct(target: str, outcome: Outcome) -> Delivery:
+    """Return what the caller is told about the send to a message's only recipient."""
+    if outcome is True:
+        return [target], [], []
     return [], [target], ["Send failed", *([describe(outcome)] if isinstance(outcome, Exception) else [])]
 
 

@@ -3,7 +3,7 @@
 A direct message to a known peer is the common case, so the C++ base class sends it by itself. For any other message,
 the base class checks for a duplicate, calls `_deliver`, and builds the `RoutingResult` from the returned lists.
 
-With the default options, the base class also begins a multicast or anycast, in ``capability_routes.cpp``. If a
+The base class also begins a multicast, or an anycast other than a round robin, in ``capability_routes.cpp``. If a
 recipient is not a known peer, it calls `_deliver_multicast` or `_deliver_anycast` with the agents that it has found. If
 a send fails or has to wait, it calls `_continue_multicast` or `_continue_anycast`.
 
@@ -39,13 +39,13 @@ from peercore.routing.delivery import (
     Outcome,
     all_arrived,
     describe,
-    failed_direct,
     summarize,
     summarize_anycast,
+    summarize_direct,
 )
 from peercore.routing.fan_out import OnWait, fan_out
 from peercore.routing.lending import Lender, own_address
-from peercore.routing.options import FIRST, RANKED, ROUND_ROBIN, RouterOptions
+from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
 from peercore.routing.steps import Begun, finish
@@ -163,10 +163,14 @@ class MessageRouter(_core.MessageRouter):
         if ttl is None:
             ttl = math.inf
             max_ids = sys.maxsize
-        skips_self = not options.multicast_self
-        ranks = options.anycast == RANKED
         self._configure(
-            options.v1_2, options.raise_transport_errors, ttl, max_ids, options.dedup_failed, skips_self, ranks
+            options.v1_2,
+            options.raise_transport_errors,
+            ttl,
+            max_ids,
+            options.dedup_failed,
+            options.multicast_self,
+            options.anycast,
         )
         self._options = options
         self._registry: Any = None
@@ -319,27 +323,22 @@ class MessageRouter(_core.MessageRouter):
 
     # -- the strategies
 
-    def _deliver(self, message: Any, strategy: Any, target: Any, capability: Any) -> Delivery | Awaitable[Any]:
+    def _deliver(self, message: Any, strategy: RoutingStrategy, target: Any, capability: Any) -> Awaitable[Delivery]:
         """Choose the recipients and send. `route_message` calls this unless the message goes straight to its target.
 
         It returns the strategy's coroutine for `route_message` to await, which is cheaper than a coroutine of its own.
         """
-        known = strategy if type(strategy) is RoutingStrategy else as_strategy(strategy)
-        if known is _MULTICAST:
-            delivering = self._deliver_multicast(message, capability)
-        elif known is _ANYCAST and target:
-            delivering = self._deliver_anycast_to(message, target, capability)
-        elif known is _ANYCAST:
-            delivering = self._deliver_anycast(message, capability)
-        elif known is _BROADCAST:
-            delivering = self._deliver_broadcast(message)
-        elif known is None:
-            return [], [], [f"Unknown routing strategy: {strategy}"]
-        else:
-            delivering = self._deliver_direct(message, target)
-        return _with_v1_2_id(delivering, message) if self._options.compat else delivering
+        if strategy is _MULTICAST:
+            return self._deliver_multicast(message, capability)
+        if strategy is _ANYCAST and target:
+            return self._deliver_anycast_to(message, target, capability)
+        if strategy is _ANYCAST:
+            return self._deliver_anycast(message, capability)
+        if strategy is _BROADCAST:
+            return self._deliver_broadcast(message)
+        return self._deliver_direct(message, target)
 
-    _failed = staticmethod(failed_direct)  # called by `route_message`
+    _failed = staticmethod(summarize_direct)  # called by `route_message`
 
     async def _deliver_direct(self, message: Message, target: str | None, endpoint: str | None = None) -> Delivery:
         """Send to the target: a local agent, a peer, or the next hop that the routing table names."""
@@ -353,8 +352,7 @@ class MessageRouter(_core.MessageRouter):
                 self._added_peers.add_if_listed(service, self.registry, target)
             else:
                 addresses.refresh(service, self.registry, self._registry_peers, target)
-        outcome = await self._send_to_one(message, target, endpoint)
-        return ([target], [], []) if outcome is True else failed_direct(target, outcome)
+        return summarize_direct(target, await self._send_to_one(message, target, endpoint))
 
     async def _deliver_broadcast(self, message: Message) -> Delivery:
         """Send to all peers: through the peer service's `broadcast_message`, or one by one if it has none."""
@@ -483,6 +481,8 @@ class MessageRouter(_core.MessageRouter):
         outcomes = {best: await finish(begun)}
         if outcomes[best] is not True:
             outcomes = await self._resend_to_moved(message, outcomes, {best: candidates[best]}, {best: tried})
+        if self._options.anycast == FIRST:
+            return summarize_direct(best, outcomes[best])
         for peer in ranked[1:_MAX_ANYCAST_ATTEMPTS]:
             if True in outcomes.values():
                 break
@@ -598,11 +598,6 @@ class MessageRouter(_core.MessageRouter):
         return next_hop
 
 
-async def _with_v1_2_id(delivering: Awaitable[Delivery], message: Message) -> tuple[Any, ...]:
-    """Append v1.2's id to a delivery. That fourth item replaces the result's `message_id`."""
-    return (*await delivering, message.get("msg_id", "unknown"))
-
-
 def _ranked_attempts(ranked: list[str], known: Container[str]) -> list[str]:
     """Return the best candidates of an anycast, with at least one of the `known` peers if any is a candidate.
 
@@ -636,4 +631,4 @@ def _not_a_router(value: object) -> TypeError:
 
 
 # Register the class with the C++ core, along with the strategies whose usual cases the core handles.
-MessageRouter._bind(RoutingStrategy.DIRECT, _MULTICAST, _ANYCAST)
+MessageRouter._bind(RoutingStrategy.DIRECT, _MULTICAST, _ANYCAST, as_strategy)

@@ -13,7 +13,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from router_peers import Agents, Peers, PlainPeers, hang, refuse, router_for
+from router_peers import Agents, Peers, PlainPeers, hang, python_deliveries, refuse, router_for
 
 from peercore.services.message_router import MessageRouter, RoutingStrategy
 from peercore.services.registry import ServiceRegistry
@@ -432,23 +432,55 @@ async def test_a_send_message_with_other_parameters_is_a_failed_send() -> None:
         assert result.errors[1].startswith("TypeError")
 
 
+@pytest.mark.parametrize("options", [{}, {"compat": "v1.2"}, {"anycast": "first", "multicast_self": True}], ids=str)
+@pytest.mark.parametrize("strategy", [*RoutingStrategy, *(each.value for each in RoutingStrategy)])
+async def test_a_send_to_known_peers_is_native_with_any_options(strategy: Any, options: dict[str, Any]) -> None:
+    router = router_for(Peers("a", "b"), "a", "b", **options)
+    target = "b" if RoutingStrategy(strategy) is RoutingStrategy.DIRECT else None
+    with python_deliveries() as called:
+        assert (await router.route_message({}, strategy, target, "cap")).success
+    assert called == (["_deliver", "_deliver_broadcast"] if RoutingStrategy(strategy) is BROADCAST else [])
+
+
+@pytest.mark.parametrize("strategy", list(RoutingStrategy))
+async def test_with_compat_only_a_message_that_was_routed_has_v1_2s_id(strategy: RoutingStrategy) -> None:
+    router = router_for(Peers("a"), "a", compat="v1.2")
+    target = "a" if strategy is RoutingStrategy.DIRECT else None
+
+    async def route(message: dict[str, Any], how: Any = strategy) -> tuple[Any, list[str]]:
+        result = await router.route_message(message, how, target, "cap")
+        return result.message_id, result.errors
+
+    assert await route({"nonce": "n"}) == ("unknown", [])
+    assert await route({"nonce": "n"}) == ("n", ["Duplicate message"])
+    assert await route({"msg_id": ""}) == ("", [])
+    assert await route({"nonce": "m"}, "flood") == ("m", ["Unknown routing strategy: flood"])
+    assert await route({"nonce": "m"}) == ("m", ["Duplicate message"])
+
+
+class SlowName(str):
+    """A capability that the native code leaves to Python, because it is not an exact str."""
+
+
+@pytest.mark.parametrize("options", [{}, {"compat": "v1.2"}, {"anycast": "first", "multicast_self": True}], ids=str)
 @pytest.mark.parametrize("strategy", [MULTICAST, RoutingStrategy.ANYCAST])
 @pytest.mark.parametrize("known", ["abc", "ab", "bc", ""])
 @pytest.mark.parametrize("down", ["", "a", "b", "ab", "abc"])
 @pytest.mark.parametrize("waiting", ["", "a", "b", "abc"])
 async def test_the_native_start_of_a_delivery_gives_the_results_of_python(
-    strategy: RoutingStrategy, known: str, down: str, waiting: str
+    strategy: RoutingStrategy, known: str, down: str, waiting: str, options: dict[str, Any]
 ) -> None:
     async def act(peer: str) -> None:
         if peer in waiting:
             await asyncio.sleep(0)
 
     seen = []
-    for given in (strategy, strategy.value):  # only Python handles a strategy's name
+    for capability in ("cap", SlowName("cap")):
         service = Peers(*known, down=tuple(down), act=act)
-        router = router_for(service, *"abc")
+        service.entity_id = "c" if options else "d"
+        router = router_for(service, *"abc", **options)
         lookup = router.registry.find_by_capability = Mock(wraps=router.registry.find_by_capability)
-        result = await router.route_message({}, given, capability="cap")
+        result = await router.route_message({}, strategy, capability=capability)
         seen.append((result.recipients, result.failed_recipients, result.errors, service.targets, lookup.call_count))
     assert seen[0] == seen[1]
 
