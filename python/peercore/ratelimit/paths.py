@@ -35,6 +35,7 @@ def is_template(path: str) -> bool:
     return "{" in path or path.endswith("/*")
 
 
+@functools.lru_cache(maxsize=4096)
 def shape(template: str) -> str:
     """Return `template` without the names of its parameters."""
     return _PARAMETER.sub("{}", template)

@@ -1,14 +1,15 @@
 """Route templates of an application, so that paths which differ only in a parameter share a bucket.
 
 Middleware runs before routing, so the request's route is not known yet. This module finds the Starlette or FastAPI
-router below the middleware, and matches the request against its routes.
+router below the middleware, and matches the request against the routes that `route_index` selects.
 """
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
+
+from peercore.ratelimit.route_index import IndexedRoute, RouteIndex, flat, index_of
 
 UNMATCHED = "*"
 """Stands for every path that the application has no route for."""
@@ -35,48 +36,52 @@ def route_template(router: Any, scope: Mapping[str, Any]) -> str:
 
     Mounts and nested routers are joined. A route that knows the path but not the method counts as well.
     """
-    routes = getattr(router, "routes", None)
-    return (routes and _template(routes, dict(scope))) or UNMATCHED
+    index = index_of(router)
+    return (index and _template(index, dict(scope))) or UNMATCHED
+
+
+def has_route(router: Any, wanted: str) -> bool:
+    """Return whether `router`, which may be None, has a template whose `paths.shape` is `wanted`."""
+    return _has_shape(index_of(router), wanted)
 
 
 def all_templates(router: Any) -> Iterator[str]:
     """Yield the templates of all routes of `router`, which may be None."""
-    for route in _flat(getattr(router, "routes", None) or ()):
+    for route in flat(getattr(router, "routes", None) or ()):
         path = getattr(route, "path", None) or ""
         yield path
         yield from (path + below for below in all_templates(route))
 
 
-def _template(routes: Iterable[Any], scope: dict[str, Any]) -> str | None:
-    from starlette.routing import Match
-
+def _template(index: RouteIndex, scope: dict[str, Any]) -> str | None:
     partial: str | None = None
-    for route in _flat(routes):
+    for route in index.candidates(scope):
         match, child_scope = route.matches(scope)
-        if match is Match.NONE:
+        if match.name == "NONE":
             continue
         template = _joined(route, scope, child_scope)
-        if template is not None and match is Match.FULL:
+        if template is not None and match.name == "FULL":
             return template
         partial = partial or template
     return partial
 
 
-def _flat(routes: Iterable[Any]) -> Iterable[Any]:
-    """Return `routes` with those of included routers in place; newer FastAPI keeps them apart, under no path."""
-    fastapi_routing = sys.modules.get("fastapi.routing")
-    contexts = getattr(fastapi_routing, "iter_route_contexts", None)
-    return routes if contexts is None else contexts(routes)
-
-
-def _joined(route: Any, scope: dict[str, Any], child_scope: Any) -> str | None:
+def _joined(route: IndexedRoute, scope: dict[str, Any], child_scope: Any) -> str | None:
     """Return the template of `route` and of the routes below it; None when the path ends nowhere below it."""
-    path: str = getattr(route, "path", None) or ""
-    below = getattr(route, "routes", None)
+    if not route.is_mount:
+        return route.path
+    below = route.below()
     if below is None:
-        return path
-    if not below:
         # A mounted application that is no Starlette one, such as static files: its routes are unknown.
-        return f"{path}/{UNMATCHED}"
+        return f"{route.path}/{UNMATCHED}"
     rest = _template(below, {**scope, **child_scope})
-    return None if rest is None else path + rest
+    return None if rest is None else route.path + rest
+
+
+def _has_shape(index: RouteIndex | None, wanted: str) -> bool:
+    if index is None:
+        return False
+    return wanted in index.shapes or any(
+        wanted.startswith(mount.shape) and _has_shape(mount.below(), wanted.removeprefix(mount.shape))
+        for mount in index.mounts
+    )

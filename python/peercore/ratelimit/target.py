@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 from peercore.ratelimit.headers import Info, Policy
 from peercore.ratelimit.paths import matching_template, request_paths, shape
-from peercore.ratelimit.routes import UNMATCHED, all_templates, route_template
+from peercore.ratelimit.routes import UNMATCHED, has_route, route_template
 
 COUNTED = "peercore.rate_limits"
 """Entry of the ASGI scope: (limiter, key, configuration, info) for each middleware that the request is inside."""
@@ -142,7 +142,7 @@ def _names_another_route(template: str, router: Any, scope: Mapping[str, Any]) -
     wanted = shape(template)
     if template.endswith(("/*", ":path}")) or shape(route_template(router, scope)) in (wanted, UNMATCHED):
         return False
-    return wanted in map(shape, all_templates(router))
+    return has_route(router, wanted)
 
 
 def _owner_of(limiter: Any, core: Any) -> Any:
