@@ -16,9 +16,25 @@ from peercore.services.rate_limiter import get_rate_limiter
 Limiter = TokenBucketRateLimiter | EndpointRateLimiter
 
 
+class _DefaultLimiter:
+    """`get_rate_limiter` as an async dependency, because FastAPI makes a synchronous one wait for its thread pool.
+
+    It hashes and compares equal to that function, so that ``dependency_overrides[get_rate_limiter]`` replaces it too.
+    """
+
+    async def __call__(self) -> TokenBucketRateLimiter:
+        return get_rate_limiter()
+
+    def __eq__(self, other: object) -> bool:
+        return other is self or other is get_rate_limiter
+
+    def __hash__(self) -> int:
+        return hash(get_rate_limiter)
+
+
 async def check_rate_limit(
     request: HTTPConnection,
-    limiter: Limiter = Depends(get_rate_limiter),  # noqa: B008  # FastAPI's form
+    limiter: Limiter = Depends(_DefaultLimiter()),  # noqa: B008  # FastAPI's form
 ) -> None:
     """Limit a request or a WebSocket's handshake by client and path. Use it as ``Depends(check_rate_limit)``.
 

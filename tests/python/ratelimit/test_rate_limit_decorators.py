@@ -7,6 +7,7 @@ import inspect
 import re
 import sys
 
+import anyio.to_thread
 import httpx
 import pytest
 from asgi_client import ManualClock, ask, http_scope
@@ -327,6 +328,17 @@ async def test_dependency_can_be_given_another_limiter(clock):
     assert list(other._buckets) == ["unknown:/a"]
 
 
+@pytest.mark.usefixtures("fresh_singletons")
+@pytest.mark.parametrize("overrides", [{}, {print: print}], ids=["no override", "another override"])
+async def test_dependency_needs_no_thread(overrides):
+    app = with_dependency(service.check_rate_limit)
+    app.dependency_overrides = overrides
+    threads = anyio.to_thread.current_default_thread_limiter()
+    threads.total_tokens = 1
+    async with threads:
+        assert (await asyncio.wait_for(ask(app, "/a"), 30)).status == 200
+
+
 @pytest.mark.parametrize("give", ["endpoint", "inner"])
 async def test_dependency_reaches_limits_by_path(clock, give):
     endpoint = EndpointRateLimiter(60, 5, clock=clock)
@@ -345,7 +357,7 @@ async def test_dependency_called_directly_returns_none(clock):
 def test_dependency_signature():
     parameters = inspect.signature(service.check_rate_limit).parameters
     assert list(parameters) == ["request", "limiter"]
-    assert parameters["limiter"].default.dependency is service.get_rate_limiter
+    assert parameters["limiter"].default.dependency == service.get_rate_limiter
     assert service.check_rate_limit.__module__ == service.__name__
     assert sys.modules[service.__name__].check_rate_limit is service.check_rate_limit
 
