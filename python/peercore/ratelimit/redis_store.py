@@ -12,7 +12,7 @@ import asyncio
 import time
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from peercore import _core
@@ -23,6 +23,27 @@ Result = tuple[bool, dict[str, Any]]
 
 _RETRY_AFTER_S = 1.0
 """What a caller is told to wait while "deny" applies."""
+
+
+class Reply(NamedTuple):
+    """The server's decision on the request of an `acquire`, with the limit that was sent."""
+
+    config: Any
+    numbers: tuple[float, ...]
+    decision: Decision | None
+
+    @property
+    def granted(self) -> bool:
+        """Whether the server has taken the tokens from the bucket."""
+        return self.decision is not None and self.decision[0]
+
+    @property
+    def remaining(self) -> float:
+        """The tokens that the bucket and an enforced window have left. Only for a reply that has a decision."""
+        assert self.decision is not None
+        _, tokens, _, _, count = self.decision
+        _, _, _, window_limit, _, _ = self.numbers
+        return min(tokens, window_limit - count)
 
 
 class RedisStore:
@@ -60,26 +81,30 @@ class RedisStore:
             for (key, config, numbers), future in zip(requests, futures, strict=True)
         ]
 
-    async def take(self, limiter: _core.RateLimiter, key: Any, cost: int) -> float:
-        """Take the tokens and return 0, or return the seconds until they are there. Cancelled, it gives them back."""
+    async def ask(self, limiter: _core.RateLimiter, key: Any, cost: int) -> Reply:
+        """Ask for the tokens of an `acquire`. Pass the reply to `accept` or `give_back`. Cancelled, it takes none."""
         config, numbers = limiter._remote_request(key, None, cost, True)
-
-        def give_back(done: asyncio.Future[Decision | None]) -> None:
-            if (decision := done.result()) is not None and decision[0]:
-                self._submit(key, GIVE_BACK, numbers)
-                if (queue := limiter._wait_queues.get(key)) is not None:
-                    queue.reschedule()
-
         future = self._submit(key, TAKE, numbers)
         try:
-            decision = await asyncio.shield(future)
+            return Reply(config, numbers, await asyncio.shield(future))
         except asyncio.CancelledError:
-            future.add_done_callback(give_back)
+            future.add_done_callback(lambda done: self.give_back(limiter, key, Reply(config, numbers, done.result())))
             raise
-        if decision is None and (decision := self._without_server(numbers)) is None:
+
+    def accept(self, limiter: _core.RateLimiter, key: Any, cost: int, reply: Reply) -> float:
+        """Count the tokens as taken and return 0, or return the seconds until they are there."""
+        decision = reply.decision
+        if decision is None and (decision := self._without_server(reply.numbers)) is None:
             return limiter._take(key, cost)
-        delay: float = limiter._remote_result(config, cost, decision, True)
+        delay: float = limiter._remote_result(reply.config, cost, decision, True)
         return delay
+
+    def give_back(self, limiter: _core.RateLimiter, key: Any, reply: Reply) -> None:
+        """Return any tokens that `reply` has granted, and have the key's first waiter ask again."""
+        if reply.granted:
+            self._submit(key, GIVE_BACK, reply.numbers)
+            if (queue := limiter._wait_queues.get(key)) is not None:
+                queue.reschedule()
 
     async def refund(self, limiter: _core.RateLimiter, key: Any, cost: int) -> None:
         """Return tokens to the server's bucket, or to the local fallback bucket during an outage."""
