@@ -2,10 +2,16 @@
 
 #include <openssl/err.h>
 #include <openssl/x509_vfy.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include <cstdlib>
+#include <filesystem>
+#include <map>
 #include <memory>
+#include <optional>
+#include <system_error>
+#include <tuple>
 
 #include "peercore/base/mutex.hpp"
 
@@ -46,6 +52,26 @@ Store load() {
   return store;
 }
 
+Store load_file(const std::string& path) {
+  Store store(X509_STORE_new());
+  return store != nullptr && X509_STORE_load_file(store.get(), path.c_str()) == 1 ? std::move(store) : nullptr;
+}
+
+// Changes when a file is rewritten or replaced: device, inode, size, and the times of the last change and write.
+using FileVersion = std::tuple<dev_t, ino_t, off_t, time_t, std::filesystem::file_time_type>;
+
+// Nothing for a missing file, or for a pipe or device, which may give other bytes each time.
+std::optional<FileVersion> version_of(const std::string& path) {
+  // The fields of `stat` with fractions of a second have no portable name.
+  std::error_code error;
+  const auto written_at = std::filesystem::last_write_time(path, error);
+  struct stat status {};
+  if (error || ::stat(path.c_str(), &status) != 0 || !S_ISREG(status.st_mode)) {
+    return std::nullopt;
+  }
+  return FileVersion{status.st_dev, status.st_ino, status.st_size, status.st_ctime, written_at};
+}
+
 }  // namespace
 
 Result<X509_STORE*> system_authorities() {
@@ -59,6 +85,31 @@ Result<X509_STORE*> system_authorities() {
     return Error{Errc::tls_failed, "no memory for the certificate authorities"};
   }
   return kept.get();
+}
+
+std::shared_ptr<X509_STORE> file_authorities(const std::string& path) {
+  struct Loaded {
+    Mutex mutex;
+    std::map<FileVersion, std::weak_ptr<X509_STORE>> stores PEERCORE_GUARDED_BY(mutex);
+    // For an application that unregisters each peer before it registers the next.
+    std::shared_ptr<X509_STORE> latest PEERCORE_GUARDED_BY(mutex);
+  };
+  // Never destroyed, because the destruction order at exit is unspecified.
+  static Loaded* const loaded = new Loaded;
+  // The version is read first. If the file changes during the load, the store has a version that nobody asks for again.
+  const std::optional<FileVersion> version = version_of(path);
+  if (!version) {
+    return load_file(path);
+  }
+  const MutexLock lock(loaded->mutex);
+  std::shared_ptr<X509_STORE> store = loaded->stores[*version].lock();
+  if (store == nullptr) {
+    std::erase_if(loaded->stores, [](const auto& entry) { return entry.second.expired(); });
+    store = load_file(path);
+    loaded->stores[*version] = store;
+  }
+  loaded->latest = store;
+  return store;
 }
 
 }  // namespace peercore::net

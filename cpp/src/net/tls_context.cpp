@@ -98,21 +98,6 @@ Result<void> use_own_certificate(SSL_CTX* context) {
   return ready ? Result<void>() : openssl_error(Errc::tls_failed, "making a certificate");
 }
 
-Result<void> use_authorities(SSL_CTX* context, const std::string& file) {
-  if (!file.empty()) {
-    if (SSL_CTX_load_verify_file(context, file.c_str()) != 1) {
-      return openssl_error(Errc::invalid_config, "certificate authorities '" + file + "'");
-    }
-    return {};
-  }
-  auto store = system_authorities();
-  if (!store) {
-    return store.error();
-  }
-  SSL_CTX_set1_cert_store(context, store.value());
-  return {};
-}
-
 SSL_CTX* new_context(bool is_server) {
   SSL_CTX* const context = SSL_CTX_new(is_server ? TLS_server_method() : TLS_client_method());
   if (context == nullptr) {
@@ -148,6 +133,23 @@ Result<std::shared_ptr<TlsContext>> TlsContext::make(bool is_server, TlsOptions 
   return context;
 }
 
+Result<void> TlsContext::use_authorities(const std::string& file) {
+  if (!file.empty()) {
+    file_authorities_ = file_authorities(file);
+    if (file_authorities_ == nullptr) {
+      return openssl_error(Errc::invalid_config, "certificate authorities '" + file + "'");
+    }
+    SSL_CTX_set1_cert_store(native(), file_authorities_.get());
+    return {};
+  }
+  auto store = system_authorities();
+  if (!store) {
+    return store.error();
+  }
+  SSL_CTX_set1_cert_store(native(), store.value());
+  return {};
+}
+
 Result<std::shared_ptr<TlsContext>> TlsContext::client(const TlsOptions& options) {
   auto made = make(false, options);
   if (!made) {
@@ -164,7 +166,7 @@ Result<std::shared_ptr<TlsContext>> TlsContext::client(const TlsOptions& options
     return openssl_error(Errc::tls_failed, "ALPN");
   }
   if (options.verify) {
-    PEERCORE_RETURN_IF_ERROR(use_authorities(native, options.ca_file));
+    PEERCORE_RETURN_IF_ERROR(context.use_authorities(options.ca_file));
   }
   if (!options.client_cert.empty()) {
     PEERCORE_RETURN_IF_ERROR(use_identity(native, options.client_cert, options.client_key));
@@ -187,7 +189,7 @@ Result<std::shared_ptr<TlsContext>> TlsContext::server(const TlsServerOptions& o
                                                        : use_identity(native, options.certificate, options.key));
   if (!options.client_ca.empty()) {
     SSL_CTX_set_verify(native, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, nullptr);
-    PEERCORE_RETURN_IF_ERROR(use_authorities(native, options.client_ca));
+    PEERCORE_RETURN_IF_ERROR(context.use_authorities(options.client_ca));
     SSL_CTX_set_client_CA_list(native, SSL_load_client_CA_file(options.client_ca.c_str()));
     ERR_clear_error();
   }

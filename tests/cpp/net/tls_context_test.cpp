@@ -73,6 +73,18 @@ TEST_F(TlsContextTest, AServerNeedsTheFilesThatItNames) {
   EXPECT_TRUE(server.value()->is_server());
 }
 
+TEST_F(TlsContextTest, ContextsShareTheCertificatesOfAFileButNoSessions) {
+  TlsOptions options;
+  options.ca_file = authority_.path();
+  const auto first = TlsContext::client(options).value();
+  const auto second = TlsContext::client(options).value();
+  EXPECT_EQ(SSL_CTX_get_cert_store(first->native()), SSL_CTX_get_cert_store(second->native()));
+  SSL_SESSION* const session = SSL_SESSION_new();
+  first->keep_session("peer", session);
+  SSL_SESSION_free(session);
+  EXPECT_EQ(second->session_count(), 0U);
+}
+
 TEST_F(TlsContextTest, SessionsAreBounded) {
   const auto context = TlsContext::client().value();
   SSL_SESSION* const session = SSL_SESSION_new();

@@ -16,6 +16,7 @@
 struct ssl_ctx_st;
 struct ssl_session_st;
 struct ssl_st;
+struct x509_store_st;
 
 namespace peercore::net {
 
@@ -53,8 +54,9 @@ struct TlsServerOptions {
   std::vector<std::string> alpn = {"http/1.1"};
 };
 
-/// TLS 1.2 and 1.3 settings and a client's session cache, shared by connections. Create it once: loading CAs takes
-/// milliseconds. Thread-safe; the cache's lock is taken last.
+/// TLS 1.2 and 1.3 settings and a client's session cache, shared by connections. Contexts with the same CAs share
+/// those certificates, but never a session, which would skip the other's checks. Thread-safe; the cache's lock is
+/// taken last.
 class TlsContext {
  public:
   /// Errc::invalid_config: a missing or non-PEM file, or a key that does not match its certificate.
@@ -93,9 +95,12 @@ class TlsContext {
   TlsContext(ssl_ctx_st* context, bool is_server, TlsOptions options)
       : context_(context), is_server_(is_server), options_(std::move(options)) {}
   [[nodiscard]] static Result<std::shared_ptr<TlsContext>> make(bool is_server, TlsOptions options);
+  /// Trusts the CAs in `file`, or the system's if it is empty.
+  [[nodiscard]] Result<void> use_authorities(const std::string& file);
   [[nodiscard]] PeerSessions* find_peer(const std::string& peer) PEERCORE_REQUIRES(mutex_);
 
   std::unique_ptr<ssl_ctx_st, FreeContext> context_;
+  std::shared_ptr<x509_store_st> file_authorities_;  ///< held so that later contexts can share it
   bool is_server_;
   TlsOptions options_;
   std::string alpn_wire_;  ///< in wire format: length-prefixed names
