@@ -22,6 +22,10 @@ extern "C" const char* __tsan_default_options() { return "die_after_fork=0"; }  
 namespace peercore::net::testing {
 namespace {
 
+// For a pool whose calls count as slow almost at once, and for one whose calls never do.
+constexpr std::chrono::milliseconds kSoon{1};
+constexpr std::chrono::milliseconds kNever = std::chrono::hours{1};
+
 // Threads of this process.
 std::size_t thread_count() {
   std::size_t count = 0;
@@ -128,7 +132,7 @@ TEST(BlockingPool, NoThreadIsStartedBeforeTheFirstWork) {
 }
 
 TEST(BlockingPool, BlockingCallsDoNotHoldUpEachOther) {
-  BlockingPool pool;
+  BlockingPool pool(BlockingPool::kIdleTimeout, kSoon);
   std::future<void> queued;
   {
     const BlockedCalls blocked(pool, 64);
@@ -138,10 +142,60 @@ TEST(BlockingPool, BlockingCallsDoNotHoldUpEachOther) {
   queued.wait();
 }
 
+TEST(BlockingPool, ABurstOfQuickCallsRunsOnFiveThreadsAtMost) {
+  constexpr std::size_t kCalls = 200;
+  const LiveThreads live;
+  const auto all_done = std::make_shared<std::latch>(kCalls);
+  BlockingPool pool(BlockingPool::kIdleTimeout, kNever);
+  for (std::size_t i = 0; i < kCalls; ++i) {
+    pool.submit([&live, all_done] {
+      live.note();
+      std::this_thread::sleep_for(std::chrono::microseconds{200});
+      all_done->count_down();
+    });
+  }
+  all_done->wait();
+  EXPECT_LE(live.count(), BlockingPool::kMaxRecentCalls + 1);
+}
+
+TEST(BlockingPool, AFifthCallWaitsForOneOfFourRecentOnes) {
+  BlockingPool pool(BlockingPool::kIdleTimeout, kNever);
+  const BlockedCalls blocked(pool, 3);
+  std::future<void> queued;
+  {
+    const BlockedCalls fourth(pool, 1);
+    queued = submit_call(pool);
+    EXPECT_EQ(queued.wait_for(std::chrono::milliseconds{20}), std::future_status::timeout);
+  }
+  queued.wait();
+}
+
+TEST(BlockingPool, QueuedCallsBeginWhenTheRunningOnesBecomeSlow) {
+  constexpr std::size_t kCalls = 9;  // the last has to wait twice, and nothing is submitted meanwhile
+  constexpr std::chrono::milliseconds kSlowAfter{20};
+  BlockingPool pool(BlockingPool::kIdleTimeout, kSlowAfter);
+  const auto all_running = std::make_shared<std::latch>(kCalls);
+  const auto start = std::chrono::steady_clock::now();
+  for (std::size_t i = 0; i < kCalls; ++i) {
+    pool.submit([all_running] { all_running->arrive_and_wait(); });
+  }
+  all_running->wait();
+  EXPECT_GE(std::chrono::steady_clock::now() - start, 2 * kSlowAfter);
+}
+
+TEST(BlockingPool, ClosingDiscardsACallThatWaitsForItsTurn) {
+  BlockingPool pool(BlockingPool::kIdleTimeout, kNever);
+  const BlockedCalls blocked(pool, BlockingPool::kMaxRecentCalls);
+  std::future<void> queued = submit_call(pool);
+  EXPECT_EQ(queued.wait_for(std::chrono::milliseconds{5}), std::future_status::timeout);
+  pool.close();
+  EXPECT_THROW(queued.get(), std::future_error);
+}
+
 TEST(BlockingPool, ThreadsBeyondFourEndWhenIdleAndStartAgainOnDemand) {
   constexpr std::size_t kCalls = 12;
   const LiveThreads live;
-  BlockingPool pool(std::chrono::milliseconds{5});
+  BlockingPool pool(std::chrono::milliseconds{5}, kSoon);
   for (int round = 0; round < 2; ++round) {
     const auto all_running = std::make_shared<std::latch>(kCalls + 1);
     for (std::size_t i = 0; i < kCalls; ++i) {
@@ -158,7 +212,7 @@ TEST(BlockingPool, ThreadsBeyondFourEndWhenIdleAndStartAgainOnDemand) {
 }
 
 TEST(BlockingPool, WorkThatArrivesAsAThreadEndsIsRun) {
-  BlockingPool pool(std::chrono::milliseconds{1});
+  BlockingPool pool(std::chrono::milliseconds{1}, kSoon);
   const BlockedCalls blocked(pool, BlockingPool::kKeptThreads);
   for (int i = 0; i < 200; ++i) {
     submit_call(pool).wait();
@@ -182,7 +236,7 @@ TEST(BlockingPool, WithoutANewThreadWorkWaitsForTheExistingOnes) {
 }
 
 TEST(BlockingPool, ClosingDoesNotWaitForARunningCallBesideIdleThreads) {
-  BlockingPool pool;
+  BlockingPool pool(BlockingPool::kIdleTimeout, kSoon);
   const BlockedCalls blocked(pool, 1);
   { const BlockedCalls soon_idle(pool, 8); }
   pool.close();
@@ -215,7 +269,7 @@ TEST(BlockingPool, WhatHasNotBegunIsDestroyedWithoutHavingRun) {
   auto gate = std::make_shared<std::promise<void>>();
   auto opened = std::make_shared<std::shared_future<void>>(gate->get_future().share());
   {
-    BlockingPool pool;
+    BlockingPool pool(BlockingPool::kIdleTimeout, kSoon);
     for (std::size_t i = 0; i < BlockingPool::kMaxThreads; ++i) {
       std::promise<void> begun;
       pool.submit([&begun, opened] {
