@@ -37,7 +37,7 @@ from peercore.pool.error_import import import_errors
 from peercore.pool.failure_log import logger
 from peercore.pool.pool_metrics import breaker_figures, websocket_metrics
 from peercore.pool.refusals import CircuitBreakerOpenError, PeerNotRegisteredError
-from peercore.pool.websocket.broadcast import Broadcast, is_method_from
+from peercore.pool.websocket.broadcast import Broadcast, is_method_from, send_to_all
 from peercore.pool.websocket.link import Heartbeat, Link, Redial, cancel, is_running, running_loop, wait_for_tasks
 from peercore.pool.websocket.offline import FAILED, LIVE, Message, log_dropped
 from peercore.pool.websocket.opening import Headers, open_websocket
@@ -742,12 +742,8 @@ class WebSocketConnectionPool:
         """
         peers = [peer_id for peer_id in self._peer_table.with_socket if peer_id != exclude]
         # An override of `send_message` needs the message itself, and may change it for each peer.
-        shared: Any = Broadcast(message) if is_method_from(self.send_message, __name__) else message
-        results = await asyncio.gather(*(self.send_message(each, shared) for each in peers), return_exceptions=True)
-        for result in results:
-            if isinstance(result, BaseException) and not isinstance(result, Exception):
-                raise result
-        return {peer_id: result is True for peer_id, result in zip(peers, results, strict=True)}
+        shared = Broadcast(message) if is_method_from(self.send_message, __name__) else message
+        return await send_to_all(self.send_message, peers, shared)
 
     async def receive_message(self, peer_id: str) -> Optional[dict]:  # type: ignore[type-arg] # noqa: UP045
         """Wait for a peer's next message, pass it to the peer's handler, and return it.
