@@ -1,0 +1,35 @@
+"""The benchmarks that run through `benchmarks.floors`."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from benchmarks import floors
+from benchmarks.connection_pool import broadcast, new_peers
+from benchmarks.message_router import compat
+from peercore.bench.report import compared
+from peercore.bench.scale import QUICK
+
+
+@pytest.mark.integration
+@pytest.mark.usefixtures("nginx_server")
+@pytest.mark.parametrize("module", [broadcast, compat, new_peers], ids=lambda module: module.__name__)
+def test_a_quick_run_prints_the_rows(module):
+    command = [sys.executable, "-m", module.__name__, "--quick"]
+    printed = subprocess.check_output(command, cwd=Path(floors.__file__).parents[1], text=True, timeout=120)
+    assert all(name in printed for name in module.FLOORS)
+
+
+def test_a_full_run_names_the_rows_that_are_slow_or_missing(monkeypatch):
+    samples = {"peercore": [2.0], "other": [1.0]}
+    rows = [compared("fast", "other", samples), compared("slow", "other", samples), compared("missing", "?", samples)]
+    monkeypatch.setattr(floors, "run_scale", lambda is_quick: QUICK)
+
+    def run(*words):
+        return floors.run_with_floors("some", lambda *_: rows, {"fast": 0.5, "slow": 0.6, "missing": 0}, list(words))
+
+    assert run() == "not measured, or below the floor: slow; missing"
+    assert run("--quick") is None
+    assert run("--other") == "usage: python -m some [--quick]"
