@@ -38,7 +38,7 @@ LAST_RELEASE := build/released/$(lastword $(RELEASES))
 export DEBIAN_BUILD := g++ cmake ninja-build ccache python3-dev python3-venv libsqlite3-dev libssl-dev libasio-dev \
   libzstd-dev zlib1g-dev libsodium-dev libgtest-dev libgmock-dev
 DEBIAN_TEST := nginx-light redis-server postgresql pgbouncer nats-server mosquitto rabbitmq-server \
-  miniupnpd-nftables iproute2 nftables coturn tinyproxy-bin
+  miniupnpd-nftables iproute2 nftables coturn tinyproxy-bin squid
 DEBIAN_BENCH := libbenchmark-dev wrk serf
 DEBIAN_CHECK := clang-$(CLANG) libclang-rt-$(CLANG)-dev clang-format-$(CLANG) $(DEBIAN_BENCH)
 

@@ -18,9 +18,12 @@ from pathlib import Path
 
 import peercore
 from benchmarks.beside_release import compare
+from benchmarks.connection_pool import broadcast, everyday, new_peers
 from benchmarks.mesh import pair
+from benchmarks.message_router import compat
 from benchmarks.methods.calls import CALLS
 from benchmarks.methods.parts import Caller, MethodsBench
+from benchmarks.rate_limiter import fastapi_requests
 from benchmarks.run_scale import run_scale
 from benchmarks.webhooks import workloads as webhooks
 from peercore.bench import baseline
@@ -58,7 +61,10 @@ _MESH = {
     "Mesh: a single task": (pair.task, 200, 1),
 }
 _TOPIC, _WRITES = "Mesh: a topic's message", "Mesh: bulk writes to a space"
-ROWS = (*_METHODS, *webhooks.WORKLOADS, _REQUEST, _POST, *_MESH, _TOPIC, _WRITES)
+_MODULES = (everyday, new_peers, broadcast, compat, fastapi_requests)
+"""Benchmarks that name their rows in `GUARDED`, and yield peercore's side of each from `guarded_sides`."""
+_OF_MODULES = tuple(name for module in _MODULES for name in module.GUARDED)
+ROWS = (*_METHODS, *_OF_MODULES, *webhooks.WORKLOADS, _REQUEST, _POST, *_MESH, _TOPIC, _WRITES)
 
 
 def _serve(scale: Scale) -> None:
@@ -87,6 +93,8 @@ def _serve(scale: Scale) -> None:
         testbed = stack.enter_context(webhooks.testbed(scale, disk=None))
         sides |= {name: Side(name, partial(time_mesh, *how)) for name, how in _MESH.items()}
         sides |= {name: Side(name, partial(time_webhooks, each)) for name, each in webhooks.WORKLOADS.items()}
+        for module in _MODULES:
+            sides |= stack.enter_context(module.guarded_sides(scale, loop))
         for name in _METHODS:
             subject, call = CALLS[name]
             if call.waits:  # a sample of a few milliseconds would follow the scheduler more than the code
@@ -96,7 +104,8 @@ def _serve(scale: Scale) -> None:
             sides[name] = caller.side(name)
         print(json.dumps(peercore.__file__), flush=True)
         for line in sys.stdin:
-            print(*interleave([sides[line.strip()]], rounds=1)[line.strip()], flush=True)
+            side = sides[line.strip()]
+            print(*interleave([side], rounds=1)[side.name], flush=True)
 
 
 @contextmanager

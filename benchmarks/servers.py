@@ -200,6 +200,37 @@ def coturn(*options: str, host: str = "127.0.0.1", user: str = "user", password:
 
 
 @contextmanager
+def tinyproxy(*settings: str) -> Iterator[Server]:
+    """Run the forward proxy tinyproxy. `settings` are lines of its configuration, such as ``BasicAuth``."""
+    port = free_port()
+    with temporary_folder() as folder:
+        lines = ["Listen 127.0.0.1", f"Port {port}", "LogLevel Warning", *settings, ""]
+        (folder / "tinyproxy.conf").write_text("\n".join(lines))
+        command = [program("tinyproxy"), "-d", "-c", "tinyproxy.conf"]
+        with Server(command, folder, port, f"http://127.0.0.1:{port}") as server:
+            yield server
+
+
+@contextmanager
+def squid(*settings: str) -> Iterator[Server]:
+    """Run the forward proxy Squid, without a cache. It allows whatever the lines in `settings` do not deny."""
+    user, port = "proxy" if os.geteuid() == 0 else None, free_port()  # it would leave root for this user anyway
+    lines = [f"http_port 127.0.0.1:{port}", "cache deny all", "visible_hostname squid", "pinger_enable off"]
+    lines += ["dns_nameservers 127.0.0.1", "pid_filename none", "access_log none", "cache_log /dev/null"]
+    lines += ["netdb_filename none", "max_filedescriptors 1024", *settings, "http_access allow all", ""]
+    with temporary_folder(user) as folder:
+        (folder / "squid.conf").write_text("\n".join(lines))
+        # The name keeps its shared memory apart from that of other instances.
+        command = [program("squid"), "-N", "-d", "1", "-n", f"peercore{port}", "-f", str(folder / "squid.conf")]
+        try:
+            with Server(command, folder, port, f"http://127.0.0.1:{port}", user=user) as server:
+                yield server
+        finally:
+            for segment in Path("/dev/shm").glob(f"peercore{port}-*"):  # a kill leaves them
+                segment.unlink()
+
+
+@contextmanager
 def nats(*options: str) -> Iterator[Server]:
     """Run nats-server. `options` are its own."""
     port = free_port()

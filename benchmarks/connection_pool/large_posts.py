@@ -1,4 +1,4 @@
-"""The CPU time of a POST with 50 kB of JSON, where the pool cannot take its fast path. The response is small."""
+"""The CPU time of a POST with 50 kB of JSON, after a cookie, by `request_full` and with an `SSLContext`."""
 
 from __future__ import annotations
 

@@ -569,6 +569,12 @@ class HttpExchange:
     @property
     def target(self) -> str: ...
     @property
+    def url(self) -> str: ...
+    @property
+    def age(self) -> float: ...
+    @property
+    def proxy_failure(self) -> tuple[str, int, str, list[tuple[str, str]]] | None: ...
+    @property
     def complete(self) -> bool: ...
     @property
     def failed(self) -> bool: ...
@@ -623,6 +629,7 @@ class HttpPeer:
         keepalive_timeout: float,
         max_answer_bytes: int,
         tls: dict[str, Any] | None,
+        proxy: Any,
         fields: list[tuple[str, str]],
     ) -> None: ...
     @property
@@ -659,9 +666,31 @@ class HttpPeer:
     def retire(self) -> None: ...
     def close(self) -> None: ...
 
+@final
+class PublishedPeer:
+    def __new__(
+        cls,
+        *,
+        native: HttpPeer,
+        peer: Any,
+        registration: Any,
+        config: Any,
+        breaker: Any,
+        metrics: Any,
+        post_targets: dict[str, str],
+        has_query: bool,
+        may_have_no_attempt: bool,
+    ) -> PublishedPeer: ...
+    @property
+    def peer(self) -> Any: ...
+    @property
+    def registration(self) -> Any: ...
+    @property
+    def metrics(self) -> Any: ...
+
 @disjoint_base
 class HttpPool:
-    _natives: dict[str, tuple[HttpPeer, Any, Any, Any, Any, bool, dict[str, str]]]
+    _natives: dict[str, PublishedPeer]
 
 def _bind_http_pool(manager: type, /) -> None: ...
 

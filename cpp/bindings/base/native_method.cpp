@@ -1,5 +1,7 @@
 #include "base/native_method.hpp"
 
+#include <algorithm>
+
 #include "base/registration.hpp"
 #include "peercore/base/assert.hpp"
 
@@ -30,9 +32,22 @@ bool is_direct_subclass(const NativeMethod& self, PyObject* object) noexcept {
   return Py_TYPE(object)->tp_base == self.self_type;
 }
 
+// False, with no error set, if memory runs out.
+bool add_keyword(Ref& dict, PyObject* name, PyObject* value) {
+  if (!dict) {
+    dict = Ref::steal(PyDict_New());
+  }
+  if (!dict || PyDict_SetItem(dict.get(), name, value) < 0) {
+    PyErr_Clear();
+    return false;
+  }
+  return true;
+}
+
 // Lays borrowed arguments out by parameter. False when the call does not fit; the Python function then says why.
+// `other_keywords` receives the dict for `**kwargs`.
 bool bind_arguments(const NativeMethod& self, PyObject* const* args, Py_ssize_t count, PyObject* keywords,
-                    NativeCall& call) {
+                    NativeCall& call, Ref& other_keywords) {
   if (count < 1 || count - 1 > self.operation->positional) {
     return false;
   }
@@ -40,11 +55,16 @@ bool bind_arguments(const NativeMethod& self, PyObject* const* args, Py_ssize_t 
   call.arguments = unpack<kMaxArguments>(args + 1, count - 1);
   const Py_ssize_t named = keywords != nullptr ? PyTuple_GET_SIZE(keywords) : 0;
   for (Py_ssize_t i = 0; i < named; ++i) {
-    const std::size_t index = parameter_index(self, PyTuple_GET_ITEM(keywords, i));
-    if (index == kMaxArguments || call.arguments[index] != nullptr) {
+    PyObject* const name = PyTuple_GET_ITEM(keywords, i);
+    const std::size_t index = parameter_index(self, name);
+    if (index != kMaxArguments && call.arguments[index] == nullptr) {
+      call.arguments[index] = args[count + i];
+    } else if (index == kMaxArguments && self.operation->takes_keywords &&
+               add_keyword(other_keywords, name, args[count + i])) {
+      call.arguments[kKeywords] = other_keywords.get();
+    } else {
       return false;
     }
-    call.arguments[index] = args[count + i];
   }
   for (int i = 0; i < self.operation->required; ++i) {
     if (call.arguments[static_cast<std::size_t>(i)] == nullptr) {
@@ -58,7 +78,8 @@ bool bind_arguments(const NativeMethod& self, PyObject* const* args, Py_ssize_t 
                                          PyObject* keywords) {
   NativeMethod* self = as_method(object);
   NativeCall call;
-  if (!bind_arguments(*self, args, PyVectorcall_NARGS(flags), keywords, call)) [[unlikely]] {
+  Ref other_keywords;
+  if (!bind_arguments(*self, args, PyVectorcall_NARGS(flags), keywords, call, other_keywords)) [[unlikely]] {
     return PyObject_Vectorcall(self->function, args, flags, keywords);
   }
   if (self->operation->synchronous) {
@@ -184,6 +205,11 @@ PyMemberDef members[] = {{"__vectorcalloffset__", T_PYSSIZET, offsetof(NativeMet
 
 [[gnu::noinline]] PyObject* call_function(const NativeMethod& method, const NativeCall& call) {
   std::array<PyObject*, kMaxArguments + 1> values{call.self};
+  if (method.operation->takes_keywords) {
+    const auto count = static_cast<std::size_t>(method.operation->required);
+    std::copy_n(call.arguments.begin(), count, values.begin() + 1);
+    return PyObject_VectorcallDict(method.function, values.data(), count + 1, call.arguments[kKeywords]);
+  }
   std::array<PyObject*, kMaxArguments> names{};
   std::size_t positional = 1, named = 0;
   for (std::size_t i = 0; i < kMaxArguments; ++i) {

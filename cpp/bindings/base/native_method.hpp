@@ -8,7 +8,8 @@
 
 namespace peercore::bindings {
 
-inline constexpr std::size_t kMaxArguments = 7;  // without self
+inline constexpr std::size_t kMaxArguments = 7;              // without self
+inline constexpr std::size_t kKeywords = kMaxArguments - 1;  // see NativeOperation::takes_keywords
 
 /// One call of a native method. The operation borrows `self` and the arguments.
 struct NativeCall {
@@ -50,6 +51,9 @@ struct NativeOperation {
   const char* parameters[kMaxArguments] = {};
   int required = 0;
   int positional = 0;
+  /// All parameters are required and positional, and `**kwargs` follows them. It is the argument at `kKeywords`: a dict
+  /// that no other call shares, or null.
+  bool takes_keywords = false;
   /// A `def` method: the call does the work and returns its result, with no coroutine.
   bool synchronous = false;
   /// Continues the operation when the awaited iterator has ended, and may await another. Null: the iterator's result

@@ -21,6 +21,7 @@ namespace peercore::bindings {
 [[nodiscard]] bool register_message_router(PyObject* module);
 [[nodiscard]] bool register_native_method(PyObject* module);
 [[nodiscard]] bool register_node_message(PyObject* module);
+[[nodiscard]] bool register_published_peer(PyObject* module);
 [[nodiscard]] bool register_rate_limit_config(PyObject* module);
 [[nodiscard]] bool register_rate_limiter(PyObject* module);
 [[nodiscard]] bool register_registry_entry(PyObject* module);

@@ -53,7 +53,7 @@ bool Exchange::start() {
   if (origin_ == nullptr) {
     return false;
   }
-  const Seconds now = driver_->now();
+  const Seconds now = started_at_ = driver_->now();
   http_.deadlines.connect_by = deadline(now, connect_timeout_);
   http_.deadlines.done_by = deadline(now, total_timeout_);
   PEERCORE_ASSERT(!http_.pending() && !http_.done());
@@ -197,10 +197,8 @@ PyObject* Exchange::submit(PyObject* callback) {
 
 int Exchange::traverse(visitproc visit, void* arg) const {
   if (call != nullptr) {
-    Py_VISIT(call->manager.get());
-    Py_VISIT(call->entry.get());
-    for (const Ref& argument : call->arguments) {
-      Py_VISIT(argument.get());
+    for (PyObject* each : call->references()) {
+      Py_VISIT(each);
     }
   }
   Py_VISIT(continuation.get());
@@ -256,7 +254,7 @@ PySendResult finish(PyObject* object, PyObject** result) {
     *result = Py_NewRef(Py_None);
     return PYGEN_RETURN;
   }
-  switch (finish_call(self, result)) {
+  switch (finish_call(object, result)) {
     case Step::returned:
       return PYGEN_RETURN;
     case Step::raised:
@@ -350,9 +348,8 @@ PyObject* text(std::string_view bytes) {
   return PyUnicode_DecodeUTF8(bytes.data(), static_cast<Py_ssize_t>(bytes.size()), "surrogateescape");
 }
 
-PyObject* get_headers(PyObject* object, void* /*unused*/) {
+PyObject* header_list(std::string_view fields) {
   Ref list = Ref::steal(PyList_New(0));
-  std::string_view fields = exchange_of(object).http().response.fields;
   while (list && !fields.empty()) {
     const std::string_view line = fields.substr(0, fields.find("\r\n"));
     const std::size_t colon = line.find(':');
@@ -365,6 +362,21 @@ PyObject* get_headers(PyObject* object, void* /*unused*/) {
     fields.remove_prefix(std::min(line.size() + 2, fields.size()));
   }
   return list.release();
+}
+
+PyObject* get_headers(PyObject* object, void* /*unused*/) {
+  return header_list(exchange_of(object).http().response.fields);
+}
+
+PyObject* get_proxy_failure(PyObject* object, void* /*unused*/) {
+  const net::ProxyFailure* const failure = exchange_of(object).http().proxy_failure.get();
+  if (failure == nullptr) {
+    Py_RETURN_NONE;
+  }
+  const Ref reason = Ref::steal(text(failure->reason));
+  const Ref headers = reason ? Ref::steal(header_list(failure->fields)) : Ref();
+  return headers ? Py_BuildValue("siOO", failure->address.c_str(), failure->status, reason.get(), headers.get())
+                 : nullptr;
 }
 
 PyObject* to_python(bool value) { return PyBool_FromLong(value ? 1 : 0); }
@@ -383,6 +395,11 @@ PyObject* of_response(PyObject* object, void* /*unused*/) {
   return to_python(std::invoke(Member, exchange_of(object).http().response));
 }
 PyObject* get_target(PyObject* object, void* /*unused*/) { return text(exchange_of(object).target()); }
+PyObject* get_url(PyObject* object, void* /*unused*/) {
+  Exchange& self = exchange_of(object);
+  return text(self.peer().origin_text() + self.target());
+}
+PyObject* get_age(PyObject* object, void* /*unused*/) { return to_python(exchange_of(object).age()); }
 PyObject* get_failed(PyObject* object, void* /*unused*/) {
   return to_python(exchange_of(object).http().error.has_value());
 }
@@ -409,6 +426,11 @@ PyGetSetDef getters[] = {
     {"content_type", of_response<&net::HttpResponse::content_type>, nullptr, "str: the Content-Type field, or empty.",
      nullptr},
     {"target", get_target, nullptr, "str: the request target, as sent.", nullptr},
+    {"url", Guarded<get_url>::call, nullptr, "str: the origin and the target.", nullptr},
+    {"age", get_age, nullptr, "float: seconds since the start, also after the end.", nullptr},
+    {"proxy_failure", get_proxy_failure, nullptr,
+     "(address, status, reason, headers) if it got no further than its proxy, else None. Status 0 is no response.",
+     nullptr},
     {"complete", of_exchange<&net::HttpExchange::done>, nullptr, "bool: the response is complete, or it failed.",
      nullptr},
     {"failed", get_failed, nullptr, "bool: `raise_for_failure` would raise.", nullptr},

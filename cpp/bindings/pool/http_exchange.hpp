@@ -14,13 +14,33 @@
 
 namespace peercore::bindings {
 
-/// A call of `PooledConnectionManager.request`, `get`, `post`, `submit` or `_post_once` on the fast path.
+/// A call of one of `PooledConnectionManager`'s native methods, on the fast path.
 struct PoolCall {
+  /// What the method returns.
+  enum class Kind : std::uint8_t {
+    body,         ///< `request`, `get`, `post` and `submit`
+    full,         ///< `request_full`
+    single_post,  ///< `_post_once`, whose `path` is the whole request target
+  };
+
+  Kind kind = Kind::body;
+  bool raise_for_status = false;
+  bool allow_redirects = true;
+  const char* body_type = nullptr;  ///< the content type that the body implies; null without a body
+  pool::Permit permit;              ///< from the peer's circuit breaker
   Ref manager;
-  Ref entry;                     ///< the peer's tuple in `HttpPool._natives`
-  pool::Permit permit;           ///< from the peer's circuit breaker
-  std::array<Ref, 5> arguments;  ///< method, path, headers, params, timeout: Python may have to continue
-  bool single_post = false;      ///< a call of `_post_once`, whose `path` is the whole request target
+  Ref published;  ///< a PublishedPeer
+
+  // The arguments, since Python may have to continue.
+  Ref method;
+  Ref path;
+  Ref keywords;  ///< a dict, or null
+  Ref headers;   ///< a copy, or null; it replaces that in `keywords`
+  Ref params;    ///< likewise
+
+  [[nodiscard]] std::array<PyObject*, 7> references() const noexcept {
+    return {manager.get(), published.get(), method.get(), path.get(), keywords.get(), headers.get(), params.get()};
+  }
 };
 
 /// One request as a Python awaitable that waits for the response.
@@ -62,6 +82,8 @@ class Exchange final : private net::HttpExchange::Observer {
   [[nodiscard]] const std::string& target() const noexcept { return target_; }
   [[nodiscard]] bool started() const noexcept { return stage_ != Stage::created; }
   [[nodiscard]] Seconds elapsed() const noexcept { return http_.elapsed(); }
+  /// The time since `start`, which goes on after the exchange has ended.
+  [[nodiscard]] Seconds age() const { return driver_ != nullptr ? driver_->now() - started_at_ : Seconds{}; }
 
   [[nodiscard]] int traverse(visitproc visit, void* arg) const;
 
@@ -71,7 +93,7 @@ class Exchange final : private net::HttpExchange::Observer {
   Ref drain;                       ///< what the source of an upload waits for
   Wakeup submission;               ///< the callback and the future of `submit`
   bool chunked = false;            ///< an upload of unknown length
-  Ref body;                        ///< the bytes that `HttpRequest::body` views
+  Ref body;                        ///< the bytes or the str that `HttpRequest::body` views
   Ref lease;                       ///< owns the HttpLease of `http`
 
  private:
@@ -96,6 +118,7 @@ class Exchange final : private net::HttpExchange::Observer {
   std::string target_;
   double connect_timeout_;
   double total_timeout_;
+  Seconds started_at_{0.0};
   Ref large_body_;  // bytes that the body is received into
   Stage stage_ = Stage::created;
 };
@@ -118,7 +141,7 @@ struct ExchangeObject {
 
 /// How an exchange with a `call` ends once its response has arrived: `returned`, `raised`, or `delegate` when
 /// Python has to take over (`continue_call`).
-[[nodiscard]] Step finish_call(Exchange& exchange, PyObject** result);
+[[nodiscard]] Step finish_call(PyObject* exchange, PyObject** result);
 /// The coroutine that continues a call where the fast path ends. New reference, or null with an error set.
 [[nodiscard]] PyObject* continue_call(PyObject* exchange);
 /// Returns the call's permit to its breaker, as a success or as neutral. Later calls do nothing.

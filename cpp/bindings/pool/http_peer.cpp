@@ -17,7 +17,10 @@ void when_not_in_tls(LoopIo& driver, const std::function<void()>& action) {
 
 HttpPeer::HttpPeer(wire::http::Url url, net::HttpOriginSettings settings,
                    std::vector<std::pair<std::string, std::string>> default_fields)
-    : url_(std::move(url)), settings_(std::move(settings)), default_fields_(std::move(default_fields)) {
+    : url_(std::move(url)),
+      origin_text_(url_.origin()),
+      settings_(std::move(settings)),
+      default_fields_(std::move(default_fields)) {
   static std::uint64_t last = 0;  // guarded by the GIL
   origins_->number = ++last;
   origins_->limits = settings_.slots;

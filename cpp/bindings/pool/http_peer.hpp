@@ -58,6 +58,8 @@ class HttpPeer {
            std::vector<std::pair<std::string, std::string>> default_fields);
 
   [[nodiscard]] const wire::http::Url& url() const noexcept { return url_; }
+  /// `url().origin()`.
+  [[nodiscard]] const std::string& origin_text() const noexcept { return origin_text_; }
   /// What every request carries unless its caller gives a field of that name.
   [[nodiscard]] const std::vector<std::pair<std::string, std::string>>& default_fields() const noexcept {
     return default_fields_;
@@ -120,6 +122,7 @@ class HttpPeer {
   };
 
   wire::http::Url url_;
+  std::string origin_text_;
   net::HttpOriginSettings settings_;
   std::vector<std::pair<std::string, std::string>> default_fields_;
   Defaults defaults_;

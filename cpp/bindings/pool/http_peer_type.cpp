@@ -76,6 +76,11 @@ std::shared_ptr<HttpPeer> make_peer(const std::string& text, const py::dict& opt
   settings.target.host = url.host;
   settings.target.port = url.port;
   settings.target.unix_path = url.unix_path;
+  if (const py::object proxy = options["proxy"]; !proxy.is_none()) {
+    settings.target.proxy = net::HttpProxy{.host = proxy.attr("host").cast<std::string>(),
+                                           .port = proxy.attr("port").cast<std::uint16_t>(),
+                                           .authorization = proxy.attr("authorization").cast<std::string>()};
+  }
   if (url.secure()) {
     use_tls(options["tls"], settings.target);
   }
@@ -280,7 +285,7 @@ const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(o
           "retire", [](Self self) { self.peer->retire(); }, "Reuse none of the present connections.")
       .def(
           "close", [](Self self) { self.peer->close(); }, "Close every connection; requests in flight fail.")
-      .def_property_readonly("origin", [](Self self) { return self.peer->url().origin(); })
+      .def_property_readonly("origin", [](Self self) { return self.peer->origin_text(); })
       .def_property_readonly("secure", [](Self self) { return self.peer->url().secure(); })
       .def_property_readonly("connections", &open_connections)
       .def_property(

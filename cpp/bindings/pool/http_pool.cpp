@@ -1,7 +1,6 @@
 // peercore._core.HttpPool: the fast path, for a request whose first attempt succeeds. Python does everything else.
 #include <algorithm>
 #include <cctype>
-#include <cmath>
 #include <cstddef>
 
 #include "base/errors.hpp"
@@ -12,14 +11,17 @@
 #include "pool/circuit_breaker.hpp"
 #include "pool/http_exchange.hpp"
 #include "pool/http_request.hpp"
+#include "pool/published_peer.hpp"
+#include "pool/request_options.hpp"
 #include "wire/json_reader.hpp"
 
 namespace peercore::bindings {
 namespace {
 
-PyObject *continue_ = nullptr, *record_success_ = nullptr, *connect_timeout_ = nullptr, *total_timeout_ = nullptr;
-PyObject *get_ = nullptr, *post_ = nullptr, *find_native_ = nullptr, *continue_post_ = nullptr, *no_path_ = nullptr;
-PyObject *total_ = nullptr, *connect_ = nullptr, *sock_connect_ = nullptr, *sock_read_ = nullptr;
+using CallKind = PoolCall::Kind;
+
+PyObject *continue_ = nullptr, *continue_post_ = nullptr, *find_native_ = nullptr, *full_response_ = nullptr;
+PyObject *record_success_ = nullptr, *max_retries_ = nullptr, *get_ = nullptr, *post_ = nullptr, *no_path_ = nullptr;
 PyObject *trace_api_ = nullptr, *tracer_provider_ = nullptr;
 
 // Watches PooledConnectionManager.request, which `get` and `post` call through self.
@@ -29,7 +31,7 @@ OverrideGuard guard_;
 struct HttpPoolObject {
   PyObject_HEAD
   PyObject* dict;
-  PyObject* natives;  // dict: peer id -> a tuple of Field
+  PyObject* natives;  // dict: peer id -> PublishedPeer
 
   auto references() noexcept { return std::array{&natives}; }
   bool init() {
@@ -38,11 +40,7 @@ struct HttpPoolObject {
   }
 };
 
-enum class Field : Py_ssize_t { native, owner, config, breaker, metrics, has_query, post_targets, count };
-
-PyObject* field_of(PyObject* entry, Field field) noexcept {
-  return PyTuple_GET_ITEM(entry, static_cast<Py_ssize_t>(field));
-}
+PublishedPeer& published_of(const PoolCall& call) noexcept { return *published_peer_of(call.published.get()); }
 
 HttpPoolObject* as_pool(PyObject* object) noexcept { return reinterpret_cast<HttpPoolObject*>(object); }
 
@@ -52,15 +50,12 @@ PyMemberDef members[] = {
 // ---- one call
 
 struct RequestCall {
+  CallKind kind;
   PyObject* peer_id;
   PyObject* method;
   PyObject* path;
-  PyObject* json = nullptr;
-  PyObject* headers = nullptr;
-  PyObject* params = nullptr;
-  PyObject* timeout = nullptr;
-  PyObject* data = nullptr;  // bytes
-  bool single_post = false;  // a call of `_post_once`
+  PyObject* keywords;  // those that `options` was read from, or null
+  RequestOptions options;
 };
 
 /// False for a method that Python has to check.
@@ -69,30 +64,13 @@ bool known_method(std::string_view name, bool& idempotent) {
   return idempotent || name == "POST" || name == "PATCH";
 }
 
-// 0 and None mean no timeout. False for anything but a number: Python reports that.
-bool timeout_of(PyObject* config, PyObject* name, double& seconds) {
-  const Ref value = Ref::steal(PyObject_GetAttr(config, name));
-  seconds = !value ? -1.0 : value.get() == Py_None ? 0.0 : PyFloat_AsDouble(value.get());
-  if (PyErr_Occurred() != nullptr) {
-    PyErr_Clear();
-    return false;
+// False also for a `max_retries` that only Python can judge.
+bool allows_an_attempt(const PublishedPeer& published) {
+  if (!published.may_have_no_attempt) {
+    return true;
   }
-  return true;
-}
-
-// The call's `timeout=`, or else the peer's. False when Python has to read it, or a sock_* field is set.
-bool timeouts_of(PyObject* given, PyObject* config, double& connect_s, double& total_s) {
-  if (given == nullptr) {
-    return timeout_of(config, connect_timeout_, connect_s) && timeout_of(config, total_timeout_, total_s);
-  }
-  if (PyFloat_CheckExact(given) || PyLong_CheckExact(given)) {
-    total_s = PyFloat_AsDouble(given);
-    return total_s >= 0.0 && std::isfinite(total_s);
-  }
-  double dial_s = 0.0, read_s = 0.0;
-  return timeout_of(given, total_, total_s) && timeout_of(given, connect_, connect_s) &&
-         timeout_of(given, sock_connect_, dial_s) && timeout_of(given, sock_read_, read_s) && dial_s <= 0.0 &&
-         read_s <= 0.0;
+  const Ref attempts = Ref::steal(PyObject_GetAttr(published.config, max_retries_));
+  return attempts && PyLong_CheckExact(attempts.get()) && PyLong_AsLong(attempts.get()) >= 1;
 }
 
 // What `tracing.provider` tells, without the cost of a call into Python.
@@ -117,95 +95,117 @@ Ref copy_of_pairs(PyObject* given) {
   return copy;
 }
 
-// The body of a call that has no `json=`. False when Python has to convert or reject the arguments.
-bool read_data(const RequestCall& call, RequestArguments& arguments) {
-  if (call.data == nullptr || call.data == Py_None) {
-    return !call.single_post;
+// The content types are those of Python's `body_of`. False when Python has to convert or reject the arguments.
+bool read_body(const RequestCall& call, RequestArguments& arguments) {
+  PyObject* const data = call.options.data;
+  if (data == nullptr) {
+    arguments.json = call.options.json;
+    arguments.body_type = arguments.json != nullptr ? "application/json" : nullptr;
+    return true;
   }
-  if (!PyBytes_CheckExact(call.data) || (call.json != nullptr && call.json != Py_None)) {
+  if (call.options.json != nullptr) {
     return false;
   }
-  arguments.body = {PyBytes_AS_STRING(call.data), static_cast<std::size_t>(PyBytes_GET_SIZE(call.data))};
-  arguments.is_json_body = call.single_post;
-  arguments.key_allows_resend = !call.single_post;
-  return true;
+  if (PyBytes_CheckExact(data)) {
+    arguments.body = {PyBytes_AS_STRING(data), static_cast<std::size_t>(PyBytes_GET_SIZE(data))};
+    arguments.body_type = call.kind == CallKind::single_post ? "application/json" : "application/octet-stream";
+    return true;
+  }
+  arguments.body_type = "text/plain; charset=utf-8";
+  return call.kind != CallKind::single_post && PyUnicode_CheckExact(data) && view_text(data, arguments.body);
+}
+
+// Whether the peer's present state lets this call go out without Python. It may leave a Python error set.
+bool can_skip_python(const PublishedPeer& published, const pool::CircuitBreaker* breaker, CallKind kind) {
+  // A probe can change the breaker's state, which Python's path logs.
+  const bool closed = breaker != nullptr && breaker->state() == pool::CircuitBreaker::State::closed;
+  return closed && !(*published.http)->has_cookies && !has_tracer_provider() &&
+         (kind == CallKind::single_post || (!published.has_query && allows_an_attempt(published)));
+}
+
+// Python's path raises the same error again, and counts it in the metrics.
+Step leave_to_python() {
+  PyErr_Clear();
+  return Step::delegate;
 }
 
 Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
-  Ref entry = Ref::share(PyDict_GetItemWithError(as_pool(pool)->natives, call.peer_id));
-  if (!entry && PyErr_Occurred() == nullptr) [[unlikely]] {  // perhaps the peer's first request
-    entry = Ref::steal(PyObject_CallMethodOneArg(pool, find_native_, call.peer_id));
+  Ref found = Ref::share(PyDict_GetItemWithError(as_pool(pool)->natives, call.peer_id));
+  if (!found && PyErr_Occurred() == nullptr) [[unlikely]] {  // perhaps the peer's first request
+    found = Ref::steal(PyObject_CallMethodOneArg(pool, find_native_, call.peer_id));
   }
-  if (!entry || !PyTuple_CheckExact(entry.get()) ||
-      PyTuple_GET_SIZE(entry.get()) != static_cast<Py_ssize_t>(Field::count)) {
+  const PublishedPeer* const published = found ? published_peer_of(found.get()) : nullptr;
+  if (published == nullptr) {
     return PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
   }
-  Ref path = call.single_post ? Ref::steal(PyObject_GetItem(field_of(entry.get(), Field::post_targets), call.path))
-                              : Ref::share(call.path);
+  const bool single_post = call.kind == CallKind::single_post;
+  Ref path = single_post ? Ref::steal(PyObject_GetItem(published->post_targets, call.path)) : Ref::share(call.path);
   if (!path) {
     return Step::raised;
   }
-  const std::shared_ptr<HttpPeer>& peer = peer_of(field_of(entry.get(), Field::native));
-  pool::CircuitBreaker* breaker = pristine_breaker_of(field_of(entry.get(), Field::breaker));
-  const char* method = PyUnicode_Check(call.method) ? PyUnicode_AsUTF8(call.method) : nullptr;
-  double connect_s = 0.0, total_s = 0.0;
+  const RequestOptions& options = call.options;
+  const std::shared_ptr<HttpPeer>& peer = *published->http;
+  pool::CircuitBreaker* breaker = pristine_breaker_of(published->breaker);
+  const std::optional<AttemptTimeouts> timeouts = read_timeouts(options, published->config);
   net::HttpRequest request;
-  request.streaming = call.single_post;  // the response's body is not needed, and may never end
-  request.decode = !call.single_post;
-  RequestArguments arguments{.params = call.params,
-                             .headers = call.headers,
-                             .json = call.json,
-                             .redirected = call.single_post,
+  request.streaming = single_post;  // the response's body is not needed, and may never end
+  request.decode = !single_post;
+  RequestArguments arguments{.params = options.params,
+                             .headers = options.headers,
+                             .key_allows_resend = !single_post,
+                             .redirected = single_post,
                              .add_peer_headers = true};
-  // A probe can change the breaker's state, which Python's path logs.
-  const bool closed = breaker != nullptr && breaker->state() == pool::CircuitBreaker::State::closed;
-  const bool accepts_path = call.single_post || field_of(entry.get(), Field::has_query) == Py_False;
-  if (peer->has_cookies || !closed || !accepts_path || has_tracer_provider() || method == nullptr ||
-      !known_method(method, request.idempotent) || !read_data(call, arguments) ||
-      !timeouts_of(call.timeout, field_of(entry.get(), Field::config), connect_s, total_s)) {
-    PyErr_Clear();
-    return Step::delegate;
+  std::string_view method;
+  if (!timeouts || !can_skip_python(*published, breaker, call.kind) || !view_text(call.method, method) ||
+      !known_method(method, request.idempotent) || !read_body(call, arguments)) {
+    return leave_to_python();
   }
+  request.idempotent = request.idempotent || options.retry;
   std::string target;
-  switch (build_request(*peer, method, path.get(), arguments, request, target)) {
-    case Built::ready:
-      break;
-    case Built::unusual:
-      return Step::delegate;
-    case Built::failed:
-      if (call.single_post || call.data != nullptr) {  // Python raises it again, and counts it in the metrics
-        PyErr_Clear();
-        return Step::delegate;
-      }
-      return Step::raised;
+  if (build_request(*peer, method, path.get(), arguments, request, target) != Built::ready) {
+    return leave_to_python();
   }
-  Ref headers = copy_of_pairs(call.headers), params = copy_of_pairs(call.params);
+  auto state = std::make_unique<PoolCall>();
+  state->kind = call.kind;
+  state->raise_for_status = options.raise_for_status.value_or(peer->raise_for_status);
+  state->allow_redirects = options.allow_redirects;
+  state->body_type = arguments.body_type;
+  state->manager = Ref::share(pool);
+  state->published = std::move(found);
+  state->method = Ref::share(call.method);
+  state->path = std::move(path);
+  state->keywords = Ref::share(call.keywords);
+  state->headers = copy_of_pairs(options.headers);
+  state->params = copy_of_pairs(options.params);
   std::optional<pool::Permit> permit = breaker->admit({});  // a closed breaker needs no time
   if (!permit) {
     return Step::delegate;
   }
-  auto state = std::make_unique<PoolCall>();
   state->permit = std::move(*permit);
-  state->manager = Ref::share(pool);
-  state->entry = std::move(entry);
-  state->arguments = {Ref::share(call.method), std::move(path), std::move(headers), std::move(params),
-                      Ref::share(call.timeout)};
-  state->single_post = call.single_post;
-  *result = new_exchange(peer, std::move(request), std::move(target), connect_s, total_s);
+  *result = new_exchange(peer, std::move(request), std::move(target), timeouts->connect_s, timeouts->total_s);
   if (*result == nullptr) {
     return_permit(*state, pool::Outcome::neutral);
     return Step::raised;
   }
   Exchange& exchange = exchange_of(*result);
   exchange.http().deadlines.read_timeout = peer->defaults().read_timeout;
-  exchange.body = Ref::share(call.data);
+  exchange.body = Ref::share(options.data);
   exchange.call = std::move(state);
   return Step::await;
 }
 
+// For the methods that take the keywords of `request`.
+Step begin_with_keywords(CallKind kind, PyObject* method, PyObject* path, NativeCall& call, PyObject** result) {
+  PyObject* const keywords = call.arguments[kKeywords];
+  const std::optional<RequestOptions> options = read_request_options(keywords);
+  return options ? begin(call.self, {kind, call.arguments[0], method, path, keywords, *options}, result)
+                 : Step::delegate;
+}
+
+template <CallKind Kind>
 Step run_request(NativeCall& call, PyObject** result) {
-  const auto [peer_id, method, path, json, headers, params, timeout] = call.arguments;
-  return begin(call.self, {peer_id, method, path, json, headers, params, timeout}, result);
+  const auto [peer_id, method, path] = call.first<3>();
+  return begin_with_keywords(Kind, method, path, call, result);
 }
 
 // Has a Task continue a request that the fast path cannot finish. False with a Python error set.
@@ -227,7 +227,7 @@ PyObject* deliver(PyObject* /*unused*/, PyObject* outcome) {
     Py_RETURN_NONE;
   }
   PyObject* result = nullptr;
-  const Step step = finish_call(exchange_of(exchange.get()), &result);
+  const Step step = finish_call(exchange.get(), &result);
   const Ref value = Ref::steal(result);
   if (step == Step::returned) [[likely]] {
     set_future_result(outcome, value.get());
@@ -247,7 +247,7 @@ Step run_submit(NativeCall& call, PyObject** result) {
     return Step::delegate;
   }
   PyObject* made = nullptr;
-  const Step begun = run_request(call, &made);
+  const Step begun = run_request<CallKind::body>(call, &made);
   const Ref exchange = Ref::steal(made);
   if (begun != Step::await) {
     return begun;
@@ -260,8 +260,8 @@ Step run_by_method(PyObject* method, NativeCall& call, PyObject** result) {
   if (!guard_.pristine(Py_TYPE(call.self), as_pool(call.self)->dict)) {
     return Step::delegate;
   }
-  const auto [peer_id, path, json, headers, params, timeout, data] = call.arguments;
-  return begin(call.self, {peer_id, method, path, json, headers, params, timeout, data}, result);
+  const auto [peer_id, path] = call.first<2>();
+  return begin_with_keywords(CallKind::body, method, path, call, result);
 }
 
 Step run_get(NativeCall& call, PyObject** result) { return run_by_method(get_, call, result); }
@@ -269,43 +269,55 @@ Step run_post(NativeCall& call, PyObject** result) { return run_by_method(post_,
 
 Step run_post_once(NativeCall& call, PyObject** result) {
   const auto [peer_id, body, headers, path] = call.first<4>();
-  const RequestCall post{.peer_id = peer_id,
+  const RequestCall post{.kind = CallKind::single_post,
+                         .peer_id = peer_id,
                          .method = post_,
                          .path = path != nullptr ? path : no_path_,
-                         .headers = headers,
-                         .data = body,
-                         .single_post = true};
+                         .keywords = nullptr,
+                         .options = {.data = body, .headers = headers}};
   return begin(call.self, post, result);
 }
 
 constexpr NativeOperation kRequest{
     .name = "http_pool.request",
-    .run = Guarded<run_request, Step::raised>::call,
-    .parameters = {"peer_id", "method", "path", "json", "headers", "params", "timeout"},
+    .run = Guarded<run_request<CallKind::body>, Step::raised>::call,
+    .parameters = {"peer_id", "method", "path"},
     .required = 3,
     .positional = 3,
+    .takes_keywords = true,
+};
+constexpr NativeOperation kRequestFull{
+    .name = "http_pool.request_full",
+    .run = Guarded<run_request<CallKind::full>, Step::raised>::call,
+    .parameters = {"peer_id", "method", "path"},
+    .required = 3,
+    .positional = 3,
+    .takes_keywords = true,
 };
 constexpr NativeOperation kSubmit{
     .name = "http_pool.submit",
     .run = Guarded<run_submit, Step::raised>::call,
-    .parameters = {"peer_id", "method", "path", "json", "headers", "params", "timeout"},
+    .parameters = {"peer_id", "method", "path"},
     .required = 3,
     .positional = 3,
+    .takes_keywords = true,
     .synchronous = true,
 };
 constexpr NativeOperation kGet{
     .name = "http_pool.get",
     .run = Guarded<run_get, Step::raised>::call,
-    .parameters = {"peer_id", "path", "json", "headers", "params", "timeout"},
+    .parameters = {"peer_id", "path"},
     .required = 2,
     .positional = 2,
+    .takes_keywords = true,
 };
 constexpr NativeOperation kPost{
     .name = "http_pool.post",
     .run = Guarded<run_post, Step::raised>::call,
-    .parameters = {"peer_id", "path", "json", "headers", "params", "timeout", "data"},
+    .parameters = {"peer_id", "path"},
     .required = 2,
     .positional = 2,
+    .takes_keywords = true,
 };
 constexpr NativeOperation kPostOnce{
     .name = "http_pool.post_once",
@@ -345,20 +357,36 @@ bool is_redirect(int status) noexcept {
   return status == 301 || status == 302 || status == 303 || status == 307 || status == 308;
 }
 
+/// Whether a retry, a redirect or an exception may follow from the status. The options decide that in Python.
+bool status_needs_python(const PoolCall& call, const net::HttpResponse& response) {
+  const int status = response.status;
+  return status >= 500 || (is_redirect(status) && call.allow_redirects) || (status >= 400 && call.raise_for_status) ||
+         (status == 429 && contains_ignoring_case(response.fields, "retry-after:"));
+}
+
+PyObject* or_none(const Ref& object) noexcept { return object ? object.get() : Py_None; }
+
 /// What the call returns. New reference; null, perhaps with an error set, when Python has to look at the response.
-PyObject* result_of(const PoolCall& call, const HttpPeer& peer, const net::HttpExchange& http) {
-  const int status = http.response.status;
-  if (http.error || (http.response.sets_cookie && !peer.ignores_cookies)) {
+PyObject* result_of(PyObject* object) {
+  Exchange& exchange = exchange_of(object);
+  const PoolCall& call = *exchange.call;
+  const net::HttpResponse& response = exchange.http().response;
+  if (exchange.http().error || (response.sets_cookie && !exchange.peer().ignores_cookies)) {
     return nullptr;
   }
-  if (call.single_post) {  // Python discards a body that has not arrived with the head
-    return status >= 200 && status < 300 && http.done() ? Py_NewRef(Py_None) : nullptr;
+  if (call.kind == CallKind::single_post) {  // Python discards a body that has not arrived with the head
+    return response.status >= 200 && response.status < 300 && exchange.http().done() ? Py_NewRef(Py_None) : nullptr;
   }
-  if (status >= 500 || is_redirect(status) || (status >= 400 && peer.raise_for_status) ||
-      (status == 429 && contains_ignoring_case(http.response.fields, "retry-after:"))) {
+  if (status_needs_python(call, response)) {
     return nullptr;
   }
-  return value_of(http.response);
+  if (call.kind == CallKind::body) {
+    return value_of(response);
+  }
+  const Ref body_type = Ref::steal(Py_BuildValue("z", call.body_type));
+  return body_type ? PyObject_CallMethodObjArgs(call.manager.get(), full_response_, object, call.method.get(),
+                                                or_none(call.headers), body_type.get(), nullptr)
+                   : nullptr;
 }
 
 PyObject* bind(PyObject* /*module*/, PyObject* type) {
@@ -373,20 +401,20 @@ PyMethodDef functions[] = {
 
 void return_permit(PoolCall& call, pool::Outcome outcome) {
   if (call.permit) {  // only a failure needs the time, and Python records those
-    breaker_object(field_of(call.entry.get(), Field::breaker))->breaker.settle(std::move(call.permit), outcome, {});
+    breaker_object(published_of(call).breaker)->breaker.settle(std::move(call.permit), outcome, {});
   }
 }
 
-Step finish_call(Exchange& exchange, PyObject** result) {
-  PoolCall& call = *exchange.call;
-  const Ref value = Ref::steal(result_of(call, exchange.peer(), exchange.http()));
+Step finish_call(PyObject* exchange, PyObject** result) {
+  PoolCall& call = *exchange_of(exchange).call;
+  const Ref value = Ref::steal(result_of(exchange));
   if (!value) {
-    PyErr_Clear();  // raised again, and accounted for, in Python
-    return Step::delegate;
+    // `request_full` runs Python code, which may have taken the body before a signal handler raised.
+    return call.kind == CallKind::full && PyErr_Occurred() != nullptr ? Step::raised : leave_to_python();
   }
   return_permit(call, pool::Outcome::success);
-  const Ref took = Ref::steal(PyFloat_FromDouble(exchange.elapsed().count() * 1e3));
-  PyObject* metrics = field_of(call.entry.get(), Field::metrics);
+  const Ref took = Ref::steal(PyFloat_FromDouble(exchange_of(exchange).elapsed().count() * 1e3));
+  PyObject* metrics = published_of(call).metrics;
   const Ref recorded = took ? Ref::steal(PyObject_CallMethodOneArg(metrics, record_success_, took.get())) : Ref();
   if (!recorded) {
     return Step::raised;
@@ -397,52 +425,45 @@ Step finish_call(Exchange& exchange, PyObject** result) {
 
 PyObject* continue_call(PyObject* exchange) {
   PoolCall& call = *exchange_of(exchange).call;
-  const auto& [method, path, headers, params, timeout] = call.arguments;
-  const Ref options = Ref::steal(PyDict_New());
-  for (const auto& [name, value] :
-       {std::pair("headers", headers.get()), std::pair("params", params.get()), std::pair("timeout", timeout.get()),
-        std::pair("data", exchange_of(exchange).body.get())}) {
-    if (!options || (value != nullptr && PyDict_SetItemString(options.get(), name, value) < 0)) {
-      return nullptr;
-    }
+  const Ref admission = Ref::steal(new_admission(published_of(call).breaker, std::move(call.permit)));
+  if (!admission) {
+    return nullptr;
+  }
+  if (call.kind == CallKind::single_post) {
+    return PyObject_CallMethodObjArgs(call.manager.get(), continue_post_, call.published.get(), call.path.get(),
+                                      exchange_of(exchange).body.get(), or_none(call.headers), admission.get(),
+                                      exchange, nullptr);
+  }
+  const Ref options = call.keywords ? std::move(call.keywords) : Ref::steal(PyDict_New());
+  if (!options || PyDict_SetItemString(options.get(), "headers", or_none(call.headers)) < 0 ||
+      PyDict_SetItemString(options.get(), "params", or_none(call.params)) < 0) {
+    return nullptr;
   }
   constexpr std::string_view kEndOfHead = "\r\n\r\n";
   std::string_view sent = exchange_of(exchange).http().request.bytes;
   sent.remove_prefix(sent.find(kEndOfHead) + kEndOfHead.size());
   const Ref json = Ref::steal(PyBytes_FromStringAndSize(sent.data(), std::ssize(sent)));
-  if (!json) {
-    return nullptr;
-  }
-  const Ref admission = Ref::steal(new_admission(field_of(call.entry.get(), Field::breaker), std::move(call.permit)));
-  if (!admission) {
-    return nullptr;
-  }
-  PyObject* owner = field_of(call.entry.get(), Field::owner);
-  if (call.single_post) {
-    return PyObject_CallMethodObjArgs(call.manager.get(), continue_post_, owner, path.get(), options.get(),
-                                      admission.get(), exchange, nullptr);
-  }
-  return PyObject_CallMethodObjArgs(call.manager.get(), continue_, owner, method.get(), path.get(), options.get(),
-                                    json.get(), admission.get(), exchange, nullptr);
+  PyObject* const whole = call.kind == CallKind::full ? Py_True : Py_False;
+  return json ? PyObject_CallMethodObjArgs(call.manager.get(), continue_, call.published.get(), call.method.get(),
+                                           call.path.get(), options.get(), json.get(), whole, admission.get(), exchange,
+                                           nullptr)
+              : nullptr;
 }
 
 bool register_http_pool(PyObject* module) {
+  intern_request_options();
   continue_ = PyUnicode_InternFromString("_continue");
   continue_post_ = PyUnicode_InternFromString("_continue_post");
+  find_native_ = PyUnicode_InternFromString("_find_native");
+  full_response_ = PyUnicode_InternFromString("_full_response");
   no_path_ = PyUnicode_InternFromString("");
   record_success_ = PyUnicode_InternFromString("record_success");
-  connect_timeout_ = PyUnicode_InternFromString("connect_timeout");
-  total_timeout_ = PyUnicode_InternFromString("total_timeout");
-  total_ = PyUnicode_InternFromString("total");
-  connect_ = PyUnicode_InternFromString("connect");
-  sock_connect_ = PyUnicode_InternFromString("sock_connect");
-  sock_read_ = PyUnicode_InternFromString("sock_read");
-  find_native_ = PyUnicode_InternFromString("_find_native");
+  max_retries_ = PyUnicode_InternFromString("max_retries");
   trace_api_ = PyUnicode_InternFromString("opentelemetry.trace");
   tracer_provider_ = PyUnicode_InternFromString("_TRACER_PROVIDER");
   get_ = PyUnicode_InternFromString("GET");
   post_ = PyUnicode_InternFromString("POST");
-  add_operations<HttpPoolObject>({&kRequest, &kSubmit, &kGet, &kPost, &kPostOnce});
+  add_operations<HttpPoolObject>({&kRequest, &kRequestFull, &kSubmit, &kGet, &kPost, &kPostOnce});
   return add_type<HttpPoolObject>(
              module, {.name = "peercore._core.HttpPool", .create = new_object<HttpPoolObject>, .members = members}) &&
          PyModule_AddFunctions(module, functions) == 0;

@@ -19,21 +19,6 @@ using wire::http::Framing;
 using wire::http::Header;
 using wire::http::QueryParameter;
 
-// False, with no error set, unless the object is a str without lone surrogates.
-bool text_of(PyObject* object, std::string_view& text) {
-  if (!PyUnicode_Check(object)) {
-    return false;
-  }
-  Py_ssize_t size = 0;
-  const char* characters = PyUnicode_AsUTF8AndSize(object, &size);
-  if (characters == nullptr) {
-    PyErr_Clear();
-    return false;
-  }
-  text = {characters, static_cast<std::size_t>(size)};
-  return true;
-}
-
 // Calls `use(name, value)` for each pair of a dict or of a list of pairs. False when it is neither, or `use` says so.
 template <class Use>
 bool each_pair(PyObject* pairs, const Use& use) {
@@ -81,7 +66,7 @@ void add_missing(std::vector<Header>& fields, const std::vector<std::pair<std::s
 bool read_params(PyObject* given, std::vector<QueryParameter>& params) {
   return each_pair(given, [&](PyObject* name, PyObject* value) {
     std::string_view name_text, value_text;
-    if (!text_of(name, name_text)) {
+    if (!view_text(name, name_text)) {
       return false;
     }
     if (PyLong_CheckExact(value)) {
@@ -93,7 +78,7 @@ bool read_params(PyObject* given, std::vector<QueryParameter>& params) {
       params.emplace_back(name_text, std::to_string(number));
       return true;
     }
-    if (!text_of(value, value_text)) {
+    if (!view_text(value, value_text)) {
       return false;
     }
     params.emplace_back(name_text, value_text);
@@ -111,10 +96,24 @@ bool only_reads(std::string_view method) noexcept {
 
 }  // namespace
 
+bool view_text(PyObject* object, std::string_view& text) {
+  if (!PyUnicode_Check(object)) {
+    return false;
+  }
+  Py_ssize_t size = 0;
+  const char* characters = PyUnicode_AsUTF8AndSize(object, &size);
+  if (characters == nullptr) {
+    PyErr_Clear();
+    return false;
+  }
+  text = {characters, static_cast<std::size_t>(size)};
+  return true;
+}
+
 Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, const RequestArguments& arguments,
                     net::HttpRequest& request, std::string& target) {
   std::string_view path_text;
-  if (!text_of(path, path_text)) {
+  if (!view_text(path, path_text)) {
     return Built::unusual;
   }
   request.head_method = method == "HEAD";
@@ -129,13 +128,13 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
   std::vector<Header> fields;
   fields.reserve(16);
   std::string_view query;
-  const bool has_query = arguments.params != nullptr && text_of(arguments.params, query);
+  const bool has_query = arguments.params != nullptr && view_text(arguments.params, query);
   if (!has_query && !read_params(arguments.params, params)) {
     return Built::unusual;
   }
   const bool readable = each_pair(arguments.headers, [&](PyObject* name, PyObject* value) {
     Header field;
-    if (!text_of(name, field.name) || !text_of(value, field.value)) {
+    if (!view_text(name, field.name) || !view_text(value, field.value)) {
       return false;
     }
     fields.push_back(field);
@@ -150,18 +149,23 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
   }
   std::string json;
   std::string_view body = arguments.body;
-  const bool has_json = arguments.json != nullptr && arguments.json != Py_None;
+  const bool has_json = arguments.json != nullptr;
   if (has_json) {
     if (!write_json(arguments.json, false, json)) {
       return Built::unusual;
     }
     body = json;
   }
-  if ((has_json || expects_body(method)) && !contains(fields, "content-type")) {
-    const bool is_json = has_json || arguments.is_json_body;
-    fields.push_back({"Content-Type", is_json ? "application/json" : "application/octet-stream"});
+  if ((arguments.body_type != nullptr || expects_body(method)) && !contains(fields, "content-type")) {
+    fields.push_back(
+        {"Content-Type", arguments.body_type != nullptr ? arguments.body_type : "application/octet-stream"});
   }
   add_missing(fields, peer.default_fields());
+  const net::HttpProxy* const proxy = peer.settings().target.forwarding_proxy();
+  if (proxy != nullptr && !proxy->authorization.empty()) {
+    std::erase_if(fields, [](const Header& field) { return equals_ignoring_case(field.name, "proxy-authorization"); });
+    fields.push_back({"Proxy-Authorization", proxy->authorization});
+  }
   auto quoted = arguments.redirected ? Result<std::string>(std::string(path_text))
                 : has_query          ? wire::http::request_target(peer.url(), path_text, query)
                                      : wire::http::request_target(peer.url(), path_text, params);
@@ -177,8 +181,9 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
   const std::uint64_t length =
       arguments.upload ? static_cast<std::uint64_t>(std::max<std::int64_t>(arguments.length, 0)) : body.size();
   request.bytes.reserve(512 + json.size());
+  const std::string_view origin = proxy != nullptr ? peer.origin_text() : std::string_view();
   if (auto head = wire::http::append_request_head(request.bytes, method, target, peer.url().host_header, fields,
-                                                  framing, length);
+                                                  framing, length, origin);
       !head) {
     raise(head.error());
     return Built::failed;

@@ -15,8 +15,8 @@ struct RequestArguments {
   PyObject* headers = nullptr;  ///< list of (str, str), or a dict of str to str
   PyObject* json = nullptr;
   std::string_view body = {};
-  bool is_json_body = false;       ///< the default content type of `body` is JSON
-  bool key_allows_resend = false;  ///< an Idempotency-Key among `headers` makes the request idempotent
+  const char* body_type = nullptr;  ///< the default content type of `json` or `body`; null if neither is given
+  bool key_allows_resend = false;   ///< an Idempotency-Key among `headers` makes the request idempotent
   bool upload = false;
   bool redirected = false;        ///< the path is a whole target, quoted already: the peer's prefix does not apply
   std::int64_t length = -1;       ///< of an upload; -1: not known
@@ -25,10 +25,12 @@ struct RequestArguments {
   /// The peer, the method and the path alone describe the request.
   [[nodiscard]] bool is_plain() const noexcept {
     const auto absent = [](PyObject* given) { return given == nullptr || given == Py_None; };
-    return add_peer_headers && absent(params) && absent(headers) && absent(json) && body.empty() && !upload &&
-           !redirected;
+    return add_peer_headers && absent(params) && absent(headers) && body_type == nullptr && !upload && !redirected;
   }
 };
+
+/// Views a str as UTF-8, for as long as it lives. False, with no error set, for another object or a lone surrogate.
+[[nodiscard]] bool view_text(PyObject* object, std::string_view& text);
 
 /// The outcome of `build_request`.
 enum class Built {

@@ -5,6 +5,7 @@
 #include <cerrno>
 #include <utility>
 
+#include "peercore/base/assert.hpp"
 #include "peercore/net/local_stream.hpp"
 #include "peercore/net/plain_stream.hpp"
 #include "peercore/wire/http/url.hpp"
@@ -25,7 +26,8 @@ std::string DialTarget::text() const {
 
 // State of a Dial  Waits for       Next, unless it fails or reaches its deadline
 // resolving        `query_`        racing
-// racing           `attempts_`     handshaking with the first that connects, or `finish` without TLS
+// racing           `attempts_`     with the first that connects: `finish` without TLS, else tunnelling or handshaking
+// tunnelling       `tunnel_`       handshaking
 // handshaking      `handshaking_`  `finish`
 
 class Dial::Attempt final : private Poller::Handler {
@@ -133,14 +135,17 @@ void Dial::start(Seconds deadline) {
 // ---- Addresses
 
 void Dial::find_addresses() {
+  PEERCORE_ASSERT(!target_.proxy || (target_.unix_path.empty() && !target_.shortcut));
+  const std::string& host = target_.proxy ? target_.proxy->host : target_.host;
+  const std::uint16_t port = target_.proxy ? target_.proxy->port : target_.port;
   if (!target_.unix_path.empty()) {
     auto address = Address::unix_socket(target_.unix_path);
     race_for(address ? Result<Resolver::Addresses>({address.value()}) : address.error());
-  } else if (const auto known = resolver_.known(target_.host, target_.port)) {
+  } else if (const auto known = resolver_.known(host, port)) {
     race_for(*known);
   } else {
-    query_ = resolver_.ask(target_.host, target_.port, loop_.inbox(),
-                           [this](const Result<Resolver::Addresses>& found) { race_for(found); });
+    query_ =
+        resolver_.ask(host, port, loop_.inbox(), [this](const Result<Resolver::Addresses>& found) { race_for(found); });
   }
 }
 
@@ -217,7 +222,7 @@ void Dial::connected(std::size_t index) {
   if (is_shortcut(addresses_[index])) {
     finish(
         std::unique_ptr<Stream>(std::make_unique<LocalStream>(loop_, std::move(socket), LocalStream::Role::connected)));
-  } else if (target_.tls != nullptr || target_.tls_codec) {
+  } else if (target_.has_tls()) {
     begin_tls(std::move(socket));
   } else {
     finish(std::unique_ptr<Stream>(std::make_unique<PlainStream>(loop_.calls(), std::move(socket))));
@@ -242,15 +247,36 @@ void Dial::begin_tls(FileDescriptor socket) {
     finish(failed(added.error().message()));
     return;
   }
-  step_handshake();
+  if (target_.proxy) {
+    tunnel_ = std::make_unique<ProxyTunnel>(handshaking_->plain(), *target_.proxy, target_.text());
+    step_tunnel();
+  } else {
+    step_handshake();
+  }
+}
+
+void Dial::step_tunnel() {
+  const Result<ProxyTunnel::Progress> progress = tunnel_->step();
+  if (!progress) {
+    finish(progress.error());
+  } else if (progress.value() == ProxyTunnel::Progress::open) {
+    tunnel_.reset();
+    step_handshake();
+  } else {
+    wait_for(progress.value() == ProxyTunnel::Progress::writing ? kWritable : kReadable);
+  }
+}
+
+void Dial::wait_for(std::uint32_t events) {
+  if (auto done = loop_.poller().modify(handshaking_->fd(), events, *this); !done) {
+    finish(failed(done.error().message()));
+  }
 }
 
 void Dial::step_handshake() {
   const Stream::Io io = handshaking_->handshake();
   if (io.kind == Stream::Io::Kind::would_block) {
-    if (auto done = loop_.poller().modify(handshaking_->fd(), handshaking_->wanted_events(true, false), *this); !done) {
-      finish(failed(done.error().message()));
-    }
+    wait_for(handshaking_->wanted_events(true, false));
     return;
   }
   leave_poller();
@@ -265,7 +291,13 @@ void Dial::step_handshake() {
   finish(std::move(error));
 }
 
-void Dial::on_ready(std::uint32_t /*events*/) { step_handshake(); }
+void Dial::on_ready(std::uint32_t /*events*/) {
+  if (tunnel_ != nullptr) {
+    step_tunnel();
+  } else {
+    step_handshake();
+  }
+}
 
 void Dial::leave_poller() noexcept {
   if (handshaking_ != nullptr) {
@@ -275,13 +307,23 @@ void Dial::leave_poller() noexcept {
 
 // ---- Completion
 
+std::string Dial::destination() const {
+  if (!target_.proxy) {
+    return target_.text();
+  }
+  const std::string proxy = "the proxy at " + target_.proxy->text();
+  return handshaking_ != nullptr ? target_.text() + " through " + proxy : proxy;
+}
+
 Error Dial::failed(const std::string& reasons, int os_error) const {
-  return {Errc::connect_failed, "cannot connect to " + target_.text() + " (" + reasons + ")", os_error};
+  return {Errc::connect_failed, "cannot connect to " + destination() + " (" + reasons + ")", os_error};
 }
 
 Error Dial::timeout() const {
   std::string stage = "looking up the name";
-  if (handshaking_ != nullptr) {
+  if (tunnel_ != nullptr) {
+    stage = "no response to CONNECT";
+  } else if (handshaking_ != nullptr) {
     stage = "during the TLS handshake";
   } else if (race_) {
     stage = "no response from";
@@ -290,7 +332,7 @@ Error Dial::timeout() const {
     }
     stage += reasons_.empty() ? "" : "; " + reasons_;
   }
-  return {Errc::connect_timeout, "connecting to " + target_.text() + " took too long (" + stage + ")"};
+  return {Errc::connect_timeout, "connecting to " + destination() + " took too long (" + stage + ")"};
 }
 
 void Dial::on_timer(Timer /*timer*/, std::uint64_t tag) {
@@ -306,6 +348,11 @@ void Dial::on_timer(Timer /*timer*/, std::uint64_t tag) {
 
 // Releases everything before calling `done`, which may destroy this.
 void Dial::finish(Result<std::unique_ptr<Stream>> result) {
+  if (!result && tunnel_ != nullptr) {
+    proxy_failure_ = std::make_unique<ProxyFailure>(tunnel_->failure());
+  } else if (!result && target_.proxy && handshaking_ == nullptr) {
+    proxy_failure_ = std::make_unique<ProxyFailure>(ProxyFailure{.address = target_.proxy->text()});
+  }
   give_up();
   if (starting_) {
     early_.emplace(std::move(result));
@@ -321,6 +368,7 @@ void Dial::give_up() noexcept {
   loop_.cancel(next_start_);
   query_ = {};
   leave_poller();
+  tunnel_.reset();
   handshaking_.reset();
   attempts_.clear();
 }

@@ -87,6 +87,7 @@ void HttpConnection::dial(Seconds deadline) {
 void HttpConnection::on_dialed(Result<std::unique_ptr<Stream>> dialed) {
   if (!dialed) {
     exchange_->os_error = dialed.error().os_error;
+    exchange_->proxy_failure = dialing_->take_proxy_failure();
     fail(dialed.error());
     return;
   }
@@ -370,14 +371,11 @@ bool HttpConnection::on_head() {
   response.minor_version = head.minor_version;
   response.sets_cookie = !head.find("set-cookie").empty();
   response.reason = head.reason;
-  if (!head.headers.empty()) {
-    const char* const begin = head.headers.front().name.data();
-    const std::string_view last = head.headers.back().value;
-    response.fields.assign(begin, last.data() + last.size());
-    response.content_type_size = head.content_type.size();
-    response.content_type_at =
-        head.content_type.empty() ? 0 : static_cast<std::size_t>(head.content_type.data() - begin);
-  }
+  const std::string_view fields = head.field_lines();
+  response.fields = fields;
+  response.content_type_size = head.content_type.size();
+  response.content_type_at =
+      head.content_type.empty() ? 0 : static_cast<std::size_t>(head.content_type.data() - fields.data());
   if (exchange_->request.decode && !head.content_encoding.empty() && ContentDecoder::supports(head.content_encoding)) {
     wire::http::DecoderLimits limits = origin_.settings_.decoder;
     if (exchange_->request.streaming) {
@@ -445,6 +443,14 @@ void HttpConnection::resume() {
   }
 }
 
+// Some forward proxies, such as tinyproxy, serve one request per connection without saying `Connection: close`. They
+// lose a second request, or relay it to the first one's server as it is, with the proxy's credentials.
+bool HttpConnection::peer_keeps_it() const noexcept {
+  const ResponseHead& head = parser_.head();
+  return head.keep_alive &&
+         (head.says_keep_alive || origin_.settings_of(*exchange_).target.forwarding_proxy() == nullptr);
+}
+
 void HttpConnection::on_complete(bool clean) {
   // Into its own room no more was read than belongs there: what follows would be taken for the next response.
   const Kind rest = exchange_->response.room.empty() ? Kind::would_block : stream_->peek().kind;
@@ -459,7 +465,7 @@ void HttpConnection::on_complete(bool clean) {
   leftover_.clear();
   leftover_.shrink_to_fit();  // an idle connection holds no buffer
   const bool all_sent = exchange_->unsent() == 0 && (!exchange_->request.upload || exchange_->upload_ended_);
-  const bool reusable = clean && rest == Kind::would_block && all_sent && !write_error_ && parser_.head().keep_alive &&
+  const bool reusable = clean && rest == Kind::would_block && all_sent && !write_error_ && peer_keeps_it() &&
                         !stream_->has_unsent() && !stream_->has_buffered() && last_status_ != kInternalServerError;
   origin_.counters_.unsolicited += clean ? 0U : 1U;
   if (reusable) {

@@ -1,4 +1,4 @@
-"""Sends a request through aiohttp if it needs a feature that the native client lacks, such as a proxy.
+"""Sends a request through aiohttp if it needs a feature that the native client lacks, such as ``compress=``.
 
 `AiohttpExchange` has the interface of the native client's request object, so `attempts` and `PooledResponse` handle
 both alike. The pool's breaker, retries and metrics still apply, as do the peer's settings and cookies. To respect
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from peercore import _core
 from peercore.base.url import parse_url
 from peercore.pool.aiohttp_session import SessionSettings
-from peercore.pool.call import MIN_TIMEOUT_S, OWN, Call, header_pairs
+from peercore.pool.call import MIN_TIMEOUT_S, OWN, Call
 from peercore.pool.error_import import import_errors
 from peercore.pool.peer import Peer
 from peercore.pool.response import PooledResponse, RequestInfo
@@ -27,6 +27,7 @@ class AiohttpExchange:
     """One attempt through aiohttp, with the interface of `_core.HttpExchange`."""
 
     errno = 0
+    proxy_failure = None
     read_timed_out = False
 
     def __init__(self) -> None:
@@ -111,6 +112,7 @@ class AiohttpExchange:
     async def _request(self, peer: Peer, call: Call, total: float | None) -> Any:
         """Translate the call into aiohttp's options, wait for a slot, and return aiohttp's response."""
         aiohttp = await require_aiohttp(call.foreign)
+        from peercore.pool.aiohttp_headers import private_value
         from peercore.pool.aiohttp_payload import payload_of
 
         tls = peer.tls_for(call)
@@ -119,7 +121,10 @@ class AiohttpExchange:
             raise ValueError(f"request() option {names} needs aiohttp, which cannot check the peer's spki_pins")
         options: dict[str, Any] = {name: value for name, value in call.given.items() if name not in OWN}
         options["data"] = payload_of(call.body, call.given.get("data"))
+        options["params"] = call.params
         options["allow_redirects"] = call.follow
+        if call.registration.proxy is not None and "proxy" not in call.rare_options:
+            options["proxy"] = call.registration.proxy.url
         if isinstance(call.ssl, ssl.SSLContext):
             options["ssl"] = call.ssl
         elif tls:
@@ -135,8 +140,8 @@ class AiohttpExchange:
             raise RuntimeError("the connections to this peer were closed")
         options["timeout"] = aiohttp.ClientTimeout(**call.timeouts._replace(total=total)._asdict())
         url, socket_path = _address(call)
-        if defaults := call.applicable_defaults():
-            _add_default_headers(options, defaults, url)
+        defaults = call.applicable_defaults()
+        options["headers"] = [*call.own_headers(), *((name, private_value(value, url)) for name, value in defaults)]
         if any(name.lower() == "authorization" for name, _ in (*call.headers, *defaults)):
             # The header replaces credentials in the URL, as in the native client. aiohttp rejects having both.
             url = url.with_user(None)
@@ -158,14 +163,6 @@ class AiohttpExchange:
         sent = response.request_info.headers.items()
         shown = [(str(name), value) for name, value in sent if not isinstance(value, PrivateValue)]
         return RequestInfo(response.method, str(response.url), shown, history)
-
-
-def _add_default_headers(options: dict[str, Any], defaults: list[tuple[str, str]], url: URL) -> None:
-    """Add the peer's default headers to aiohttp's `options`."""
-    from peercore.pool.aiohttp_headers import private_value
-
-    marked = [(name, private_value(value, url)) for name, value in defaults]
-    options["headers"] = [*header_pairs(options.get("headers")), *marked]
 
 
 def _redirect(response: Any) -> PooledResponse:

@@ -15,7 +15,7 @@ from aiohttp import BasicAuth, ClientRequest
 from multidict import CIMultiDict
 from yarl import URL
 
-from peercore.pool.call import basic_authorization
+from peercore.pool.basic_auth import basic_authorization
 
 
 class PrivateValue(str):
@@ -63,7 +63,7 @@ def _take_proxy_login(options: dict[str, Any]) -> PrivateValue | None:
     if isinstance(options.get("proxy_auth"), BasicAuth):
         return private_value(options.pop("proxy_auth").encode(), proxy)
     if proxy.raw_user or proxy.raw_password:
-        _, value = basic_authorization(f"{proxy.raw_user or ''}:{proxy.raw_password or ''}")
+        value = basic_authorization(f"{proxy.raw_user or ''}:{proxy.raw_password or ''}")
         return private_value(value, proxy)
     return None
 

@@ -24,13 +24,23 @@ from peercore.base import tracing
 from peercore.base.url import ascii_url
 from peercore.base.waiting import wait_for
 from peercore.pool.aiohttp_exchange import AiohttpExchange, require_aiohttp
-from peercore.pool.body import EMPTY
-from peercore.pool.call import MIN_TIMEOUT_S, Call, basic_authorization
+from peercore.pool.basic_auth import basic_authorization
+from peercore.pool.body import EMPTY, Body
+from peercore.pool.call import MIN_TIMEOUT_S, Call
+from peercore.pool.config import ConnectionMetrics
 from peercore.pool.error_import import import_errors
 from peercore.pool.failure_log import log_retry
+from peercore.pool.headers import Headers
 from peercore.pool.peer import OverriddenAdmission, Peer
 from peercore.pool.refusals import PeerNotRegisteredError
-from peercore.pool.response import FullResponse, Headers, PooledResponse, RequestInfo, body_value, discard_body
+from peercore.pool.response import (
+    FullResponse,
+    PooledResponse,
+    RequestInfo,
+    body_value,
+    discard_body,
+    full_response,
+)
 from peercore.pool.retry import is_retryable, retry_delay
 from peercore.pool.span import span_attributes
 from peercore.pool.upload import send_with_upload
@@ -52,18 +62,20 @@ class _Refusal(NamedTuple):
     error: Exception
 
 
-async def perform(
-    peer: Peer,
-    call: Call,
-    admission: _core.Admission | OverriddenAdmission | None = None,
-    first: _core.HttpExchange | None = None,
-) -> Any:
-    """Return what `request` returns, or raise what it raises.
+class FirstAttempt(NamedTuple):
+    """What the fast path hands over: its finished exchange, the breaker's permit, and the metrics to update."""
 
-    `admission` and `first` are the breaker's permit and the finished first attempt, if the fast path got that far.
-    """
-    ends = None if call.deadline is None else time.monotonic() + call.deadline
-    metrics = peer.metrics  # with compat="v1.2", registering the peer again replaces them
+    exchange: _core.HttpExchange
+    admission: _core.Admission
+    metrics: ConnectionMetrics
+
+
+async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> Any:
+    """Return what `request` returns, or raise what it raises. With `begun`, continue a request of the fast path."""
+    admission: _core.Admission | OverriddenAdmission | None
+    # With compat="v1.2", registering the peer again replaces its metrics.
+    first, admission, metrics = begun or (None, None, peer.metrics)
+    ends = None if call.deadline is None else time.monotonic() - _age(first) + call.deadline
     for file in call.body.files:
         file.begin_upload()
     try:
@@ -220,7 +232,7 @@ def _start_attempt(
     uses_peer_timeout = "timeout" not in call.given
     if call.long_lived and uses_peer_timeout and first is None:
         return _open_long_lived_stream(peer, call, ends)
-    attempt_ends = _end(call, ends, 0.0 if first is None else first.elapsed)
+    attempt_ends = _end(call, ends, _age(first))
     limited_by_peer_timeout = uses_peer_timeout and attempt_ends != ends
     call.cut_after = call.timeouts.total if limited_by_peer_timeout else None
     return attempt(peer, call, first, attempt_ends)
@@ -310,7 +322,7 @@ async def _send_and_follow(
         try:
             if exchange.sets_cookie and not hop.target.ignores_cookies:
                 fields = Headers(exchange.headers).getall("set-cookie")
-                hop.target.ignores_cookies = not await peer.cookies.store(hop.target.origin + exchange.target, fields)
+                hop.target.ignores_cookies = not await peer.cookies.store(exchange.url, fields)
                 peer.note_cookies()
             # A redirect is followed even if its unused body is broken.
             redirects = call.follow and exchange.status in REDIRECTS and not peer.closed
@@ -351,20 +363,22 @@ class _Hop:
         self.history: tuple[PooledResponse, ...] = ()
 
     def info(self, exchange: _core.HttpExchange) -> RequestInfo:
-        return RequestInfo(self.method, self.target.origin + exchange.target, self.headers, self.history)
+        return RequestInfo(self.method, exchange.url, self.headers, self.history)
 
     async def send(self, ends: float | None) -> _core.HttpExchange:
         """Return the exchange once it has its response, or has failed."""
+        body = self.body
+        if body.is_small_and_in_memory:  # `self.body` stays an upload, with an upload's rules for retries
+            body = Body(await body.read_whole())
         headers = self._headers_to_send()
-        exchange = self._exchange(headers, ends)
+        exchange = self._exchange(headers, body, ends)
         if self.cookies or self.peer.cookies.jar:  # they depend on the URL as it is sent
-            url = self.target.origin + exchange.target
-            exchange = self._exchange(self.peer.cookies.added_to(headers, url, self.cookies), ends)
+            exchange = self._exchange(self.peer.cookies.added_to(headers, exchange.url, self.cookies), body, ends)
         try:
-            if self.body.pieces is None:
+            if body.pieces is None:
                 await exchange
             else:
-                self.call.uploading = await send_with_upload(exchange, aiter(self.body.pieces), self.body.length)
+                self.call.uploading = await send_with_upload(exchange, aiter(body.pieces), body.length)
         finally:  # a timeout may cancel this wait, and must not make a POST look unsent
             self.call.record_exchange(sent=exchange.sent)
         return exchange
@@ -376,9 +390,8 @@ class _Hop:
         replaced = {name.lower() for name, _ in self.default_headers}
         return [(name, value) for name, value in self.headers if name.lower() not in replaced] + self.default_headers
 
-    def _exchange(self, headers: list[tuple[str, str]], ends: float | None) -> _core.HttpExchange:
+    def _exchange(self, headers: list[tuple[str, str]], body: Body, ends: float | None) -> _core.HttpExchange:
         call = self.call
-        body = self.body
         return self.target.exchange(
             self.method,
             self.path,
@@ -388,7 +401,7 @@ class _Hop:
             length=body.length,
             upload=body.pieces is not None,
             streaming=not call.read_response,
-            idempotent=call.idempotent or self.method == "GET",
+            idempotent=(call.idempotent or self.method == "GET") and self.body.pieces is None,
             decode=call.decode,
             lease=call.lease if self.target is self.own else None,
             timeouts=[float(seconds or 0.0) for seconds in (_left(ends), *call.timeouts[1:])],
@@ -445,11 +458,16 @@ class _Hop:
             self._drop_headers(CREDENTIALS.__contains__)
         if userinfo:
             self._drop_headers("authorization".__eq__)
-            self.headers.append(basic_authorization(userinfo))
+            self.headers.append(("Authorization", basic_authorization(userinfo)))
 
     def _drop_headers(self, is_dropped: Callable[[str], bool]) -> None:
         self.headers = [(name, value) for name, value in self.headers if not is_dropped(name.lower())]
         self.default_headers = [(name, value) for name, value in self.default_headers if not is_dropped(name.lower())]
+
+
+def _age(first: _core.HttpExchange | None) -> float:
+    """Return the seconds that a call has spent on the fast path, which count toward its time limits."""
+    return 0.0 if first is None else first.age
 
 
 def _end(call: Call, ends: float | None, spent: float) -> float | None:
@@ -506,7 +524,7 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
         kind = errors.ServerStatusError if check and not callable(check) else errors.ServerError
         raise kind(status, Headers(exchange.headers), content, exchange.reason, info)
     if call.whole:
-        return FullResponse(status, exchange.reason, Headers(exchange.headers), content, exchange.content_type, info)
+        return full_response(exchange, content, info)
     if status == TOO_MANY_REQUESTS and check is None and "retry-after" in (headers := Headers(exchange.headers)):
         call.record_rejection(after_redirect=info.method != call.method)
         raise (await import_errors()).TooManyRequests(status, headers, content, exchange.reason, info)
@@ -516,7 +534,7 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
 async def _result_without_body(exchange: Exchange, info: RequestInfo) -> FullResponse:
     """Return a response with an empty `content`. Raises ServerError, so that the breaker counts a 5xx as a failure."""
     await discard_body(exchange)
-    headers = Headers(exchange.headers)
-    if exchange.status >= SERVER_ERROR:
-        raise (await import_errors()).ServerError(exchange.status, headers, b"", exchange.reason, info)
-    return FullResponse(exchange.status, exchange.reason, headers, b"", exchange.content_type, info)
+    response = full_response(exchange, b"", info)
+    if response.status >= SERVER_ERROR:
+        raise (await import_errors()).ServerError(response.status, response.headers, b"", response.reason, info)
+    return response

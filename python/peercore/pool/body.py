@@ -54,6 +54,17 @@ class Body(NamedTuple):
         return isinstance(self.pieces, _FilePieces) and not self.pieces.consumed
 
     @property
+    def is_small_and_in_memory(self) -> bool:
+        """Whether a streamed body needs no disk, and would fit into the send buffer. `read_whole` then applies."""
+        fits = self.length is not None and self.length <= UPLOAD_BUFFER
+        return fits and isinstance(self.pieces, (_PayloadPieces, _FilePieces)) and self.pieces.is_in_memory
+
+    async def read_whole(self) -> bytes:
+        """Return what `pieces` would yield, without their tasks and threads."""
+        assert isinstance(self.pieces, (_PayloadPieces, _FilePieces))
+        return await self.pieces.read_whole()
+
+    @property
     def aiohttp_payload(self) -> Any:
         """The aiohttp `Payload` that `pieces` come from, or None. It reads seekable files through `files`."""
         return self.pieces.payload if isinstance(self.pieces, _PayloadPieces) else None
@@ -190,7 +201,12 @@ class _FilePieces:
 
     def __init__(self, cursor: FileCursor, *, rewindable: bool) -> None:
         self.consumed = not rewindable
+        self.is_in_memory = cursor.is_in_memory
         self._cursor = cursor
+
+    async def read_whole(self) -> bytes:
+        data: bytes = self._cursor.read_at(self._cursor.tell(), -1)[0]
+        return data
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         position = self._cursor.tell()  # `read_at` does not move it
@@ -264,17 +280,32 @@ def _is_rewindable(payload: Any) -> bool:
     return _is_aiohttps(payload, "BytesPayload")
 
 
+def _is_in_memory(payload: Any) -> bool:
+    """Return whether a payload consists only of bytes, strings and `BytesIO`s, which aiohttp's own classes write."""
+    if not type(payload).__module__.startswith("aiohttp."):
+        return False
+    if _is_aiohttps(payload, "MultipartWriter"):
+        return all(_is_in_memory(part) for part, *_ in payload)
+    return _is_aiohttps(payload, "BytesPayload") or _is_aiohttps(payload, "BytesIOPayload")
+
+
 class _PayloadPieces:
     """Adapts an aiohttp payload, which pushes bytes into a writer, to an async iterator."""
 
     def __init__(self, payload: Any) -> None:
         self.rewindable = _is_rewindable(payload)
+        self.is_in_memory = self.rewindable and _is_in_memory(payload)
         self.payload = payload
         self._abandoned_write: asyncio.Future[Any] | None = None
 
     @property
     def consumed(self) -> bool:
         return bool(getattr(self.payload, "consumed", not self.rewindable))
+
+    async def read_whole(self) -> bytes:
+        collector = _Collector()
+        await self.payload.write(collector)
+        return b"".join(collector.pieces)
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         if self._abandoned_write is not None:
@@ -314,6 +345,16 @@ async def _write(payload: Any, writer: _Writer, pieces: asyncio.Queue[bytes | No
         await pieces.put(None)
         raise
     await pieces.put(None)
+
+
+class _Collector:
+    """The part of aiohttp's StreamWriter that payloads in memory use."""
+
+    def __init__(self) -> None:
+        self.pieces: list[bytes] = []
+
+    async def write(self, piece: bytes) -> None:
+        self.pieces.append(piece)
 
 
 class _Writer:

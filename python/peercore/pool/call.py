@@ -7,7 +7,6 @@ the manager calls, therefore also decides whether the request has to go through 
 from __future__ import annotations
 
 import asyncio
-import base64
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -32,7 +31,7 @@ NATIVE = frozenset(
 OWN = frozenset(
     {
         "timeout", "allow_redirects", "raise_for_status", "deadline", "retry", "ssl", "verify_ssl", "ssl_context",
-        "fingerprint", "trace_request_ctx", "json", "data",
+        "fingerprint", "trace_request_ctx", "json", "data", "headers", "params",
     }
 )  # fmt: skip
 """The options that are not forwarded to aiohttp as they are. The pool applies or converts them itself."""
@@ -76,6 +75,9 @@ class Call:
     ----------
     registration
         The peer's settings for the current attempt. `bind` sets it.
+    foreign
+        The options, of the call or of the peer, that need aiohttp in the current attempt. If there are any, aiohttp
+        sends the request. `bind` sets it.
     own_header_names
         The lower-case names of the headers that take precedence over the peer's default headers.
     long_lived
@@ -114,11 +116,11 @@ class Call:
     only_connect: bool = False  # obtain the connection for `acquire`, and send nothing
     slot: _core.HttpExchange | None = None  # what `only_connect` obtains instead, if aiohttp makes the connections
     given: dict[str, Any] = field(default_factory=dict)  # the caller's original keywords
-    foreign: frozenset[str] = frozenset()  # the given options that need aiohttp; if any, aiohttp sends the request
+    rare_options: frozenset[str] = frozenset()  # the given options that need aiohttp
     uploading: asyncio.Task[None] | None = None
     status: int = 0
     registration: Registration = field(init=False)
-    _has_peers_proxy: bool = field(default=False, init=False)
+    foreign: frozenset[str] = field(init=False)
     _sent: bool = field(default=False, init=False)
 
     @property
@@ -146,22 +148,15 @@ class Call:
         """Send these header fields too. The caller's own object stays as it is."""
         self.headers += fields
         self.own_header_names.update(name.lower() for name, _ in fields)
-        if self.foreign:
-            self.given["headers"] = header_pairs(self.given.get("headers")) + fields
 
     def bind(self, registration: Registration) -> None:
-        """Use these settings for the next attempt. That includes their proxy, unless the caller has named another."""
+        """Use these settings for the next attempt."""
         self.registration = registration
-        if self._has_peers_proxy:  # of the previous attempt
-            self._has_peers_proxy = False
-            self.foreign -= {"proxy"}
-            del self.given["proxy"]
-        if registration.proxy is not None and "proxy" not in self.foreign:
-            self._has_peers_proxy = True
-            self.foreign |= {"proxy"}
-            # These are copies, as on the native path, because the caller of `submit` may change its objects.
-            headers = [(name, value) for name, value in self.headers if name.lower() in self.own_header_names]
-            self.given = {**self.given, "proxy": registration.proxy, "headers": headers, "params": self.params}
+        self.foreign = self.rare_options | {"proxy"} if registration.needs_aiohttp else self.rare_options
+
+    def own_headers(self) -> list[tuple[str, str]]:
+        """Return the headers that the caller has given, without those that were derived from other arguments."""
+        return [(name, value) for name, value in self.headers if name.lower() in self.own_header_names]
 
     def applicable_defaults(self) -> list[tuple[str, str]]:
         """Return those of the peer's default headers that this call does not override."""
@@ -197,7 +192,7 @@ def read_call(
     body = body_of(options.get("data"), options.get("json"))
     given = {name.lower(): value for name, value in headers}
     of_body = (("Content-Type", body.content_type),) if body.content_type else body.headers
-    headers += [(name, value) for name, value in of_body if name.lower() not in given]
+    headers = with_missing_headers(headers, of_body)
     if options.get("auth") is not None:
         headers.append(("Authorization", _authorization(options["auth"], given)))
     check = options.get("raise_for_status")
@@ -222,7 +217,7 @@ def read_call(
         own_header_names=set(given),
         long_lived=not read_response and defaults.sock_read is not None,
         given=options,
-        foreign=frozenset(name for name, value in options.items() if name in AIOHTTP_ONLY and _has_effect(name, value)),
+        rare_options=frozenset(name for name in AIOHTTP_ONLY.intersection(options) if _has_effect(name, options[name])),
     )
 
 
@@ -237,15 +232,6 @@ def _authorization(auth: Any, headers: Mapping[str, str]) -> str:
     if "authorization" in headers:
         raise ValueError("auth= and an Authorization header are mutually exclusive: pass only one of them")
     return str(auth.encode())
-
-
-def basic_authorization(userinfo: str) -> tuple[str, str]:
-    """Return the header field for the `user:password` of a URL. Latin-1 where it fits, as aiohttp sends it."""
-    from urllib.parse import unquote
-
-    text = unquote(userinfo if ":" in userinfo else f"{userinfo}:")
-    credentials = text.encode("latin-1" if max(text) <= "\xff" else "utf-8")
-    return "Authorization", "Basic " + base64.b64encode(credentials).decode()
 
 
 def _ssl(options: dict[str, Any]) -> Any:
@@ -265,6 +251,12 @@ def header_pairs(given: Any) -> list[tuple[str, str]]:
         return []
     pairs = given.items() if isinstance(given, Mapping) else given
     return [(_text("a header's name", name), _text("a header's value", value)) for name, value in pairs]
+
+
+def with_missing_headers(headers: list[tuple[str, str]], defaults: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Return `headers`, followed by those of the `defaults` whose names they lack."""
+    names = {name.lower() for name, _ in headers}
+    return headers + [(name, value) for name, value in defaults if name.lower() not in names]
 
 
 def _params(given: Any) -> list[tuple[str, str]] | str:

@@ -25,6 +25,10 @@ class ClientConnectorError(ClientOSError):
     """Connecting failed."""
 
 
+class ClientProxyConnectionError(ClientConnectorError):
+    """Connecting to the proxy failed."""
+
+
 class ClientSSLError(ClientConnectorError):
     """TLS failed."""
 
@@ -59,6 +63,10 @@ class ClientPayloadError(ClientError):
 
 class ClientResponseError(ClientError):
     """The response says that the request failed."""
+
+
+class ClientHttpProxyError(ClientResponseError):
+    """The proxy refused to open a tunnel."""
 
 
 class ContentTypeError(ClientResponseError):

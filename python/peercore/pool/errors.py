@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from peercore.base.url import parse_url
+from peercore.pool.headers import Headers
 
 if TYPE_CHECKING:
     from peercore.pool import client_errors as base
@@ -91,6 +92,10 @@ class PeerNotFound(PeerConnectError, _DnsError):  # type: ignore[misc]
 
     def _cause(self, text: str, number: int) -> OSError:
         return socket.gaierror(socket.EAI_NONAME, text)
+
+
+class ProxyConnectError(PeerConnectError, base.ClientProxyConnectionError):
+    """The pool could not connect to the peer's proxy. ``host`` and ``port`` are those of the proxy."""
 
 
 class PeerTlsError(_Connecting, base.ClientConnectorSSLError):
@@ -250,6 +255,13 @@ class BadResponseHead(_ResponseError, BadAnswer, base.ClientResponseError):
     """The status line or a header is not valid HTTP/1.1. The error's ``status`` is 400, as in aiohttp."""
 
 
+class TunnelRefused(_ResponseError, base.ClientHttpProxyError):
+    """The proxy refused a tunnel to an HTTPS peer, so nothing was sent. ``status`` and ``headers`` are the proxy's."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return *super().__reduce__(), {"args": self.args}
+
+
 class NotJson(_ResponseError, base.ContentTypeError, json.JSONDecodeError):
     """``json()`` was called on a response of another content type. The attribute ``message`` names that type."""
 
@@ -300,6 +312,8 @@ def failure_of(exchange: Any, request_info: Any = None) -> Exception:
     try:
         exchange.raise_for_failure()
     except (PeerConnectError, PeerTlsError, PeerCertificateError) as error:
+        if isinstance(error, PeerConnectError) and exchange.proxy_failure is not None:
+            return _proxy_error(error, exchange, request_info)
         return type(error)(str(error), str(request_info.url) if request_info else "", exchange.errno)
     except PeerDisconnected as error:
         # A status means that the headers had arrived, so the connection broke during the body.
@@ -317,3 +331,14 @@ def failure_of(exchange: Any, request_info: Any = None) -> Exception:
     except Exception as error:
         return PeerReadTimeout("Timeout on reading data from socket") if exchange.read_timed_out else error
     raise AssertionError("the exchange has not failed")
+
+
+def _proxy_error(error: PeerConnectError, exchange: Any, request_info: Any) -> Exception:
+    """Return the exception for a connection that has failed at the proxy."""
+    address, status, reason, headers = exchange.proxy_failure
+    if status:
+        refusal = TunnelRefused(status, reason, Headers(headers), request_info)
+        refusal.args = error.args
+        return refusal
+    kind = PeerNotFound if isinstance(error, PeerNotFound) else ProxyConnectError  # aiohttp makes this difference too
+    return kind(str(error), f"http://{address}", exchange.errno)

@@ -46,6 +46,7 @@ class FileCursor:
 
     def __init__(self, file: Any) -> None:
         self._file = file
+        self.is_in_memory = type(file) is io.BytesIO  # a subclass may read from anywhere
         self._is_abandoned = False
         self._shared = shared = _shared_files.setdefault(id(file), _SharedFile(file))
         if shared.uploads and not shared.is_seekable:

@@ -4,7 +4,8 @@ Applications read and change v1.2's private dicts, so `register_peer` fills `_po
 and `_metrics`. The `Peer`, which owns the connections, is usually created on first use.
 
 The C++ base class runs the fast path for the peers in its `_natives` dict, which `_publish` fills. It calls
-`_find_native`, `_continue` and `_finish_in_task` by name. All other requests go through `read_call` and `perform`.
+`_find_native`, `_continue`, `_continue_post`, `_full_response` and `_finish_in_task` by name. A request leaves the fast
+path because of its own arguments or its outcome. It then goes through `read_call` and `perform`.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ from peercore.base.native import native
 from peercore.base.options import Unpack
 from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
-from peercore.pool.attempts import perform, perform_maybe_traced
+from peercore.pool.attempts import FirstAttempt, perform, perform_maybe_traced
 from peercore.pool.body import json_body
 from peercore.pool.breaker import CircuitBreaker, apply_settings, breaker_for, states_of
-from peercore.pool.call import Call, read_call
+from peercore.pool.call import Call, header_pairs, read_call, with_missing_headers
 from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
 from peercore.pool.connection import PeerConnection
 from peercore.pool.options import DEFAULT_MAX_ANSWER_BYTES, HttpPoolOptions, PeerKeywords
@@ -38,8 +39,7 @@ from peercore.pool.peer import Peer
 from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults, read_defaults
 from peercore.pool.pool_metrics import breaker_figures, http_metrics
 from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
-from peercore.pool.registration import Registration
-from peercore.pool.response import FullResponse
+from peercore.pool.response import FullResponse, RequestInfo, full_response
 from peercore.pool.single_post import PostResponse, finish_single_post, read_single_post
 from peercore.pool.tls import client_tls
 
@@ -232,10 +232,11 @@ class PooledConnectionManager(_core.HttpPool):
         A peer that is registered again keeps its statistics. It also keeps the state of its circuit breaker, unless the
         URL changes. With ``compat="v1.2"``, it keeps neither.
 
-        The peer keeps its connections, unless its URL, ``max_connections``, ``max_keepalive``, ``keepalive_timeout``,
-        an option for HTTPS or a certificate file has changed. Busy connections then finish their requests, and count
-        toward ``max_connections`` until they close. An attempt that has begun, or that waits for a connection, keeps
-        the URL, the default headers, the proxy and the options for HTTPS that it began with. A retry uses the new ones.
+        The peer keeps its connections, unless its URL, ``proxy``, ``max_connections``, ``max_keepalive``,
+        ``keepalive_timeout``, an option for HTTPS or a certificate file has changed. Busy connections then finish their
+        requests, and count toward ``max_connections`` until they close. An attempt that has begun, or that waits for a
+        connection, keeps the URL, the default headers, the proxy and the options for HTTPS that it began with. A retry
+        uses the new ones.
 
         Parameters
         ----------
@@ -254,7 +255,7 @@ class PooledConnectionManager(_core.HttpPool):
             does not cover a streamed body, and cancelling `PooledResponse.iter_chunks` releases the response.
 
             ``proxy`` is the URL of an HTTP proxy for all of the peer's requests, and may contain a user and a password.
-            It needs aiohttp, and cannot be combined with ``spki_pins``.
+            A proxy whose own URL is ``https://`` needs aiohttp, and cannot be combined with ``spki_pins``.
 
         Returns
         -------
@@ -349,27 +350,28 @@ class PooledConnectionManager(_core.HttpPool):
         self._publish(peer)
         return peer
 
-    def _find_native(self, peer_id: str) -> tuple[Any, ...] | None:
+    def _find_native(self, peer_id: str) -> _core.PublishedPeer | None:
         """Create a peer that `_natives` lacks, and return its entry. The C++ fast path calls this."""
         self._find_peer(peer_id)
         return self._natives.get(peer_id)
 
     def _publish(self, peer: Peer) -> None:
-        """Let the native methods find the peer, unless Python has to look at every request to it."""
-        if peer.allows_fast_path and not self._options.breaker_per_attempt and self._options.compat != V1_2:
-            assert peer.native is not None
-            registration = peer.registration
-            self._natives[peer.peer_id] = (
-                peer.native,
-                (peer, registration),  # passed to `_continue`
-                peer.config,
-                peer.breaker,
-                peer.metrics,
-                registration.has_query,
-                registration.post_targets,
-            )
-        else:
+        """Let the native methods find the peer, unless the native client cannot send any request to it."""
+        registration = peer.registration
+        if registration.native is None or registration.needs_aiohttp:
             self._natives.pop(peer.peer_id, None)
+            return
+        self._natives[peer.peer_id] = _core.PublishedPeer(
+            native=registration.native,
+            peer=peer,
+            registration=registration,
+            config=peer.config,
+            breaker=peer.breaker,
+            metrics=peer.metrics,
+            post_targets=registration.post_targets,
+            has_query=registration.has_query,
+            may_have_no_attempt=self._options.v1_2,
+        )
 
     def unregister_peer(self, peer_id: str) -> None:
         """Forget a peer and close its connections. An unknown id is ignored.
@@ -474,6 +476,7 @@ class PooledConnectionManager(_core.HttpPool):
         task.add_done_callback(forward)
         return task
 
+    @native("http_pool.request_full")
     async def request_full(self, peer_id: str, method: str, path: str, **kwargs: Any) -> FullResponse:
         """Send a request as `request` does, and return a `FullResponse` with the status, the headers and the body."""
         peer = self._peer(peer_id)
@@ -481,6 +484,14 @@ class PooledConnectionManager(_core.HttpPool):
         call.whole = True
         response: FullResponse = await self._perform(peer, call)
         return response
+
+    @staticmethod
+    def _full_response(exchange: _core.HttpExchange, method: str, headers: Any, body_type: str | None) -> FullResponse:
+        """Return the result of a `request_full` that the fast path has finished."""
+        own = header_pairs(headers)
+        if body_type is not None:
+            own = with_missing_headers(own, (("Content-Type", body_type),))
+        return full_response(exchange, exchange.take(), RequestInfo(method, exchange.url, own))
 
     @native("http_pool.post_once")
     async def _post_once(
@@ -562,34 +573,38 @@ class PooledConnectionManager(_core.HttpPool):
 
     async def _continue(
         self,
-        owner: tuple[Peer, Registration],
+        published: _core.PublishedPeer,
         method: str,
         path: str,
         options: dict[str, Any],
         sent_json: bytes,
+        whole: bool,
         admission: _core.Admission,
         exchange: _core.HttpExchange,
     ) -> Any:
         """Continue a request whose first attempt the fast path made but cannot finish."""
-        peer, registration = owner
+        peer = published.peer
         if sent_json:  # the caller's object may have changed since
-            options["data"] = json_body(sent_json)
+            options.update(json=None, data=json_body(sent_json))
         call = read_call(method, path, True, options, peer.timeouts(), self._options.raise_for_status)
-        call.bind(registration)  # that of the first attempt, even if the peer has been registered again since
-        return await perform(peer, call, admission, exchange)
+        call.bind(published.registration)  # that of the first attempt, even if the peer has been registered again since
+        call.whole = whole
+        return await perform(peer, call, FirstAttempt(exchange, admission, published.metrics))
 
     async def _continue_post(
         self,
-        owner: tuple[Peer, Registration],
+        published: _core.PublishedPeer,
         target: str,
-        options: dict[str, Any],
+        body: bytes,
+        headers: Mapping[str, str] | None,
         admission: _core.Admission,
         exchange: _core.HttpExchange,
     ) -> PostResponse | None:
         """Finish a call of `_post_once` whose request the fast path has sent."""
-        peer, registration = owner
-        call = read_single_post(peer, registration, target, **options)
-        return await finish_single_post(peer, call, perform(peer, call, admission, exchange))
+        peer = published.peer
+        call = read_single_post(peer, published.registration, target, body, headers)
+        first = FirstAttempt(exchange, admission, published.metrics)
+        return await finish_single_post(peer, call, perform(peer, call, first))
 
     def _peer(self, peer_id: str) -> Peer:
         peer = self._find_peer(peer_id)

@@ -1,8 +1,8 @@
 """A registered peer: its configuration, its breaker, its statistics, and its native connections.
 
-A `_core.HttpPeer` is a C++ pool of connections to one origin with one set of TLS settings. `Peer.native` is the pool
-for the registered URL. A redirect to another origin, or a request's own ``ssl=``, needs a further pool, called a
-*variant*. A pool that is evicted or outdated is *retired*: it finishes its requests, but gets no new ones.
+A `_core.HttpPeer` is a C++ pool of connections to one origin with one proxy and one set of TLS settings. `Peer.native`
+is the pool for the registered URL. A redirect to another origin, or a request's own ``ssl=``, needs a further pool,
+called a *variant*. A pool that is evicted or outdated is *retired*: it finishes its requests, but gets no new ones.
 
 The manager creates and reconfigures peers, and `attempts` asks them for the pool that a request should use.
 """
@@ -20,12 +20,14 @@ from typing import Any
 from peercore import _core
 from peercore.base.url import ascii_url, parse_url, scheme_of, url_for_log
 from peercore.pool.aiohttp_session import Sessions
+from peercore.pool.basic_auth import basic_authorization
 from peercore.pool.breaker import CircuitBreaker, given_values
-from peercore.pool.call import Call, Timeouts, basic_authorization
+from peercore.pool.call import Call, Timeouts
 from peercore.pool.config import ConnectionMetrics, PeerConnectionPool
 from peercore.pool.cookies import Cookies
 from peercore.pool.options import HttpPoolOptions
 from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults
+from peercore.pool.proxy import Proxy
 from peercore.pool.refusals import CircuitBreakerOpenError
 from peercore.pool.registration import PostTargets, Registration
 from peercore.pool.tls import file_version, tls_settings
@@ -95,7 +97,7 @@ class Peer:
         self.base_url = self.config.base_url
         without_query = re.sub(_QUERY_OR_FRAGMENT, "", self.base_url)
         self._has_query = without_query != self.base_url
-        native = self._connect_to(without_query, self._tls)
+        native = self._connect_to(without_query, self._tls, self.defaults.proxy)
         if self.defaults != NO_DEFAULTS:
             self._configure_fast_path(native)
         return native
@@ -103,7 +105,7 @@ class Peer:
     def _configure_fast_path(self, native: _core.HttpPeer) -> None:
         native.set_defaults(self.defaults.headers, self.defaults.read_timeout or 0.0)
 
-    def _connect_to(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer:
+    def _connect_to(self, url: str, tls: dict[str, Any], proxy: Proxy | None) -> _core.HttpPeer:
         config = self.config
         options = self.options
         try:
@@ -122,6 +124,7 @@ class Peer:
                 keepalive_timeout=config.keepalive_timeout,
                 max_answer_bytes=options.max_answer_bytes,
                 tls=tls,
+                proxy=proxy,
                 fields=default_fields(url, config.keepalive_timeout),
             )
         except (ValueError, TypeError) as error:
@@ -138,11 +141,6 @@ class Peer:
 
     def _limits_of(self, config: PeerConnectionPool) -> tuple[int, int, int]:
         return config.max_connections, self._max_keepalive(config), config.keepalive_timeout
-
-    @property
-    def allows_fast_path(self) -> bool:
-        """Whether the peer's settings let the C++ fast path send its requests."""
-        return self.native is not None and self.defaults.proxy is None
 
     @property
     def connections(self) -> int:
@@ -189,7 +187,7 @@ class Peer:
             raise ValueError(f"{self._describe(url)}: a base URL must have no query and no fragment")
         if call.ssl is True or call.ssl is None or not native.secure:
             return native
-        return self._variant(url, self.tls_for(call))
+        return self._variant(url, self.tls_for(call), call.registration.proxy)
 
     def _connect_late(self, call: Call) -> _core.HttpPeer:
         """Try settings that were invalid again, since a missing file may exist by now. Raises if they still are."""
@@ -198,7 +196,8 @@ class Peer:
             native = self.native = self._connect()
             call.registration = self.registration = self._snapshot()
         else:  # it has been replaced meanwhile
-            native = self._variant(re.sub(_QUERY_OR_FRAGMENT, "", registration.config.base_url), registration.tls)
+            url = re.sub(_QUERY_OR_FRAGMENT, "", registration.config.base_url)
+            native = self._variant(url, registration.tls, registration.proxy)
             call.registration = registration._replace(native=native)
         return native
 
@@ -211,15 +210,16 @@ class Peer:
         own = call.registration.native
         if own is not None and origin == own.origin:
             return self.native_for(call)
-        return self._variant(origin, self.tls_for(call))
+        return self._variant(origin, self.tls_for(call), call.registration.proxy)
 
-    def _variant(self, url: str, tls: dict[str, Any]) -> _core.HttpPeer:
-        key = (url, *sorted(tls.items()))
+    def _variant(self, url: str, tls: dict[str, Any], proxy: Proxy | None) -> _core.HttpPeer:
+        key = (url, proxy, *sorted(tls.items()))
         native = self._variants.get(key)
         if native is None:
             if path := tls.get("ca_file"):
                 self._ca_versions.setdefault(path, file_version(path))
-            native = self._variants.setdefault(key, self._connect_to(url, tls))  # another thread may have been quicker
+            made = self._connect_to(url, tls, proxy)
+            native = self._variants.setdefault(key, made)  # another thread may have been quicker
             if len(self._variants) > MAX_VARIANTS:
                 self._drop_oldest_variant()
         else:
@@ -242,10 +242,9 @@ class Peer:
         self.config = config
         self._keepalive_given = keepalive_given
         self._trailing_slashes = trailing_slashes
-        defaults_changed = defaults != self.defaults
-        self.defaults = defaults
-        if old is not None and self._connections_fit(config, tls):
-            if defaults_changed:
+        earlier, self.defaults = self.defaults, defaults
+        if old is not None and defaults.proxy == earlier.proxy and self._connections_fit(config, tls):
+            if defaults != earlier:
                 self._configure_fast_path(old)
             self.registration = self._snapshot()
             return
@@ -354,7 +353,7 @@ def default_fields(url: str, keepalive_timeout: float) -> list[tuple[str, str]]:
         ("User-Agent", f"peercore/{_core.__version__}"),
     ]
     if "@" in url and (userinfo := parse_url(url).userinfo):
-        fields.append(basic_authorization(userinfo))
+        fields.append(("Authorization", basic_authorization(userinfo)))
     return fields
 
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from peercore.base.logs import get_logger
 from peercore.base.options import check_seconds
 from peercore.pool.call import header_pairs
-from peercore.pool.proxy import check_proxy, proxy_from_environment
+from peercore.pool.proxy import Proxy, check_proxy, proxy_from_environment
 
 logger = get_logger("services.connection_pool")
 
@@ -27,7 +27,7 @@ class PeerDefaults(NamedTuple):
 
     headers: tuple[tuple[str, str], ...] = ()
     read_timeout: float | None = None
-    proxy: str | None = None
+    proxy: Proxy | None = None
 
     def __repr__(self) -> str:
         return f"<PeerDefaults read_timeout={self.read_timeout}>"  # the others may hold secrets

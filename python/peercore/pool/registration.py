@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from peercore import _core
 from peercore.pool.config import PeerConnectionPool
+from peercore.pool.proxy import Proxy
 
 
 class PostTargets(dict[str, str]):
@@ -49,7 +50,12 @@ class Registration(NamedTuple):
     post_targets: PostTargets
     tls: dict[str, Any]
     headers: tuple[tuple[str, str], ...]
-    proxy: str | None
+    proxy: Proxy | None
+
+    @property
+    def needs_aiohttp(self) -> bool:
+        """Whether the native client cannot use the proxy. It must then make no connection at all."""
+        return self.proxy is not None and self.proxy.uses_tls
 
     def __repr__(self) -> str:
         return f"<Registration of {self.config.peer_id!r}>"  # the other fields may hold secrets

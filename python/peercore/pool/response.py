@@ -19,6 +19,7 @@ from peercore import _core
 from peercore.base.waiting import wait_for
 from peercore.pool.body_reader import BodyReader
 from peercore.pool.error_import import import_errors
+from peercore.pool.headers import Headers
 
 if TYPE_CHECKING:
     from http.cookies import SimpleCookie
@@ -32,49 +33,6 @@ _ERROR_BODY_TIMEOUT_S = 1.0
 # An unwanted body is read only to keep its connection. Beyond these limits, a new connection is cheaper.
 _DISCARDED_BODY_BYTES = 256 << 10
 _DISCARDED_BODY_TIMEOUT_S = 0.25
-
-
-class Headers(dict[str, str]):
-    """The headers of a request or response, as a dict that ignores the case of names.
-
-    The values of a repeated header are joined with a comma and a space. The attribute ``raw`` lists the
-    ``(name, value)`` pairs as they were sent.
-    """
-
-    __slots__ = ("raw",)
-
-    def __init__(self, raw: list[tuple[str, str]]) -> None:
-        self.raw = raw
-        values: dict[str, str] = {}
-        for name, value in raw:
-            key = name.lower()
-            values[key] = f"{values[key]}, {value}" if key in values else value
-        super().__init__(values)
-
-    def __getitem__(self, name: str) -> str:
-        return super().__getitem__(name.lower())
-
-    def __contains__(self, name: object) -> bool:
-        return isinstance(name, str) and super().__contains__(name.lower())
-
-    def get(self, name: str, default: Any = None) -> Any:
-        """Return the value of the named header, or `default` if there is none."""
-        return super().get(name.lower(), default)
-
-    def getall(self, name: str, default: Any = ()) -> list[str]:
-        """Return a list of all values of the named header, in order. Use it for ``Set-Cookie``.
-
-        If there is no such header, the result is `default`, or an empty list if you gave no default.
-        """
-        found = [value for given, value in self.raw if given.lower() == name.lower()]
-        return found if found or default == () else default
-
-    def getone(self, name: str, default: Any = None) -> Any:
-        """Return the first value of the named header, or `default` if there is none."""
-        return self.getall(name, [default])[0]
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.raw,)
 
 
 class HttpVersion(NamedTuple):
@@ -228,6 +186,12 @@ class FullResponse(_ResponseHead):
     def json(self) -> Any:
         """Parse the content as JSON, whatever its content type is. Invalid JSON raises `json.JSONDecodeError`."""
         return _read_json(self.content, self.content_type)
+
+
+def full_response(exchange: Any, content: bytes, request_info: RequestInfo) -> FullResponse:
+    """Return the response of a finished exchange, whose body is `content`."""
+    headers = Headers(exchange.headers)
+    return FullResponse(exchange.status, exchange.reason, headers, content, exchange.content_type, request_info)
 
 
 class _Done:

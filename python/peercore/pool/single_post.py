@@ -17,10 +17,11 @@ from peercore.base.url import url_for_log
 from peercore.pool.body import json_body
 from peercore.pool.call import Call, read_call
 from peercore.pool.error_import import import_errors
+from peercore.pool.headers import Headers
 from peercore.pool.peer import Peer
 from peercore.pool.refusals import ConnectionPoolError
 from peercore.pool.registration import Registration
-from peercore.pool.response import FullResponse, Headers
+from peercore.pool.response import FullResponse
 
 
 class PostResponse(NamedTuple):

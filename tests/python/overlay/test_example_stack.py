@@ -5,7 +5,9 @@ import json
 import shutil
 import socket
 import sys
+from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,6 +20,7 @@ from peercore import Node
 from peercore.cli import usage
 from peercore.cli.differences import RETRY_AFTER
 from peercore.overlay import catalog
+from tests.servers.scripted import ScriptedServer, forever, json_answer, request, send
 
 pytestmark = pytest.mark.integration
 
@@ -33,6 +36,31 @@ async def send_message(self, *arguments, **options):
     raise TypeError("as in v1.2")
 
 PeerService.send_message = send_message
+"""
+COUNTING_PYTHON = """
+
+from connection_pool import PooledConnectionManager
+from message_router import MessageRouter
+
+in_python = []
+
+def count_calls(owner, name):
+    method = getattr(owner, name)
+
+    def counted(*arguments, **keywords):
+        in_python.append(name)
+        return method(*arguments, **keywords)
+
+    setattr(owner, name, counted)
+
+for owner, names in (PooledConnectionManager, ("_perform", "_continue")), (MessageRouter, ("_deliver",)):
+    for name in dir(owner):
+        if name.startswith(names):
+            count_calls(owner, name)
+
+@app.get("/in_python")
+async def report():
+    return {"compat": app.state.agent.pool._options.compat, "calls": in_python}
 """
 
 
@@ -96,41 +124,62 @@ def test_both_spellings_are_used(runs: list[Run]) -> None:
     assert {"rate_limiter", "services.rate_limiter"} <= runs[0].modules.keys()
 
 
+@asynccontextmanager
+async def served(stack: Path, *start: str) -> AsyncIterator[tuple[str, httpx.AsyncClient]]:
+    """Serve the stack with uvicorn, and yield its URL and a client for it."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url, fd = f"http://127.0.0.1:{listener.getsockname()[1]}", listener.fileno()
+        program = ("-m", "uvicorn", "services.api_server:app", "--fd", str(fd), "--log-level", "error")
+        server = await asyncio.create_subprocess_exec(sys.executable, *start, *program, cwd=stack, pass_fds=[fd])
+    try:
+        async with httpx.AsyncClient(base_url=url, timeout=60, trust_env=False) as client:
+            yield url, client
+    finally:
+        server.terminate()
+        await server.wait()
+
+
+async def test_the_readmes_command_sends_on_the_native_paths_of_the_router_and_the_pool(tmp_path: Path) -> None:
+    stack = copy_stack(tmp_path)
+    with (stack / "services/api_server.py").open("a") as source:
+        source.write(COUNTING_PYTHON)
+    async with served(stack, "-m", "peercore", "run", "--compat", "v1.2") as (_, client):
+        with ScriptedServer([forever(request(), send(json_answer(b'{"status": "received"}')))]) as bob:
+            await client.put("/peers/bob", json={"url": bob.url})
+            await client.post("/register", json={"id": "bob", "name": "Bob", "url": bob.url, "can": ["add"]})
+            for how in {"strategy": "direct", "target": "bob"}, {"strategy": "anycast", "capability": "add"}:
+                assert (await client.post("/send", json={"message": {}, **how})).json()["to"] == ["bob"]
+            assert len(bob.requests) == 2
+        assert (await client.get("/in_python")).json() == {"compat": "v1.2", "calls": []}
+        await client.post("/send", json={"message": {}, "strategy": "direct", "target": "bob"})
+        assert "_continue" in (await client.get("/in_python")).json()["calls"]  # Bob has gone
+
+
 async def test_an_unchanged_stack_registers_limits_and_exchanges_messages_with_a_node(tmp_path: Path) -> None:
     stack = copy_stack(tmp_path)
     with (stack / "services/peer_service.py").open("a") as source:
         source.write(V12_SENDING)
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        url, fd = f"http://127.0.0.1:{listener.getsockname()[1]}", listener.fileno()
-        program = ("-m", "uvicorn", "services.api_server:app", "--fd", str(fd), "--log-level", "error")
-        server = await asyncio.create_subprocess_exec(
-            sys.executable, *SWITCH, "--module", "peer_messaging", *program, cwd=stack, pass_fds=[fd]
-        )
-    try:
-        async with (
-            httpx.AsyncClient(base_url=url, timeout=60, trust_env=False) as client,
-            Node(identity(1), None) as node,
-            serving(node.asgi_app()) as node_url,
-        ):
-            assert "peercore" in (await client.get("/health")).json()["limiter"]
-            agent = {"id": node.peer_id, "name": "Adder", "url": node_url, "can": ["add"]}
-            assert (await client.post("/register", json=agent)).json() is True
-            assert list((await client.get("/agents?capability=add")).json()) == [node.peer_id]
-            assert [(await client.post("/auth")).status_code for _ in range(6)] == [200] * 5 + [429]
+    async with (
+        served(stack, *SWITCH, "--module", "peer_messaging") as (url, client),
+        Node(identity(1), None) as node,
+        serving(node.asgi_app()) as node_url,
+    ):
+        assert "peercore" in (await client.get("/health")).json()["limiter"]
+        agent = {"id": node.peer_id, "name": "Adder", "url": node_url, "can": ["add"]}
+        assert (await client.post("/register", json=agent)).json() is True
+        assert list((await client.get("/agents?capability=add")).json()) == [node.peer_id]
+        assert [(await client.post("/auth")).status_code for _ in range(6)] == [200] * 5 + [429]
 
-            got = []
-            node.on("task", got.append)
-            await client.put(f"/peers/{node.peer_id}", json={"url": node_url})
-            order = {"message": {"sum": [1, 2]}, "strategy": "anycast", "capability": "add"}
-            assert (await client.post("/send", json=order)).json()["to"] == [node.peer_id]
-            assert [(each.sender, each.payload["sum"]) for each in got] == [("agent", [1, 2])]
+        got = []
+        node.on("task", got.append)
+        await client.put(f"/peers/{node.peer_id}", json={"url": node_url})
+        order = {"message": {"sum": [1, 2]}, "strategy": "anycast", "capability": "add"}
+        assert (await client.post("/send", json=order)).json()["to"] == [node.peer_id]
+        assert [(each.sender, each.payload["sum"]) for each in got] == [("agent", [1, 2])]
 
-            node.add_peer("agent", url)
-            assert await node.send("agent", "task", {"result": 3})
-            assert (await client.get("/inbox")).json() == [{"from": node.peer_id, "result": 3}]
-    finally:
-        server.terminate()
-        await server.wait()
+        node.add_peer("agent", url)
+        assert await node.send("agent", "task", {"result": 3})
+        assert (await client.get("/inbox")).json() == [{"from": node.peer_id, "result": 3}]
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ def both_paths(request, monkeypatch):
     """Run a test with the fast path on and off, and fail it if any of its requests began on the other path.
 
     The value counts the manager's calls: `_perform` begins a request in Python, `_continue` takes one over from the
-    fast path, and `_find_native` is the fast path's first look at a peer.
+    fast path, and `_publish` offers a peer to the fast path.
     """
     calls = Counter()
 
@@ -25,11 +25,11 @@ def both_paths(request, monkeypatch):
 
         monkeypatch.setattr(PooledConnectionManager, name, counted)
 
-    for name in ("_perform", "_continue", "_find_native"):
+    for name in ("_perform", "_continue", "_publish"):
         count_calls(name)
     if request.param == "fast path":
         yield calls
-        assert calls["_find_native"], "no request reached the fast path"
+        assert calls["_publish"], "no peer was offered to the fast path"
         assert not calls["_perform"], "a request began in Python"
     else:
         monkeypatch.setattr(PooledConnectionManager, "_publish", lambda manager, peer: None)

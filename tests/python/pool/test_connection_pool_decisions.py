@@ -162,6 +162,16 @@ async def test_decision_breaker_alone() -> None:
         assert await manager.get_circuit_states() == {PEER: "closed"}
 
 
+async def test_with_compat_max_retries_is_read_for_each_request() -> None:
+    with ScriptedServer(FLAWLESS) as server:
+        async with manager_for(server.url, V1_2) as manager:
+            assert await manager.get(PEER, "/") == OK
+            manager._pools[PEER].max_retries = 0
+            with pytest.raises(ConnectionPoolError):
+                await manager.get(PEER, "/")
+    assert len(server.requests) == 1
+
+
 @pytest.mark.parametrize("more", [{}, {"breaker_per_attempt": False}])
 async def test_decision_no_retries(more: dict[str, Any]) -> None:
     with ScriptedServer(FLAWLESS) as server:

@@ -133,7 +133,7 @@ def keepalive_options(port: int) -> list[tuple[int, int]]:
 
 @pytest.mark.parametrize("is_proxied", [False, True])
 async def test_tcp_keepalive_probes_start_after_a_minute(is_proxied: bool) -> None:
-    with ScriptedServer([forever(request(), send(json_answer()))]) as server:
+    with ScriptedServer([forever(request(), send(json_answer(headers={"Connection": "keep-alive"})))]) as server:
         async with manager_for(server.url, proxy=server.url if is_proxied else None) as manager:
             await manager.get(PEER, "/")
             assert keepalive_options(server.port) == [(1, 60)]

@@ -395,14 +395,14 @@ def test_threads_that_need_other_connections_at_once_share_them(monkeypatch: pyt
     pool.register_peer(PEER, "https://127.0.0.1:1")
     peer, settings = pool._peer(PEER), {"verify": False}
 
-    def interrupted(self: Peer, url: str, tls: dict[str, Any]) -> Any:
+    def interrupted(self: Peer, url: str, tls: dict[str, Any], proxy: None) -> Any:
         if not others:
             others.append(None)
-            others[0] = self._variant(url, settings)  # in the time that another thread has
-        return connect(self, url, tls)
+            others[0] = self._variant(url, settings, None)  # in the time that another thread has
+        return connect(self, url, tls, proxy)
 
     monkeypatch.setattr(Peer, "_connect_to", interrupted)
-    assert peer._variant("https://127.0.0.1:1", settings) is others[0]
+    assert peer._variant("https://127.0.0.1:1", settings, None) is others[0]
 
 
 def test_other_connections_that_are_in_use_stay() -> None:
@@ -410,7 +410,7 @@ def test_other_connections_that_are_in_use_stay() -> None:
     pool = PooledConnectionManager()
     pool.register_peer(PEER, "http://127.0.0.1:1")
     peer = pool._peer(PEER)
-    used = peer._variant("http://127.0.0.1:2", {})
+    used = peer._variant("http://127.0.0.1:2", {}, None)
     for port in range(3, 4 + MAX_VARIANTS):
-        peer._variant(f"http://127.0.0.1:{port}", {})
-        assert peer._variant("http://127.0.0.1:2", {}) is used
+        peer._variant(f"http://127.0.0.1:{port}", {}, None)
+        assert peer._variant("http://127.0.0.1:2", {}, None) is used

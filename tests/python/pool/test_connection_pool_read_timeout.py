@@ -53,7 +53,6 @@ async def open_stream(manager: Any, **options: Any) -> Any:
 async def test_silence_ends_an_ordinary_request(options: Any) -> None:
     with ScriptedServer([hang()]) as server:
         async with manager_for(server.url) as manager:
-            manager._find_native(PEER)
             manager.register_peer(PEER, server.url, read_timeout=0.01, max_retries=1)
             with pytest.raises(aiohttp.SocketTimeoutError):
                 await manager.get(PEER, "/", **options)

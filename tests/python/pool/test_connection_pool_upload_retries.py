@@ -131,6 +131,15 @@ async def test_a_post_needs_consent_and_the_native_client(
     assert len(server.requests) == attempts
 
 
+@pytest.mark.parametrize(("options", "attempts"), [({}, 1), ({"retry": True}, 2)])
+@pytest.mark.parametrize("make_part", [bytes, pytest.param(io.BytesIO, marks=REWINDS_FORMS)])
+async def test_a_small_form_in_memory_is_still_an_upload(delays: Delays, make_part: Any, options: Any, attempts: int):
+    with ScriptedServer(busy()) as server:
+        async with manager_for(server.url, {"compat": "v1.2"}, max_retries=2) as manager:
+            assert await outcome(manager.post(PEER, "/", data=form(make_part(b"a,b")), **options)) == "ServerError"
+    assert [b"\r\n\r\na,b\r\n--" in each.body for each in server.requests] == [True] * attempts
+
+
 @pytest.mark.parametrize("in_form", [False, True])
 @pytest.mark.parametrize("make_source", [generate, ForwardOnly])
 async def test_a_body_that_cannot_be_rewound_is_sent_once(delays: Delays, make_source: Any, in_form: bool) -> None:

@@ -7,9 +7,12 @@ import pytest
 from pool_managers import OK, PEER, manager_for, outcome
 
 from peercore import __version__
-from tests.servers.scripted import ScriptedServer, answer, forever, hang, json_answer, request, reset, send
+from tests.servers.scripted import ScriptedServer, answer, forever, hang, json_answer, pause, request, reset, send
 
 pytestmark = pytest.mark.usefixtures("both_paths")
+
+
+WORKING = [forever(request(), send(json_answer()))]
 
 
 def typed(body, content_type):
@@ -120,3 +123,92 @@ async def test_the_timeout_of_the_peer_or_the_call(of_peer, options):
         async with manager_for(server.url, total_timeout=of_peer) as pool:
             with pytest.raises(asyncio.TimeoutError):
                 await pool.get(PEER, "/", **options)
+
+
+@pytest.mark.parametrize("compat", [None, "v1.2"])
+@pytest.mark.parametrize(
+    ("options", "status", "expected", "finished_natively"),
+    [
+        ({"raise_for_status": True}, 200, 1, True),
+        ({"raise_for_status": True}, 404, "StatusError", False),
+        ({"raise_for_status": False}, 404, 1, True),
+        ({"allow_redirects": False}, 302, 1, True),
+        ({"allow_redirects": True, "deadline": None, "raise_for_status": None}, 302, OK, False),
+        ({"deadline": 60}, 200, 1, True),
+        ({"retry": True}, 200, 1, True),
+        ({"retry": True}, 503, OK, False),
+    ],
+)
+@pytest.mark.usefixtures("delays")
+async def test_a_keyword_hands_over_only_at_an_outcome_that_it_changes(
+    both_paths, compat, options, status, expected, finished_natively
+):
+    first = json_answer(b"1", status, {"Location": "/moved"})
+    with ScriptedServer([request(), send(first), *WORKING], WORKING) as server:
+        async with manager_for(server.url, {"compat": compat}, max_retries=2) as pool:
+            assert await outcome(pool.post(PEER, "/", json=[], **options)) == expected
+            assert pool._metrics[PEER].successful_requests == 1
+    assert both_paths["_perform"] or both_paths["_continue"] == (not finished_natively)
+
+
+@pytest.mark.parametrize("method", ["GET", "DELETE", "PUT"])
+@pytest.mark.parametrize(
+    ("data", "body", "content_type"),
+    [
+        (b"", b"", "application/octet-stream"),
+        (b"\xff", b"\xff", "application/octet-stream"),
+        ("ü", "ü".encode(), "text/plain; charset=utf-8"),
+    ],
+)
+async def test_data_with_any_method(method, data, body, content_type):
+    with ScriptedServer(WORKING) as server:
+        async with manager_for(server.url) as pool:
+            assert await pool.request(PEER, method, "/") == OK  # its cached bytes must not serve the next request
+            assert await pool.submit(PEER, method, "/", data=data) == OK
+    assert (server.requests[1].body, server.requests[1].headers["content-type"]) == (body, content_type)
+
+
+@pytest.mark.parametrize("status", [200, 404, 429])
+@pytest.mark.parametrize(
+    ("options", "shown"),
+    [
+        ({}, {}),
+        ({"json": 1, "headers": [("X-A", "1")]}, {"x-a": "1", "content-type": "application/json"}),
+        ({"data": b"1", "headers": {"content-TYPE": "a/b"}}, {"content-type": "a/b"}),
+    ],
+)
+async def test_request_full(status, options, shown):
+    with ScriptedServer([request(), send(json_answer(b"[1]", status, {"Retry-After": "1"}))]) as server:
+        async with manager_for(f"{server.url}/api", headers={"X-Api-Key": "secret"}) as pool:
+            response = await pool.request_full(PEER, "POST", "/a", params={"n": 1}, **options)
+            assert pool._metrics[PEER].successful_requests == 1
+    assert (response.status, response.content, response.content_type) == (status, b"[1]", "application/json")
+    assert (response.method, str(response.url), response.history) == ("POST", f"{server.url}/api/a?n=1", ())
+    assert (response.headers["RETRY-AFTER"], response.request_info.headers) == ("1", shown)
+
+
+async def test_a_deadline_ends_the_first_attempt():
+    with ScriptedServer([hang()]) as server:
+        async with manager_for(server.url, total_timeout=None, max_retries=3) as pool:
+            with pytest.raises(asyncio.TimeoutError):
+                await pool.get(PEER, "/", deadline=0.01)
+            assert pool._metrics[PEER].retry_count == 0
+
+
+async def test_a_deadline_counts_from_the_call(delays):
+    """A retry would begin after 1 s, which is within the deadline only if the first attempt does not count."""
+    with ScriptedServer([forever(request(), pause(0.2), send(answer(status=503)))]) as server:
+        async with manager_for(server.url, {"retry_jitter": 0}, max_retries=2) as pool:
+            with pytest.raises((aiohttp.ClientError, asyncio.TimeoutError)):
+                await pool.get(PEER, "/", deadline=1.1)
+    assert delays.waited == []
+
+
+async def test_with_compat_a_request_counts_in_the_metrics_that_it_began_with():
+    with ScriptedServer([request(), send(answer(status=500))]) as server:
+        async with manager_for(server.url, {"compat": "v1.2"}) as pool:
+            before = pool._metrics[PEER]
+            getting = pool.submit(PEER, "GET", "/")
+            pool.register_peer(PEER, server.url, max_retries=1)
+            assert await outcome(getting) == "ServerError"
+            assert (before.failed_requests, pool._metrics[PEER].total_requests) == (1, 0)

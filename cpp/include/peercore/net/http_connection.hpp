@@ -82,6 +82,7 @@ class HttpConnection final : public IdleLimit::Connection, private Poller::Handl
   [[nodiscard]] bool feed(std::string_view bytes);
   [[nodiscard]] bool on_head();
   [[nodiscard]] bool on_data(std::string_view data);
+  [[nodiscard]] bool peer_keeps_it() const noexcept;
   void on_complete(bool clean);
   void peer_closed();
   void fail(Error error);

@@ -2,6 +2,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <memory>
 #include <optional>
 #include <span>
 #include <string>
@@ -11,6 +12,7 @@
 #include "peercore/base/clock.hpp"
 #include "peercore/base/errc.hpp"
 #include "peercore/net/http_lease.hpp"
+#include "peercore/net/proxy_tunnel.hpp"
 #include "peercore/net/timer_heap.hpp"
 #include "peercore/pool/peer_slots.hpp"
 
@@ -105,7 +107,9 @@ class HttpExchange final : private TimerHeap::Handler {
   std::optional<Error> error;   ///< why it failed, once done
   int os_error = 0;             ///< the `errno` behind `error`, or 0
   bool read_timed_out = false;  ///< `error` is that `read_timeout` has passed
-  HttpLease* lease = nullptr;   ///< whose connection it takes; null: any
+  /// Set with `error` if no connection was made because of the proxy.
+  std::unique_ptr<ProxyFailure> proxy_failure;
+  HttpLease* lease = nullptr;  ///< whose connection it takes; null: any
   /// Those that the request was made for, if a peer's settings can change; null: the origin's. They outlive it.
   const HttpOriginSettings* settings = nullptr;
 

@@ -36,6 +36,8 @@ class TlsStream final : public Stream {
   [[nodiscard]] const Error& error() const noexcept override { return error_; }
 
   [[nodiscard]] const TlsCodec& engine() const noexcept { return *engine_; }
+  /// The socket, for what comes before the handshake.
+  [[nodiscard]] PlainStream& plain() noexcept { return plain_; }
 
  private:
   template <class Operation>

@@ -4,6 +4,7 @@
 #include <array>
 #include <charconv>
 
+#include "peercore/base/assert.hpp"
 #include "wire/http/characters.hpp"
 
 namespace peercore::wire::http {
@@ -118,12 +119,12 @@ void append_field(std::string& out, std::string_view name, std::string_view valu
 
 Result<void> append_request_head(std::string& out, std::string_view method, std::string_view target,
                                  std::string_view host, std::span<const Header> headers, Framing framing,
-                                 std::uint64_t length) {
+                                 std::uint64_t length, std::string_view origin) {
   const Result<Given> given = check(method, target, host, headers, framing, length);
   if (!given) {
     return given.error();
   }
-  out.append(method).append(" ").append(target).append(" HTTP/1.1\r\n");
+  out.append(method).append(" ").append(origin).append(target).append(" HTTP/1.1\r\n");
   if (!given.value().host) {
     append_field(out, "Host", host);
   }
@@ -139,6 +140,18 @@ Result<void> append_request_head(std::string& out, std::string_view method, std:
   }
   out.append(kLineEnd);
   return {};
+}
+
+std::string connect_request(std::string_view authority, std::string_view authorization) {
+  PEERCORE_ASSERT(is_visible_ascii(authority) && is_field_value(authorization));
+  std::string out = "CONNECT ";
+  out.append(authority).append(" HTTP/1.1\r\n");
+  append_field(out, "Host", authority);
+  if (!authorization.empty()) {
+    append_field(out, "Proxy-Authorization", authorization);
+  }
+  out.append(kLineEnd);
+  return out;
 }
 
 void append_chunk_line(std::string& out, std::uint64_t size) {

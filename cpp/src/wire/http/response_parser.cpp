@@ -70,7 +70,6 @@ void ResponseParser::reset_head() noexcept {
   headers_.clear();
   head_ = {};
   close_ = false;
-  says_keep_alive_ = false;
   has_transfer_encoding_ = false;
 }
 
@@ -317,7 +316,7 @@ bool ResponseParser::interpret_field(const Header& header) {
     case std::string_view("connection").size():
       if (named("connection")) {
         close_ = close_ || list_contains(header.value, "close");
-        says_keep_alive_ = says_keep_alive_ || list_contains(header.value, "keep-alive");
+        head_.says_keep_alive = head_.says_keep_alive || list_contains(header.value, "keep-alive");
       }
       return true;
     case std::string_view("content-length").size():
@@ -378,7 +377,7 @@ void ResponseParser::read_content_encoding(std::string_view value) {
 bool ResponseParser::decide_framing() {
   PEERCORE_ASSERT(state_ == State::fields && !informational());
   const bool stray_body = head_.status == kNoContent && (has_transfer_encoding_ || head_.content_length > 0U);
-  head_.keep_alive = !close_ && !doubtful_end_ && !stray_body && (head_.minor_version == 1 || says_keep_alive_) &&
+  head_.keep_alive = !close_ && !doubtful_end_ && !stray_body && (head_.minor_version == 1 || head_.says_keep_alive) &&
                      head_.status != kSwitchingProtocols;
   if (head_request_ || head_.status == kNoContent || head_.status == kNotModified ||
       head_.status == kSwitchingProtocols) {

@@ -199,14 +199,35 @@ async def test_a_retry_follows_the_proxy_of_the_new_registration(
     assert sent == [(b"[1]", "application/json", "1")]
 
 
+async def test_a_keyword_that_needs_aiohttp_still_uses_the_peers_proxy(proxy: Proxy, plain: ScriptedServer) -> None:
+    async with manager_for(plain.url, proxy=proxy.url) as manager:
+        assert await manager.post(PEER, "/", data=b"1", chunked=True, params={"n": 1}, headers={"X-Own": "1"}) == OK
+        assert manager.snapshot()[PEER]["connections"]["through_aiohttp"] == 1
+    assert proxy.requests == [f"POST {plain.url}/?n=1"]
+    assert plain.requests[0].headers["x-own"] == "1"
+
+
+async def test_a_proxy_behind_tls_is_used_by_aiohttp(secure: ScriptedServer, plain: ScriptedServer) -> None:
+    over_tls = f"https://localhost:{secure.port}"
+    async with manager_for(plain.url, proxy=over_tls, verify=False, max_connections=1) as manager:
+        async with manager.acquire(PEER) as connection:
+            assert await connection.get("/a") == OK
+            with pytest.raises(PoolSaturated):
+                await manager.get(PEER, "/", timeout=aiohttp.ClientTimeout(connect=0.02))
+        assert await manager._post_once(PEER, b"{}", path="/b") is None
+    assert [each.target for each in secure.requests] == [f"{plain.url}/a", f"{plain.url}/b"]
+    assert plain.connections == []
+
+
 async def test_a_requests_own_proxy_wins(proxy: Proxy, plain: ScriptedServer) -> None:
     async with manager_for(plain.url, proxy=f"http://wrong:login@{proxy.address}") as manager:
         assert (await manager.request_full(PEER, "GET", "/")).status == 407
         assert await manager.get(PEER, "/", proxy=proxy.url) == OK
 
 
-async def test_acquire_holds_one_of_max_connections(proxy: Proxy, plain: ScriptedServer) -> None:
-    async with manager_for(plain.url, proxy=proxy.url, max_connections=1) as manager:
+async def test_acquire_holds_one_of_max_connections(proxy: Proxy, secure: ScriptedServer) -> None:
+    url = f"https://localhost:{secure.port}"
+    async with manager_for(url, proxy=proxy.url, verify=False, max_connections=1) as manager:
         async with manager.acquire(PEER) as connection:
             assert await connection.get("/") == OK
             with pytest.raises(PoolSaturated):
@@ -240,7 +261,8 @@ async def test_the_environment(
         monkeypatch.setenv(name, value.format(url=proxy.url, address=proxy.address, port=plain.port))
     async with manager_for(plain.url, {"trust_env": trust_env}) as manager:
         assert await manager.get(PEER, "/") == OK
-        assert manager.snapshot()[PEER]["connections"]["through_aiohttp"] == len(proxy.requests) == int(is_proxied)
+        assert manager.snapshot()[PEER]["connections"]["through_aiohttp"] == 0
+    assert len(proxy.requests) == int(is_proxied)
 
 
 @pytest.mark.parametrize(
@@ -262,7 +284,8 @@ async def test_the_entries_of_no_proxy(
 ) -> None:
     monkeypatch.setenv("HTTP_PROXY", proxy.url)
     monkeypatch.setenv("NO_PROXY", no_proxy)
-    assert [proxy_from_environment(f"http://{host}") for host in (excluded, proxied)] == [None, proxy.url]
+    assert proxy_from_environment(f"http://{excluded}") is None
+    assert proxy_from_environment(f"http://{proxied}").url == proxy.url
 
 
 async def test_https_proxy_in_the_environment(
@@ -289,7 +312,8 @@ async def test_an_invalid_proxy_is_rejected_without_quoting_it(
 
 
 async def test_what_cannot_have_a_proxy_is_not_contacted_directly(proxy: Proxy, secure: ScriptedServer) -> None:
-    async with manager_for(f"https://localhost:{secure.port}", proxy=proxy.url, spki_pins=bytes(32)) as manager:
+    over_tls = f"https://{proxy.address}"
+    async with manager_for(f"https://localhost:{secure.port}", proxy=over_tls, spki_pins=bytes(32)) as manager:
         with pytest.raises(ValueError, match="spki_pins"):
             await manager.get(PEER, "/")
         with pytest.raises(ValueError, match="Unix socket"):

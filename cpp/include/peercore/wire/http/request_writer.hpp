@@ -24,9 +24,15 @@ enum class Framing : std::uint8_t {
 ///   - from the caller at most one Host (sent instead of `host`), one Content-Length that is equal to `length`, one
 ///     `Transfer-Encoding: chunked` with `Framing::chunked`; Connection as a list of tokens, sent as it is.
 /// Host is the first field, the one about the body the last unless the caller gave it; the caller's order is kept.
+///
+/// For a forward proxy, pass `Url::origin` as `origin`. It comes before the target (absolute form, RFC 9112 §3.2.2).
 [[nodiscard]] Result<void> append_request_head(std::string& out, std::string_view method, std::string_view target,
                                                std::string_view host, std::span<const Header> headers, Framing framing,
-                                               std::uint64_t length = 0);
+                                               std::uint64_t length = 0, std::string_view origin = {});
+
+/// A whole CONNECT request (RFC 9110 §9.3.6) for the "host:port" of a parsed URL. `authorization` is the value of
+/// Proxy-Authorization, or empty. Precondition: neither has a control character.
+[[nodiscard]] std::string connect_request(std::string_view authority, std::string_view authorization);
 
 /// Appends one chunk. Empty data appends nothing: an empty chunk would end the body.
 void append_chunk(std::string& out, std::string_view data);

@@ -54,9 +54,18 @@ struct ResponseHead {
   /// the connection, not after `Connection: close` or 101, not for HTTP/1.0 unless it says keep-alive, not where the
   /// end of the response is open to doubt, which a chunk may still show.
   bool keep_alive = false;
+  bool says_keep_alive = false;  ///< a Connection field lists keep-alive, which HTTP/1.1 does not require
 
   /// The first field of this name, in any case of letters; nothing (with a null `data()`) when there is none.
   [[nodiscard]] std::string_view find(std::string_view name) const noexcept;
+  /// All fields as lines, with CRLF between them.
+  [[nodiscard]] std::string_view field_lines() const noexcept {
+    if (headers.empty()) {
+      return {};
+    }
+    const std::string_view last = headers.back().value;
+    return {headers.front().name.data(), last.data() + last.size()};
+  }
 };
 
 /// Reads HTTP/1.x responses in sequence from bytes that the caller received (RFC 9112), as leniently as
@@ -177,8 +186,7 @@ class ResponseParser {
   std::vector<Field> fields_;
   std::vector<Header> headers_;
   ResponseHead head_;
-  bool close_ = false;  // what the fields Connection said
-  bool says_keep_alive_ = false;
+  bool close_ = false;  // a Connection field said so
   bool has_transfer_encoding_ = false;
   std::string joined_encoding_;
 
