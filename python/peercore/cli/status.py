@@ -47,8 +47,8 @@ def status(
 
     Lists each component's status and counters, and the cause of any problem.
 
-    The URL path defaults to /health. Any endpoint that returns JSON with a `status` key is supported. A
-    `Monitor.asgi_app` endpoint also reports the components.
+    The URL path defaults to /health. Any endpoint that returns JSON with a `status` key is supported. The
+    endpoint of `run --metrics` also reports the components, as does `Monitor.asgi_app()` without an application.
 
     A node responds only to peer ids allowed by `Monitor.answer_to` or `node --status-for`. Pass an allowed key
     with --identity.

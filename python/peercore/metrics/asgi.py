@@ -2,6 +2,8 @@
 
 The wrapped application may have its own handlers or authentication for these paths. It therefore gets each request
 first. The monitor then extends its response, replaces it if there is no such route, or passes it on unchanged.
+
+An application's `/health` is usually public, so it gains only the status. The full report has peer ids and file paths.
 """
 
 from __future__ import annotations
@@ -74,17 +76,22 @@ class MonitorApplication(Application):
             response.replace(405, _core.json_body({"detail": "Method Not Allowed"}))
             response.headers.append((b"allow", b"GET, HEAD"))
         elif path == HEALTH:
-            await asyncio.to_thread(lambda: _add_health(self._health(), response))
+            await asyncio.to_thread(lambda: _add_health(self._visible_health(), response))
         else:
             await asyncio.to_thread(_add_metrics, self._monitor, self._registry, scope, response)
         await send({"type": "http.response.start", "status": response.status, "headers": response.headers})
         await send({"type": "http.response.body", "body": response.body})
 
+    def _visible_health(self) -> dict[str, Any]:
+        health = self._health()
+        return health if self._app is None else {"status": health["status"]}
+
     async def _ask_application(self, path: str, scope: Scope, receive: Receive, send: Send) -> _Response | None:
         """Call the wrapped application, and return its buffered response. Status 200 means extend it, 404 replace it.
 
-        Any other response, such as a rejection or a redirect, is sent unchanged, and the result is None. That requires
-        a route for the path, so that probes do not fail on the authentication of an application that has none.
+        Any other response, such as a rejection or a redirect, is sent unchanged, and the result is None. For `/health`
+        that requires a route for the path, so that probes do not fail on the authentication of an application that has
+        none.
         """
         is_get = scope["method"] == "GET"
         router = router_of(self._app)
@@ -99,9 +106,9 @@ class MonitorApplication(Application):
             if message["type"] == "http.response.start":
                 status = message["status"]
                 headers = list(message.get("headers", ()))
-                if status == 404 or (is_get and (status == 405 or catch_all)):
-                    held = _Response(404, headers if status in (200, 404, 405) else [])
-                elif is_get and no_route and status != 200:
+                if status == 404 or (is_get and (status == 405 or (catch_all and status == 200))):
+                    held = _Response(404, headers)
+                elif is_get and path == HEALTH and (catch_all or no_route) and status != 200:
                     held = _Response()
                 elif is_get and status == 200 and (path == HEALTH or _is_exposition(headers)):
                     held = _Response(200, headers)

@@ -196,9 +196,11 @@ class Monitor:
         Parameters
         ----------
         app
-            Your own ASGI application. It receives all requests, including those for the two paths, so its middleware
-            and authentication apply to them. If it has its own ``/health`` or ``/metrics``, the monitor adds its keys
-            or metrics to that response. Without an application, there is no authentication.
+            Your own ASGI application. It receives all requests, including those for the two paths. If it has its own
+            ``/health`` or ``/metrics``, the monitor adds to that response. ``/health`` then gains only ``status``, and
+            needs no credentials unless it is the application's own route. If the application rejects or redirects a
+            request for ``/metrics``, that response is sent unchanged. Without an application, there is no
+            authentication.
         """
         from peercore.metrics.asgi import MonitorApplication
 

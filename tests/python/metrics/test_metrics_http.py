@@ -11,7 +11,7 @@ import pytest
 from asgi_client import ask
 from fastapi import FastAPI
 from fastapi.middleware.gzip import GZipMiddleware
-from fastapi.responses import HTMLResponse, JSONResponse, PlainTextResponse
+from fastapi.responses import HTMLResponse, JSONResponse, PlainTextResponse, RedirectResponse
 from prometheus_client import CollectorRegistry, Counter, make_asgi_app
 from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
@@ -84,16 +84,15 @@ async def test_any_name_is_a_label_and_a_key():
     assert list((await ask(app, "/health")).json()["components"]) == ['a"\n\udcff']
 
 
-async def test_the_applications_health_is_kept_and_added_to(monitor, tmp_path):
+async def test_the_applications_health_gains_only_the_status(monitor, tmp_path):
     own = FastAPI()
     own.get("/health")(lambda: {"status": "ok", "version": "1.2"})
     answer = await ask(monitor.asgi_app(own), "/health")
-    health = answer.json()
-    assert (answer.status, health["status"], health["version"], [*health["components"]]) == (200, "ok", "1.2", ["api"])
+    assert (answer.status, answer.json()) == (200, {"status": "ok", "version": "1.2"})
     stopped = DeliveryWorker(PersistentOfflineQueue(str(tmp_path / "queue.db")), lambda _: True)
     monitor.add(worker=stopped)
     answer = await ask(monitor.asgi_app(own), "/health")
-    assert (answer.status, answer.json()["status"], answer.json()["version"]) == (503, "unhealthy", "1.2")
+    assert (answer.status, answer.json()) == (503, {"status": "unhealthy", "version": "1.2"})
 
 
 @pytest.mark.parametrize(
@@ -111,19 +110,38 @@ async def test_what_cannot_be_added_to_is_sent_as_it_is(monitor, path, response)
     assert (answer.status, answer.body) == (response.status_code, response.body)
 
 
-@pytest.mark.parametrize("path", ["/health", "/metrics"])
-@pytest.mark.parametrize("route", ["own", "/{page:path}", "/other"])
-async def test_authentication_applies_only_to_a_route_of_the_application(monitor, path, route):
+REFUSALS = [PlainTextResponse("no", 401), PlainTextResponse("no", 403), RedirectResponse("/login")]
+KEY = [(b"authorization", b"Bearer x")]
+
+
+def behind_a_login(route, refusal):
     own = FastAPI()
-    if route == "own":
-        own.get(path)(lambda: {} if path == "/health" else PlainTextResponse("orders_total 1\n"))
-    else:
-        own.get(route)(lambda: HTMLResponse("<html>"))
+    pages = {"/health": JSONResponse({}), "/metrics": PlainTextResponse("orders_total 1\n")}
+    own.get(route)(lambda: pages.get(route, HTMLResponse("<html>")))
 
     @own.middleware("http")
     async def authenticate(request, call_next):
-        return await call_next(request) if "authorization" in request.headers else PlainTextResponse("no", 401)
+        return await call_next(request) if "authorization" in request.headers else refusal
 
-    app = monitor.asgi_app(own)
-    assert (await ask(app, path)).status == (401 if route == "own" else 200)
-    assert b"rate_limiter" in (await ask(app, path, headers=[(b"authorization", b"Bearer x")])).body
+    return own
+
+
+@pytest.mark.parametrize("refusal", REFUSALS)
+@pytest.mark.parametrize("route", ["/metrics", "/{page:path}", "/other"])
+async def test_metrics_obey_the_applications_refusal(monitor, route, refusal):
+    app = monitor.asgi_app(behind_a_login(route, refusal))
+    refused = await ask(app, "/metrics")
+    assert (refused.status, refused.body) == (refusal.status_code, refusal.body)
+    assert UP in (await ask(app, "/metrics", headers=KEY)).body
+
+
+@pytest.mark.parametrize("refusal", REFUSALS)
+@pytest.mark.parametrize("route", ["/health", "/{page:path}", "/other"])
+async def test_a_probe_needs_credentials_only_for_the_applications_own_health(monitor, route, refusal):
+    app = monitor.asgi_app(behind_a_login(route, refusal))
+    probe = await ask(app, "/health")
+    if route == "/health":
+        assert (probe.status, probe.body) == (refusal.status_code, refusal.body)
+    else:
+        assert (probe.status, probe.json()) == (200, {"status": "healthy"})
+    assert (await ask(app, "/health", headers=KEY)).json() == {"status": "healthy"}

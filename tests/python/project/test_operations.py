@@ -101,7 +101,7 @@ def test_a_service_is_scraped_asked_and_drained(service: Service, tmp_path: Path
     assert "process_resident_memory_bytes" in families
 
     code, output, _ = run("status", service.url, "--json")
-    assert (code, json.loads(output)["status"]) == (0, "healthy")
+    assert (code, json.loads(output)) == (0, {"status": "healthy"})
     identity(8).save(tmp_path / "operator.pem")
     address = f"unix://{tmp_path}/node.sock"
     code, output, _ = run("status", address, "--identity", str(tmp_path / "operator.pem"))
@@ -118,10 +118,11 @@ def test_a_service_is_scraped_asked_and_drained(service: Service, tmp_path: Path
 
     with sqlite3.connect(tmp_path / "queue.db", isolation_level=None) as other:
         other.execute("BEGIN IMMEDIATE")
-        code, output, _ = run("status", service.url)
+        public = run("status", service.url)[:2]
+        code, output, _ = run("status", address, "--identity", str(tmp_path / "operator.pem"))
         other.execute("ROLLBACK")
     other.close()
-    assert code == 1
+    assert (public, code) == ((1, "unhealthy\n"), 1)
     assert "orders: the database is not writable: no response within 0.5 s" in output
 
     service.ask("/orders", "last")
