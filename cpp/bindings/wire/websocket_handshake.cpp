@@ -94,6 +94,8 @@ class Handshake {
       .def_property_readonly("target", &Server::target)
       .def_property_readonly("subprotocols", &Server::subprotocols)
       .def_property_readonly("has_origin", &Server::has_origin)
+      .def_property_readonly("origin", [](const Server& self) { return py::bytes(self.origin()); })
+      .def_property_readonly("host", [](const Server& self) { return py::bytes(self.host()); })
       .def(
           "read",
           [](Server& self, const py::buffer& received) {

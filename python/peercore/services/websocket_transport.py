@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import datetime, timezone
 from enum import Enum
@@ -21,8 +21,10 @@ from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import url_for_log
 from peercore.base.waiting import wait_for
+from peercore.compat import check_compat
 from peercore.wire import websocket_client
-from peercore.wire.errors import WebSocketError
+from peercore.wire.errors import HandshakeError, WebSocketError
+from peercore.wire.origins import names_host, read_origin
 from peercore.wire.websocket_connection import GOING_AWAY, POLICY_VIOLATION, WebSocketConnection
 from peercore.wire.websocket_listener import Request, WebSocketListener
 
@@ -30,6 +32,8 @@ logger = get_logger("services.websocket_transport")
 
 _SUBPROTOCOL = "ai-collaboration-v1"
 _FIRST_MESSAGE_TIMEOUT_S = 10.0
+_LOCAL_FILE_ORIGINS = ("null", "file://")  # what browsers and Electron send for a page without a host
+_refused_origins = LogThrottle(10, 60.0)
 _bad_frames = LogThrottle(10, 60.0)
 _handler_errors = LogThrottle(100, 60.0)
 
@@ -232,11 +236,28 @@ class WebSocketServer:
     message_handler
         A sync or async function that is called as ``message_handler(entity_id, message)`` for each message of a
         client, in order. The id is None if the client gave none. The handler's exceptions are logged.
+    allowed_origins
+        The origins of the web pages that may connect, such as ``"https://app.example"``. Any other handshake gets
+        status 403 if it has an ``Origin`` header whose host or port differs from its ``Host`` header. In compatibility
+        mode, the default is to accept every origin.
+
+    Raises
+    ------
+    ValueError
+        An allowed origin is malformed, or has a path or a wildcard.
     """
 
     def __init__(
-        self, host: str = "0.0.0.0", port: int = 8765, message_handler: Callable[[Any, WSMessage], Any] | None = None
+        self,
+        host: str = "0.0.0.0",
+        port: int = 8765,
+        message_handler: Callable[[Any, WSMessage], Any] | None = None,
+        *,
+        allowed_origins: str | Iterable[str] | None = None,
     ) -> None:
+        self._accepts_any_origin = allowed_origins is None and check_compat(None)
+        origins = [allowed_origins] if isinstance(allowed_origins, str) else allowed_origins or ()
+        self._allowed_origins = {each if each in _LOCAL_FILE_ORIGINS else read_origin(each) for each in origins}
         self.host = host
         self.port = port
         self.message_handler = message_handler
@@ -294,7 +315,19 @@ class WebSocketServer:
         """Return the entity ids of the connected clients."""
         return {entity_id for entity_id, connection in self._clients.items() if not connection.closed}
 
-    def _accept(self, _request: Request, _address: object) -> WebSocketConnection:
+    def _check_origin(self, request: Request) -> None:
+        """Raise HandshakeError for another site's page, which a browser lets connect even to a port on loopback."""
+        if not request.has_origin or self._accepts_any_origin:
+            return
+        origin = request.origin.decode("latin-1")
+        if origin in self._allowed_origins or names_host(origin, request.host.decode("latin-1")):
+            return
+        if _refused_origins.admit() is not None:
+            logger.warning("Refused a WebSocket from the origin %.100r: allow it with allowed_origins=", origin)
+        raise HandshakeError("this origin is not allowed")
+
+    def _accept(self, request: Request, _address: object) -> WebSocketConnection:
+        self._check_origin(request)
         connection = WebSocketConnection(server=True)
         self._connections.add(connection)
         self._tasks.spawn(connection.keep_alive(WSConnectionConfig.heartbeat_interval, WSConnectionConfig.ping_timeout))
@@ -375,9 +408,13 @@ async def create_websocket_client(
 
 
 async def create_websocket_server(
-    host: str = "0.0.0.0", port: int = 8765, message_handler: Callable[[Any, WSMessage], Any] | None = None
+    host: str = "0.0.0.0",
+    port: int = 8765,
+    message_handler: Callable[[Any, WSMessage], Any] | None = None,
+    *,
+    allowed_origins: str | Iterable[str] | None = None,
 ) -> WebSocketServer:
-    """Create a server, start it, and return it. The call raises `OSError` if the address cannot be bound."""
-    server = WebSocketServer(host, port, message_handler)
+    """Create a `WebSocketServer`, start it, and return it. The call raises `OSError` if the address cannot be bound."""
+    server = WebSocketServer(host, port, message_handler, allowed_origins=allowed_origins)
     await server.start()
     return server

@@ -24,7 +24,7 @@ MAX_PENDING_HANDSHAKES = 512
 _BACKLOG = 1024
 
 Request = _core.WebSocketServerHandshake
-"""A valid request: `target`, `subprotocols`, `has_origin`."""
+"""A valid request: `target`, `subprotocols`, `has_origin`, `origin`, `host`."""
 
 
 class WebSocketListener:

@@ -11,12 +11,13 @@ import pytest
 from waiting import until
 from websockets.asyncio.client import connect
 from websockets.asyncio.server import basic_auth, serve
-from websockets.exceptions import ConnectionClosed
+from websockets.exceptions import ConnectionClosed, InvalidStatus
 
-from peercore import Identity, Node
+from peercore import Identity, Node, compat
 from peercore.services import websocket_transport
 from peercore.services.websocket_transport import (
     WebSocketClient,
+    WebSocketServer,
     WSConnectionConfig,
     WSConnectionState,
     WSMessage,
@@ -69,7 +70,7 @@ def test_a_message_is_the_json_of_v1_2():
 
 
 async def test_the_server_delivers_in_order_past_junk_and_failing_handlers(server):
-    async with await identified(server, "a", subprotocols=["x", "ai-collaboration-v1"], origin="http://page") as client:
+    async with await identified(server, "a", subprotocols=["x", "ai-collaboration-v1"]) as client:
         assert client.subprotocol == "ai-collaboration-v1"
         for frame in [*JUNK, text("fail", {}), text("ping", {}).encode(), ['{"type": "last",', '"payload": {}}']]:
             await client.send(frame)
@@ -78,6 +79,44 @@ async def test_the_server_delivers_in_order_past_junk_and_failing_handlers(serve
     assert server.got == [("a", "fail"), ("a", "ping"), ("a", "last")]
     await until(lambda: not server._connections)
     assert server.get_connected_clients() == set()
+
+
+async def handshake_status(server, origin):
+    try:
+        async with connect(f"ws://127.0.0.1:{server.port}", origin=origin) as client:
+            return client.response.status_code
+    except InvalidStatus as error:
+        return error.response.status_code
+
+
+@pytest.mark.parametrize("origin", ["http://page", "null", "", "http://127.0.0.1:1", "http://127.0.0.1.page:{port}"])
+async def test_another_sites_page_is_refused(server, origin, caplog):
+    origin = origin.format(port=server.port)
+    assert await handshake_status(server, origin) == 403
+    assert f"{origin!r}: allow it with allowed_origins=" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("allowed", "origin"),
+    [(["HTTPS://App.example:443/"], "https://app.example"), ("http://page:81", "http://page:81"), (["null"], "null")],
+)
+async def test_listed_origins_and_the_servers_own_are_accepted(allowed, origin):
+    async with await create_websocket_server("127.0.0.1", 0, allowed_origins=allowed) as server:
+        origins = [origin, f"http://127.0.0.1:{server.port}", None, "http://app.example"]
+        assert [await handshake_status(server, each) for each in origins] == [101, 101, 101, 403]
+
+
+@pytest.mark.parametrize("origin", ["*", "app.example", "https://app.example/page", None])
+def test_a_malformed_allowed_origin_is_an_error(origin):
+    with pytest.raises(ValueError, match="an origin must look like"):
+        WebSocketServer(allowed_origins=[origin])
+
+
+@pytest.mark.parametrize(("allowed", "status"), [(None, 101), ([], 403)])
+async def test_compatibility_mode_accepts_any_origin_unless_there_is_a_list(monkeypatch, allowed, status):
+    monkeypatch.setattr(compat, "_process_has_v1_2", True)
+    async with WebSocketServer("127.0.0.1", 0, allowed_origins=allowed) as server:
+        assert await handshake_status(server, "http://page") == status
 
 
 async def test_a_client_that_does_not_identify_is_none(server):

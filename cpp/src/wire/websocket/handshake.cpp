@@ -209,6 +209,8 @@ Result<void> ServerHandshake::read_head(std::string_view head) {
     headers.push_back({name, http::without_outer_space(line.substr(name.size() + 1))});
     has_origin_ = has_origin_ || http::equals_ignoring_case(name, "Origin");
   }
+  origin_ = only(headers, "Origin").value_or("");
+  host_ = only(headers, "Host").value_or("");
   return check(headers);
 }
 

@@ -24,12 +24,10 @@ from peercore.base.atomic_file import atomic_write
 from peercore.base.owners import hand_over
 from peercore.base.text_files import read_text
 from peercore.base.variables import unquoted
+from peercore.wire.origins import AUTHORITY, read_origin
 
 TOKEN_VARIABLE = "PEERCORE_HTTP_TOKEN"
-AUTHORITY = re.compile(r"(?P<host>\[[0-9a-f:.]+\]|[a-z0-9_.-]+)(?::(?P<port>[0-9]{1,5}))?")
 _MAX_TOKEN_FILE_BYTES = 2**16
-_ORIGIN = re.compile(rf"(?P<scheme>[a-z][a-z0-9+.-]*)://{AUTHORITY.pattern}/?")
-_DEFAULT_PORTS = {"http": "80", "https": "443"}
 
 
 def find_token(given: str | None, folder: Path | None) -> str:
@@ -63,16 +61,6 @@ def _validate_token(name: str, token: object) -> str:
     if not re.fullmatch("[!-~]+", token):
         raise ValueError(f"{name} must be one or more ASCII letters, digits or punctuation marks")
     return token
-
-
-def read_origin(text: str) -> str:
-    """Return an origin as browsers write it. Raises ValueError."""
-    if not isinstance(text, str) or not (found := _ORIGIN.fullmatch(text.lower())):
-        raise ValueError(
-            f"an origin must look like https://app.example:8443, without a path or wildcard, not {text!r:.100}"
-        )
-    port = "" if found["port"] in (None, _DEFAULT_PORTS.get(found["scheme"])) else f":{found['port']}"
-    return f"{found['scheme']}://{found['host']}{port}"
 
 
 class Guard:

@@ -18,7 +18,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from peercore.base import clock
 from peercore.base.open_files import LoopListener
 from peercore.mesh.gateway.app import Gateway
-from peercore.mesh.gateway.guard import AUTHORITY
+from peercore.wire.origins import AUTHORITY
 
 MAX_CONNECTIONS = 640
 """The connection limit. It is above `MAX_REPLIES`, and below the usual limit of 1,024 open files."""

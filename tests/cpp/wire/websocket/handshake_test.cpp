@@ -166,6 +166,18 @@ TEST(ServerHandshakeTest, NoticesAnEmptyOrigin) {
   EXPECT_TRUE(server.has_origin());
 }
 
+TEST(ServerHandshakeTest, KeepsOriginAndHostUnlessTheyAreRepeated) {
+  ServerHandshake once;
+  ASSERT_TRUE(once.read(replaced(kRequest, "Host: h", "Host: h:80\r\norigin: http://h")));
+  EXPECT_EQ(once.origin(), "http://h");
+  EXPECT_EQ(once.host(), "h:80");
+  ServerHandshake twice;
+  ASSERT_TRUE(twice.read(replaced(kRequest, "Host: h", "Host: h\r\nHost: h\r\nOrigin: a\r\nOrigin: a")));
+  EXPECT_TRUE(twice.has_origin());
+  EXPECT_EQ(twice.origin(), "");
+  EXPECT_EQ(twice.host(), "");
+}
+
 TEST(ServerHandshakeTest, RefusesWithTheFittingStatus) {
   const std::string large = "X: " + std::string(kHandshakeBytes, 'x');
   const std::vector<std::tuple<std::string_view, std::string_view, int>> cases = {

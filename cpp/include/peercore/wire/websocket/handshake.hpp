@@ -74,6 +74,10 @@ class ServerHandshake {
   [[nodiscard]] const std::vector<std::string>& subprotocols() const noexcept { return subprotocols_; }
   /// Whether there is an Origin field, as in every request that a web page makes.
   [[nodiscard]] bool has_origin() const noexcept { return has_origin_; }
+  /// The value of the Origin field, in any bytes; empty unless there is exactly one.
+  [[nodiscard]] const std::string& origin() const noexcept { return origin_; }
+  /// The same for the Host field.
+  [[nodiscard]] const std::string& host() const noexcept { return host_; }
 
   /// Appends the response to a request that was read. It names `subprotocol` if the client offered it.
   void append_acceptance(std::string& out, std::string_view subprotocol) const;
@@ -85,6 +89,8 @@ class ServerHandshake {
 
   int refusal_status_ = 400;
   bool has_origin_ = false;
+  std::string origin_;
+  std::string host_;
   std::string target_;
   std::string accept_;
   std::vector<std::string> subprotocols_;
