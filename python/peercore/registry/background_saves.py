@@ -45,7 +45,8 @@ _SAVE_TIMES = 20
 _GRACE_INTERVALS = 2  # how many save intervals another worker gets to save its own log records
 # Deadlines are on the wall clock. If that stands still or is set back, this ends the wait for another worker's save.
 _MAX_WATCH_S = 20.0
-_MAX_SMALL_AGENTS = 1000  # larger registries pause between saves, since one for each change costs too much
+_MAX_SMALL_AGENTS = 1000  # larger registries pause under a steady stream of changes, since a save each costs too much
+_BURST_SAVES = 10  # the saves that need no pause. They are a token bucket, which regains one for each pause's length
 _PAUSE_S = 1.0  # the longest pause between two saves
 # Smaller registries pause for proportionally less, because a process that a signal kills leaves its changes unsaved.
 _FULL_PAUSE_AGENTS = 10_000
@@ -57,7 +58,7 @@ class Task(Enum):
 
     SAVE = "save"
     SAVE_SOON = "save soon"
-    """A save that nobody waits for. In a large registry it may pause after the last save."""
+    """A save that nobody waits for. In a large registry it pauses after a burst of such saves."""
     RELOAD = "reload"
     WAIT = "wait"
     """Only waits for earlier tasks."""
@@ -76,7 +77,7 @@ class BackgroundSaves:
     thread does their work afterwards.
 
     With `retries`, a save that found the disk full is repeated until it succeeds. With `pauses`, a large registry
-    pauses between saves that nobody waits for.
+    pauses between saves that nobody waits for, once it has made a burst of them.
     """
 
     def __init__(self, table: AgentTable, *, retries: bool, pauses: bool) -> None:
@@ -98,6 +99,7 @@ class BackgroundSaves:
         self.heartbeats_unsaved = False
         self._heartbeats_due = 0.0  # monotonic; valid while `heartbeats_unsaved` is true
         self._save_cpu_s = 0.0
+        self._burst_refilled = 0.0  # monotonic; when a whole burst of saves is allowed again
         self._pause_ends = 0.0
         self._pause_gate: threading.Lock | None = None  # released to end the pause early
         self._timer: object | None = None  # a token that identifies the current timer thread
@@ -251,20 +253,31 @@ class BackgroundSaves:
     def _work(self, may_pause: bool = False) -> None:
         """Perform the queued requests in batches, until the queue is empty."""
         while True:
-            if may_pause and len(self._table) > _MAX_SMALL_AGENTS:
+            is_paced = may_pause and len(self._table) > _MAX_SMALL_AGENTS
+            if is_paced:
                 self._pause()
             with self._table.lock:
                 batch, self._waiting = self._waiting, []
                 if not batch:
                     self._thread = None
                     return
+            tasks = {each.task for each in batch}
+            began = time.monotonic()
             saved = False
             try:
-                saved = self._perform({each.task for each in batch})
+                saved = self._perform(tasks)
             except Exception:  # or the waiters, and the interpreter's exit, would hang
                 logger.exception("%s: saving or reloading the agents failed", self.path)
+            if is_paced and tasks == {Task.SAVE_SOON}:
+                self._count_save(began)
             for each in batch:
                 each.finish(saved)
+
+    def _count_save(self, began: float) -> None:
+        """Take a finished save from the burst. Its own duration refills nothing, or slow saves would never pause."""
+        pause_s = _PAUSE_S * min(1.0, len(self._table) / _FULL_PAUSE_AGENTS)
+        self._burst_refilled = time.monotonic() + max(0.0, self._burst_refilled - began) + pause_s
+        self._pause_ends = self._burst_refilled - (_BURST_SAVES - 1) * pause_s
 
     def _perform(self, tasks: set[Task]) -> bool:
         """Perform `tasks`, and return whether all changes were saved at the moment when they finished."""
@@ -274,7 +287,6 @@ class BackgroundSaves:
                 began = time.thread_time()
                 self._table.save()
                 self._save_cpu_s = time.thread_time() - began
-                self._pause_ends = time.monotonic() + _PAUSE_S * min(1.0, len(self._table) / _FULL_PAUSE_AGENTS)
             if Task.RELOAD in tasks:
                 self._table.load()
             if self._waits_for_room():

@@ -37,8 +37,9 @@ class ServiceRegistry:
     A change takes effect in memory at once. With `auto_save`, a method that registers, changes or removes an agent
     returns when the change is in the file. The exception is a synchronous method called on an event loop's thread,
     because it must not block the loop. The file is then written some milliseconds later, and at the latest when the
-    interpreter exits. One such write can cover many changes. With more than 1,000 agents, these writes are up to a
-    second apart, unless `compat` is set. The heartbeat methods never wait for the file.
+    interpreter exits. One such write can cover many changes. With more than 1,000 agents, a steady stream of changes
+    gets ten writes at once, and then writes up to a second apart, unless `compat` is set. The heartbeat methods never
+    wait for the file.
 
     A failed save is logged as an error, and ``get_stats()["save_error"]`` shows it until a save succeeds. The registry
     tries again at the next change, and when the interpreter exits. On a full disk, a timer retries too.

@@ -6,6 +6,8 @@ import signal
 import subprocess
 import sys
 import threading
+import time
+from types import SimpleNamespace
 
 import pytest
 from stack_process import run_code
@@ -107,6 +109,13 @@ def test_the_slices_of_a_save_make_the_file_of_v1_2(tmp_path, agents):
     assert text == json.dumps(document, indent=2, ensure_ascii=False)
 
 
+async def use_up_the_burst(registry, folder):
+    """Add ten agents, each of which must be saved before the next."""
+    for count in range(len(registry.list_all()) + 1, len(registry.list_all()) + 11):
+        registry.register(f"burst {count}", "Agent", None, [])
+        await until(lambda count=count: saved_count(folder) == count)
+
+
 @pytest.mark.parametrize(
     "call",
     [
@@ -117,38 +126,62 @@ def test_the_slices_of_a_save_make_the_file_of_v1_2(tmp_path, agents):
     ],
     ids=["awaited", "outside a loop", "flush", "reload"],
 )
-async def test_a_large_registry_pauses_between_saves_unless_a_caller_waits(tmp_path, monkeypatch, call):
+async def test_a_large_registry_pauses_after_ten_saves_unless_a_caller_waits(tmp_path, monkeypatch, call):
     monkeypatch.setattr("peercore.registry.background_saves._PAUSE_S", 3600)
     registry = registry_of(tmp_path, 1001)
+    await use_up_the_burst(registry, tmp_path)
     registry.register("new", "Agent", None, [])
     await asyncio.sleep(0.1)
-    assert saved_count(tmp_path) == 1001
+    assert saved_count(tmp_path) == 1011
     assert await asyncio.wait_for(call(registry), 30)
-    assert saved_count(tmp_path) == 1002
+    assert saved_count(tmp_path) == 1012
     registry.flush()
+
+
+async def test_saves_that_a_caller_waits_for_leave_the_burst_alone(tmp_path, monkeypatch):
+    monkeypatch.setattr("peercore.registry.background_saves._PAUSE_S", 3600)
+    registry = registry_of(tmp_path, 1001)
+    for _ in range(10):
+        await registry.register_async("0", "Agent", None, [])
+    await use_up_the_burst(registry, tmp_path)
+    assert saved_count(tmp_path) == 1011
+
+
+async def test_the_burst_is_refilled(tmp_path, monkeypatch):
+    monkeypatch.setattr("peercore.registry.background_saves._PAUSE_S", 3600)
+    registry = registry_of(tmp_path, 1001)
+    await use_up_the_burst(registry, tmp_path)
+    registry.flush()
+    later = SimpleNamespace(**{**vars(time), "monotonic": lambda: time.monotonic() + 10 * 3600})
+    monkeypatch.setattr("peercore.registry.background_saves.time", later)
+    await use_up_the_burst(registry, tmp_path)
+    assert saved_count(tmp_path) == 1021
 
 
 @pytest.mark.parametrize(("agents", "pause_s"), [(10, 3600), (1001, 0.1)])
 async def test_a_change_that_nobody_waits_for_is_saved(tmp_path, monkeypatch, agents, pause_s):
     monkeypatch.setattr("peercore.registry.background_saves._PAUSE_S", pause_s)
     registry = registry_of(tmp_path, agents)
+    await use_up_the_burst(registry, tmp_path)
     registry.register("new", "Agent", None, [])
-    await until(lambda: saved_count(tmp_path) == agents + 1)
+    await until(lambda: saved_count(tmp_path) == agents + 11)
 
 
 async def test_with_compat_there_is_no_pause(tmp_path, monkeypatch):
     monkeypatch.setattr("peercore.registry.background_saves._PAUSE_S", 3600)
     registry = registry_of(tmp_path, 1001, compat="v1.2")
+    await use_up_the_burst(registry, tmp_path)
     registry.register("new", "Agent", None, [])
-    await until(lambda: saved_count(tmp_path) == 1002)
+    await until(lambda: saved_count(tmp_path) == 1012)
 
 
 async def test_the_pause_is_in_proportion_to_the_agents(tmp_path, monkeypatch):
     monkeypatch.setattr("peercore.registry.background_saves._PAUSE_S", 3600)
     monkeypatch.setattr("peercore.registry.background_saves._FULL_PAUSE_AGENTS", 36_000_000)
     registry = registry_of(tmp_path, 1001)
+    await use_up_the_burst(registry, tmp_path)
     registry.register("new", "Agent", None, [])
-    await until(lambda: saved_count(tmp_path) == 1002)
+    await until(lambda: saved_count(tmp_path) == 1012)
 
 
 def test_the_exit_ends_a_pause(tmp_path):
@@ -159,10 +192,12 @@ from peercore.services.registry import ServiceRegistry
 
 async def main():
     registry = ServiceRegistry(sys.argv[1])
-    await registry.register_async("first", "Agent", None, [])
+    registry.register("first", "Agent", None, [])
+    while not registry.data_file.exists():
+        await asyncio.sleep(0.01)
     registry.register("second", "Agent", None, [])
 
-background_saves._PAUSE_S, background_saves._MAX_SMALL_AGENTS = 3600, 0
+background_saves._PAUSE_S, background_saves._MAX_SMALL_AGENTS, background_saves._BURST_SAVES = 1e9, 0, 1
 asyncio.run(main())
 """
     subprocess.run([sys.executable, "-c", code, tmp_path], check=True, timeout=60)
