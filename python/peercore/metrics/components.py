@@ -189,7 +189,11 @@ COMPONENTS = {
             Metric("checks_total", "Signatures checked.", "validation_count"),
             Metric("cache_hits_total", "Signature checks served from the cache.", "cache_hit_count"),
             Metric("cached_answers", "Cached validation results.", "cache_size"),
-            Metric("trusted_keys", "Trusted keys; 0 means that any key is trusted.", "trusted_keys_count"),
+            Metric(
+                "trusted_keys",
+                "Trusted keys. 0 accepts any key, unless there was one.",
+                "trusted_keys_count",
+            ),
         ),
     ),
     "service_registry": Component(

@@ -96,7 +96,7 @@ class DistributedRegistry(_core.DistributedRegistry):
     require_signatures
         With a validator, unsigned entries are rejected unless this is False.
     identity
-        The key that signs what this node registers, changes and removes, in the validator's scheme.
+        The key that signs what this node registers, changes and removes. It makes the signatures of both schemes.
     bootstrap
         The node ids or `BootstrapPeer` objects that are known from the start.
     transport

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 class OwnSignatures:
     """Signs this node's entries with its key, and again when they change. Without a key it does nothing.
 
-    identity: an `Identity`, or None. The scheme is the validator's; without one both signatures are made, so that
-    every node finds its own.
+    identity: an `Identity`, or None. The signatures of both schemes are made, so that every node finds the one that
+    its validator requires.
     """
 
     def __init__(self, table: _core.EntryTable, node_id: str, identity: Any, validator: Validator | None) -> None:
@@ -39,13 +39,17 @@ class OwnSignatures:
 
             self._identity = signing_identity(identity)
             self._public_key = text_of(self._identity.public_key)
-            scheme = getattr(validator, "signature_scheme", "v2")
-            self._signer = EntrySignatureValidator(signature_scheme=scheme, compat="native")
+            self._signer = EntrySignatureValidator(compat="native")
+            self._required_scheme = "v1" if getattr(validator, "signature_scheme", None) == "v1" else "v2"
 
     def check(self, fields: tuple[str, str, str, list[str]]) -> None:
         """Raise ValueError or TypeError if an entry of these fields could not be signed. Requires `enabled`."""
         now = datetime.now(timezone.utc)
-        self._message(RegistryEntry(*fields, registered_at=now, last_heartbeat=now, node_id=self._node_id))
+        self._check_signable(RegistryEntry(*fields, registered_at=now, last_heartbeat=now, node_id=self._node_id))
+
+    def _check_signable(self, entry: RegistryEntry) -> None:
+        """Raise unless the validator's scheme can sign the entry. `sign_entry` would silently omit a v1 signature."""
+        self._signer._verifiers[self._required_scheme].message(entry, self._public_key)
 
     def sign(self, entry: RegistryEntry) -> RegistryEntry:
         """Sign the table's entry with the id of `entry`, and return the signed entry."""
@@ -91,6 +95,7 @@ class OwnSignatures:
             # Other nodes may have copies with the old signature, which could win a merge if the stamps were equal.
             entry.hlc = self._table.merge_hlc(*entry.hlc)
         try:
+            self._check_signable(entry)
             self._signer.sign_entry(entry, self._identity)
         except ValueError as error:
             logger.error(

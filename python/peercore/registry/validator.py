@@ -65,19 +65,22 @@ class EntrySignatureValidator:
     Parameters
     ----------
     trusted_keys
-        The public keys to accept, as base64 text. With None or an empty set, every key is accepted. The validator does
-        not copy the set, so your changes to it apply at once, also to cached results.
+        The public keys to accept, as base64 text. The validator does not copy the set, so your changes to it apply at
+        once, also to cached results. With None or an empty set, every key is accepted until the validator first sees a
+        trusted key. From then on, an empty set accepts no key.
     signature_scheme
-        The default, ``"v1"``, is v1.2's scheme. ``"v2"`` covers every field except ``last_heartbeat``. An entry carries
-        its v2 signature in ``signature_v2``, in addition to the v1 signature.
+        The signature that an entry must have. The default, ``"v2"``, covers every field except ``last_heartbeat``. An
+        entry carries it in ``signature_v2``, in addition to the v1 signature. ``"v1"`` is v1.2's scheme, which covers
+        neither the name nor the status.
     allow_unsigned_dev
-        Accept entries that have no signature or v1.2's stub signature, as long as `trusted_keys` is empty. Real
+        Accept entries that have no signature or v1.2's stub signature, as long as every key is accepted. Real
         signatures are still checked. With this option, `sign_entry` writes the stub if the private key is None. Use it
         only for development.
     clock
         A function that returns seconds, by which cached results expire. The default is the monotonic clock.
     compat
-        ``"v1.2"`` makes `allow_unsigned_dev` default to True.
+        ``"v1.2"`` makes `signature_scheme` default to ``"v1"``, and `allow_unsigned_dev` to True. An empty set of
+        trusted keys then always accepts every key.
     """
 
     CACHE_SIZE = 10000
@@ -98,8 +101,10 @@ class EntrySignatureValidator:
         check_choice("signature_scheme", signature_scheme, (*SCHEMES, None))
         if clock is not None and not callable(clock):
             raise TypeError(f"clock must be callable, not {type(clock).__name__}")
-        self.trusted_keys: set[str] = set() if trusted_keys is None else trusted_keys
-        self.signature_scheme = signature_scheme or "v1"
+        self._v1_2 = v1_2
+        self._had_trusted_key = False
+        self.trusted_keys = set() if trusted_keys is None else trusted_keys
+        self.signature_scheme = signature_scheme or ("v1" if v1_2 else "v2")
         self.allow_unsigned_dev = v1_2 if allow_unsigned_dev is None else allow_unsigned_dev
         self._clock = clock or time.monotonic
         self._validations = self._hits = 0
@@ -162,7 +167,7 @@ class EntrySignatureValidator:
             return ValidationResult(True) if self._passes_unsigned(entry) else ValidationResult(False, _UNSIGNED)
         if not public_key:
             return ValidationResult(False, "Missing public key")
-        if self.trusted_keys and public_key not in self.trusted_keys:
+        if self._restricts_keys() and public_key not in self.trusted_keys:
             return ValidationResult(False, "Public key not in trusted set")
         try:
             found = self._verifier.look_up(entry, public_key, signature, now)
@@ -178,7 +183,7 @@ class EntrySignatureValidator:
         return ValidationResult(True) if signature == STUB_SIGNATURE and self._passes_unsigned(entry) else found
 
     def _passes_unsigned(self, entry: Any) -> bool:
-        if not self.allow_unsigned_dev or self.trusted_keys:
+        if not self.allow_unsigned_dev or self._restricts_keys():
             return False
         signature = getattr(entry, "signature", None)
         return not signature or signature == STUB_SIGNATURE
@@ -217,7 +222,7 @@ class EntrySignatureValidator:
         # The entry is modified last, so that an error leaves it unchanged.
         made.signature = v1
         made.public_key = public_key
-        if v2 is not None:
+        if v2 is not None or getattr(made, "signature_v2", None) is not None:  # an earlier signer's must not stay
             made.signature_v2 = v2
         return entry
 
@@ -226,14 +231,34 @@ class EntrySignatureValidator:
 
     # -- the trusted keys and the statistics
 
+    @property
+    def trusted_keys(self) -> set[str]:
+        """The trusted public keys, as base64 text. You may change the set, or assign another."""
+        # The set is stored under its own name, because `mock.patch.object` could not undo a change otherwise.
+        keys: set[str] = self.__dict__["trusted_keys"]
+        if keys:  # noted at each access, since the caller may be about to empty the set
+            self._had_trusted_key = True
+        return keys
+
+    @trusted_keys.setter
+    def trusted_keys(self, keys: set[str]) -> None:
+        if keys or self.__dict__.get("trusted_keys"):
+            self._had_trusted_key = True
+        self.__dict__["trusted_keys"] = keys
+
+    def _restricts_keys(self) -> bool:
+        """Return whether only the trusted keys are accepted, even if there are none."""
+        return bool(self.trusted_keys) or (self._had_trusted_key and not self._v1_2)
+
     def add_trusted_key(self, public_key: str) -> None:
         """Trust a public key, given as base64 text. Once any key is trusted, the validator rejects all others."""
         self.trusted_keys.add(public_key)
+        self._had_trusted_key = True
 
     def remove_trusted_key(self, public_key: str) -> None:
         """Stop trusting a public key. An unknown key is ignored.
 
-        If you remove the last trusted key, the validator accepts every key again, as in v1.2.
+        If you remove the last trusted key, the validator accepts no key. To accept all keys, create a new validator.
         """
         self.trusted_keys.discard(public_key)
 
@@ -255,7 +280,7 @@ class EntrySignatureValidator:
         }
 
     def __repr__(self) -> str:
-        trusted = len(self.trusted_keys) or "all"
+        trusted = len(self.trusted_keys) if self._restricts_keys() else "all"
         return f"<{type(self).__name__} scheme={self.signature_scheme} trusted_keys={trusted}>"
 
 

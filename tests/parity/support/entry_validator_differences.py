@@ -75,6 +75,16 @@ async def _key_no_longer_trusted(side: Side) -> Any:
     return validator.validate_entry(entry).valid
 
 
+async def _only_key_revoked(side: Side) -> Any:
+    validator = side.validator({PUBLIC_KEY})
+    validator.remove_trusted_key(PUBLIC_KEY)
+    return validator.validate_entry(side.signed_entry()).valid
+
+
+async def _default_scheme(side: Side) -> Any:
+    return side.signatures.EntrySignatureValidator(**side.compat).validate_entry(side.signed_entry()).reason
+
+
 async def _no_signature(side: Side) -> Any:
     result = await outcome(lambda: side.validator().validate_entry(side.entry()))
     return result if isinstance(result, str) else result.reason
@@ -117,6 +127,8 @@ DIFFERENCES = (
         (False, False),
     ),
     Difference("trust", "the set that is asked is today's", _key_no_longer_trusted, True, False, False),
+    Difference("only key revoked", "a revocation lets nobody in", _only_key_revoked, True, False, True),
+    Difference("scheme", "a v1 signature does not cover the status", _default_scheme, None, "Missing signature", None),
     Difference(
         "no signature",
         "a result, no error",

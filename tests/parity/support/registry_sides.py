@@ -102,8 +102,10 @@ class Side:
     # -- entry_validator
 
     def validator(self, trusted_keys: set[str] | None = None) -> Any:
-        """Make a validator as v1.2's is where the package ``ed25519`` is installed: it takes no unsigned entry."""
+        """Make a validator as v1.2's is where the package ``ed25519`` is installed: it requires a v1 signature."""
         options = {**self.compat, "allow_unsigned_dev": False} if self.compat else {}
+        if self.name == NATIVE:
+            options["signature_scheme"] = "v1"
         return self.signatures.EntrySignatureValidator(trusted_keys, **options)
 
     def key_manager(self) -> Any:

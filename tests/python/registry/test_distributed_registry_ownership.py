@@ -2,7 +2,7 @@
 
 import pytest
 from manual_clock import ManualClock
-from registry_nodes import EXPIRE_AFTER_S, NOW, NOW_MS, entry, gossip, make, rejected
+from registry_nodes import EXPIRE_AFTER_S, NOW, NOW_MS, entry, gossip, make, rejected, without
 
 from peercore import Identity
 from peercore.registry import own_agents, ownership
@@ -194,6 +194,21 @@ async def test_a_tombstone_is_signed_before_another_node_can_ask_for_it(scheme):
     here.unregister_local("x")
     await talk(there)  # a round of `here` would renew the signature
     assert (there.get_entry("x"), rejected(there)) == (None, {})
+
+
+@SCHEMES
+async def test_an_identity_makes_both_signatures_whatever_the_validator_requires(scheme):
+    own = await checking(scheme=scheme, identity=OWN).register_local("x", "X", "http://x", [])
+    assert all(EntrySignatureValidator(signature_scheme=each).validate_entry(own).valid for each in ("v1", "v2"))
+
+
+@pytest.mark.parametrize("removed", [(), ("signature_v2",)])
+async def test_by_default_a_relay_cannot_turn_a_signed_entry_into_a_tombstone(removed):
+    own = await make("there", identity=OWN).register_local("x", "X", "http://x", [])
+    registry = make(validator=EntrySignatureValidator())
+    await arrive(registry, own)
+    await arrive(registry, without({**own.to_dict(), "status": "tombstone", "hlc": [NOW_MS + 5000, 0]}, *removed))
+    assert (registry.get_entry("x").endpoint, rejected(registry)) == ("http://x", {"bad_signature": 1})
 
 
 async def test_a_signature_of_the_application_is_left_alone():

@@ -76,9 +76,11 @@ def test_the_signed_bytes_are_those_of_v1_2(**changes: Any) -> None:
         ({"signature": SIGNATURE[:-4] + "AA==", "public_key": PUBLIC_KEY}, "Signature verification failed"),
     ],
 )
-def test_reasons_come_in_the_documented_order(changes: dict[str, Any], reason: str) -> None:
-    validator = EntrySignatureValidator({PUBLIC_KEY})
-    assert validator.validate_entry(stand_in(**changes)) == ValidationResult(False, reason)
+@pytest.mark.parametrize("scheme", ["v1", "v2"])
+def test_reasons_come_in_the_documented_order(changes: dict[str, Any], reason: str, scheme: str) -> None:
+    validator = EntrySignatureValidator({PUBLIC_KEY}, signature_scheme=scheme)
+    made = stand_in(**changes, signature_v2=changes["signature"])
+    assert validator.validate_entry(made) == ValidationResult(False, reason)
 
 
 @pytest.mark.parametrize(
@@ -95,11 +97,13 @@ def test_reasons_come_in_the_documented_order(changes: dict[str, Any], reason: s
     ],
     ids=lambda changes: f"{next(iter(changes))}={next(iter(changes.values()))!r}"[:40],
 )
-def test_what_is_no_entry_is_malformed_and_raises_nothing(changes: dict[str, Any]) -> None:
-    validator = EntrySignatureValidator()
+@pytest.mark.parametrize("scheme", ["v1", "v2"])
+def test_what_is_no_entry_is_malformed_and_raises_nothing(changes: dict[str, Any], scheme: str) -> None:
+    validator = EntrySignatureValidator(signature_scheme=scheme)
     made = stand_in(signature=SIGNATURE, public_key=PUBLIC_KEY)
     for name, value in changes.items():
         setattr(made, name, value)
+    made.signature_v2 = made.signature
     assert validator.validate_entry(made) == ValidationResult(False, "Malformed entry")
     assert validator.get_stats()["cache_size"] == 0
 
@@ -112,7 +116,7 @@ def test_other_objects_have_no_signature(thing: Any) -> None:
 class Hostile:
     """An entry whose attributes raise."""
 
-    signature, public_key = SIGNATURE, PUBLIC_KEY
+    signature_v2, public_key = SIGNATURE, PUBLIC_KEY
 
     def __init__(self, error: BaseException) -> None:
         self._error = error
@@ -140,7 +144,9 @@ def test_arbitrary_values_in_fields_raise_nothing(thing: Any, name: str) -> None
     names = ("entity_id", "endpoint", "capabilities", "version", "registered_at", "node_id", "signature", "public_key")
     made = stand_in(signature=SIGNATURE, public_key=PUBLIC_KEY)
     setattr(made, names["abcdefgh".index(name)], thing)
-    assert EntrySignatureValidator().validate_entry(made).valid is False
+    made.signature_v2 = made.signature
+    for scheme in ("v1", "v2"):
+        assert EntrySignatureValidator(signature_scheme=scheme).validate_entry(made).valid is False
 
 
 def test_an_answer_is_known_for_its_time() -> None:
@@ -216,10 +222,10 @@ def test_what_is_no_private_key() -> None:
 def test_a_failed_signature_changes_nothing() -> None:
     made = entry(node_id="a|b")
     with pytest.raises(ValueError, match=r"node_id contains '\|'"):
-        EntrySignatureValidator().sign_entry(made, SEED)
+        EntrySignatureValidator(signature_scheme="v1").sign_entry(made, SEED)
     assert (made.signature, made.public_key) == (None, None)
     with pytest.raises(TypeError, match="capabilities must be a list, not int"):
-        EntrySignatureValidator().sign_entry(stand_in(capabilities=5), SEED)
+        EntrySignatureValidator(signature_scheme="v1").sign_entry(stand_in(capabilities=5), SEED)
 
 
 def test_key_manager() -> None:
@@ -283,7 +289,7 @@ def test_the_module_is_v1_2s() -> None:
 
 def test_a_validator_shows_no_keys_and_goes_when_it_is_dropped() -> None:
     validator = EntrySignatureValidator({PUBLIC_KEY})
-    assert repr(validator) == "<EntrySignatureValidator scheme=v1 trusted_keys=1>"
+    assert repr(validator) == "<EntrySignatureValidator scheme=v2 trusted_keys=1>"
     validator.validate_entry(signed())
     reference = weakref.ref(validator)
     del validator

@@ -21,9 +21,9 @@ def signed_ones(count: int) -> list[Any]:
 async def test_answers_are_in_the_order_of_the_entries() -> None:
     entries = signed_ones(6)
     entries[1].version = 99
-    entries[3].signature = None
+    entries[3].signature_v2 = None
     entries[4].public_key = None
-    entries[5].entity_id = "a|b"
+    entries[5].entity_id = "\ud800"
     validator = EntrySignatureValidator()
     one_by_one = [EntrySignatureValidator().validate_entry(made) for made in entries]
     assert await validator.validate_entries(iter(entries)) == one_by_one

@@ -31,10 +31,14 @@ def unsigned_dev(**options: Any) -> EntrySignatureValidator:
 
 
 def test_decision_signature_scheme_default() -> None:
-    assert EntrySignatureValidator().signature_scheme == "v1"
+    assert EntrySignatureValidator().signature_scheme == "v2"
     made = signed("v1")
     assert made.signature == SIGNATURE
     assert made.signature_v2 is None
+
+
+def test_a_v1_signature_removes_the_v2_signature_of_an_earlier_signer() -> None:
+    assert EntrySignatureValidator(signature_scheme="v1").sign_entry(signed("v2"), bytes(32)).signature_v2 is None
 
 
 def test_decision_signature_scheme_unknown() -> None:
@@ -47,7 +51,7 @@ def test_decision_signature_scheme_v2_stands_beside_v1_so_that_both_kinds_of_nod
     assert made.signature == SIGNATURE
     assert len(base64.b64decode(made.signature_v2, validate=True)) == 64
     assert made.signature_v2 != made.signature
-    assert EntrySignatureValidator().validate_entry(made).valid
+    assert EntrySignatureValidator(signature_scheme="v1").validate_entry(made).valid
     assert EntrySignatureValidator(signature_scheme="v2").validate_entry(made).valid
 
 
@@ -138,38 +142,43 @@ def test_decision_signature_scheme_v2_fields_of_another_type_are_malformed(chang
     made = stand_in(signature=SIGNATURE, signature_v2=SIGNATURE, public_key=PUBLIC_KEY, **changes)
     validator = EntrySignatureValidator(signature_scheme="v2")
     assert validator.validate_entry(made).reason == "Malformed entry"
-    assert EntrySignatureValidator().validate_entry(made).valid
+    assert EntrySignatureValidator(signature_scheme="v1").validate_entry(made).valid
 
 
 # -- no Ed25519
 
 
 @pytest.mark.parametrize("fields", [{}, {"signature": None}, {"signature": ""}, STUB, {"signature": "stub-signature"}])
-def test_decision_stub_mode_lets_unsigned_entries_pass_only_when_asked_for(fields: dict[str, Any]) -> None:
-    made = stand_in(**fields)
-    assert EntrySignatureValidator().validate_entry(made).valid is False
-    if fields == {"signature": "stub-signature"}:
-        assert unsigned_dev().validate_entry(made).reason == "Missing public key"
+@pytest.mark.parametrize("scheme", ["v1", "v2"])
+def test_decision_stub_mode_lets_unsigned_entries_pass_only_when_asked_for(fields: dict[str, Any], scheme: str) -> None:
+    made, validator = stand_in(**fields), unsigned_dev(signature_scheme=scheme)
+    assert EntrySignatureValidator(signature_scheme=scheme).validate_entry(made).valid is False
+    if fields == {"signature": "stub-signature"} and scheme == "v1":
+        assert validator.validate_entry(made).reason == "Missing public key"
     else:
-        assert unsigned_dev().validate_entry(made) == ValidationResult(True)
-        assert unsigned_dev().validate_entry(made) == ValidationResult(True)
+        assert validator.validate_entry(made) == ValidationResult(True)
+        assert validator.validate_entry(made) == ValidationResult(True)
 
 
-def test_decision_stub_mode_checks_a_real_signature_all_the_same() -> None:
-    made = signed("v1")
-    assert unsigned_dev().validate_entry(made).valid
+@pytest.mark.parametrize("scheme", ["v1", "v2"])
+def test_decision_stub_mode_checks_a_real_signature_all_the_same(scheme: str) -> None:
+    made, validator = signed(scheme), unsigned_dev(signature_scheme=scheme)
+    assert validator.validate_entry(made).valid
     made.version = 2
-    assert unsigned_dev().validate_entry(made).reason == "Signature verification failed"
+    assert validator.validate_entry(made).reason == "Signature verification failed"
 
 
-def test_decision_stub_mode_ends_with_trusted_keys() -> None:
-    validator = unsigned_dev(trusted_keys={PUBLIC_KEY})
-    assert validator.validate_entry(entry()).reason == "Missing signature"
-    assert validator.validate_entry(stand_in(**STUB)).reason == "Public key not in trusted set"
+@pytest.mark.parametrize(("scheme", "reason"), [("v1", "Public key not in trusted set"), ("v2", "Missing signature")])
+def test_decision_stub_mode_ends_with_trusted_keys(scheme: str, reason: str) -> None:
+    validator = unsigned_dev(trusted_keys={PUBLIC_KEY}, signature_scheme=scheme)
+    for _ in ("while the key is trusted", "after its revocation"):
+        assert validator.validate_entry(entry()).reason == "Missing signature"
+        assert validator.validate_entry(stand_in(**STUB)).reason == reason
+        validator.remove_trusted_key(PUBLIC_KEY)
 
 
 async def test_decision_stub_mode_holds_for_batches() -> None:
-    entries = [entry(), stand_in(**STUB), signed("v1"), stand_in(signature=SIGNATURE, public_key=PUBLIC_KEY, version=2)]
+    entries = [entry(), stand_in(**STUB), signed("v2"), stand_in(signature=SIGNATURE, public_key=PUBLIC_KEY, version=2)]
     assert [result.valid for result in await unsigned_dev().validate_entries(entries)] == [True, True, True, False]
     results = await EntrySignatureValidator().validate_entries(entries)
     assert [result.valid for result in results] == [False, False, True, False]

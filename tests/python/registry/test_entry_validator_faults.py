@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 from datetime import datetime, timedelta, timezone
 from typing import Any
+from unittest import mock
 
 import pytest
 from manual_clock import ManualClock
-from signed_entries import PUBLIC_KEY, SEED, SIGNATURE, entry, stand_in
+from signed_entries import PUBLIC_KEY, SEED, entry, stand_in
 
 from peercore.registry.entry import RegistryEntry
 from peercore.services.distributed_registry import DistributedRegistry
@@ -74,9 +75,10 @@ def test_a_tampered_entry_does_not_pass_as_known(name: str) -> None:
 def test_the_rest_of_the_signature_and_the_key_count_too() -> None:
     validator, made = EntrySignatureValidator(), signed()
     assert validator.validate_entry(made).valid
-    made.signature = SIGNATURE[:16] + "A" * (len(SIGNATURE) - 18) + "=="
+    signature = made.signature_v2
+    made.signature_v2 = signature[:16] + "A" * (len(signature) - 18) + "=="
     assert validator.validate_entry(made).valid is False
-    made.signature, made.public_key = SIGNATURE, "B" + PUBLIC_KEY[1:]
+    made.signature_v2, made.public_key = signature, "B" + PUBLIC_KEY[1:]
     assert validator.validate_entry(made).valid is False
 
 
@@ -88,6 +90,47 @@ def test_changes_of_the_trusted_keys_hold_at_once() -> None:
     assert validator.validate_entry(made).reason == "Public key not in trusted set"
     validator.add_trusted_key(PUBLIC_KEY)
     assert validator.validate_entry(made) == ValidationResult(True, None, True)
+
+
+WAYS_TO_TRUST = {
+    "add_trusted_key": lambda validator: validator.add_trusted_key(PUBLIC_KEY),
+    "assignment": lambda validator: setattr(validator, "trusted_keys", {PUBLIC_KEY}),
+    "attribute": lambda validator: validator.trusted_keys.add(PUBLIC_KEY),
+}
+WAYS_TO_REVOKE = {
+    "remove_trusted_key": lambda validator: validator.remove_trusted_key(PUBLIC_KEY),
+    "assignment": lambda validator: setattr(validator, "trusted_keys", set()),
+    "attribute": lambda validator: validator.trusted_keys.clear(),
+}
+
+
+@pytest.mark.parametrize("revoke", WAYS_TO_REVOKE)
+@pytest.mark.parametrize("trust", WAYS_TO_TRUST)
+@pytest.mark.parametrize("compat", [None, "v1.2"])
+def test_revoking_the_only_key_trusts_none_except_with_compat(trust: str, revoke: str, compat: str | None) -> None:
+    validator = EntrySignatureValidator(compat=compat)
+    WAYS_TO_TRUST[trust](validator)
+    WAYS_TO_REVOKE[revoke](validator)
+    assert validator.validate_entry(signed()).reason == (None if compat else "Public key not in trusted set")
+    assert repr(validator).endswith("trusted_keys=all>" if compat else "trusted_keys=0>")
+
+
+@pytest.mark.parametrize("is_filled_later", [False, True])
+def test_emptying_the_callers_set_trusts_none(is_filled_later: bool) -> None:
+    keys = set() if is_filled_later else {PUBLIC_KEY}
+    validator = EntrySignatureValidator(keys)
+    if is_filled_later:
+        keys.add(PUBLIC_KEY)
+        assert validator.validate_entry(signed()).valid
+    keys.clear()
+    assert validator.validate_entry(signed()).reason == "Public key not in trusted set"
+
+
+def test_a_patch_of_the_trusted_keys_is_undone() -> None:
+    validator = EntrySignatureValidator({PUBLIC_KEY})
+    with mock.patch.object(validator, "trusted_keys", {"another"}):
+        assert not validator.validate_entry(signed()).valid
+    assert validator.validate_entry(signed()).valid
 
 
 def test_what_is_kept_is_bounded() -> None:
@@ -111,7 +154,7 @@ def test_an_entry_without_signature_is_answered(signature: Any) -> None:
 
 @pytest.mark.parametrize("name", ["entity_id", "endpoint", "node_id"])
 def test_the_delimiter_in_a_field_is_refused(name: str) -> None:
-    validator = EntrySignatureValidator()
+    validator = EntrySignatureValidator(signature_scheme="v1")
     with pytest.raises(ValueError, match=f"{name} contains"):
         validator.sign_entry(entry(**{name: "a|b"}), SEED)
     made = signed()
