@@ -183,7 +183,7 @@ async def test_middleware_headers_and_exclusions(rate_limiter: Side) -> None:
     for path in ("/health", "/docs", "/openapi.json"):
         assert "x-ratelimit-limit" not in (await call(app, scope(path)))[1]
     await call(app, scope("/other", client=None))
-    assert list(app.rate_limiter._buckets) == ["192.0.2.1:/items", "unknown:/other"]
+    assert [key.partition(":")[0] for key in app.rate_limiter._buckets] == ["192.0.2.1", "unknown"]
     assert app.exclude_paths == {"/health", "/docs", "/openapi.json"}
 
 
@@ -283,7 +283,7 @@ async def test_dependency(rate_limiter: Side) -> None:
     assert raised.value.status_code == 429
     assert raised.value.detail == {"error": "Rate limit exceeded"}
     assert raised.value.headers == {"Retry-After": str(int(retry_after))}
-    assert list(limiter._buckets) == ["192.0.2.1:/a"]
+    assert [key.partition(":")[0] for key in limiter._buckets] == ["192.0.2.1"]
 
 
 async def test_middleware_can_be_extended_by_dispatch(rate_limiter: Side) -> None:

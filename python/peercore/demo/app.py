@@ -67,7 +67,7 @@ def protected_app() -> Any:
     for path, (requests_per_minute, burst) in LIMITS.items():
         endpoint.set_limit(path, requests_per_minute, burst)
     app = bare_app()
-    app.add_middleware(native.RateLimitMiddleware, rate_limiter=endpoint, key_by="route", headers="both")
+    app.add_middleware(native.RateLimitMiddleware, rate_limiter=endpoint, headers="both")
     return app
 
 

@@ -191,7 +191,7 @@ COMPONENTS = {
             Metric("cached_answers", "Cached validation results.", "cache_size"),
             Metric(
                 "trusted_keys",
-                "Trusted keys. 0 accepts any key, unless there was one.",
+                "Trusted keys. With 0, any key is accepted, unless one was trusted before.",
                 "trusted_keys_count",
             ),
         ),

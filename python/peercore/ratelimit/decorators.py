@@ -7,8 +7,9 @@ bucket's key. `wrappers` builds the wrapper function, and `refusal` builds the e
 from __future__ import annotations
 
 import inspect
+import sys
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from peercore.compat import check_compat
@@ -51,14 +52,17 @@ def rate_limit(
 ) -> Decorator:
     """Return a decorator that limits how often each client may call a function.
 
-    You can decorate an endpoint, a WebSocket endpoint, a stream or a dependency of FastAPI or Starlette. A generator
-    function stays a generator function. If you await a call of it, the limit is checked at once and you get the
-    generator. Any other function becomes a coroutine function. A plain ``def`` runs in the thread pool when it serves a
-    request, and in the caller's thread otherwise.
+    You can decorate an endpoint, a WebSocket endpoint, a stream or a dependency of FastAPI or Starlette. A function
+    stays synchronous, async or a generator function. If you await a call of a generator function, the limit is checked
+    at once and you get the generator.
+
+    A synchronous function can wait for Redis or for an async `key_func` only if FastAPI or Starlette runs it. Elsewhere
+    its call raises `RuntimeError` for Redis, and `TypeError` for the `key_func`.
 
     The decorator identifies the client by the ``Request`` or ``WebSocket`` among the arguments. If the function takes
-    neither, or is a generator, its signature gains a keyword parameter that FastAPI fills in. Calls outside a request
-    share the client ``"unknown"``. An admitted request has the limiter's info as ``request.state.rate_limit_info``.
+    neither, or is not a coroutine function, its signature gains a keyword parameter that FastAPI fills in. Calls
+    outside a request share the client ``"unknown"``. An admitted request has the limiter's info as
+    ``request.state.rate_limit_info``.
 
     A refused call raises ``HTTPException`` with status 429. If neither FastAPI nor Starlette is installed, it raises
     `RateLimitExceeded`. A refused WebSocket gets status 429 too. Where that response cannot be sent, the WebSocket is
@@ -87,7 +91,8 @@ def rate_limit(
         The limiter that keeps the buckets. By default, each function gets a limiter of its own. A bucket's key is
         ``<client>:<function name>``. If a second function of the same name uses the limiter, its keys end in ``#2``.
     compat
-        ``"v1.2"`` selects v1.2's behaviour. A `burst_size` of 0 then selects the default.
+        ``"v1.2"`` selects v1.2's behaviour. A `burst_size` of 0 then selects the default, and a synchronous function
+        becomes a coroutine function.
     store, name, on_store_error, store_timeout
         These options are passed to the function's own `TokenBucketRateLimiter`, so you cannot combine them with
         `limiter`. Functions with the same `name` and the same shared store use the same buckets, whose keys are
@@ -131,7 +136,7 @@ def rate_limit(
                 on_store_error=on_store_error,
                 store_timeout=store_timeout,
             )
-        wrapper = checked(func, _Limit(name or function_name, own, config, client_of))
+        wrapper = checked(func, _Limit(name or function_name, own, config, client_of), v1_2=v1_2)
         wrapper.rate_limiter = own  # type: ignore[attr-defined]
         return wrapper
 
@@ -172,18 +177,24 @@ class _Limit:
             number += 1
             self._name = f"{name}#{number}"
 
-    async def admit(self, connection: Any) -> None:
-        client = self._client_of(connection)
+    def admit(self, connection: Any) -> Awaitable[None]:
+        return self._admit_client(connection, self._client_of(connection))
+
+    async def _admit_client(self, connection: Any, client: Any) -> None:
         if type(client) is not str and inspect.isawaitable(client):
             client = await client
         _enforce(connection, *await self._limiter.check_rate_limit(self._key(client), self._config))
 
     def admit_now(self, connection: Any) -> None:
         client = self._client_of(connection)
-        if type(client) is not str and inspect.isawaitable(client):
+        is_async = type(client) is not str and inspect.isawaitable(client)
+        must_wait = is_async or getattr(self._limiter, "_remote", None) is not None
+        if must_wait and _run_from_worker_thread(self._admit_client, connection, client):
+            return
+        if is_async:
             if inspect.iscoroutine(client):
                 client.close()
-            raise TypeError(f"the generator {self._name} cannot wait for an async key_func: await its call first")
+            raise TypeError(f"the synchronous function {self._name} cannot wait for an async key_func: make it async")
         _enforce(connection, *self._limiter.check_now(self._key(client), self._config))
 
     def _key(self, client: Any) -> Any:
@@ -193,6 +204,27 @@ class _Limit:
 
 _limits: weakref.WeakValueDictionary[tuple[int, str], _Limit] = weakref.WeakValueDictionary()
 """The limits by limiter id and name. A collected function frees its name, so a redefined one keeps its buckets."""
+
+
+def _run_from_worker_thread(work: Callable[..., Awaitable[None]], *arguments: Any) -> bool:
+    """Run `work` on the event loop, from a thread of Starlette's pool. In any other thread, only return False."""
+    if "anyio" not in sys.modules:
+        return False
+    from anyio import from_thread
+
+    has_started = False
+
+    async def start(*given: Any) -> None:
+        nonlocal has_started
+        has_started = True
+        await work(*given)
+
+    try:
+        from_thread.run(start, *arguments)
+    except RuntimeError:  # which is also how AnyIO refuses other threads
+        if has_started:
+            raise
+    return has_started
 
 
 def _enforce(connection: Any, allowed: bool, info: dict[str, Any]) -> None:

@@ -36,14 +36,15 @@ async def check_rate_limit(
     request: HTTPConnection,
     limiter: Limiter = Depends(_DefaultLimiter()),  # noqa: B008  # FastAPI's form
 ) -> None:
-    """Limit a request or a WebSocket's handshake by client and path. Use it as ``Depends(check_rate_limit)``.
+    """Limit a request or a WebSocket's handshake by client and route. Use it as ``Depends(check_rate_limit)``.
 
     A request that a middleware has already counted against the same limit is not counted again.
 
     Parameters
     ----------
     request
-        The ``Request`` or ``WebSocket``. The bucket's key is ``<client>:<path>``.
+        The ``Request`` or ``WebSocket``. The bucket's key is ``<client>:<route>``, with the route's template, such as
+        ``/items/{id}``. In compatibility mode, it has the request's path instead.
     limiter
         The default is the limiter of `get_rate_limiter`. For limits by path, write a dependency that awaits this
         function with an `EndpointRateLimiter`.
@@ -57,8 +58,9 @@ async def check_rate_limit(
     """
     scope = request.scope
     target = Target(limiter)
-    path, rule = target.locate(scope)
-    client = client_id(client_host(scope), checked_prefix(IPV6_PREFIX, check_compat(None)))
+    v1_2 = check_compat(None)
+    path, rule = target.locate(scope, by_route=not v1_2)
+    client = client_id(client_host(scope), checked_prefix(IPV6_PREFIX, v1_2))
     allowed, info = await target.check(scope, bounded_key(f"{client}:{path}"), target.config(rule))
     if not allowed:
         raise refusal(info, request, every_header=False)

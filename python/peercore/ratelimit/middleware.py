@@ -21,7 +21,7 @@ from peercore.ratelimit.denial_log import DenialLog, logger
 from peercore.ratelimit.keys import extended_key
 from peercore.ratelimit.paths import is_template, matching_template, request_paths, shape
 from peercore.ratelimit.refusal import http_exception
-from peercore.ratelimit.routes import all_templates, router_of
+from peercore.ratelimit.routes import all_templates, router_of, serves_files
 from peercore.ratelimit.settings import flag
 from peercore.ratelimit.target import COUNTED, Target
 
@@ -64,8 +64,8 @@ class RateLimitMiddleware:
     key_func
         A synchronous or async function that takes a Starlette ``Request`` and returns the bucket's key. The function
         cannot read the request's body. If the path has a limit of its own, the path is appended to the key. The default
-        key is ``<client>:<path>``. A key of more than 512 characters is shortened with a digest. The log shows only
-        a digest of a result that has more than 20 characters, unless the result begins with an IP address.
+        key is ``<client>:<route>``; see `key_by`. A key of more than 512 characters is shortened with a digest. The log
+        shows only a digest of a result that has more than 20 characters, unless the result begins with an IP address.
     exclude_paths
         The paths and templates that are never limited. You may write them with or without the root path. The default is
         ``/health``, ``/docs`` and ``/openapi.json``.
@@ -80,9 +80,10 @@ class RateLimitMiddleware:
     apply_endpoint_limits
         With False, the middleware ignores the limits that were set for single paths.
     key_by
-        With ``"path"``, each path has its own buckets. With ``"route"``, the key has the route's template, such as
-        ``/items/{id}``, in place of the path. All paths without a route then share the template ``*``, so a client
-        gains nothing by varying paths.
+        With ``"route"``, the key has the route's template, such as ``/items/{id}``. All paths without a route share the
+        template ``*``, so a client gains nothing by varying paths. Only ``StaticFiles`` has a bucket for each path.
+        With ``"path"``, every path has its own buckets. The default is ``"route"``, unless there is a `key_func` or
+        `compat` is ``"v1.2"``.
     ipv6_prefix
         IPv6 addresses that share this many leading bits count as one client. With 128, each address is a client.
     headers
@@ -112,7 +113,7 @@ class RateLimitMiddleware:
         raise_on_limit: bool = False,
         integer_retry_after: bool | None = None,
         apply_endpoint_limits: bool = True,
-        key_by: str = "path",
+        key_by: str | None = None,
         ipv6_prefix: int = IPV6_PREFIX,
         headers: str = wire.X_RATELIMIT,
         problem_json: bool = False,
@@ -129,7 +130,9 @@ class RateLimitMiddleware:
         self._raise_on_limit = flag("raise_on_limit", raise_on_limit) or v1_2
         self._integer_retry_after = flag("integer_retry_after", integer_retry_after) or v1_2
         self._apply_endpoint_limits = flag("apply_endpoint_limits", apply_endpoint_limits) and not v1_2
-        self._by_route = _one_of("key_by", key_by, ("path", "route")) == "route"
+        if key_by is None:
+            key_by = "route" if self.key_func is _DEFAULT_KEY_FUNC and not v1_2 else "path"
+        self._by_route = _one_of("key_by", key_by, ("path", "route")) == "route" and not serves_files(app)
         self._ipv6_prefix = checked_prefix(ipv6_prefix, v1_2)
         self._excluded_templates = list(filter(is_template, self.exclude_paths))
         self._inner = app  # `dispatch` replaces `app`
@@ -145,7 +148,7 @@ class RateLimitMiddleware:
 
     @staticmethod
     def _default_key_func(request: Request) -> str:
-        """Key of a request: "<client or 'unknown'>:<path>"."""
+        """Return v1.2's key, "<client or 'unknown'>:<path>". By route, `__call__` uses the template instead."""
         return f"{client_id(client_host(request.scope))}:{request_paths(request.scope)[0]}"
 
     def __repr__(self) -> str:

@@ -32,12 +32,13 @@ _ESCAPE = re.compile(r"\\(\W)")
 class IndexedRoute:
     """A route's attributes, read once because FastAPI's proxies for included routes are slow."""
 
-    __slots__ = ("_below", "_route", "is_mount", "matches", "path", "regex", "shape")
+    __slots__ = ("_below", "_route", "app", "is_mount", "matches", "path", "regex", "shape")
 
     def __init__(self, route: Any) -> None:
         self._route = route
         self._below: RouteIndex | None = None
         self.matches: Callable[[Mapping[str, Any]], tuple[Any, Any]] = route.matches
+        self.app = getattr(route, "app", None)
         self.path: str = getattr(route, "path", None) or ""
         self.shape = shape(self.path)
         self.regex = _deciding_regex(route)

@@ -6,6 +6,7 @@ router below the middleware, and matches the request against the routes that `ro
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -13,6 +14,8 @@ from peercore.ratelimit.route_index import IndexedRoute, RouteIndex, flat, index
 
 UNMATCHED = "*"
 """Stands for every path that the application has no route for."""
+FILES = "**"
+"""Ends the template of a route that serves static files."""
 
 _MAX_LAYERS = 64
 
@@ -31,13 +34,33 @@ def router_of(app: Any) -> Any:
     return next((layer for layer in layers(app) if hasattr(layer, "routes")), None)
 
 
+def serves_files(app: Any) -> bool:
+    """Return whether `app` is Starlette's ``StaticFiles``, perhaps inside middleware."""
+    module = sys.modules.get("starlette.staticfiles")
+    return module is not None and any(isinstance(layer, module.StaticFiles) for layer in layers(app))
+
+
 def route_template(router: Any, scope: Mapping[str, Any]) -> str:
     """Return the template of the route that will serve a request, as "/items/{id}", or `UNMATCHED`.
 
     Mounts and nested routers are joined. A route that knows the path but not the method counts as well.
     """
+    if router is None:
+        return UNMATCHED
     index = index_of(router)
-    return (index and _template(index, dict(scope))) or UNMATCHED
+    return (index and _template(index, dict(scope))) or _frontend_template(router, scope) or UNMATCHED
+
+
+def mount_template(scope: Mapping[str, Any]) -> str:
+    """Return the template of the mounts that a request has passed, as "/tenants/{id}", or "" if there are none."""
+    root: str = scope.get("root_path", "")
+    outermost_root = scope.get("app_root_path", root)
+    mounts = root.removeprefix(outermost_root)
+    if not mounts or not scope.get("path_params"):
+        return mounts
+    # The root path has the values of the mounts' parameters. The outermost router knows their names.
+    template = route_template(scope.get("router"), {**scope, "root_path": outermost_root})
+    return "" if template == UNMATCHED else "/".join(template.split("/")[: mounts.count("/") + 1])
 
 
 def has_route(router: Any, wanted: str) -> bool:
@@ -73,9 +96,16 @@ def _joined(route: IndexedRoute, scope: dict[str, Any], child_scope: Any) -> str
     below = route.below()
     if below is None:
         # A mounted application that is no Starlette one, such as static files: its routes are unknown.
-        return f"{route.path}/{UNMATCHED}"
-    rest = _template(below, {**scope, **child_scope})
+        return f"{route.path}/{FILES if serves_files(route.app) else UNMATCHED}"
+    scope = {**scope, **child_scope}
+    rest = _template(below, scope) or _frontend_template(router_of(route.app), scope)
     return None if rest is None else route.path + rest
+
+
+def _frontend_template(router: Any, scope: Mapping[str, Any]) -> str | None:
+    """Return a template if FastAPI's ``frontend`` serves the request. Its static files are not among the routes."""
+    match = getattr(getattr(router, "router", router), "_match_low_priority", None)
+    return f"/{FILES}" if match is not None and match(dict(scope))[0].name == "FULL" else None
 
 
 def _has_shape(index: RouteIndex | None, wanted: str) -> bool:

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 from peercore.ratelimit.headers import Info, Policy
 from peercore.ratelimit.paths import matching_template, request_paths, shape
-from peercore.ratelimit.routes import UNMATCHED, has_route, route_template
+from peercore.ratelimit.routes import FILES, UNMATCHED, has_route, mount_template, route_template
 
 COUNTED = "peercore.rate_limits"
 """Entry of the ASGI scope: (limiter, key, configuration, info) for each middleware that the request is inside."""
@@ -79,18 +79,24 @@ class Target:
             if path in limits:
                 return paths[0], path
         router = router or scope.get("app")
+        otherwise = paths[0], paths[1] if len(paths) > 1 else paths[0]
         if by_route:
-            root = scope.get("root_path", "")
             rule = route_template(router, scope)
-            otherwise = root.removeprefix(scope.get("app_root_path", root)) + rule, rule
-        else:
-            otherwise = paths[0], paths[1] if len(paths) > 1 else paths[0]
+            if not self._keeps_path(rule, otherwise[1]):
+                otherwise = mount_template(scope) + rule, rule
         if limits and otherwise[1] not in limits:
             for path in paths:
                 template = matching_template(limits, path)
                 if template is not None and not _names_another_route(template, router, scope):
                     return paths[0].removesuffix(path) + template, template
         return otherwise
+
+    def _keeps_path(self, template: str, path: str) -> bool:
+        """Return whether a request needs the bucket of its path, although the others are keyed by route."""
+        if template.endswith(FILES):  # one page loads many static files at once
+            return True
+        # An overridden `get_limit` may have a limit for the path, which it could not find by an unknown route.
+        return template.endswith(UNMATCHED) and not self.is_default(self.config(path))
 
     def config(self, rule: str) -> Any:
         """Return the configuration of `rule`; None leaves it to the limiter."""

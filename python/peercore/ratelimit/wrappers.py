@@ -12,8 +12,8 @@ import functools
 import inspect
 import sys
 import types
-from collections.abc import AsyncGenerator, Callable, Generator, Iterator
-from typing import Any, Protocol
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator
+from typing import Any, Protocol, cast
 
 from peercore.base.lazy_annotations import signature_of
 
@@ -23,15 +23,15 @@ Function = Callable[..., Any]
 class Check(Protocol):
     """A check that raises to deny a call. `connection` is the Request or WebSocket being served, or None."""
 
-    async def admit(self, connection: Any) -> None:
+    def admit(self, connection: Any) -> Awaitable[None]:
         """Check a call."""
 
     def admit_now(self, connection: Any) -> None:
         """Check a call from code that cannot await."""
 
 
-def checked(func: Function, check: Check) -> Function:
-    """Return a wrapper of `func` that runs `check` first."""
+def checked(func: Function, check: Check, *, v1_2: bool) -> Function:
+    """Return a wrapper of `func` that runs `check` first. With `v1_2`, that of a synchronous function is async."""
     layers = list(_layers(func))
     is_async_generator = any(map(inspect.isasyncgenfunction, layers))
     is_generator = any(map(inspect.isgeneratorfunction, layers))
@@ -56,10 +56,13 @@ def checked(func: Function, check: Check) -> Function:
             result = func(*args, **kwargs)
         return await result if inspect.isawaitable(result) else result
 
-    def generator(*args: Any, **kwargs: Any) -> Generator[Any, Any, Any]:
+    def plain(*args: Any, **kwargs: Any) -> Any:
         if from_fastapi(kwargs) is None:
             check.admit_now(_connection_in(args, kwargs))
-        return (yield from func(*args, **kwargs))
+        return func(*args, **kwargs)
+
+    def generator(*args: Any, **kwargs: Any) -> Generator[Any, Any, Any]:
+        return (yield from plain(*args, **kwargs))
 
     async def async_generator(*args: Any, **kwargs: Any) -> AsyncGenerator[Any, Any]:
         if from_fastapi(kwargs) is None:
@@ -80,17 +83,22 @@ def checked(func: Function, check: Check) -> Function:
                         resume = items.athrow
                         value = error
 
-    wrapper: Any = async_generator if is_async_generator else generator if is_generator else coroutine
+    wrapper: Any
+    if is_async_generator or is_generator:
+        wrapper = async_generator if is_async_generator else generator
+    else:
+        wrapper = plain if is_plain and not v1_2 else coroutine
     functools.update_wrapper(wrapper, func)
     if signature is not None:
         if wrapper is not coroutine:
-            # A generator's body runs after the response has started, too late for a 429: FastAPI runs the check.
+            # FastAPI runs the check, on its event loop. A synchronous function cannot await it, and a generator's body
+            # runs after the response has started, too late for a 429.
             signature = _with_dependency(signature, hidden, check)
         elif not any(_is_connection(parameter.annotation) for parameter in signature.parameters.values()):
             signature = _with_dependency(signature, hidden, None)
         wrapper.__signature__ = signature
     if not (is_generator or is_async_generator):
-        return coroutine
+        return cast(Function, wrapper)
     function = _GeneratorFunction(wrapper)
     functools.update_wrapper(function, wrapper)
     function.awaited = coroutine

@@ -8,6 +8,8 @@ C++ core (`peercore._core`) parses handshakes and frames, and this package conne
 3. Each side then hands its asyncio transport to a `WebSocketConnection` (`websocket_connection.py`), which carries
    messages until it closes with an error from `errors.py`.
 
+`origins.py` tells a server's own web pages from those of other sites.
+
 `json_text.py` and `cbor2_types.py` handle the values that the core's JSON and CBOR codecs leave to Python. "v1.2" is
 the Peer Communication Protocol v1.2, whose wire formats peercore must match.
 """

@@ -117,7 +117,15 @@ async def _sync_function(side: Side) -> Any:
     def view() -> str:
         return "ok"
 
-    return await outcome(view())
+    result = view()
+    return ("awaited", await outcome(result)) if isinstance(result, Awaitable) else result
+
+
+async def _keys(side: Side) -> Any:
+    app = side.middleware(hello, side.limiter())
+    for path in ("/items/1", "/items/2"):
+        await call(app, scope(path))
+    return list(app.rate_limiter._buckets)
 
 
 async def _argument_named_request(side: Side) -> Any:
@@ -243,11 +251,19 @@ DIFFERENCES = [
     ),
     Difference(
         "decorated sync function",
-        "called; v1.2 awaits its result, which raises",
+        "stays synchronous, or its callers would never run it; v1.2 awaits its result, which raises",
         _sync_function,
-        v1_2="TypeError",
+        v1_2=("awaited", "TypeError"),
         native="ok",
-        compat="ok",
+        compat=("awaited", "ok"),
+    ),
+    Difference(
+        "bucket keys",
+        "by route, of which this application has none; with v1.2's paths a client escapes by varying a parameter",
+        _keys,
+        v1_2=["192.0.2.1:/items/1", "192.0.2.1:/items/2"],
+        native=["192.0.2.1:*"],
+        compat=["192.0.2.1:/items/1", "192.0.2.1:/items/2"],
     ),
     Difference(
         "argument named request",

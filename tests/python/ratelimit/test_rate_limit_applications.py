@@ -16,10 +16,12 @@ import websockets
 from asgi_client import ManualClock, ask, hello, http_scope
 from fastapi import APIRouter, Depends, FastAPI, HTTPException, Request, WebSocket
 from fastapi.middleware.cors import CORSMiddleware
+from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.responses import PlainTextResponse, StreamingResponse
 from pydantic import BaseModel
 from starlette.applications import Starlette
 from starlette.routing import Route
+from starlette.staticfiles import StaticFiles
 
 from peercore.services.rate_limiter import (
     EndpointRateLimiter,
@@ -192,8 +194,34 @@ async def test_awaiting_a_generator_checks_at_once_and_returns_it():
             await refused()
 
 
-async def test_a_plain_function_outside_a_request_stays_in_its_thread():
-    assert (await rate_limit()(item)(1)).on_loop
+def test_a_plain_function_outside_a_request_stays_in_its_thread():
+    assert rate_limit()(item)(1).on_loop
+
+
+async def user_of(request):
+    await asyncio.sleep(0)
+    return request.query_params["user"]
+
+
+@pytest.mark.parametrize("framework", ["fastapi", "starlette"])
+async def test_a_plain_endpoint_waits_for_an_async_key_func_and_runs_in_a_thread(framework):
+    @rate_limit(1, 1, key_func=user_of)
+    def endpoint(request: Request):
+        return PlainTextResponse(f"{request.state.rate_limit_info['remaining']} {item(1).on_loop}")
+
+    app = FastAPI() if framework == "fastapi" else Starlette()
+    (app.add_api_route if framework == "fastapi" else app.add_route)("/", endpoint)
+    answers = [await ask(app, query_string=f"user={user}".encode()) for user in "aba"]
+    assert [answer.status for answer in answers] == [200, 200, 429]
+    assert answers[0].body == b"0 False"
+
+
+async def test_a_runtime_error_of_a_key_func_reaches_a_plain_endpoints_caller():
+    async def fail(request):
+        raise RuntimeError("mine")
+
+    with pytest.raises(RuntimeError, match="mine"):
+        await ask(Starlette(routes=[Route("/", rate_limit(key_func=fail)(lambda request: None))]))
 
 
 async def test_a_context_manager_is_no_generator():
@@ -202,7 +230,7 @@ async def test_a_context_manager_is_no_generator():
     async def session():
         yield "session"
 
-    async with await session() as value:
+    async with session() as value:
         assert value == "session"
 
 
@@ -362,19 +390,77 @@ async def test_a_key_func_that_ends_in_the_path_follows_templates():
     assert list(limiter._rate_limiter._buckets) == ["alice:/a", "alice:/users/{id}"]
 
 
-async def test_limits_of_an_overridden_get_limit_stay_apart_under_a_key_func():
-    class ByPrefix(EndpointRateLimiter):
-        def get_limit(self, path):
-            return RateLimitConfig(1, 1) if path.startswith("/admin") else super().get_limit(path)
+class ByPrefix(EndpointRateLimiter):
+    def get_limit(self, path):
+        return RateLimitConfig(1, 1) if path.startswith("/admin") else super().get_limit(path)
 
+
+async def test_an_overridden_get_limit_still_gets_the_paths_that_have_no_route():
+    app = RateLimitMiddleware(hello, ByPrefix(1, 5))
+    assert (await admitted(app, "/admin/a"), await admitted(app, "/one", "/other")) == (1, 5)
+
+
+@pytest.fixture
+def files(tmp_path):
+    for name in "ab":
+        (tmp_path / name).write_text(name)
+    return tmp_path
+
+
+@pytest.mark.parametrize("way", ["mount", "mount inside middleware", "frontend", "frontend of a mounted application"])
+async def test_static_files_keep_a_bucket_for_each_path(files, way):
+    app, inner = FastAPI(), FastAPI()
+    if way.startswith("frontend") and not hasattr(app, "frontend"):
+        pytest.skip("this FastAPI has no frontend()")
+    if way == "frontend":
+        app.frontend("/static", directory=files)
+    elif way.startswith("frontend"):
+        inner.frontend("/", directory=files)
+        app.mount("/static", inner)
+    else:
+        static = StaticFiles(directory=files)
+        app.mount("/static", static if way == "mount" else GZipMiddleware(static))
+    app.mount("/legacy", hello)
+    app.add_middleware(RateLimitMiddleware, rate_limiter=bursts_of(2))
+    assert [await admitted(app, f"/static/{name}") for name in "ab"] == [2, 2]
+    assert [await admitted(app, f"/legacy/{name}") for name in "ab"] == [2, 0]
+
+
+async def test_middleware_around_static_files_keeps_a_bucket_for_each_path(files):
+    app = RateLimitMiddleware(StaticFiles(directory=files), bursts_of(2))
+    assert [await admitted(app, f"/{name}") for name in "ab"] == [2, 2]
+
+
+async def test_a_limit_on_a_template_covers_all_static_files(files):
+    app = FastAPI()
+    app.mount("/static", StaticFiles(directory=files))
+    app.add_middleware(RateLimitMiddleware, rate_limiter=limits({"/static/*": 3}))
+    assert await admitted(app, "/static/a", "/static/b") == 3
+
+
+@pytest.mark.parametrize("root_path", ["", "/api"])
+@pytest.mark.parametrize("where", ["outer middleware", "inner middleware", "dependency"])
+async def test_a_parameter_of_a_mount_makes_no_new_bucket(where, root_path):
+    app, limiter = FastAPI(), bursts_of(2)
+    inner = application("/items/{id}", dependencies=[Depends(check_rate_limit)] if where == "dependency" else [])
+    inner.dependency_overrides[get_rate_limiter] = lambda: limiter
+    if where != "dependency":
+        (app if where == "outer middleware" else inner).add_middleware(RateLimitMiddleware, rate_limiter=limiter)
+    app.mount("/tenants/{tenant}", inner)
+    paths = [f"{root_path}/tenants/{number}/items/{number}" for number in range(3)]
+    assert await admitted(app, *paths, root_path=root_path) == 2
+    assert list(limiter._buckets) == ["10.0.0.1:/tenants/{tenant}/items/{id}"]
+
+
+async def test_limits_of_an_overridden_get_limit_stay_apart_under_a_key_func():
     app = RateLimitMiddleware(hello, ByPrefix(1, 5), key_func=lambda request: "alice")
     assert (await admitted(app, "/admin/a", "/admin/b"), await admitted(app, "/other")) == (1, 5)
 
 
-async def test_functions_of_one_name_stay_apart_in_one_limiter():
+def test_functions_of_one_name_stay_apart_in_one_limiter():
     limiter = TokenBucketRateLimiter()
     one, other = (rate_limit(1, 1, limiter=limiter)(lambda: "done") for _ in range(2))
-    assert (await one(), await other()) == ("done", "done")
+    assert (one(), other()) == ("done", "done")
     assert list(limiter._buckets) == ["unknown:<lambda>", "unknown:<lambda>#2"]
 
 
@@ -408,7 +494,7 @@ async def test_an_ipv6_network_is_one_client(by, prefix, shared):
 async def test_the_dependency_counts_ipv6_networks():
     limiter = bursts_of(1)
     await check_rate_limit(Request(http_scope(client=("2001:db8::1", 1))), limiter)
-    assert list(limiter._buckets) == ["2001:db8::/64:/"]
+    assert list(limiter._buckets) == ["2001:db8::/64:*"]
 
 
 # -- settings as text

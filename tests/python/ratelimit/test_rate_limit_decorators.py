@@ -98,8 +98,23 @@ async def test_denials_leave_no_task():
     assert endpoint.rate_limiter._cleanup_task is None
 
 
-async def test_sync_functions_are_called():
-    @rate_limit(60, 2)
+def test_a_plain_function_stays_plain():
+    calls = []
+
+    @rate_limit(1, 2)
+    def send_mail(number):
+        calls.append(number)
+        return number + 1
+
+    assert not inspect.iscoroutinefunction(send_mail)
+    assert (send_mail(1), send_mail(number=2)) == (2, 3)
+    with pytest.raises(HTTPException):
+        send_mail(3)
+    assert calls == [1, 2]
+
+
+async def test_with_compat_a_plain_function_becomes_async():
+    @rate_limit(60, 2, compat="v1.2")
     def endpoint(request, number):
         return number + 1
 
@@ -309,15 +324,22 @@ def fresh_singletons(monkeypatch):
 
 
 @pytest.mark.usefixtures("fresh_singletons")
-async def test_dependency_limits_by_client_and_path():
+async def test_dependency_limits_by_client_and_route():
     app = with_dependency(service.check_rate_limit)
     assert [(await ask(app, "/a")).status for _ in range(11)] == [200] * 10 + [429]
     refused = await ask(app, "/a")
     assert refused.json()["detail"]["error"] == "Rate limit exceeded"
     assert set(refused.json()["detail"]) == {"error", "retry_after"}
     assert set(refused.headers) == {"content-length", "content-type", "retry-after"}
-    assert (await ask(app, "/b")).status == 200
-    assert set(service.get_rate_limiter()._buckets) == {"10.0.0.1:/a", "10.0.0.1:/b"}
+    assert [(await ask(app, "/b", client=(host, 1))).status for host in ("10.0.0.1", "10.0.0.2")] == [429, 200]
+    assert set(service.get_rate_limiter()._buckets) == {"10.0.0.1:/{name}", "10.0.0.2:/{name}"}
+
+
+@pytest.mark.usefixtures("fresh_singletons")
+async def test_dependency_limits_by_path_in_compatibility_mode(monkeypatch):
+    monkeypatch.setattr("peercore.compat._process_has_v1_2", True)
+    await ask(with_dependency(service.check_rate_limit), "/a")
+    assert list(service.get_rate_limiter()._buckets) == ["10.0.0.1:/a"]
 
 
 async def test_dependency_can_be_given_another_limiter(clock):
@@ -325,7 +347,7 @@ async def test_dependency_can_be_given_another_limiter(clock):
     other = TokenBucketRateLimiter(RateLimitConfig(60, 1), clock=clock)
     app.dependency_overrides[service.get_rate_limiter] = lambda: other
     assert [(await ask(app, "/a", client=None)).status for _ in range(2)] == [200, 429]
-    assert list(other._buckets) == ["unknown:/a"]
+    assert list(other._buckets) == ["unknown:/{name}"]
 
 
 @pytest.mark.usefixtures("fresh_singletons")
@@ -387,7 +409,7 @@ async def test_key_func_replaces_only_the_client(key_func, clock):
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://test") as client:
         for path in ("/plain", "/generator"):
             assert [(await client.get(f"{path}?user={user}")).status_code for user in "121"] == [200, 200, 429]
-    assert await admitted(plain) == 1, "outside a request, where key_func would raise"
+    assert plain() == {}, "outside a request, where key_func would raise"
 
 
 def test_a_key_func_that_cannot_be_used_is_named():

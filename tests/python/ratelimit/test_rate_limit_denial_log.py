@@ -156,7 +156,7 @@ async def test_the_bucket_of_an_api_key_is_not_renamed():
 
 
 async def test_a_default_key_without_an_address_is_logged_in_clear(lines):
-    app = RateLimitMiddleware(hello, EndpointRateLimiter(1, 1, clock=ManualClock()))
+    app = RateLimitMiddleware(hello, EndpointRateLimiter(1, 1, clock=ManualClock()), key_by="path")
     for _ in range(2):
         await ask(app, "/providers/translate", client=None)
     assert lines() == ["Rate limit exceeded for unknown:/providers/translate"]

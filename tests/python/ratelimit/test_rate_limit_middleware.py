@@ -60,7 +60,7 @@ async def test_a_refusal_is_a_429_answer(limiter, caplog):
         "x-ratelimit-remaining": "0",
         "x-ratelimit-reset": "1060",
     }
-    assert [record.getMessage() for record in caplog.records] == ["Rate limit exceeded for 10.0.0.1:/a"]
+    assert [record.getMessage() for record in caplog.records] == ["Rate limit exceeded for 10.0.0.1:*"]
 
 
 @pytest.mark.parametrize("framework", [FastAPI, Starlette])
@@ -83,8 +83,14 @@ async def test_waiting_for_retry_after_is_enough(limiter, clock):
     assert (await ask(app, "/a")).status == 200
 
 
-async def test_clients_and_paths_have_buckets_of_their_own(limiter):
+async def test_an_application_without_routes_has_one_bucket_for_each_client(limiter):
     app = RateLimitMiddleware(hello, limiter)
+    assert [await admitted(app, path, 5) for path in ("/a", "/b")] == [2, 0]
+    assert await admitted(app, "/a", 5, client=("10.0.0.2", 1)) == 2
+
+
+async def test_by_path_clients_and_paths_have_buckets_of_their_own(limiter):
+    app = RateLimitMiddleware(hello, limiter, key_by="path")
     assert await admitted(app, "/a", 5) == 2
     assert await admitted(app, "/b", 5) == 2
     assert await admitted(app, "/a", 5, client=("10.0.0.2", 1)) == 2
@@ -125,7 +131,7 @@ def test_attributes(limiter):
     assert app.exclude_paths == {"/health", "/docs", "/openapi.json"}
     assert app.include_headers is True
     assert repr(app).startswith(
-        "<RateLimitMiddleware key_by=path excludes=['/docs', '/health', '/openapi.json'] <Token"
+        "<RateLimitMiddleware key_by=route excludes=['/docs', '/health', '/openapi.json'] <Token"
     )
 
 
@@ -280,7 +286,7 @@ async def test_default_key_is_what_the_default_key_func_says(limiter):
 
     for root_path in ("", "/root"):
         scope = {"root_path": root_path, "client": None}
-        await ask(RateLimitMiddleware(hello, limiter), "/a b", **scope)
+        await ask(RateLimitMiddleware(hello, limiter, key_by="path"), "/a b", **scope)
         assert RateLimitMiddleware._default_key_func(Request(http_scope("/a b", **scope))) in limiter._buckets
 
 
@@ -314,7 +320,7 @@ async def test_mocked_limiter(make):
     mock.check_rate_limit.return_value = (True, {"limit": 1, "remaining": 0, "reset_at": 5.0, "window": 60})
     answer = await ask(RateLimitMiddleware(hello, mock), "/a")
     assert answer.headers["x-ratelimit-reset"] == "5"
-    mock.check_rate_limit.assert_awaited_once_with("10.0.0.1:/a")
+    mock.check_rate_limit.assert_awaited_once_with("10.0.0.1:*")
 
 
 # -- arguments
@@ -324,7 +330,7 @@ async def test_mocked_limiter(make):
     ("options", "error", "says"),
     [
         ({"key_by": "host"}, ValueError, "key_by .*'host'"),
-        ({"key_by": None}, TypeError, "key_by"),
+        ({"key_by": 1}, TypeError, "key_by"),
         ({"headers": "X"}, ValueError, "headers .*'X'"),
         ({"compat": "v1.1"}, ValueError, "compat .*'v1.1'"),
         ({"exclude_paths": "/health"}, TypeError, "exclude_paths .*'/health'"),

@@ -129,7 +129,7 @@ async def test_paths_without_number_make_no_buckets_without_number(clock):
 
 
 async def test_a_long_path_makes_no_long_key(limiter):
-    app = RateLimitMiddleware(hello, limiter)
+    app = RateLimitMiddleware(hello, limiter, key_by="path")
     path = "/" + "a" * 65536
     assert await admitted(app, path, 5) == 2
     assert await admitted(app, path + "b", 5) == 2
@@ -210,10 +210,10 @@ async def test_by_route_around_no_framework(limiter):
     assert list(limiter._buckets) == ["10.0.0.1:*"]
 
 
-async def test_clients_without_address_share_a_bucket_per_path(limiter):
+async def test_clients_without_address_share_a_bucket(limiter):
     app = RateLimitMiddleware(hello, limiter)
     assert await admitted(app, "/a", 5, client=None) == 2
-    assert list(limiter._buckets) == ["unknown:/a"]
+    assert list(limiter._buckets) == ["unknown:*"]
 
 
 async def test_denials_do_not_flood_or_forge_the_log(limiter, caplog):
@@ -293,16 +293,18 @@ async def test_decision_endpoint_limits_compat(endpoint):
     assert await admitted(app, "/auth", 20) == 20
 
 
-async def test_decision_key_format_default(limiter):
+@pytest.mark.parametrize("options", [{"key_by": "path"}, {"compat": "v1.2"}])
+async def test_decision_key_format_v1_2(limiter, options):
     app = routed("starlette")
-    app.add_middleware(RateLimitMiddleware, rate_limiter=limiter)
+    app.add_middleware(RateLimitMiddleware, rate_limiter=limiter, **options)
     await ask(app, "/items/1")
     assert list(limiter._buckets) == ["10.0.0.1:/items/1"]
 
 
-async def test_decision_key_format_by_route(limiter):
+@pytest.mark.parametrize("options", [{}, {"key_by": "route", "compat": "v1.2"}])
+async def test_decision_key_format_default(limiter, options):
     app = routed("starlette")
-    app.add_middleware(RateLimitMiddleware, rate_limiter=limiter, key_by="route")
+    app.add_middleware(RateLimitMiddleware, rate_limiter=limiter, **options)
     await ask(app, "/items/1")
     assert list(limiter._buckets) == ["10.0.0.1:/items/{id}"]
 

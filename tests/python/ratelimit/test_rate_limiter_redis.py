@@ -12,6 +12,8 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
+from asgi_client import ask
+from fastapi import FastAPI, Request, Response
 from limiter_stores import cluster, command, limiter_on, name_with_address, replicated, sentinel, wait_for
 from stream_proxy import proxy_to
 from waiting import until
@@ -20,7 +22,7 @@ from benchmarks import servers
 from peercore.base import redis_url
 from peercore.metrics import Monitor
 from peercore.ratelimit.redis_pipeline import Connections, Pipeline, pack, parse
-from peercore.services.rate_limiter import RateLimitConfig
+from peercore.services.rate_limiter import RateLimitConfig, rate_limit
 
 pytestmark = pytest.mark.integration
 
@@ -37,6 +39,19 @@ def complaints(caplog):
 
 def statistic(server, name):
     return int(command(server, "INFO", "stats").split(f"{name}:".encode())[1].split()[0])
+
+
+@pytest.mark.parametrize("add_route", [FastAPI.add_api_route, FastAPI.add_route], ids=["fastapi", "starlette"])
+async def test_a_plain_endpoint_waits_for_redis(server, add_route):
+    @rate_limit(1, 2, limiter=limiter_on(server.url, name="a"))
+    def endpoint(request: Request):
+        return Response()
+
+    add_route(app := FastAPI(), "/", endpoint)
+    assert [(await ask(app)).status for _ in range(3)] == [200, 200, 429]
+    assert command(server, "KEYS", "*") == [b"peercore:rl1:{a}:10.0.0.1:endpoint"]
+    with pytest.raises(RuntimeError, match="cannot wait for Redis"):
+        endpoint(None)
 
 
 async def test_a_bucket_is_one_key_that_expires_once_it_is_full_and_its_window_is_over(server):

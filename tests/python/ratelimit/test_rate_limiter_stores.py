@@ -304,10 +304,11 @@ async def test_endpoint_limiters_and_decorated_functions_share_by_name(store):
     options = {"store": store, "store_timeout": 30, "on_store_error": "deny"}
     endpoints = [EndpointRateLimiter(SLOW, 1, name="paths", **options) for _ in range(2)]
     assert [(await each.check("c", "/p"))[0] for each in endpoints] == [True, False]
-    first, second = (rate_limit(SLOW, 1, name="calls", **options)(function) for function in (int, float))
-    assert await first() == 0
+    functions = (asyncio.sleep, asyncio.to_thread)
+    first, second = (rate_limit(SLOW, 1, name="calls", **options)(function) for function in functions)
+    assert await first(0, "done") == "done"
     with pytest.raises(Exception, match="429"):
-        await second()
+        await second(int)
 
 
 @shared

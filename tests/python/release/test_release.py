@@ -20,7 +20,9 @@ from tests.python.release import surface
 DATA = Path(__file__).parents[2] / "data"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 # The breaks since the last release. Each has an upgrade step in the changelog.
-INTENDED_BREAKS = set()
+INTENDED_BREAKS = {
+    "peercore.services.rate_limiter:RateLimitMiddleware: the default of key_by was 'path', is None",
+}
 
 
 def breaks(released, present):
