@@ -43,7 +43,7 @@ async def main() -> None:
         for method, path in [
             ("PUT", "/agents/ann?endpoint=http://ann:8000&capability=translate"),
             ("GET", "/providers/paint"),
-            *[("GET", "/providers/translate")] * 3,  # A client may send a burst of two requests to each path.
+            *[("GET", "/providers/translate")] * 2,  # A client may send a burst of two requests to each route.
         ]:
             response = await client.request(method, path)
             outcome = response.text if response.is_success else response.reason_phrase
