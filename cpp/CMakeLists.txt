@@ -16,6 +16,9 @@ endfunction()
 add_component(base)
 target_include_directories(peercore_base PUBLIC include)
 target_link_libraries(peercore_base PUBLIC Threads::Threads PRIVATE peercore_flags)
+if(PEERCORE_POSIX)
+  target_include_directories(peercore_base SYSTEM PRIVATE ${ASIO_INCLUDE_DIR})
+endif()
 if(APPLE)
   target_compile_definitions(peercore_base PUBLIC __APPLE_USE_RFC_3542)  # for IPV6_PKTINFO
 endif()
@@ -69,9 +72,6 @@ target_link_libraries(peercore_onion PUBLIC peercore_base peercore_crypto PRIVAT
 add_component(net)
 target_include_directories(peercore_net SYSTEM PRIVATE ${ASIO_INCLUDE_DIR})
 target_compile_definitions(peercore_net PRIVATE ASIO_STANDALONE ASIO_NO_DEPRECATED)
-if(PEERCORE_POSIX)
-  target_compile_definitions(peercore_net PRIVATE ASIO_DISABLE_EPOLL ASIO_DISABLE_EVENTFD ASIO_DISABLE_TIMERFD)
-endif()
 target_link_libraries(peercore_net PUBLIC peercore_base peercore_pool peercore_wire Threads::Threads
                       PRIVATE OpenSSL::SSL peercore_flags)
 

@@ -17,7 +17,7 @@ NAMES_THE_CAUSE = "(?i)too many open files"
 @contextlib.contextmanager
 def no_descriptors():
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # The standard streams take all three. With 0, even poll() would fail, on which the POSIX build waits.
+    # The standard streams take all three. With 0, even poll() would fail, which the POSIX build's poller calls.
     resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
     try:
         yield

@@ -81,6 +81,7 @@ async def test_keys_take_turns_and_each_keeps_its_order():
 async def test_what_waits_for_the_window_still_leaves_at_a_stop(what):
     messages = [bytes(1 << 20), "last"]
     async with ends() as (near, far):
+        await near.node.dial(far.node.addresses[0])  # a node that stops abandons its dials
         for message in messages:
             near.stream.post(far.id, message)
         await (near if what == "protocol" else near.node).stop()

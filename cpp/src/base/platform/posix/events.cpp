@@ -1,11 +1,15 @@
-// poll() has no descriptor that another event loop could watch. A helper thread therefore waits in poll() on a copy of
-// the set. When something is ready, it signals a pipe and pauses. It reports no event itself: `fetch` polls again on
-// the loop's thread, so events are level-triggered and never stale.
+// asio waits with kqueue on macOS and with epoll on Linux, but has no descriptor that another event loop could watch.
+// It therefore runs on a helper thread, which signals a pipe.
 //
-// The pipe stays readable until a `fetch` finds nothing. A busy loop thus never waits for the helper, and its changes
-// to the set cost no switch of threads.
+// The helper reports no event itself, because asio's may be stale or spurious, and do not tell errors from data. It
+// only makes a descriptor a *candidate*. `fetch` polls the candidates on the loop's thread, and hands those that are
+// not ready back to asio. Events are thus level-triggered, and the cost does not grow with idle descriptors.
 
 #include "peercore/base/platform/events.hpp"
+
+// As in `net`. They cannot be flags of this library, whose precompiled header the others reuse.
+#define ASIO_STANDALONE
+#define ASIO_NO_DEPRECATED
 
 #include <fcntl.h>
 #include <poll.h>
@@ -13,13 +17,19 @@
 
 #include <algorithm>
 #include <array>
+#include <asio/basic_waitable_timer.hpp>
+#include <asio/executor_work_guard.hpp>
+#include <asio/io_context.hpp>
+#include <asio/posix/stream_descriptor.hpp>
 #include <cerrno>
-#include <cmath>
+#include <chrono>
+#include <list>
+#include <new>
 #include <optional>
 #include <system_error>
 #include <thread>
+#include <unordered_map>
 #include <utility>
-#include <vector>
 
 #include "peercore/base/mutex.hpp"
 #include "peercore/base/signals_blocked.hpp"
@@ -27,8 +37,26 @@
 namespace peercore::platform {
 namespace {
 
-// macOS rejects a poll() of more than 10,240 descriptors, and the helper adds one of its own.
-constexpr std::size_t kMaxDescriptors = 10'239;
+// Polling this many descriptors costs little more than polling one. A caller that spins then need not wait for the
+// helper, and the simulator, whose loops have only their inbox, does not depend on the helper's timing.
+constexpr std::size_t kFewDescriptors = 8;
+// An alarm that is this late means that the process may have been stopped, and the helper with it. A response that came
+// in time must still be seen before its timeout.
+constexpr std::chrono::milliseconds kStall{50};
+
+// `SystemClock::monotonic` in the form that asio's timers need. On macOS, `steady_clock` is another clock.
+struct AlarmClock {
+  using duration = std::chrono::nanoseconds;
+  using time_point = std::chrono::time_point<AlarmClock, duration>;
+
+  static time_point now() noexcept { return time_point(std::chrono::floor<duration>(SystemClock().monotonic())); }
+
+  // Rounded up, so that an alarm is never early.
+  static time_point at(Seconds when) noexcept {
+    constexpr Seconds kLatest{4e9};  // fits into `duration`
+    return time_point(std::chrono::ceil<duration>(std::clamp(when, Seconds{0}, kLatest)));
+  }
+};
 
 pollfd to_pollfd(int fd, std::uint32_t events) noexcept {
   const int wanted = ((events & kReadable) != 0 ? POLLIN : 0) | ((events & kWritable) != 0 ? POLLOUT : 0);
@@ -43,222 +71,260 @@ std::uint32_t events_of(const pollfd& polled) noexcept {
          (hung_up ? kHangUp : 0U);
 }
 
-// What the loop's thread and the helper thread share.
+// asio throws where the system fails. Returns false then, with `errno`.
+template <class Action>
+bool try_asio(Action action) noexcept {
+  try {
+    action();
+    return true;
+  } catch (const std::system_error& error) {
+    errno = error.code().value();
+  } catch (const std::bad_alloc&) {
+    errno = ENOMEM;
+  }
+  return false;
+}
+
+// A descriptor in the set. It does not own the descriptor.
+struct Watch {
+  Watch(asio::io_context& io, int fd) : descriptor(io, fd) {}
+  Watch(const Watch&) = delete;
+  Watch& operator=(const Watch&) = delete;
+  ~Watch() { descriptor.release(); }  // which cancels its waits
+
+  asio::posix::stream_descriptor descriptor;
+  std::uint64_t tag = 0;
+  std::uint32_t wanted = 0;
+  std::uint32_t awaited = 0;  // the events for which a wait has been started
+  bool is_candidate = false;
+};
+
+// What the loop's thread and the helper share. Only the loop's thread touches asio's descriptors and its timer.
 //
-// The helper  Until                             Then
-// polls       a descriptor or the alarm is due  signals `ready_`, and pauses
-//             the set changes                   polls the new set
-// pauses      a `fetch` finds nothing           polls
+// A watch is in  While                                    Until
+// `idle_`        asio waits for all its wanted events     a wait ends, or the wanted events change
+// `candidates_`  it may be ready                          a `fetch` finds that it is not
+//
+// The pipe is readable whenever asio may not be waiting for a candidate.
 class Watcher {
  public:
-  [[nodiscard]] bool start() {
-    ready_ = Wakeup::create();
-    interrupt_ = ready_.is_open() ? Wakeup::create() : Wakeup();
-    if (!interrupt_.is_open()) {
-      return false;
-    }
+  // Throws std::system_error when descriptors or threads run out.
+  explicit Watcher(Wakeup ready) : ready_(std::move(ready)) {
     const SignalsBlocked blocked;
-    try {
-      helper_ = std::thread([this] { run(); });
-    } catch (const std::system_error& error) {
-      errno = error.code().value();
-      return false;
-    }
-    return true;
+    helper_ = std::thread([this] {
+      const auto keep_running = asio::make_work_guard(io_);
+      io_.run();
+    });
   }
-
-  void stop() PEERCORE_EXCLUDES(mutex_) {
-    {
-      const MutexLock lock(mutex_);
-      stopping_ = true;
-      interrupt();
-      changed_.notify_all();
-    }
+  Watcher(const Watcher&) = delete;
+  Watcher& operator=(const Watcher&) = delete;
+  ~Watcher() {
+    io_.stop();
     helper_.join();
   }
 
-  // All that a forked child may do: it has no helper, and the mutex may be locked for good.
-  void close_pipes() noexcept {
-    ready_ = {};
-    interrupt_ = {};
-  }
+  // All that a forked child may do: it has no helper, locks may be held for good, and asio's set is the parent's.
+  void close_pipe() noexcept { ready_ = {}; }
 
   [[nodiscard]] int fd() const noexcept { return ready_.fd(); }
 
-  [[nodiscard]] bool add(int fd, std::uint32_t events, std::uint64_t tag) PEERCORE_EXCLUDES(mutex_) {
+  // Throws as asio does.
+  void add(int fd, std::uint32_t events, std::uint64_t tag) PEERCORE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    if ((events & kEdgeTriggered) != 0 || watched_.size() == kMaxDescriptors) {
-      errno = watched_.size() == kMaxDescriptors ? EMFILE : EINVAL;
-      return false;
-    }
-    tags_.resize(watched_.size() + 1);  // first, because a spare tag is harmless if memory runs out
-    tags_.back() = tag;
-    watched_.push_back(to_pollfd(fd, events));
-    interrupt();
-    return true;
+    Watches added;  // a list of its own, so that a failure leaves nothing behind
+    const auto watch = added.emplace(added.end(), io_, fd);
+    start_waits(*watch, events);
+    by_fd_.emplace(fd, watch);
+    idle_.splice(idle_.end(), added);
+    change(watch, events, tag);
   }
 
   [[nodiscard]] bool modify(int fd, std::uint32_t events, std::uint64_t tag) PEERCORE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    const std::size_t at = position_of(fd);
-    if (at == watched_.size()) {
+    const auto found = by_fd_.find(fd);
+    if (found == by_fd_.end()) {
       errno = ENOENT;
       return false;
     }
-    watched_[at] = to_pollfd(fd, events);
-    tags_[at] = tag;
-    interrupt();
+    // A wait that is no longer wanted goes on. At worst it causes one needless `fetch`.
+    if (!try_asio([&] { start_waits(*found->second, events); })) {
+      return false;
+    }
+    change(found->second, events, tag);
     return true;
   }
 
   void remove(int fd) PEERCORE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    const std::size_t at = position_of(fd);
-    if (at == watched_.size()) {
-      return;
-    }
-    watched_[at] = watched_.back();
-    tags_[at] = tags_[watched_.size() - 1];
-    watched_.pop_back();
-    // A poll() in progress would keep the socket open, and its port bound, after the caller has closed it.
-    interrupt();
-    for (const std::uint64_t round = rounds_; polling_ && rounds_ == round;) {
-      changed_.wait(mutex_);
+    if (const auto found = by_fd_.extract(fd)) {
+      (found.mapped()->is_candidate ? candidates_ : idle_).erase(found.mapped());
     }
   }
 
-  void set_alarm(Seconds when) PEERCORE_EXCLUDES(mutex_) {
-    const MutexLock lock(mutex_);
-    alarm_ = when;
-    interrupt();
+  [[nodiscard]] bool set_alarm(Seconds when) noexcept {
+    alarm_ = AlarmClock::at(when);
+    return try_asio([&] {
+      timer_.expires_at(AlarmClock::at(when));
+      timer_.async_wait([this](std::error_code error) {
+        if (error != asio::error::operation_aborted) {
+          const MutexLock lock(mutex_);
+          set_readable(true);
+        }
+      });
+    });
   }
 
   [[nodiscard]] std::size_t fetch(std::span<EventSet::Event> into) PEERCORE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    const bool any_ready = !watched_.empty() && ::poll(watched_.data(), static_cast<nfds_t>(watched_.size()), 0) > 0;
-    // Round robin. The alarm's place is after the last descriptor.
-    const std::size_t places = watched_.size() + 1;
-    std::size_t found = 0;
-    for (std::size_t left = places; left > 0 && found < into.size(); --left) {
-      const std::size_t at = next_ % places;
-      next_ = at + 1;
-      if (at < watched_.size()) {
-        if (any_ready && watched_[at].revents != 0) {
-          into[found++] = {tags_[at], events_of(watched_[at])};
-        }
-      } else if (is_alarm_due()) {
-        alarm_.reset();
-        into[found++] = {EventSet::kAlarm, kReadable};
+    if (by_fd_.size() <= kFewDescriptors || is_alarm_late_by(kStall)) {
+      while (!idle_.empty()) {
+        make_candidate(idle_.begin());
       }
     }
-    if (found == 0 && std::exchange(paused_, false)) {
-      ready_.clear();
-      changed_.notify_all();
+    std::size_t found = 0;
+    if (!into.empty() && ahead_of_alarm_ == 0 && is_alarm_late_by({})) {
+      alarm_.reset();
+      ahead_of_alarm_ = candidates_.size();
+      into[found++] = {EventSet::kAlarm, kReadable};
     }
+    std::size_t left = candidates_.size();
+    while (left > 0 && found < into.size()) {
+      const std::size_t count = std::min({left, into.size() - found, EventSet::kMaxEvents});
+      found += poll_candidates(into.subspan(found, count));
+      left -= count;
+      ahead_of_alarm_ -= std::min(ahead_of_alarm_, count);
+    }
+    ahead_of_alarm_ = std::min(ahead_of_alarm_, left);  // some may have been removed
+    set_readable(!candidates_.empty() || is_alarm_late_by({}));
     return found;
   }
 
  private:
-  void run() PEERCORE_EXCLUDES(mutex_) {
-    std::vector<pollfd> polled;
-    while (const std::optional<int> timeout_ms = begin_round(polled)) {
-      const bool failed = ::poll(polled.data(), static_cast<nfds_t>(polled.size()), *timeout_ms) < 0;
-      if (failed) {
-        // As when the system is short of memory. The loop then polls by itself, but must not spin.
-        std::this_thread::sleep_for(std::chrono::milliseconds(10));
+  using Watches = std::list<Watch>;  // moving a watch between two lists needs no memory
+  using WaitType = asio::posix::stream_descriptor::wait_type;
+
+  // The next `fetch` polls it, and so finds what is ready already without waiting for the helper.
+  void change(Watches::iterator watch, std::uint32_t events, std::uint64_t tag) PEERCORE_REQUIRES(mutex_) {
+    watch->wanted = events;
+    watch->tag = tag;
+    make_candidate(watch);
+  }
+
+  void make_candidate(Watches::iterator watch) PEERCORE_REQUIRES(mutex_) {
+    if (!std::exchange(watch->is_candidate, true)) {
+      candidates_.splice(candidates_.end(), idle_, watch);
+    }
+  }
+
+  // Errors and hang-ups end every kind of wait, so they need their own only if nothing else is wanted.
+  void start_waits(Watch& watch, std::uint32_t events) {
+    const std::uint32_t missing = (events != 0 ? events : kError) & ~watch.awaited;
+    for (const auto& [event, type] :
+         {std::pair(kReadable, WaitType::wait_read), std::pair(kWritable, WaitType::wait_write),
+          std::pair(kError, WaitType::wait_error)}) {
+      if ((missing & event) != 0) {
+        const int fd = watch.descriptor.native_handle();
+        watch.descriptor.async_wait(type, [this, fd, event = event](std::error_code error) {
+          if (error != asio::error::operation_aborted) {
+            on_wait_ended(fd, event);  // also after a failure, such as a closed descriptor, which poll() then reports
+          }
+        });
+        watch.awaited |= event;
       }
-      polled.pop_back();
-      end_round(failed || std::ranges::any_of(polled, [](const pollfd& each) { return each.revents != 0; }));
     }
   }
 
-  // Waits out a pause, copies the set, and returns the timeout for poll(). Nothing if the helper is to stop.
-  std::optional<int> begin_round(std::vector<pollfd>& polled) PEERCORE_EXCLUDES(mutex_) {
+  // On the helper. `fd` may have been removed meanwhile, or reused, which causes only a needless poll and wait.
+  void on_wait_ended(int fd, std::uint32_t event) PEERCORE_EXCLUDES(mutex_) {
     const MutexLock lock(mutex_);
-    while (paused_ && !stopping_) {
-      changed_.wait(mutex_);
+    if (const auto found = by_fd_.find(fd); found != by_fd_.end()) {
+      // The wait for errors is never repeated. TCP's urgent data ends it too, so a peer could make the loop spin.
+      found->second->awaited &= ~event | kError;
+      make_candidate(found->second);
+      set_readable(true);
     }
-    if (stopping_) {
-      return std::nullopt;
-    }
-    polled = watched_;
-    polled.push_back(to_pollfd(interrupt_.fd(), kReadable));
-    polling_ = true;
-    if (!alarm_) {
-      return -1;
-    }
-    constexpr double kMaxTimeoutMs = 1e9;  // fits an int
-    return static_cast<int>(std::clamp(std::ceil((*alarm_ - clock_.monotonic()).count() * 1e3), 0.0, kMaxTimeoutMs));
   }
 
-  void end_round(bool any_ready) PEERCORE_EXCLUDES(mutex_) {
-    const MutexLock lock(mutex_);
-    polling_ = false;
-    ++rounds_;
-    changed_.notify_all();
-    if (std::exchange(interrupted_, false)) {
-      interrupt_.clear();
+  [[nodiscard]] bool is_alarm_late_by(AlarmClock::duration lateness) const noexcept {
+    return alarm_ && *alarm_ + lateness <= AlarmClock::now();
+  }
+
+  // Polls as many candidates as fit `into`, and returns how many are ready. Those go to the back, for a round robin.
+  [[nodiscard]] std::size_t poll_candidates(std::span<EventSet::Event> into) PEERCORE_REQUIRES(mutex_) {
+    std::array<pollfd, EventSet::kMaxEvents> buffer;
+    const std::span<pollfd> polled = std::span(buffer).first(into.size());
+    auto next = candidates_.begin();
+    for (pollfd& each : polled) {
+      each = to_pollfd(next->descriptor.native_handle(), next->wanted);
+      ++next;
     }
-    if (any_ready || is_alarm_due()) {
-      paused_ = true;
+    // After a failure none looks ready, and asio names those again that are.
+    static_cast<void>(::poll(polled.data(), static_cast<nfds_t>(polled.size()), 0));
+
+    std::size_t found = 0;
+    for (const pollfd& each : polled) {
+      Watch& watch = candidates_.front();
+      if (each.revents != 0) {
+        into[found++] = {watch.tag, events_of(each)};
+      } else if (try_asio([&] { start_waits(watch, watch.wanted); })) {
+        watch.is_candidate = false;
+      }
+      Watches& list = watch.is_candidate ? candidates_ : idle_;
+      list.splice(list.end(), candidates_, candidates_.begin());
+    }
+    return found;
+  }
+
+  void set_readable(bool readable) PEERCORE_REQUIRES(mutex_) {
+    if (std::exchange(is_readable_, readable) == readable) {
+      return;
+    }
+    if (readable) {
       ready_.signal();
+    } else {
+      ready_.clear();
     }
   }
 
-  void interrupt() PEERCORE_REQUIRES(mutex_) {
-    if (polling_ && !std::exchange(interrupted_, true)) {
-      interrupt_.signal();
-    }
-  }
+  Wakeup ready_;
+  asio::io_context io_;  // before all that use it
+  asio::basic_waitable_timer<AlarmClock> timer_{io_};
+  std::optional<AlarmClock::time_point> alarm_;  // the loop's thread only
+  std::size_t ahead_of_alarm_ = 0;  // candidates to poll before the alarm has its next turn in the round robin
 
-  // A linear search costs less than the poll() that follows it.
-  [[nodiscard]] std::size_t position_of(int fd) const PEERCORE_REQUIRES(mutex_) {
-    return static_cast<std::size_t>(std::ranges::find(watched_, fd, &pollfd::fd) - watched_.begin());
-  }
+  Mutex mutex_;  // asio's locks may be taken while it is held
+  Watches idle_ PEERCORE_GUARDED_BY(mutex_);
+  Watches candidates_ PEERCORE_GUARDED_BY(mutex_);
+  std::unordered_map<int, Watches::iterator> by_fd_ PEERCORE_GUARDED_BY(mutex_);
+  bool is_readable_ PEERCORE_GUARDED_BY(mutex_) = false;  // the state of `ready_`
 
-  [[nodiscard]] bool is_alarm_due() const PEERCORE_REQUIRES(mutex_) { return alarm_ && *alarm_ <= clock_.monotonic(); }
-
-  SystemClock clock_;
-  Wakeup ready_;      // readable exactly while `paused_`
-  Wakeup interrupt_;  // readable exactly while `interrupted_`
   std::thread helper_;
-
-  Mutex mutex_;
-  Condition changed_;
-  std::vector<pollfd> watched_ PEERCORE_GUARDED_BY(mutex_);
-  std::vector<std::uint64_t> tags_ PEERCORE_GUARDED_BY(mutex_);  // in the order of `watched_`
-  std::optional<Seconds> alarm_ PEERCORE_GUARDED_BY(mutex_);
-  std::size_t next_ PEERCORE_GUARDED_BY(mutex_) = 0;      // where the next `fetch` begins
-  std::uint64_t rounds_ PEERCORE_GUARDED_BY(mutex_) = 0;  // calls of poll() that the helper has finished
-  bool polling_ PEERCORE_GUARDED_BY(mutex_) = false;
-  bool paused_ PEERCORE_GUARDED_BY(mutex_) = false;
-  bool interrupted_ PEERCORE_GUARDED_BY(mutex_) = false;
-  bool stopping_ PEERCORE_GUARDED_BY(mutex_) = false;
 };
 
-class PollSet final : public EventSet {
+class AsioSet final : public EventSet {
  public:
-  explicit PollSet(std::unique_ptr<Watcher> started) noexcept : watcher_(std::move(started)) {}
+  explicit AsioSet(Wakeup ready) : watcher_(std::make_unique<Watcher>(std::move(ready))) {}
 
-  ~PollSet() override {
-    if (::getpid() == process_) {
-      watcher_->stop();
-    } else {
-      // Leaked: a thread that does not exist here cannot be joined, nor its condition variable destroyed.
-      watcher_.release()->close_pipes();
+  ~AsioSet() override {
+    if (::getpid() != process_) {
+      // Leaked, with asio's own descriptors. Destroying it would remove the parent's sockets from the shared epoll set.
+      watcher_.release()->close_pipe();
     }
   }
 
   [[nodiscard]] int fd() const noexcept override { return watcher_->fd(); }
-  bool add(int fd, std::uint32_t events, std::uint64_t tag) override { return watcher_->add(fd, events, tag); }
+  bool add(int fd, std::uint32_t events, std::uint64_t tag) override {
+    if ((events & kEdgeTriggered) != 0) {
+      errno = EINVAL;
+      return false;
+    }
+    return try_asio([&] { watcher_->add(fd, events, tag); });
+  }
   bool modify(int fd, std::uint32_t events, std::uint64_t tag) noexcept override {
     return watcher_->modify(fd, events, tag);
   }
   void remove(int fd) noexcept override { watcher_->remove(fd); }
-  bool set_alarm(Seconds when) noexcept override {
-    watcher_->set_alarm(when);
-    return true;
-  }
+  bool set_alarm(Seconds when) noexcept override { return watcher_->set_alarm(when); }
   std::size_t fetch(std::span<Event> into) noexcept override { return watcher_->fetch(into); }
 
  private:
@@ -269,8 +335,10 @@ class PollSet final : public EventSet {
 }  // namespace
 
 std::unique_ptr<EventSet> EventSet::create() {
-  auto watcher = std::make_unique<Watcher>();
-  return watcher->start() ? std::make_unique<PollSet>(std::move(watcher)) : nullptr;
+  Wakeup ready = Wakeup::create();
+  std::unique_ptr<EventSet> set;
+  const bool is_made = ready.is_open() && try_asio([&] { set = std::make_unique<AsioSet>(std::move(ready)); });
+  return is_made ? std::move(set) : nullptr;
 }
 
 Wakeup Wakeup::create() noexcept {
