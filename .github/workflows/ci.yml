@@ -50,7 +50,7 @@ jobs:
       fail-fast: false
       matrix:
         what: [lint, docs, package test-integration, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread,
-          sanitize-python, dist-arm]
+          sanitize-python, test-posix, dist-arm]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -73,6 +73,8 @@ jobs:
       CCACHE_DISABLE: 1 # CCACHE_DIR is for the containers
     steps:
       - uses: actions/checkout@v5
+      # Linux has all of 127.0.0.0/8, and macOS only 127.0.0.1. The tests and the demo's clients bind these too.
+      - run: for address in 127.0.0.{2..4} 127.0.{1,2}.{1..3}; do sudo ifconfig lo0 alias "$address" up; done
       - run: brew install asio libsodium openssl@3 sqlite zstd python@3.13
       - run: python3.13 -m venv build/venv
       - run: build/venv/bin/pip install -v ".[demo,test]"
