@@ -615,6 +615,8 @@ class DistributedRegistry(_core.DistributedRegistry):
             self._take_entries(from_node, wire)
         elif kind == "gossip_digest" and digest is not None and responds_in_python:
             self._table.note_node(from_node, self._clock())
+            for _ in range(dict.__len__(plain["digest"]) - len(digest)):  # the items that `plain_digest` has dropped
+                self._table.count_rejected("wrong_type")
             self._request_updates(from_node, digest)
         else:
             self._send(self._table.on_gossip(from_node, message, self._clock()))

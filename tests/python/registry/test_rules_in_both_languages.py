@@ -1,14 +1,15 @@
-"""The registries' rules that exist in C++ and in Python: reading an entry, liveness, expiry and vector clocks."""
+"""The registries' rules in both C++ and Python: an entry's dict, gossip, liveness, expiry and vector clocks."""
 
 import itertools
 from unittest.mock import patch
 
 import pytest
 from agents import Clock, at, made
-from registry_nodes import NOW, entry, ids, make, moment, wire, without
+from registry_nodes import NOW, entry, ids, make, moment, rejected, state, wire, without
 
+from peercore import _core
 from peercore.registry.service_info import alive_at
-from peercore.services.distributed_registry import EntryStatus, RegistryEntry, VectorClock
+from peercore.services.distributed_registry import DistributedRegistry, EntryStatus, RegistryEntry, VectorClock
 from peercore.services.entry_validator import EntrySignatureValidator, ValidationResult
 from peercore.services.registry import ServiceInfo
 
@@ -156,3 +157,49 @@ async def test_the_vector_clock_of_a_node_merges_and_increments_as_in_python():
         await registry.register_local("mine", "Mine", "http://mine", [])
         expected = expected.merge(VectorClock(received)).increment("here")
         assert registry._vector_clock == expected
+
+
+@pytest.mark.parametrize("fields", [{}, {"status": "tombstone"}, {"vector_clock": {"b": 2, "a": 1}, "hlc": [7, 8]}])
+def test_an_entry_has_the_same_dict_for_both(fields):
+    one = entry(**fields)
+    by_core = _core.entry_to_wire(one, True)
+    with patch.object(_core, "entry_to_wire", return_value=None):
+        assert list(one.to_dict().items()) == list(by_core.items())
+
+
+class Overriding(DistributedRegistry):
+    """Python dispatches its gossip."""
+
+    def merge_entry(self, entry):
+        return super().merge_entry(entry)
+
+    def get_entries_since(self, digest):
+        return super().get_entries_since(digest)
+
+
+GOSSIP = [
+    {"type": "gossip_entries", "entries": [wire("a", version=2), wire("b"), wire("c", hlc="12"), 5]},
+    {"type": "gossip_entries", "entries": []},
+    {"type": "gossip_entries", "entries": "a"},
+    {"type": "gossip_entries"},
+    {"type": "gossip_digest", "digest": {}},
+    {"type": "gossip_digest", "digest": {"a": 1}},
+    {"type": "gossip_digest", "digest": {"a": "1"}},
+    {"type": "gossip_digest"},
+    {"type": "unknown"},
+    {},
+    None,
+]
+
+
+@pytest.mark.parametrize("message", GOSSIP, ids=lambda message: f"{message!r:.50}")
+async def test_a_gossip_message_has_the_same_effects_for_both(message):
+    def effects(cls):
+        registry = cls("here", clock=make()._clock)
+        sent = []
+        registry.add_gossip_callback(lambda *each: sent.append(each))
+        registry.merge_entry(entry("a"))
+        registry.on_gossip("sender", message)
+        return state(registry), rejected(registry), sorted(registry._known_nodes), sent
+
+    assert effects(DistributedRegistry) == effects(Overriding)
