@@ -16,12 +16,6 @@ same_as_released() {
     && [ -z "$(git ls-files --others --exclude-standard -- "$@")" ]
 }
 
-# own_includes SOURCE…: prints the sources, and those of our headers that they include.
-own_includes() {
-  g++ -std=c++20 -MM -MG -nostdinc -nostdinc++ "$@" -I{cpp/include,cpp/src,cpp/bindings,tests,tests/cpp} \
-    | tr -s ' \\' '\n' | grep -E '^(cpp|tests|benchmarks)/'
-}
-
 # hash_sources PATHSPEC…: prints the hash and name of each of these files that Git does not ignore.
 hash_sources() {
   git ls-files -z --cached --others --exclude-standard -- "$@" \

@@ -31,6 +31,7 @@ def make(tmp_path):
         (tmp_path / folder).mkdir(parents=True)
     for name in ("Makefile", "CMakeLists.txt", "pyproject.toml", ".ci/common.sh", ".ci/releases"):
         shutil.copyfile(ROOT / name, tmp_path / name)
+    shutil.copytree(ROOT / ".ci/make", tmp_path / ".ci/make")
     for name, script in STUBS.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)

@@ -100,72 +100,11 @@ def test_each_kind_of_change_runs_a_check_again(clone, change):
     assert (clone.check().returncode, clone.runs()) == (0, 2)
 
 
-@pytest.mark.parametrize("baseline", ["record", "release"])
-@pytest.mark.parametrize(
-    ("changed", "checked"),
-    [
-        ("cpp/bindings/queue/calls.cpp", ["queue"]),
-        ("cpp/bindings/pool/new.hpp", ["pool"]),
-        ("cpp/bindings/wire/json.cpp", ["pool", "wire"]),
-        ("cpp/bindings/module.cpp", ["pool", "queue", "wire"]),
-        ("python/peercore/node.py", []),
-    ],
-)
-def test_bindings_are_checked_when_they_or_those_that_they_include_have_changed(clone, baseline, changed, checked):
-    def is_checked(component):
-        return clone.run(".ci/unless-passed", "--bindings", component, "echo", component).stdout == f"{component}\n"
-
-    components = ["pool", "queue", "wire"]
-    clone.write("cpp/bindings/pool/request.cpp", '#include "wire/json.hpp"\n')
-    clone.write("cpp/bindings/queue/calls.cpp", '#include "peercore/wire/json.hpp"\n')
-    clone.write("cpp/bindings/wire/json.cpp", '#include "wire/json.hpp"\n')
-    if baseline == "release":
-        clone.release()
-    else:
-        assert all(map(is_checked, components))
-    clone.write(changed, " ")
-    assert list(filter(is_checked, components)) == checked
-
-
-@pytest.mark.parametrize("baseline", ["record", "release"])
-@pytest.mark.parametrize(
-    ("changed", "checked"),
-    [
-        ("cpp/src/wire/cbor.cpp", ["tests/cpp/net", "tests/cpp/wire", "tests/fuzz/socket_fuzz.cpp"]),
-        ("cpp/include/peercore/net/socket.hpp", ["tests/cpp/net", "tests/fuzz/socket_fuzz.cpp"]),
-        ("tests/cpp/pool/breaker_test.cpp", ["tests/cpp/pool"]),
-        ("Makefile", ["tests/cpp/net", "tests/cpp/pool", "tests/cpp/wire", "tests/fuzz/socket_fuzz.cpp"]),
-        ("python/peercore/node.py", []),
-    ],
-)
-def test_cpp_tests_run_when_a_component_that_they_use_has_changed(clone, baseline, changed, checked):
-    def checked_parts():
-        parts = ["tests/cpp/net", "tests/cpp/pool", "tests/cpp/wire", "tests/fuzz/socket_fuzz.cpp"]
-        done = clone.run(".ci/unless-passed", "--parts", *parts, "--", "echo")
-        assert done.returncode == 0, done.stderr
-        return [] if done.stdout.startswith("Skipped") else done.stdout.removeprefix("PARTS=").split()
-
-    for component, name in [("net", "socket"), ("pool", "breaker"), ("wire", "cbor")]:
-        include = f'#include "peercore/{component}/{name}.hpp"\n'
-        clone.write(f"cpp/include/peercore/{component}/{name}.hpp", "")
-        clone.write(f"cpp/src/{component}/{name}.cpp", include)
-        clone.write(f"tests/cpp/{component}/{name}_test.cpp", include)
-    clone.write("cpp/src/net/socket.cpp", '#include "peercore/wire/cbor.hpp"\n')  # no header shows this dependency
-    clone.write("tests/fuzz/socket_fuzz.cpp", '#include "peercore/net/socket.hpp"\n')
-    if baseline == "release":
-        clone.release()
-    else:
-        assert len(checked_parts()) == 4
-    clone.write(changed, " ")
-    assert checked_parts() == checked
-    assert checked_parts() == []
-
-
 def run_ci(clone, *arguments, failing="nothing"):
     """Run CI with a `make` that fails for one target. Return the exit code, and the targets in their order."""
     clone.tool("make", f'echo "$1" >>../targets; [ "$1" != {failing} ]')
     (clone.folder / "targets").write_text("")
-    (clone.root / ".ci/unless-passed").write_text('#!/bin/bash\nuntil [ "$1" = make ]; do shift; done; exec "$@"')
+    (clone.root / ".ci/unless-passed").write_text('#!/bin/bash\nexec "$@"')
     return clone.run(".ci/run", *arguments).returncode, (clone.folder / "targets").read_text().split()
 
 

@@ -131,6 +131,7 @@ def test_installation_has_the_licences_of_the_code_in_the_extension() -> None:
 
 def test_sdist_holds_every_source(sdist: set[str]) -> None:
     top = ["pyproject.toml", "CMakeLists.txt", "Makefile", "README.md", "LICENSE", ".ci/install-package"]
+    top += [path.relative_to(ROOT).as_posix() for path in ROOT.glob(".ci/make/*.mk")]
     suffixes = {".cpp", ".hpp", ".py", ".pyi", ".cmake", ".txt", ".typed", ".md"}
     sources = [
         path.relative_to(ROOT).as_posix()

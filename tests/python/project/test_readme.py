@@ -179,7 +179,7 @@ def test_the_readme_installs_what_its_commands_need() -> None:
 
 
 def test_make_targets_that_the_readme_names_exist() -> None:
-    makefile = (ROOT / "Makefile").read_text()
+    makefile = "".join(path.read_text() for path in (ROOT / "Makefile", *ROOT.glob(".ci/make/*.mk")))
     named = set(re.findall(r"^make (?:[A-Z_]+=\S+ )*([a-z-]+)", README, re.M)) | {"bench", "sanitize", "fuzz", "lint"}
     assert {"demo", "test"} <= named
     for target in named:

@@ -78,11 +78,14 @@ def test_every_simulation_and_fuzzer_is_built():
         assert path.name.removesuffix("_fuzz.cpp") in re.split(r"[\s()]", path.with_name("CMakeLists.txt").read_text())
 
 
-def test_sanitize_changed_covers_every_folder_of_bindings_with_tests_that_exist():
-    printed = subprocess.check_output(["make", "-n", "sanitize-changed"], cwd=ROOT, env={"PATH": os.environ["PATH"]})
-    tests = dict(re.findall(r"--bindings (\w+) make sanitize-python SANITIZED='(.*?)'", printed.decode()))
+def test_every_folder_of_bindings_has_tests_that_the_sanitizers_run():
+    rule = "show: ; @$(foreach each,$(BINDINGS),echo $(each) $(filter $(SANITIZED),$(call tests_of,$(each)));)"
+    command = ["make", "--eval", rule, "show"]
+    printed = subprocess.check_output(command, cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
+    tests = {bindings: folders for bindings, *folders in map(str.split, printed.splitlines())}
     assert tests.keys() == {path.parent.name for path in ROOT.glob("cpp/bindings/*/*.cpp")}
-    for folder in " ".join(tests.values()).split():
+    assert all(tests.values())
+    for folder in itertools.chain(*tests.values()):
         assert any((ROOT / folder).glob("test_*.py")), folder
 
 
