@@ -100,6 +100,7 @@ async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
 
     # The monotonic time until which each idle connection can be trusted, by the connection's protocol object.
     safe_until: weakref.WeakKeyDictionary[Any, float] = weakref.WeakKeyDictionary()
+    forwarded: weakref.WeakSet[Any] = weakref.WeakSet()  # the protocols of connections to a proxy, without a tunnel
 
     class Connector(aiohttp.UnixConnector if socket_path else aiohttp.TCPConnector):  # type: ignore[misc]
         async def connect(self, req: Any, *args: Any, **kwargs: Any) -> Any:
@@ -107,6 +108,8 @@ async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
             while True:
                 connection = await super().connect(req, *args, **kwargs)
                 connection.protocol.end_idle()
+                if req.proxy is not None and req.url.scheme == "http":
+                    forwarded.add(connection.protocol)
                 if repeatable or time.monotonic() < safe_until.get(connection.protocol, math.inf):
                     return connection
                 connection.close()  # the peer's own close might cross the request
@@ -123,7 +126,8 @@ async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
             await super().start(connection)
             seconds = _safe_idle_seconds(self.headers.get("Keep-Alive", ""))
             self.content.on_eof(lambda: safe_until.update({protocol: time.monotonic() + seconds}))
-            if self.status >= 500:  # uvicorn closes the connection a moment later, under the next request
+            # After a 5xx, uvicorn closes the connection a moment later, under the next request.
+            if self.status >= 500 or (protocol in forwarded and not _proxy_keeps_connection(self.headers)):
                 protocol.force_close()
                 if self.connection is None:
                     protocol.close()
@@ -144,6 +148,15 @@ async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
         response_class=Response,
     ) as session:
         yield session
+
+
+def _proxy_keeps_connection(headers: Any) -> bool:
+    """Return whether a forwarding proxy has said so, as the native client requires.
+
+    tinyproxy serves one request per connection without saying ``Connection: close``. It loses a second request, or
+    relays it to the first one's server with the proxy's credentials.
+    """
+    return "keep-alive" in ",".join(headers.getall("Connection", ())).lower()
 
 
 def _safe_idle_seconds(keep_alive: str) -> float:

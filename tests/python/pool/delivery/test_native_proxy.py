@@ -58,11 +58,14 @@ async def test_http_has_an_absolute_target_and_the_proxys_own_login(origin):
         assert (sent.headers["proxy-authorization"], b"another" in sent.head) == ("Basic c2hvcDpzZWNyZXQ=", False)
 
 
-async def test_a_connection_is_not_reused_unless_the_proxy_says_that_it_keeps_it():
-    with ScriptedServer([forever(request(), send(json_answer()))]) as proxy:
+@pytest.mark.parametrize("options", [{}, {"read_until_eof": False}], ids=["native", "aiohttp"])
+@pytest.mark.parametrize(("field", "requests"), [(b"", [1, 1]), (b"Connection: Keep-Alive\r\n", [2])])
+async def test_a_connection_is_not_reused_unless_the_proxy_says_that_it_keeps_it(options, field, requests):
+    response = b"HTTP/1.1 200 OK\r\n" + field + b"Content-Length: 4\r\n\r\nfine"
+    with ScriptedServer([forever(request(), send(response))]) as proxy:
         async with manager_for("http://peer.invalid", proxy=proxy.url) as pool:
-            assert [await pool.get(PEER, "/") for _ in range(2)] == [OK, OK]
-    assert [len(each.requests) for each in proxy.connections] == [1, 1]
+            assert [await pool.get(PEER, "/", **options) for _ in range(2)] == ["fine"] * 2
+    assert [len(each.requests) for each in proxy.connections] == requests
 
 
 @pytest.mark.usefixtures("both_paths")

@@ -74,11 +74,12 @@ async def test_every_post_of_a_burst_arrives_once_without_the_login(proxy, autho
     assert not any("Proxy-Authorization" in headers for headers in received)
 
 
-async def test_a_server_that_keeps_its_connection_does_not_get_the_login_with_the_next_request(proxy):
+@pytest.mark.parametrize("options", [{}, {"read_until_eof": False}], ids=["native", "aiohttp"])
+async def test_a_server_that_keeps_its_connection_does_not_get_the_login_with_the_next_request(proxy, options):
     response = b"HTTP/1.1 200 OK\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n" + chunked(b"fine")
     with ScriptedServer([forever(request(), send(response))]) as server:
         async with manager_for(server.url, proxy=proxy.login_url) as pool:
-            assert [await pool.get(PEER, "/") for _ in range(3)] == ["fine"] * 3
+            assert [await pool.get(PEER, "/", **options) for _ in range(3)] == ["fine"] * 3
     assert ["proxy-authorization" in each.headers for each in server.requests] == [False] * 3
 
 
