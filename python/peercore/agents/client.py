@@ -55,10 +55,7 @@ class _Callee:
     """Whether the link still leads to a process that has a successor."""
     handover_until: float = 0.0  # until when new calls wait for the link to a replaced process to close
     nonce: bytes = field(default_factory=lambda: randomness.token(8))  # identifies this state to the server
-    token: str = ""  # from the last hello; it also lists the server's optional features
-    reads_texts: bool = False
-    """Whether the server accepts long strings outside the JSON (see texts.py)."""
-    has_streams: bool = False  # whether the server accepts streams, and a call's trace context and depth
+    token: str = ""  # from the last hello
     fresh_until: float = 0.0  # calls need no hello until this uptime; 0 forces one
     is_stopping: bool = False
     refuses_callbacks: bool = False
@@ -154,12 +151,9 @@ class Client(Protocol):
                 callee = await self._await_hello(node_id, by_capability)
 
             number = next(self._numbers)
-            # Older releases reject extra fields, so each is sent only if the token announces support.
-            if callee.reads_texts:
-                payload = [callee.token, number, name, method, body, True]
-            else:
-                payload = [callee.token, number, name, method, rpc.as_plain_json(body)]
-            if (trace or current_caller.get()) and callee.has_streams:
+            # Without the True, a server of 0.12.0 leaves the long strings of its response inside the JSON.
+            payload = [callee.token, number, name, method, body, True]
+            if trace or current_caller.get():
                 payload += trace or None, next_depth(), by_capability
             kind = rpc.CALL if reader is None else self._attach_reader(node_id, callee, number, reader)
 
@@ -198,9 +192,7 @@ class Client(Protocol):
         return await self.call(node_id, name, method, body, trace, reader, by_capability, is_last=True)
 
     def _attach_reader(self, node_id: str, callee: _Callee, number: int, reader: Reader) -> str:
-        """Route a call's frames to `reader`, and return the message type for a stream. Raises RpcError."""
-        if not callee.has_streams:
-            raise Refused(rpc.INVALID_REQUEST, f"the node {callee.name} runs a release without `stream`: upgrade it")
+        """Route a call's frames to `reader`, and return the message type for a stream."""
         reader.connect(lambda *frame: callee.sender.post([number, *frame]))
         self._readers[node_id, number] = reader
         return rpc.STREAM
@@ -302,9 +294,7 @@ class Client(Protocol):
             self.on_gone(node_id)
 
     async def _request_session(self, node_id: str, callee: _Callee, number: int, name: str) -> Any:
-        payload = [callee.token, number, name]
-        if callee.has_streams:
-            payload.append(next_depth())
+        payload = [callee.token, number, name, next_depth()]
         wait = Interruption()
         callee.calls.add(wait)
         try:
@@ -444,8 +434,7 @@ class Client(Protocol):
         except (NodeError, OSError, ValueError) as error:
             refusal = self._diagnose_missing_link(node_id, callee) or _unreachable_error(node_id, error)
         except RpcError as error:
-            is_old = f"speaks version {rpc.OLD_VERSION} " in error.message
-            refusal = rpc.too_old(node_id) if is_old else Refused(error.code, error.message)
+            refusal = Refused(error.code, error.message)
         else:
             if token != callee.token:  # the server has no state from an earlier hello
                 callee.is_stopping = callee.is_replaced = False
@@ -454,8 +443,6 @@ class Client(Protocol):
                 stream.pause(False)
             callee.token = str(token)
             callee.fresh_until = clock.uptime() + _FRESH_S
-            callee.reads_texts = rpc.READS_TEXTS in callee.token
-            callee.has_streams = rpc.HAS_STREAMS in callee.token
             if callee.is_stopping or callee.is_replaced:
                 callee.fresh_until = 0.0
             return callee.wake(None)

@@ -9,23 +9,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
-from peercore.agents import rpc
-from peercore.agents.access import logger
 from peercore.agents.records import SECTION, Details, Offers, Peer, is_stopping, read_details, read_section
 from peercore.base import clock
 from peercore.members import Entry, Members
-from peercore.node.errors import NodeError
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 
 PROPAGATION_S = 1.0
 """How long a lookup waits for a record that may still be propagating."""
 _POLL_S = 0.01
-# These message types belong to protocol version 1. They are used only to report a version mismatch.
-_OLD_JOIN = "agents.join"
-_OLD_RECORDS = "agents.records"
 
 
 class Directory(Protocol):
@@ -46,8 +39,6 @@ class Directory(Protocol):
         self._members = Members.of(node)
         self._on_invalid = on_invalid
         self._members.watch(self._on_member)
-        for message_type in (_OLD_JOIN, _OLD_RECORDS):
-            self.claim_replaced(message_type, "agents", rpc.OLD_VERSION, rpc.VERSION)
 
     def list_peers(self) -> list[Peer]:
         """Return the other nodes that are alive, as far as this one knows."""
@@ -131,17 +122,6 @@ class Directory(Protocol):
         """Forget all nodes."""
         for table in (self.offers, self.details, self.starting, self._index, self._withdrawn):
             table.clear()
-
-    def on_link(self, peer_id: str, up: bool) -> None:
-        """Schedule a version check for a peer that has sent no record, since it may be a seed with an old release."""
-        if up and self._members.get(peer_id) is None and peer_id not in self.added_peers():
-            self.call_later(PROPAGATION_S, lambda: self._check_version(peer_id))
-
-    async def _check_version(self, peer_id: str) -> None:
-        if self._members.get(peer_id) is None and self.address_in_use(peer_id):
-            with suppress(NodeError, OSError, asyncio.TimeoutError):
-                await self.node.request(peer_id, _OLD_JOIN)  # which only the old version accepts
-                logger.error("Cannot join, because %s", rpc.too_old(peer_id))
 
 
 async def wait_until(condition: Callable[[], object], timeout: float = PROPAGATION_S) -> None:

@@ -22,9 +22,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.agents import texts
-from peercore.node.errors import version_mismatch
 
-OLD_VERSION = 1
 VERSION = 2
 
 # The message types between nodes.
@@ -39,13 +37,8 @@ ITEM = "agents.item"
 
 RESULT, ERROR, REFUSED, STALE, STOPPING = range(5)
 """The status of a response. REFUSED: the call did not run. STALE: its token is of an earlier process or link."""
-READS_TEXTS = "+texts"
-"""A feature flag in a node's token: it accepts long strings outside the JSON (see texts.py).
-
-The flags are part of the token because release 0.7.0 rejects a hello with an extra field.
-"""
-HAS_STREAMS = "+streams"
-"""A feature flag in a node's token: it serves streams, and accepts a trace context and further fields in a call."""
+TOKEN_SUFFIX = "+texts+streams"
+"""Ends a node's token. Without it, a caller of 0.12.0 opens no stream, and sends no trace context or depth."""
 
 PARSE_ERROR = -32700
 INVALID_REQUEST = -32600
@@ -120,11 +113,6 @@ class TimedOut(Interrupted, *dict.fromkeys((TimeoutError, asyncio.TimeoutError))
 
     def __init__(self, target: str, seconds: float) -> None:
         super().__init__(f"the call to {target!r} has timed out after {seconds:g} s")
-
-
-def too_old(node_id: str) -> Refused:
-    """Return the error for a node that speaks the old version."""
-    return Refused(INVALID_REQUEST, str(version_mismatch("agents", node_id, OLD_VERSION, VERSION)))
 
 
 def after_running(error: RpcError) -> RpcError:
@@ -202,11 +190,6 @@ def decode_body(data: bytes) -> Any:
         return texts.unpack(data) if data and data[0] == texts.MARK else _core.read_json(data)
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
-
-
-def as_plain_json(body: bytes) -> bytes:
-    """Convert a `BodyEncoder`'s output to plain JSON, for a node without `READS_TEXTS`."""
-    return encode(texts.unpack(body)) if body[0] == texts.MARK else body
 
 
 def encode_params(method: object, params: object, encode: Callable[[Any], bytes] = encode) -> bytes:

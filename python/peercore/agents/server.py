@@ -57,7 +57,7 @@ class Caller:
     """Limits the caller's sessions, and its calls at depth 0."""
     nonce: bytes = b""
     sender: FrameSender | None = None
-    token: str = field(default_factory=lambda: randomness.token(8).hex() + rpc.READS_TEXTS + rpc.HAS_STREAMS)
+    token: str = field(default_factory=lambda: randomness.token(8).hex() + rpc.TOKEN_SUFFIX)
     calls: dict[int, asyncio.Task[Any]] = field(default_factory=dict)
     streams: dict[int, Stream] = field(default_factory=dict)  # the open sessions, by number
     writers: dict[int, Writer] = field(default_factory=dict)  # for the running calls to generators, by number
@@ -146,7 +146,7 @@ class Server(Protocol):
             writer = Writer(reader.on_frame)
             reader.connect(writer.on_frame)
 
-        work = self._run_call(own, None, name, method, body, None, own.encode, trace, writer, 0, False)
+        work = self._run_call(own, None, name, method, body, None, trace, writer, 0, False)
         loop = asyncio.get_running_loop()
         task = loop.create_task(work)
         # The same as `asyncio.wait([task])`, whose overhead is a noticeable part of a local call.
@@ -176,8 +176,6 @@ class Server(Protocol):
         match message.payload:
             case [rpc.VERSION, bytes(nonce), delegation, *_] if len(nonce) == 8:
                 pass
-            case [rpc.OLD_VERSION, *_]:
-                return rpc.pack_error(rpc.too_old(message.sender))
             case _:
                 text = f"the node {self.name} speaks version {rpc.VERSION} of the agents' protocol"
                 return rpc.pack_error(Refused(rpc.INVALID_REQUEST, text))
@@ -321,24 +319,21 @@ class Server(Protocol):
         if type(payload := message.payload) is not list or len(payload) < 5:
             return _STALE
         if len(payload) == 6:  # the fast path: a call without a trace context or a depth
-            (token, number, name, method, body, reads_texts) = payload
+            token, number, name, method, body, _ = payload
             trace = None
             depth = 0
             is_callback = False
         else:
             padded = [*payload, None, None, None, None]
-            token, number, name, method, body, reads_texts, trace, stated, by_capability = padded[:9]
+            token, number, name, method, body, _, trace, stated, by_capability = padded[:9]
             depth = read_depth(stated)
             is_callback = depth > 0 and by_capability is not True
 
         if type(name) is type(method) is str and type(body) is bytes:
             caller = self._callers.get(message.sender)
             if caller is not None and caller.token == token and type(number) is int and caller.is_new(number):
-                encode = caller.encode if reads_texts is True else rpc.encode
                 writer = self._writer_to(message.sender, number) if is_stream else None
-                return self._run_call(
-                    caller, number, name, method, body, message, encode, trace, writer, depth, is_callback
-                )
+                return self._run_call(caller, number, name, method, body, message, trace, writer, depth, is_callback)
         return _STALE
 
     def _writer_to(self, link: str, number: int) -> Writer:
@@ -357,7 +352,6 @@ class Server(Protocol):
         method: str,
         body: bytes,
         request: Message | None,
-        encode: Callable[[Any], bytes],
         trace: object,
         writer: Writer | None,
         depth: int,
@@ -414,13 +408,13 @@ class Server(Protocol):
                 agent.work.add(task)
                 try:
                     if writer is None and trace is None and tracing.provider() is None:
-                        result = agent.encode(await agent.call(method, params), encode)
+                        result = agent.encode(await agent.call(method, params), caller.encode)
                     else:
                         with rpc_span("SERVER", name, method, trace) as context:
                             if agent.kind == "mcp":  # without a tracer provider, the caller's context is forwarded
                                 params = with_context(params, context or trace)
                             work = agent.stream(method, params, writer) if writer else agent.call(method, params)
-                            result = agent.encode(await work, encode)
+                            result = agent.encode(await work, caller.encode)
                     outcome = "calls_succeeded"
                     if self.on_success:
                         self.on_success(caller.peer_id)

@@ -92,9 +92,6 @@ def bench(
         bool,
         typer.Option("--quick", help="Run a smoke test in seconds. Its results are imprecise."),
     ] = False,
-    gate: Annotated[
-        bool, typer.Option("--gate", help="Has no effect. Mismatched results always cause exit code 1.")
-    ] = False,
 ) -> None:
     """Benchmark peercore's services against pure-Python implementations.
 

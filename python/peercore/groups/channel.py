@@ -20,12 +20,10 @@ from peercore.groups.sending import PIECE_BYTES
 from peercore.members import Members
 from peercore.members.dial_back import ASK_AFTER_S
 from peercore.node import Protocol
-from peercore.node.errors import LinkLost, NodeError, RequestFailed, UnknownPeer, version_mismatch
+from peercore.node.errors import LinkLost, NodeError, RequestFailed, UnknownPeer
 from peercore.signed import fields, id_of
 
 _SYNC, _FORWARD, _FORWARDED = (f"peercore.groups.2.{name}" for name in ("sync", "forward", "forwarded"))
-_OLD_TYPES = [f"peercore.groups.1.{name}" for name in ("sync", "forward", "forwarded", "join")]
-_OLD_ANSWER = "expected an array of 9 fields"  # version 1 responds with this to an empty `sync`
 _TIMEOUT_S = 120.0  # for up to a megabyte; a dead link is noticed sooner
 _DIAL_TIMEOUT_S = 15.0
 _DIAL_BACK_S = 0.7  # how long to wait for a peer that was asked to dial back
@@ -57,8 +55,6 @@ class Channel:
         protocol.claim(_SYNC, lambda message: respond(message.sender, message.payload))
         protocol.claim(_FORWARD, self._on_forward)
         protocol.claim(_FORWARDED, self._on_forwarded)
-        for message_type in _OLD_TYPES:
-            protocol.claim_replaced(message_type, "groups", 1, 2)
 
     def on_link(self, peer: str, up: bool) -> None:
         """Note that a link has opened or closed."""
@@ -88,14 +84,9 @@ class Channel:
         raise LinkLost(f"the member {peer} cannot be reached")
 
     async def request_directly(self, peer: str, message_type: str, payload: Any, timeout: float) -> Any:
-        """As `Node.request`, but raises VersionMismatch for a peer that runs version 1 of the protocol."""
-        try:
-            response = await self._node.request(peer, message_type, payload, timeout=timeout)
-        except RequestFailed:
-            await self._check_version(peer, timeout)
-            raise
-        if response is None:  # version 2 never responds so, but the program's own handler of "*" may
-            await self._check_version(peer, timeout)
+        """As `Node.request`, but raises RequestFailed if the peer runs no groups."""
+        response = await self._node.request(peer, message_type, payload, timeout=timeout)
+        if response is None:  # `Groups` never responds so, but the program's own handler of "*" may
             raise RequestFailed(f"the peer has no handler of its own for {message_type!r}")
         return response
 
@@ -105,12 +96,6 @@ class Channel:
             self._protocol.if_unreachable(peer, on_failure)
         except NodeError:
             on_failure()
-
-    async def _check_version(self, peer: str, timeout: float) -> None:
-        """Raise VersionMismatch if the peer responds to a probe as version 1 does."""
-        with contextlib.suppress(RequestFailed):
-            if await self._node.request(peer, _OLD_TYPES[0], None, timeout=timeout) == _OLD_ANSWER:
-                raise version_mismatch("groups", peer, 1, 2)
 
     async def _request_while_reachable(self, peer: str, payload: Any) -> Any:
         """Send a direct request, but raise LinkLost if the link closes and one redial fails.

@@ -12,7 +12,6 @@ import contextlib
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from logging import ERROR, WARNING
 
 from peercore.base import clock
 from peercore.base.backoff import backoff_delay
@@ -20,7 +19,7 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
-from peercore.node.errors import LinkLost, NodeClosed, NodeError, VersionMismatch
+from peercore.node.errors import LinkLost, NodeClosed, NodeError
 from peercore.outbox.memory import Entry, MemoryStore
 from peercore.outbox.outbox import Outbox, Settings
 from peercore.outbox.sender import Sender
@@ -152,17 +151,14 @@ class Delivery:
         return backoff_delay(contact.failures - 1, 0.1, 3.0, jitter=0.2)
 
     def _warn_if_lasting(self, contact: Contact, result: SendResult) -> None:
-        """Log once if a linked peer keeps failing. A version mismatch is permanent, so it is logged immediately."""
+        """Log once if a linked peer keeps failing."""
         now = clock.monotonic()
-        is_final = isinstance(result.exception, VersionMismatch)
         if contact.warn_at is None:
-            contact.warn_at = now if is_final else now + _WARN_AFTER_S
+            contact.warn_at = now + _WARN_AFTER_S
         if now >= contact.warn_at and self._refusal_throttle.admit() is not None:
             contact.warn_at = math.inf
             text = "The member %s takes no group messages (%.300s); they stay pending"
-            logger.log(
-                ERROR if is_final else WARNING, text, contact.peer, result.error, extra={"peer_id": contact.peer}
-            )
+            logger.warning(text, contact.peer, result.error, extra={"peer_id": contact.peer})
 
 
 class Contacts(dict[str, Contact]):

@@ -185,8 +185,6 @@ class Groups(Protocol):
             The token is damaged or has expired, or the inviter has refused it. The error's text says why.
         LinkLost, asyncio.TimeoutError
             The inviter cannot be reached within `timeout` seconds.
-        VersionMismatch
-            The inviter runs a release before 0.7.0.
         GroupError
             This node has already created or joined ``max_groups`` groups.
         """

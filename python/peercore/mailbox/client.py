@@ -26,7 +26,6 @@ from peercore.base.paths import user_path
 from peercore.base.waiting import is_set_within
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
 from peercore.mailbox.envelope import (
-    DELIVERY_VERSION,
     LEAVE_TIMEOUT_S,
     MAX_SEALED_BYTES,
     REQUEST_TYPE,
@@ -52,7 +51,6 @@ _REGISTER_S = 10.0  # also keeps the link open, which the mailbox may have no wa
 _MAX_MISSED = 10_000
 _CLOCK_SKEW_S = 3600.0
 _SLOW_HANDLER_S = 60.0
-_OLD_RETRY_DELAYS_S = (1.0, 4.0)  # local retries, because a mailbox of release 0.6.0 does not retry
 
 
 @monitored
@@ -85,7 +83,6 @@ class MailboxClient(Protocol):
         name = f"mailbox-{mailbox_peer_id[:16]}-{node.peer_id[:16]}.cbor"
         self._guard = ReplayGuard(None if directory is None else Path(user_path("directory", directory), name))
         self._is_saved = True
-        self._is_mailbox_old = False
         self._missed: dict[int, str] = {}  # by hash of sender and type: the first message that had no handler
         self._throttle = LogThrottle(5, 60.0)
         self._session = randomness.token(8)
@@ -208,8 +205,7 @@ class MailboxClient(Protocol):
         raise MailboxError(f"the peer {self.mailbox_peer_id} does not respond as a Mailbox does")
 
     async def _register(self) -> None:
-        # A mailbox of release 0.6.0 responds without a delivery version.
-        self._is_mailbox_old = not await self._request("register", self.node.identity.public_key)
+        await self._request("register", self.node.identity.public_key)
 
     async def _keep_registering(self) -> None:
         while True:
@@ -254,20 +250,11 @@ class MailboxClient(Protocol):
             if clock.wall() > letter.expires + _CLOCK_SKEW_S:  # only warn, since the mailbox enforces the TTL
                 self._warn("%.300r has expired by this node's clock: it or the sender's may be wrong", message)
             response = await self._handle(message)
-            for delay in _OLD_RETRY_DELAYS_S:
-                if response != "ok" and self._is_mailbox_old:
-                    await asyncio.sleep(delay)
-                    self._check_running()
-                    response = await self._handle(message)
             self._counts["received" if response == "ok" else "unhandled"] += 1
             if response == "ok":
                 self._guard.add(sender, letter)
                 self._is_saved = self._guard.path is None
                 await self._save()
-        if response != "ok" and self._is_mailbox_old:  # it would hold back all other mail until this has expired
-            text = "%.300r becomes a dead letter: only delivery version %d retries, and the mailbox has 1 (0.6.0)"
-            self._warn(text, message, DELIVERY_VERSION)
-            return ["refused", "its handler failed or is missing"]
         return [response]
 
     def _check_running(self) -> None:

@@ -32,7 +32,7 @@ from peercore.agents.traces import rpc_span
 from peercore.base import tracing
 from peercore.base.monitored import monitored
 from peercore.base.options import check_seconds
-from peercore.mesh.member_list import REMOVED, TRACES
+from peercore.mesh.member_list import REMOVED
 from peercore.node.connector import Allow
 from peercore.node.node import Node
 
@@ -319,9 +319,8 @@ class MeshAgents:
 
     def takes_context(self, member: str, agent: str) -> bool:
         """Return whether an agent is an MCP server to which a session's requests may bring the context of a trace."""
-        if (found := self._members.get(member)) is None or self._kind_of(found.peer_id, agent) != "mcp":
-            return False
-        return found is self._members.own or self._members.understands(found.peer_id, TRACES)
+        found = self._members.get(member)
+        return found is not None and self._kind_of(found.peer_id, agent) == "mcp"
 
     def _kind_of(self, peer_id: str, agent: str) -> str:
         return self._core.directory.details.get(peer_id, {}).get(agent, Details()).kind

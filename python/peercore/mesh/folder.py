@@ -42,16 +42,12 @@ _TABLES = (
     "promised_names (ticket BLOB PRIMARY KEY, name TEXT NOT NULL, expires_ms INTEGER NOT NULL)",
     "records (peer_id TEXT PRIMARY KEY, record BLOB NOT NULL, has_left INTEGER NOT NULL)",
 )
-# 0.7.0 may run on the folder while a command of this release uses it. It refuses a later version, and an unknown kind
-# in `statements`. So these tables are made by the first write that needs them.
+# A folder of version 1 may lack these tables. The first write that needs one creates it.
 _NOTES = "notes (number INTEGER PRIMARY KEY AUTOINCREMENT, key BLOB UNIQUE, count INTEGER, id BLOB, record BLOB)"
 _VISITORS = "visitors (peer_id TEXT PRIMARY KEY, proof BLOB NOT NULL, is_hub INTEGER NOT NULL)"
 _ADD_STATEMENT = "INSERT OR IGNORE INTO statements (id, record) VALUES (?, ?)"
 _SET_NOTE = """REPLACE INTO notes (key, count, id, record) SELECT ?1, ?2, ?3, ?4
     WHERE NOT EXISTS (SELECT 1 FROM notes WHERE key = ?1 AND (count > ?2 OR id = ?3))"""
-# After a rollback, 0.7.0 counts the rows of `uses` and knows no notes. So each use in a note gets a row with a stand-in
-# for the peer id. A ticket with more uses than this gets none, so that the table grows with tickets and not with runs.
-_MAX_PLACEHOLDER_USES = 1000
 
 
 class News(NamedTuple):
@@ -164,20 +160,18 @@ class Folder:
         listed = list(statements)
         notes = [(n.author.encode() + n.ticket, n.count, n.id, n.record) for n in listed if isinstance(n, TicketNote)]
         others = [(each.id, each.record) for each in listed if not isinstance(each, TicketNote)]
-        own = [each for each in listed if isinstance(each, TicketNote) and each.author == self.identity.peer_id]
 
         def write(db: sqlite3.Connection) -> None:
             db.executemany(_ADD_STATEMENT, others)
             if notes:
                 db.execute(f"CREATE TABLE IF NOT EXISTS {_NOTES}")
                 db.executemany(_SET_NOTE, notes)
-            for note in own:
-                db.executemany("INSERT OR IGNORE INTO uses VALUES (?, ?)", _placeholder_uses(note))
 
         await self._transact(write)
 
     async def users_of(self, invitation: Invitation) -> list[str]:
         """Return the peers that 0.7.0 has admitted here with a counted ticket."""
+        # Releases up to 0.12.0 have also stored placeholders, which begin with "#", for the uses that a note counts.
         query = "SELECT peer_id FROM uses WHERE ticket = ? AND peer_id NOT LIKE '#%'"
         return [peer_id for (peer_id,) in await self._read(query, invitation.id)]
 
@@ -216,13 +210,6 @@ class Folder:
             db.executemany("INSERT INTO records VALUES (?, ?, ?)", [(key, *row) for key, row in records.items() if row])
 
         await self._transact(write)
-
-
-def _placeholder_uses(note: TicketNote) -> list[tuple[bytes, str]]:
-    """Return the rows of `uses` by which 0.7.0 would count the uses in a note."""
-    if note.limit is None or note.limit > _MAX_PLACEHOLDER_USES:
-        return []
-    return [(note.ticket, f"#{number}") for number in range(min(note.count, note.limit))]
 
 
 def _rows(db: sqlite3.Connection, query: str, *values: object) -> list[Any]:

@@ -22,7 +22,6 @@ from peercore.base.race import first_success
 from peercore.base.url import ascii_url, parse_url, scheme_of
 from peercore.base.waiting import is_set_within, wait_for
 from peercore.members import Entry, Members
-from peercore.mesh.member_list import WEB_RELAY
 from peercore.node.nat.hole_punch import HolePunch
 from peercore.node.nat.relay_client import RelayClient, check_address
 from peercore.node.nat.reservation import Reservation, client_for
@@ -154,7 +153,7 @@ class Hubs(Protocol):
     async def _measure(self, peer_id: str, times: int = 1) -> None:
         if (hub := self._hubs.get(peer_id)) is None:
             return
-        round_trips = [(await first_to_respond(_relays_of(hub, self._member_list)))[1] for _ in range(times)]
+        round_trips = [(await first_to_respond(relay_addresses(hub.addresses)))[1] for _ in range(times)]
         if peer_id in self._samples:
             self._samples[peer_id] = (self._samples.pop(peer_id) + round_trips)[-2:]
             self._choose()
@@ -195,7 +194,7 @@ class Hubs(Protocol):
         for peer_id in chosen:
             if peer_id not in self._reservations:
                 hub = self._hubs[peer_id]
-                self._reservations[peer_id] = _HubReservation(self.node, hub, self._member_list, self._choose)
+                self._reservations[peer_id] = _HubReservation(self.node, hub, self._choose)
                 self._reservations[peer_id].attach()
 
         # Two reservations share an address when a new hub has taken the place of an old one.
@@ -218,13 +217,12 @@ class _HubReservation(Reservation):
         They stay for `ABSENCE_S` after `is_held` has become False.
     """
 
-    def __init__(self, node: Node, hub: Entry, member_list: MemberList, on_change: Callable[[], None]) -> None:
+    def __init__(self, node: Node, hub: Entry, on_change: Callable[[], None]) -> None:
         super().__init__(node._connector, "")
         self._members = Members.of(node)
         self.addresses: list[str] = []
         self.is_held = False
         self._hub = hub
-        self._member_list = member_list
         self._on_change = on_change
         self._expiry: Timer | None = None
 
@@ -238,7 +236,7 @@ class _HubReservation(Reservation):
             self._relay_is_back.set()
 
     async def _choose_address(self) -> None:
-        addresses = _relays_of(self._hub, self._member_list)
+        addresses = relay_addresses(self._hub.addresses)
         found = addresses[0] if len(addresses) == 1 else (await first_to_respond(addresses))[0]
         if found and self.addresses and (last := self.addresses[-1]) != found and last in addresses:
             # The hub may have come back in the middle of that race, and another winner would change the record.
@@ -258,7 +256,7 @@ class _HubReservation(Reservation):
         if held:
             if self._expiry:
                 self._expiry.cancel()
-            kinds = _by_kind(_relays_of(self._hub, self._member_list))
+            kinds = _by_kind(relay_addresses(self._hub.addresses))
             self._greet_hub()
             self._set_addresses([*(kind[0] for kind in kinds), self._address])
             self._members.announce()
@@ -309,11 +307,6 @@ def _by_kind(relays: list[str]) -> list[list[str]]:
     """Split relay addresses into a list for TCP and one for WebSockets, leaving out an empty list."""
     by_tcp = [each for each in relays if scheme_of(each) == "relay"]
     return [kind for kind in (by_tcp, [each for each in relays if each not in by_tcp]) if kind]
-
-
-def _relays_of(hub: Entry, member_list: MemberList) -> list[str]:
-    relays = relay_addresses(hub.addresses)
-    return [each for each in relays if scheme_of(each) == "relay" or member_list.understands(hub.peer_id, WEB_RELAY)]
 
 
 def _quic_ports(addresses: Iterable[str]) -> dict[str, int]:

@@ -24,16 +24,6 @@ logger = get_logger("peercore.mesh")
 SECTION = "mesh"
 PRESENCE = "presence"
 
-# Protocol features that a member advertises.
-NOTES = "notes"
-BATCHES = "mail batches"
-WEB_RELAY = "web relay"
-TRACES = "traces"
-TASKS_2 = "tasks 2"
-SPACE_TREES = "space trees"
-TASK_OUTPUT = "output"
-UNDERSTOOD = NOTES, BATCHES, WEB_RELAY, TRACES, TASKS_2, SPACE_TREES, TASK_OUTPUT
-"""The features that this release has and 0.7.0 lacks. One is used only with a peer whose record lists it."""
 
 REMOVED = "this member was removed from the mesh"
 _PENALTY = 0.7
@@ -167,19 +157,6 @@ class MemberList(Mapping[str, Member]):
         if admission is None or admission.invitation is None or member is self.own:
             return False
         return admission.holder != member.peer_id and admission.invitation.uses != 1
-
-    def understands(self, peer_id: str, feature: str) -> bool:
-        """Return whether a node's last record lists something of `UNDERSTOOD`.
-
-        :meta private:
-        """
-        entry = self._members.get(peer_id)
-        if entry is None:
-            return False
-        match entry.sections.get(SECTION):
-            case {"understands": list(features)}:
-                return feature in features
-        return False
 
     def had_member(self, key: str) -> bool:
         """Return whether a name or peer id is that of a removed member."""

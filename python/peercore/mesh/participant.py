@@ -35,7 +35,7 @@ from peercore.mesh.errors import InvalidTicket
 from peercore.mesh.folder import Folder
 from peercore.mesh.guard import Guard
 from peercore.mesh.knocking import Knocker
-from peercore.mesh.member_list import REMOVED, SECTION, UNDERSTOOD, Member, MemberList, logger
+from peercore.mesh.member_list import REMOVED, SECTION, Member, MemberList, logger
 from peercore.mesh.names import check_name, host_name
 from peercore.mesh.roster import Roster
 from peercore.mesh.roster_sync import RosterSync
@@ -53,6 +53,8 @@ _SPREAD_NAME_S = 2.0  # the same for a note that reserves a name
 _FLEET_DIAL_S = 1.0  # short, because ephemeral members are often gone for good
 _FLEET_EXCHANGE_S = 2.0
 _FEW_MEMBERS = 16  # among more, the first search may end before it gets to the ephemeral ones
+_UNDERSTOOD = "notes", "mail batches", "web relay", "traces", "tasks 2", "space trees", "output"
+"""A member of 0.12.0 uses each of these features only with a peer whose record lists it."""
 _UNLIMITED = 2**62  # caps a ticket's uses and expiry, so that they fit a 64-bit integer
 
 
@@ -246,7 +248,7 @@ class Participant:
         self._roster.mesh_id = proof[0].id
         await self._sync.load(proof)
         self._knocker.credentials = [records, self._delegation]
-        about = {"credentials": self._knocker.credentials, "version": __version__, "understands": UNDERSTOOD}
+        about = {"credentials": self._knocker.credentials, "version": __version__, "understands": _UNDERSTOOD}
         self._membership.set_section(SECTION, self._section | about)
         self._membership.announce()
         self.members.set_own(proof)

@@ -90,7 +90,7 @@ class Roster:
         self._void: dict[bytes, Admission] = {}  # admissions that a removal has not listed
         self._void_peers: set[str] = set()
         self._removals: dict[str | bytes, list[Removal]] = {}  # by the member or ticket that they end
-        self._digests: dict[bool, bytes] = {}  # the cache of `digest_of`
+        self._digest: bytes | None = None  # the cache of `digest`
 
     # -- queries
 
@@ -107,22 +107,17 @@ class Roster:
     @property
     def digest(self) -> bytes:
         """The hashes of all that every member stores, one for each bucket."""
-        return self.digest_of(with_notes=True)
+        if self._digest is None:
+            self._digest = _bucket_hashes(sorted([*self.shared, *self._notes_by_id]))
+        return self._digest
 
-    def stored(self, *, with_notes: bool) -> dict[bytes, Statement | TicketNote]:
-        """Return what every member stores, by id, and each after its basis. 0.7.0 knows no notes."""
-        return {**self.shared, **self._notes_by_id} if with_notes else {**self.shared}
+    def stored(self) -> dict[bytes, Statement | TicketNote]:
+        """Return what every member stores, by id, and each after its basis."""
+        return {**self.shared, **self._notes_by_id}
 
     def find_stored(self, statement_id: bytes) -> Statement | TicketNote | None:
         """Return the shared statement or the note with this id, if there is one."""
         return self.shared.get(statement_id) or self._notes_by_id.get(statement_id)
-
-    def digest_of(self, *, with_notes: bool) -> bytes:
-        """Return `digest`, or without the notes the one hash that 0.7.0 compares."""
-        if with_notes not in self._digests:
-            ids = sorted([*self.shared, *(self._notes_by_id if with_notes else ())])
-            self._digests[with_notes] = _bucket_hashes(ids) if with_notes else hashlib.sha256(b"".join(ids)).digest()
-        return self._digests[with_notes]
 
     def admissions(self) -> list[Admission]:
         """Return all valid admissions, including those of members that were removed later."""
@@ -139,7 +134,7 @@ class Roster:
     def guarded_names(self, joiner: str) -> set[str]:
         """Return the names that may carry permissions. A new member gets one only if its ticket has that name."""
         void = (each for each in self._void.values() if each.peer_id != joiner)
-        return {each.name for each in (*self.stored(with_notes=True).values(), *void) if each.name is not None}
+        return {each.name for each in (*self.stored().values(), *void) if each.name is not None}
 
     def is_revoked(self, invitation: KnownTicket) -> bool:
         """Return whether a ticket was revoked, or its inviter was removed."""
@@ -404,7 +399,7 @@ class Roster:
                 self.without_folder.add(statement.peer_id)
         if isinstance(statement, Removal) or statement.is_lasting or statement.is_admin:
             self._collect_with_basis(statement, self.shared)
-            self._digests = {}
+            self._digest = None
         return True
 
     def _take_note(self, note: TicketNote) -> set[str]:
@@ -417,7 +412,7 @@ class Roster:
         if known:
             del self._notes_by_id[known.id]
         self.notes[key] = self._notes_by_id[note.id] = note
-        self._digests.pop(True, None)
+        self._digest = None
         return self.naming.add_note(note)
 
     def _name_all(self) -> None:

@@ -24,11 +24,10 @@ from contextlib import suppress
 from typing import Any
 
 from peercore.base.log_throttle import LogThrottle
-from peercore.members import Entry, Members
 from peercore.mesh.checked import CheckedRows
 from peercore.mesh.folder import Folder
-from peercore.mesh.member_list import NOTES, MemberList, logger
-from peercore.mesh.roster import BUCKET_HASH_BYTES, BUCKETS, Roster, bucket_of
+from peercore.mesh.member_list import MemberList, logger
+from peercore.mesh.roster import BUCKET_HASH_BYTES, Roster, bucket_of
 from peercore.mesh.statements import Admission, Statement, TicketNote, read_statement
 from peercore.node.errors import NodeError
 from peercore.node.message import Message
@@ -37,8 +36,8 @@ from peercore.node.protocol import Protocol
 from peercore.signed import FromLaterRelease, fields, id_of
 
 _COMPARE_ALL = "peercore.mesh.1.compare"
+"""Release 0.12.0 sends this on a new link, until the peer's record arrives. It asks for all ids but those of notes."""
 _COMPARE_BUCKETS = "peercore.mesh.2.compare"
-"""Only this comparison includes notes. 0.7.0 uses `_COMPARE_ALL`, and would drop a whole batch that has a note."""
 _EXCHANGE = "peercore.mesh.1.exchange"
 _BATCH = 128  # statements; checking them holds up the loop for about 40 ms
 _TICK_S = 1.0
@@ -66,12 +65,10 @@ class RosterSync(Protocol):
         self._digest_at_tick = b""
         self._synced: dict[str, bytes] = {}  # linked peer -> our digest when it last had all our statements
         self._syncing: dict[str, asyncio.Task[None]] = {}
-        self._lack_notes: set[str] = set()  # linked peers whose last comparison left out the notes
         self.has_been_in_step = False
         self._throttle = LogThrottle(1, 60.0)
         roster.watchers.append(self._on_change)
-        Members.of(node).watch(self._on_entry)
-        self.claim(_COMPARE_ALL, self._on_compare_all)
+        self.claim(_COMPARE_ALL, lambda _: list(roster.shared))
         self.claim(_COMPARE_BUCKETS, self._on_compare_buckets)
         self.claim(_EXCHANGE, self._on_exchange)
 
@@ -107,7 +104,7 @@ class RosterSync(Protocol):
     async def save(self) -> None:
         """Write what the folder lacks. Raises OSError."""
         if (digest := self._roster.digest) != self._stored_digest:
-            due = self._roster.stored(with_notes=True)
+            due = self._roster.stored()
             if new := [each for statement_id, each in due.items() if statement_id not in self._stored]:
                 await self._folder.add_statements(new)
             self._stored = set(due)
@@ -140,7 +137,6 @@ class RosterSync(Protocol):
         self.has_compared = asyncio.Event()
         self._synced = {}
         self._syncing = {}
-        self._lack_notes = set()
         self.has_been_in_step = False
         self.every(_TICK_S, self._tick)
         self.spawn(self._save_checked())
@@ -161,13 +157,6 @@ class RosterSync(Protocol):
             self._start_sync([peer_id])
         else:
             self._synced.pop(peer_id, None)
-            self._lack_notes.discard(peer_id)
-
-    def _on_entry(self, entry: Entry) -> None:
-        """Compare again once a peer's record shows that it understands notes. The link opens before that arrives."""
-        if self.running and entry.peer_id in self._lack_notes and self._member_list.understands(entry.peer_id, NOTES):
-            self._synced[entry.peer_id] = b""
-            self._start_sync([entry.peer_id])
 
     def _on_change(self, changed: set[str], is_removal: bool) -> None:
         # A removal waits for no tick, since the removed member keeps its access wherever it is not known yet.
@@ -199,13 +188,8 @@ class RosterSync(Protocol):
         try:
             with suppress(NodeError, OSError, asyncio.TimeoutError):  # the next tick tries again
                 while self._synced.get(peer_id) not in (None, digest := self._roster.digest):
-                    with_notes = await self.reconcile(peer_id)
-                    # If the peer's record has changed what it understands meanwhile, another round is needed.
-                    if peer_id in self._synced and with_notes == self._member_list.understands(peer_id, NOTES):
-                        if with_notes:
-                            self._lack_notes.discard(peer_id)
-                        else:
-                            self._lack_notes.add(peer_id)
+                    await self.reconcile(peer_id)
+                    if peer_id in self._synced:
                         # This digest is from before the exchange, so any change meanwhile causes another.
                         self._synced[peer_id] = digest
         except ValueError:
@@ -213,18 +197,13 @@ class RosterSync(Protocol):
         finally:
             del self._syncing[peer_id]
 
-    async def reconcile(self, peer_id: str) -> bool:
-        """Compare with a peer once, and return whether that covered the notes. Raises as a request does."""
-        with_notes = self._member_list.understands(peer_id, NOTES)
-        message_type = _COMPARE_BUCKETS if with_notes else _COMPARE_ALL
-        digest = self._roster.digest_of(with_notes=with_notes)
-        response = await self.node.request(peer_id, message_type, digest, priority="critical")
+    async def reconcile(self, peer_id: str) -> None:
+        """Compare with a peer once, and exchange what differs. Raises as a request does."""
+        response = await self.node.request(peer_id, _COMPARE_BUCKETS, self._roster.digest, priority="critical")
         if response is not None:  # the digests differ
-            if not with_notes:  # the response has the ids of all buckets
-                response = [list(range(BUCKETS)), response]
             buckets, theirs = fields(response, [int], [bytes])
             known = set(theirs)
-            own = self._stored_in(buckets, with_notes=with_notes)
+            own = self._stored_in(buckets)
             # Both lists keep their rosters' order, so that no batch comes before the one with its basis.
             offered = [each.record for each in own.values() if each.id not in known]
             wanted = [each for each in theirs if each not in own]
@@ -235,11 +214,6 @@ class RosterSync(Protocol):
         self.has_compared.set()
         other = self._member_list.acting(peer_id)
         self.has_been_in_step |= other is not None and other.peer_id != self._folder.identity.peer_id
-        return with_notes
-
-    def _on_compare_all(self, message: Message) -> list[bytes] | None:
-        is_equal = message.payload == self._roster.digest_of(with_notes=False)
-        return None if is_equal else list(self._roster.stored(with_notes=False))
 
     def _on_compare_buckets(self, message: Message) -> list[Any] | None:
         """Return the buckets that differ and this member's ids in them, or None if the digests are equal.
@@ -255,13 +229,11 @@ class RosterSync(Protocol):
 
         spans = (slice(at, at + BUCKET_HASH_BYTES) for at in range(0, len(own), BUCKET_HASH_BYTES))
         buckets = [number for number, span in enumerate(spans) if own[span] != theirs[span]]
-        return [buckets, list(self._stored_in(buckets, with_notes=True))]
+        return [buckets, list(self._stored_in(buckets))]
 
-    def _stored_in(self, buckets: list[int], *, with_notes: bool) -> dict[bytes, Statement | TicketNote]:
+    def _stored_in(self, buckets: list[int]) -> dict[bytes, Statement | TicketNote]:
         chosen = set(buckets)
-        return {
-            key: each for key, each in self._roster.stored(with_notes=with_notes).items() if bucket_of(key) in chosen
-        }
+        return {key: each for key, each in self._roster.stored().items() if bucket_of(key) in chosen}
 
     def _on_exchange(self, message: Message) -> list[bytes]:
         """Add the statements that a peer offers, and return those that it asks for."""

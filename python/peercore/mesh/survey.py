@@ -15,7 +15,7 @@ from typing import Any
 from peercore.base import clock
 from peercore.members import Members
 from peercore.mesh.folder import Folder
-from peercore.mesh.member_list import NOTES, MemberList, logger
+from peercore.mesh.member_list import MemberList, logger
 from peercore.mesh.roster import Roster
 from peercore.mesh.roster_sync import RosterSync
 from peercore.mesh.statements import Admission, KnownTicket
@@ -180,7 +180,7 @@ class Survey(Protocol):
         while True:
             with suppress(NodeError, OSError, ValueError, asyncio.TimeoutError):
                 await self._sync.reconcile(peer_id)
-                if not (is_trusted and self._members.understands(peer_id, NOTES)):
+                if not is_trusted:
                     return []
                 response = await self.node.request(peer_id, _SURVEY, None, timeout=_FIRST_S)
                 was_in_step, records = fields(response, bool, [bytes])

@@ -106,14 +106,14 @@ class SyncTasks:
         self,
         run: RunOnLoop,
         tasks: Callable[[], Tasks],
-        serve: Callable[..., None] | None = None,
-        schedule: Callable[..., None] | None = None,
+        serve: Callable[..., None],
+        schedule: Callable[..., None],
     ) -> None:
         self._run = run
         self._tasks = tasks
-        # `SyncMesh` passes its own `serve` and `schedule`, which also work before the start and are repeated in forks.
-        self._serve = serve or (lambda cls, **options: run(partial(tasks().serve, cls, **options)))
-        self._schedule = schedule or (lambda task, **options: run(partial(tasks().schedule, task, **options)))
+        # These are `SyncMesh`'s own, which also work before the start and are repeated in forks.
+        self._serve = serve
+        self._schedule = schedule
 
     def serve(
         self,

@@ -14,7 +14,7 @@ from peercore.base.logs import get_logger
 from peercore.base.options import check_text
 from peercore.node.arguments import read_addresses
 from peercore.node.base_protocol import BaseProtocol
-from peercore.node.base_protocol import Timer as Timer  # released under this module's name
+from peercore.node.base_protocol import Timer as Timer
 from peercore.node.errors import version_mismatch
 from peercore.node.knocks import KnockHandler, KnockResponder, knock
 from peercore.transports.addresses import advertised, public_form

@@ -10,7 +10,7 @@ to every node. One message takes this path:
 4. At each node, `unpacking` decodes the batch and updates the store in `retained`.
 5. `subscription` matches the filters and calls the handlers. If they fall behind, `backlog` pauses the publisher.
 
-`wills` decides when to publish a dead neighbour's *will* (MQTT's last will). `older` detects incompatible peers.
+`wills` decides when to publish a dead neighbour's *will* (MQTT's last will).
 
 Terms:
 

@@ -27,7 +27,7 @@ from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError
 from peercore.node.gate import HandlerKind
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol, Timer
-from peercore.topics import older, wire
+from peercore.topics import wire
 from peercore.topics.names import check_filter, check_name, matches
 from peercore.topics.overlay import BUSY_TICK_S, MAX_WAIT_S, TICK_S, Overlay
 from peercore.topics.retained import Retained
@@ -97,7 +97,6 @@ class Topics(Protocol):
             on_invalid=self._on_invalid,
             accepts_large=lambda peer_id: self._overlay is not None and peer_id in self._overlay.channels,
         )
-        older.claim(self)
 
     async def publish(self, topic: str, payload: Any, qos: int = 0, retain: bool = False) -> bool | None:
         """Send a message to every matching subscription, including those of this node.
@@ -268,7 +267,6 @@ class Topics(Protocol):
         self._overlay = overlay
         self._watches = [members.watch(self._on_member), members.watch_neighbours(self._on_neighbour)]
         self._stream.clear()
-        self.call_later(TICK_S, partial(self._probe, set(self.node.links)))
         self._step_is_scheduled = False
         self._busy_tick = None
         self.every(TICK_S, self._tick)
@@ -441,9 +439,6 @@ class Topics(Protocol):
         if self._overlay is not None and peer_id not in self._overlay.neighbours.linked:
             self._overlay.neighbours.on_failure(peer_id, clock.uptime())
             self._schedule_step()
-
-    def _probe(self, earlier_links: set[str]) -> None:
-        older.probe(self, [each for each in earlier_links & self.node.links.keys() if not self._members.get(each)])
 
     def _tick(self) -> None:
         if self._overlay is not None:

@@ -67,17 +67,13 @@ def as_body(value: Any) -> Any:
     return rpc.decode_body(rpc.BodyEncoder().encode(value))
 
 
-def to_an_older_node(value: Any) -> Any:
-    return rpc.decode(rpc.as_plain_json(rpc.BodyEncoder().encode(value)))
-
-
 @pytest.mark.parametrize("seed", range(4))
 def test_every_value_arrives_as_json_would_give_it(seed: int) -> None:
     choose, beside = random.Random(seed), 0
     for _ in range(150):
         value = any_value(choose)
         expected = outcome(as_json, value)
-        assert outcome(as_body, value) == outcome(to_an_older_node, value) == expected
+        assert outcome(as_body, value) == expected
         assert outcome(as_json, value) == expected, "the value was changed"
         beside += texts.pack(value, rpc.MAX_MESSAGE_BYTES) is not None
     assert beside > 15
@@ -122,12 +118,11 @@ def test_a_malformed_body_is_a_value_error() -> None:
         outcome(rpc.decode_body, body[: choose.choice([None, None, -1])])
 
 
-async def test_only_a_caller_that_asks_gets_texts_beside_the_json(start_node: Any) -> None:
+async def test_a_response_has_its_long_texts_beside_the_json(start_node: Any) -> None:
     far = await start_node(agents={"echo": lambda method, params: params}, allow=lambda _: True)
     async with Node(Identity.create(), None) as near:
         await near.dial(far.address)
         token = rpc.unpack(await near.request(far.node_id, rpc.HELLO, [rpc.VERSION, bytes(8), None]), "")
         call = ["echo", "m", rpc.encode([LONG])]
-        assert await near.request(far.node_id, rpc.CALL, [token, 1, *call]) == [rpc.RESULT, rpc.encode([LONG])]
-        response = await near.request(far.node_id, rpc.CALL, [token, 2, *call, True])
+        response = await near.request(far.node_id, rpc.CALL, [token, 1, *call, True])
         assert response == [rpc.RESULT, cbor.encode([b"[null]", [[[0], LONG.encode()]]])]

@@ -169,19 +169,19 @@ def test_by_default_every_component_with_another_side_is_measured(tmp_path: Path
 
 
 @pytest.mark.integration
-def test_gate_passes_where_results_are_equal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_run_passes_where_results_are_equal(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
-        main(["bench", "cbor", "--quick", "--gate", "--json", "-"])
+        main(["bench", "cbor", "--quick", "--json", "-"])
     assert not ended.value.code
     rows = json.loads(capsys.readouterr().out)["rows"]
     assert {row["opponent"] for row in rows if row["ratio"]} >= {"json", "cbor2"}
 
 
 @pytest.mark.slow
-def test_gate_fails_where_results_differ(tmp_path: Path) -> None:
+def test_a_run_fails_where_results_differ(tmp_path: Path) -> None:
     source = (BASELINE / "rate_limiter.py").read_text(encoding="utf-8")
     (tmp_path / "rate_limiter.py").write_text(source.replace("bucket.tokens -= 1.0", "bucket.tokens -= 2.0"))
-    done = bench("--gate", "--against", tmp_path)
+    done = bench("--against", tmp_path)
     assert done.returncode == 1
     assert "different results" in done.stderr
 

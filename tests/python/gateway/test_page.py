@@ -77,13 +77,14 @@ async def test_it_has_the_last_and_next_run_of_another_members_schedule(meshes):
     assert row["last_run"] < row["next_run"] < 3e9
 
 
-def test_a_row_may_lack_its_times_or_have_impossible_ones():
+def test_a_row_may_have_impossible_times_or_later_columns_but_must_be_complete():
     row = ["id", "Shown", "done", "laptop", 0]
-    old, odd = _parse_tables([[row, [*row, math.nan, -1.0, 1e300, None, "later"]], []], "laptop")["jobs"]
-    assert old == odd
-    assert (old["submitted_at"], old["cause"]) == (None, None)
-    with pytest.raises(ValueError, match="field 4"):
-        _parse_tables([[row[:4]], []], "laptop")
+    rows = [[*row, None, None, None, None], [*row, math.nan, -1.0, 1e300, None, "later"]]
+    plain, odd = _parse_tables([rows, [], []], "laptop")["jobs"]
+    assert plain == odd
+    assert (plain["submitted_at"], plain["cause"]) == (None, None)
+    with pytest.raises(ValueError, match="9 fields"):
+        _parse_tables([[row], [], []], "laptop")
 
 
 async def test_a_member_has_its_release_addresses_and_last_sighting(meshes):

@@ -25,7 +25,7 @@ from peercore.groups import (
 )
 from peercore.groups.channel import Channel
 from peercore.groups.delivery import Contacts, Delivery
-from peercore.node.errors import LinkLost, VersionMismatch
+from peercore.node.errors import LinkLost, RequestFailed
 from tests.python.groups.members import delivered
 
 pytestmark = pytest.mark.integration
@@ -413,9 +413,11 @@ async def test_a_member_without_handlers_is_logged_once_and_only_if_that_lasts(s
         assert caplog.text.count("takes no group messages") == 1
 
 
-async def test_refusals_and_our_own_errors_have_separate_limits_in_the_log(caplog):
+async def test_refusals_and_our_own_errors_have_separate_limits_in_the_log(caplog, monkeypatch):
+    monkeypatch.setattr("peercore.groups.delivery._WARN_AFTER_S", 0)
+
     async def refuse(_contact):
-        raise VersionMismatch("its release is too old")  # the refusal that is logged at once
+        raise RequestFailed("it runs no groups")
 
     async def crash(_contact):
         raise KeyError("a bug")
@@ -435,13 +437,6 @@ async def test_refusals_and_our_own_errors_have_separate_limits_in_the_log(caplo
         await delivery.outbox.wait()
     assert sum("takes no group messages" in line for line in caplog.messages) == 5
     assert sum("has failed" in line for line in caplog.messages) == 5
-
-
-async def test_a_current_member_that_asks_for_the_version_is_not_logged_as_old(start, caplog):
-    ann, ben = await start(1), await start(2)
-    await ann.create(ben)
-    await ann.groups._channel._check_version(ben.id, SAFETY_S)
-    assert "version" not in caplog.text
 
 
 async def test_an_owner_without_a_directory_takes_no_checkpoint_that_a_member_has_made_up(start):

@@ -83,9 +83,9 @@ async def test_members_that_were_not_seen_leaving_are_sought_first(meshes, add_g
 async def test_a_comparison_lists_only_the_buckets_that_differ(meshes, add_gone):
     founder, neighbour = await meshes.start("founder"), await meshes.start("neighbour")
     await until(lambda: Members.of(founder.node).neighbours)
-    before, known = founder._roster.digest, founder._roster.stored(with_notes=True).keys()
+    before, known = founder._roster.digest, founder._roster.stored().keys()
     await founder.invite("new")
-    (new,) = founder._roster.stored(with_notes=True).keys() - known
+    (new,) = founder._roster.stored().keys() - known
     buckets, ids = await neighbour.node.request(founder.node.peer_id, "peercore.mesh.2.compare", before)
     assert buckets == [bucket_of(new)]
     assert set(ids) == {each for each in (*known, new) if bucket_of(each) == bucket_of(new)}

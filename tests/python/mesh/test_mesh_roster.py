@@ -54,7 +54,7 @@ class Person:
 
     def hear(self, *others):
         for other in others:
-            self.roster.add(other.roster.stored(with_notes=True).values())
+            self.roster.add(other.roster.stored().values())
         return sorted(name.partition("-")[0] for name in self.roster.names.values())
 
 

@@ -130,14 +130,12 @@ async def test_a_tool_gets_the_context_in_its_meta(meshes, spans, monkeypatch):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("is_understood", [True, False])
-async def test_a_header_passes_through_the_gateway(meshes, spans, monkeypatch, is_understood):
+async def test_a_header_passes_through_the_gateway(meshes, spans):
     server = await meshes.found()
     laptop = await meshes.join(server, "laptop")
     server.register_agent("meta", [sys.executable, "-c", META_SERVER])
     server.register_agent("echo", lambda method, params: params)
     await laptop.call("show", "tools/list")
-    monkeypatch.setattr(laptop.members, "understands", lambda peer_id, feature: is_understood)
     given = {"traceparent": PARENT, "tracestate": "a=b"}
     hello = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "test", "version": "1"}}
 
@@ -149,7 +147,7 @@ async def test_a_header_passes_through_the_gateway(meshes, spans, monkeypatch, i
 
         for path, tool in (("/mcp/server/meta", "show"), ("/mcp", "meta_show")):
             session = {"mcp-session-id": (await post(path, "initialize", hello, **given)).headers["mcp-session-id"]}
-            for headers, expected in ((given, given if is_understood else None), ({"traceparent": "x"}, None)):
+            for headers, expected in ((given, given), ({"traceparent": "x"}, None)):
                 response = await post(path, "tools/call", {"name": tool}, **session, **headers)
                 assert response.json()["result"]["seen"] == expected
         assert (await post("/mcp/server/echo", "initialize", hello, **given)).json()["result"] == hello

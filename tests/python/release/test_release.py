@@ -22,6 +22,9 @@ POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 # The breaks since the last release. Each has an upgrade step in the changelog.
 INTENDED_BREAKS = {
     "peercore.services.rate_limiter:RateLimitMiddleware: the default of key_by was 'path', is None",
+    "peercore bench: --gate is gone",
+    "peercore.mesh.sync_parts:SyncTasks: the default of serve was None, is required",
+    "peercore.mesh.sync_parts:SyncTasks: the default of schedule was None, is required",
 }
 
 

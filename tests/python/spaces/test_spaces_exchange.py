@@ -54,9 +54,6 @@ class Copy:
     def is_persistent(self, peer_id):
         return True
 
-    def knows_trees(self, peer_id):
-        return True
-
     def count(self, counter):
         self.network.counts[counter] += 1
 

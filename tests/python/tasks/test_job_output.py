@@ -147,29 +147,21 @@ async def test_the_largest_item_arrives_and_a_larger_one_fails_the_attempt(team)
         await job.result()
 
 
-async def test_a_task_keeps_its_own_emit(team):
+def test_emit_is_no_name_for_a_field():
+    with pytest.raises(TypeError, match="cannot have a field 'emit'"):
+
+        class WithField(Task):
+            emit: bool
+
+
+async def test_a_task_may_override_emit(team):
     class Signals:
         def emit(self, name):
             return f"signal {name}"
 
-    class Mixed(Task, Signals):
+    class Mixed(Signals, Task):
         async def process(self):
             yield self.emit("a")
-
-    @dataclass
-    class WithField(Task):
-        emit: bool
-        other: int
-
-        async def process(self):
-            yield self.emit
-
-    class Delegating(Task):
-        def __getattr__(self, name):
-            return getattr(Signals(), name)
-
-        def process(self):
-            yield self.emit("b")
 
     class Extended(Task):
         def emit(self, item):
@@ -178,10 +170,7 @@ async def test_a_task_keeps_its_own_emit(team):
         def process(self):
             self.emit("a")
 
-    with pytest.raises(TypeError, match="'emit'"):
-        WithField(other=1)
-    tasks = Mixed(), Delegating(), WithField(False, 1), Extended()
-    for task, expected in zip(tasks, ["signal a", "signal b", False, "A"], strict=True):
+    for task, expected in ((Mixed(), "signal a"), (Extended(), "A")):
         team.tasks.serve(type(task))
         assert await items_of(await team.tasks.submit(task)) == [expected]
 

@@ -121,8 +121,7 @@ def test_a_run_request_keeps_its_order_on_the_wire():
         trace="t",
         origin="m",
     )
-    assert cbor.encode(request.to_wire(accepts_extra_fields=True)) == cbor.encode(required + extra)
-    assert cbor.encode(request.to_wire(accepts_extra_fields=False)) == cbor.encode(required)
+    assert cbor.encode(request) == cbor.encode(required + extra)
     assert RunRequest.from_wire([*required, *extra, "from a later release"]) == request
     assert RunRequest.from_wire(required) == request._replace(signature=None, trace=None, origin=None)
     with pytest.raises(ValueError, match="malformed item"):

@@ -37,7 +37,7 @@ class Echo(Task):
 @settings(max_examples=40)
 @given(VALUES)
 def test_a_value_keeps_its_order_and_its_size(value):
-    encoded = values.encode_result(Echo, value, True)
+    encoded = values.encode_result(Echo, value)
     assert repr(values.decode_result(encoded)) == repr(value)
     assert len(encoded) == len(cbor.encode(value))
     assert values.encode_items([value, b"x" * 300]) == cbor.encode([value, b"x" * 300])

@@ -133,7 +133,7 @@ async def test_a_hub_repeats_a_failed_offer_while_another_senders_message_is_ret
         if sender_id == failing_sender:
             offered_at.append(team.now)
             if len(offered_at) <= 2:
-                raise RequestFailed("the handler was cancelled")  # as a 0.9.0 receiver responds
+                raise RequestFailed("the handler was cancelled")
         return await offer(channel, receiver, skipped_in, sender_id, *arguments)
 
     monkeypatch.setattr(Channel, "offer", fail_twice)

@@ -118,23 +118,6 @@ async def test_the_runs_of_a_ticket_share_its_name_and_leave_one_note(team):
     assert rows_of(team, hub, "notes", "visitors") == [1, 2]
 
 
-@pytest.mark.parametrize(("uses", "rows"), [(1000, 3), (1001, 0)])
-@simulated
-async def test_only_a_small_ticket_leaves_rows_for_a_rollback_and_a_restore_brings_them_back(team, uses, rows):
-    boss = await team.start("boss", create=True)
-    hub = await team.join(boss, "hub", hub=True)
-    await asyncio.sleep(1)  # for the hub's address to be saved
-    ticket, backup = await boss.invite("cron", uses=uses), team.back_up(boss)
-    for _ in range(3):
-        await (await team.start("cron", folder=None, join=ticket)).stop()
-    await asyncio.sleep(3)
-    assert rows_of(team, boss, "uses") + rows_of(team, hub, "uses") == [rows, 0]
-    await team.restore(boss, backup)
-    boss = await team.restart("boss")
-    await asyncio.sleep(10)
-    assert rows_of(team, boss, "uses") == [rows]
-
-
 @simulated
 async def test_runs_of_two_tickets_take_turns_with_one_name(team):
     boss, ops = await founder_and_admin(team)

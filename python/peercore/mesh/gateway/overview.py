@@ -103,12 +103,9 @@ class Overview(Protocol):
 def _parse_tables(response: Any, member: str) -> _Tables:
     """Validate an untrusted response, and turn each row into a dict that also names its member. Raises ValueError."""
     tables: _Tables = {table: [] for table in _COLUMNS}
-    if type(response) is list:
-        response = [*response, []]  # 0.9.0 sends no schedules
     for (table, columns), rows in zip(_COLUMNS.items(), fields(response, list, list, list), strict=True):
         for row in rows[:_MAX_ROWS]:
-            padded = row + [None] * len(columns) if type(row) is list else row  # earlier releases send fewer columns
-            cells = [_bounded(each) for each in fields(padded, *columns.values())]
+            cells = [_bounded(each) for each in fields(row, *columns.values())]
             tables[table].append(dict(zip(columns, cells, strict=True), member=member))
     return tables
 

@@ -1,7 +1,7 @@
 """The client side of the mail protocol (docs/internals/formats/mesh_mail.md).
 
-`Route` and `Outgoing` should not need to know what kind of peer they talk to. `Channel` sends batches to current
-members, sends single letters to release 0.7.0, and calls the local `Inbox` for letters to this member itself.
+`Route` and `Outgoing` should not need to know what kind of peer they talk to. `Channel` sends batches to other
+members, and calls the local `Inbox` for letters to this member itself.
 
 It also adapts the batch size to the link. No verdict comes before a whole batch has arrived, so a large batch on a slow
 link would look like an unresponsive receiver. Batches start small, and double only while verdicts come quickly.
@@ -18,12 +18,10 @@ from peercore.base import clock
 from peercore.mailbox.errors import REFUSALS, MailboxError
 from peercore.mesh.mail.letter import BATCH_TYPE, MAX_BATCH, MAX_BATCH_BYTES, PROGRESS_TYPE, REQUEST_TYPE
 from peercore.mesh.mail.order import EPOCH_BYTES
-from peercore.mesh.member_list import BATCHES
 from peercore.node.errors import NodeError
 
 if TYPE_CHECKING:
     from peercore.mesh.mail.inbox import Inbox
-    from peercore.mesh.member_list import MemberList
     from peercore.node.message import Message
     from peercore.node.protocol import Protocol
 
@@ -46,9 +44,8 @@ class Channel:
     instead.
     """
 
-    def __init__(self, protocol: Protocol, members: MemberList, inbox: Inbox) -> None:
+    def __init__(self, protocol: Protocol, inbox: Inbox) -> None:
         self._node = protocol.node
-        self._members = members
         self._inbox = inbox
         self._numbers = itertools.count()
         self._offers: dict[tuple[str, int], OnVerdicts] = {}  # the offers in progress, by receiver and offer number
@@ -56,13 +53,9 @@ class Channel:
         self._batch_limits: dict[str, tuple[int, float]] = {}
         protocol.claim(PROGRESS_TYPE, self._on_progress)
 
-    def takes_batches(self, peer_id: str) -> bool:
-        """Return whether a peer accepts batches and unsealed letters. Release 0.7.0 accepts neither."""
-        return peer_id == self._node.peer_id or self._members.understands(peer_id, BATCHES)
-
     def batch_for(self, peer_id: str, letters: Iterable[_Item]) -> list[_Item]:
         """Return as many of the first letters as fit into one request to a peer."""
-        return first_batch(letters, MAX_BATCH if self.takes_batches(peer_id) else 1, self._batch_bytes(peer_id))
+        return first_batch(letters, MAX_BATCH, self._batch_bytes(peer_id))
 
     async def offer(
         self, receiver: str, skipped_in: bytes | None, sender: str, items: list[list[Any]], on_verdicts: OnVerdicts
@@ -88,10 +81,6 @@ class Channel:
 
         if receiver == self._node.peer_id:
             response = await self._inbox.receive(receiver, skipped_in, sender, items, report)
-        elif len(items) == 1 and len(items[0]) == 2 and not self.takes_batches(receiver):  # one sealed letter for 0.7.0
-            single = await self.request(receiver, "offer", skipped_in, items[0][1])
-            verdict = True if status_of(single) == "handled" else single
-            response = ["taken", [verdict], None] if _is_verdict(verdict) else single
         else:
             key = receiver, next(self._numbers)
             self._offers[key] = report
@@ -115,8 +104,6 @@ class Channel:
 
     async def put(self, hub: str, receiver: str, items: list[list[bytes]]) -> list[Any]:
         """Give a hub letters, each as ``[serial, envelope]``. Return its responses to the first ones, at least one."""
-        if not self.takes_batches(hub):
-            return [await self.request(hub, "put", receiver, *items[0])]
         size = _size_of(items)
         sent_at = clock.monotonic()
         match response := await self._request_batch(hub, size, "put", receiver, items):
@@ -126,7 +113,7 @@ class Channel:
         return [response]
 
     async def request(self, peer_id: str, *request: Any) -> Any:
-        """Make a request that all releases know."""
+        """Make a request that is not a batch."""
         return await self._node.request(peer_id, REQUEST_TYPE, request, timeout=None)
 
     def _request_batch(self, peer_id: str, size: int, *request: Any) -> Awaitable[Any]:

@@ -139,7 +139,10 @@ class Inbox:
                 work.cancel()  # or abandoned offers would pile up behind a message that is retried for hours
 
     async def receive_one(self, holder: str, skipped_in: bytes | None, sealed: bytes | None) -> Any:
-        """Respond to an offer of a single letter, as 0.7.0 makes it. An empty offer asks if the epoch has changed."""
+        """Respond to an empty offer, which asks if the epoch has changed, or to an offer of a single letter.
+
+        Release 0.12.0 offers single letters to a member whose record it lacks.
+        """
         if sealed is None:
             return ["skip" if skipped_in in (None, self.epoch) else "rewind", self.epoch]
         try:

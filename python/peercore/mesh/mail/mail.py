@@ -94,7 +94,7 @@ class Mail(Protocol):
         hubs: Hubs,
         folder: Path | None,
         is_hub: bool,
-        visitors: Visitors | None = None,
+        visitors: Visitors,
         max_backlog: int = DEFAULT_MAX_MESSAGES,
     ) -> None:
         super().__init__(node)
@@ -104,8 +104,7 @@ class Mail(Protocol):
         self._store = Store(folder)
         self._visitors = visitors
         self._is_hub = is_hub
-        if visitors is not None:
-            visitors.correspondents = self._correspondents
+        visitors.correspondents = self._correspondents
         self._dead_letters = DeadLetterStore(folder)
         self.dispatcher = Dispatcher(self, member_list, self._store, self._dead_letters, Crashes(folder), self._counts)
         self._replayer = Replayer(self, self._store, self._dead_letters, self.dispatcher)
@@ -115,7 +114,7 @@ class Mail(Protocol):
         # a hook that is called after letters are stored
         self.on_stored: Callable[[str], object] = lambda receiver: None
         self._writes = TaskGroup()
-        channel = Channel(self, member_list, self.inbox)
+        channel = Channel(self, self.inbox)
         self._holder = Holder(
             protocol=self,
             members=member_list,
@@ -422,7 +421,7 @@ class Mail(Protocol):
     async def _save_receiver_names(self) -> None:
         """Let the next run know the names of receivers that the mesh forgets."""
         with suppress(OSError):
-            if self._visitors and self.has_disk:
+            if self.has_disk:
                 await self._visitors.keep(self._receivers())
 
     def _receivers(self) -> set[str]:
@@ -447,7 +446,7 @@ class Mail(Protocol):
 
     def _name_of_run(self, peer_id: str) -> str:
         """Return the name under which an ephemeral member has joined, or else the peer id."""
-        return (self._visitors and self._visitors.name_of(peer_id)) or peer_id
+        return self._visitors.name_of(peer_id) or peer_id
 
     def _route(self, receiver: str) -> Route:
         """Return the route to a peer id, creating it if necessary."""
@@ -496,7 +495,7 @@ class Mail(Protocol):
                 return await self.inbox.receive_one(peer_id, skipped_in, sealed)
             case ["check", str(receiver), list(serials), *_] if len(serials) <= MAX_CHECKED:
                 return [[self._letter_status(peer_id, receiver, Serial.read(each))] for each in serials]
-            case ["put", str(receiver), serial, bytes(sealed), *_]:
+            case ["put", str(receiver), serial, bytes(sealed), *_]:  # 0.12.0 sends it to a hub whose record it lacks
                 return (await self._put(peer_id, receiver, [[serial, sealed]]))[0]
             case ["held", *_] if (member := self.members.acting(peer_id)) and member.is_admin:
                 return ["held", self._count_by_receiver()]
@@ -546,8 +545,7 @@ class Mail(Protocol):
     async def _store_as_hub(self, sender: str, receiver: str, letters: list[tuple[Serial, bytes]]) -> list[Held]:
         """Store another member's letters. An ephemeral sender's admission is saved first, to survive a restart too."""
         try:
-            if self._visitors is not None:
-                await self._visitors.keep([sender])
+            await self._visitors.keep([sender])
         except OSError as error:  # its text names the file, which is for the operator only
             logger.warning("Mail of %s cannot be stored: %s", sender, error)
             raise (MailboxFull if is_full(error) else MailboxError)(

@@ -189,12 +189,8 @@ class Outgoing(Generic[_Stored]):
 
         if first.size > MAX_BATCH_BYTES or not may_wait():  # on a slow link, a large letter would travel twice
             return False
-        if self._channel.takes_batches(self._receiver):
-            batch = self._channel.batch_for(self._receiver, self._queue.values())
-            items = [[bytes(each.letter.serial), each.letter.type, each.letter.payload] for each in batch]
-        else:
-            batch = [first]
-            items = [[bytes(first.letter.serial), self._seal(first)]]
+        batch = self._channel.batch_for(self._receiver, self._queue.values())
+        items = [[bytes(each.letter.serial), each.letter.type, each.letter.payload] for each in batch]
 
         task = self._protocol.spawn(offer(items))
         last = batch[-1].letter.serial.number

@@ -27,11 +27,8 @@ async def warning_about_mail_at(node: Node, member: Member | None) -> str | None
     """
     if member is None or not (member.is_hub and member.is_lasting):
         return None
-    # Release 0.7.0 announces no version. It would treat the request as malformed, and lower the asker's reputation
-    # score.
-    can_be_asked = member.is_living and member.version is not None
     with suppress(*FAILURES):
-        match can_be_asked and await node.request(member.peer_id, REQUEST_TYPE, ["held"], timeout=_TIMEOUT_S):
+        match member.is_living and await node.request(member.peer_id, REQUEST_TYPE, ["held"], timeout=_TIMEOUT_S):
             case ["held", dict(counts), *_]:
                 text = f"Mail waits at the removed hub {member.name}, by receiver: {counts!r:.1000}. {_CONSEQUENCE}"
                 return text if counts else None

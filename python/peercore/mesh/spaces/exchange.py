@@ -72,7 +72,6 @@ class ReplicaView(Protocol):
 
     @property
     def is_stopping(self) -> bool: ...
-    def knows_trees(self, peer_id: str) -> bool: ...
     def is_persistent(self, peer_id: str) -> bool: ...
     def name_of(self, key: bytes) -> str | None: ...
     async def flush(self) -> None: ...
@@ -164,11 +163,7 @@ class Exchange:
 
     async def hand_over(self, peer_id: str) -> bool:
         """Have one holder pull from this replica. Return False if it is shutting down too. Raises ConnectionError."""
-        # Older releases take this for an ordinary sync. Listing all holders keeps them from passing it on.
-        told = [each[:_ID_PREFIX_LENGTH] for each in (self._own_id, *self._replica.holders)]
-        request: list[object] = ["sync", randomness.token(8), told]
-        if self._replica.knows_trees(peer_id):
-            request += [False, _HANDOVER, self.has_volatile_writes]
+        request: list[object] = ["sync", randomness.token(8), [], False, _HANDOVER, self.has_volatile_writes]
         response: object = await self._channel.request(peer_id, self._tag, *request)
         return response != _STOPPING
 
@@ -286,14 +281,12 @@ class Exchange:
 
     async def _sync_with(self, peer_id: str, wave: bytes, told: list[str], along_tree: bool) -> list[str]:
         """Have a partner pull and pass the wave on, and then pull from it. Return the peers reached through it."""
-        request: list[object] = ["sync", wave, told]
-        if self._replica.knows_trees(peer_id):
-            request.append(along_tree)
+        request = "sync", wave, told, along_tree
         for _ in range(2):  # learning of a peer's restart also fails the first requests to its new run
             try:
                 further = await self._channel.request(peer_id, self._tag, *request, no_timeout=True)
                 await self._pull_all(peer_id)
-                further = further[:_MAX_REACHED] if type(further) is list else []  # 0.7.0 names nobody
+                further = further[:_MAX_REACHED] if type(further) is list else []
                 return [peer_id, *(each for each in further if type(each) is str)]
             except Gone:
                 if peer_id not in self.partners:
@@ -322,7 +315,7 @@ class Exchange:
             self._send_digests(peer_id, digests, is_reply=False)
 
     def _send_digests(self, peer_id: str, digests: list[bytes], is_reply: bool) -> None:
-        wishes = self.overlay.wishes_to_tell(peer_id) if self._replica.knows_trees(peer_id) else ()
+        wishes = self.overlay.wishes_to_tell(peer_id)
         self._channel.tell(peer_id, self._tag, "digests", digests, is_reply, *wishes)
 
     def _audit_soon(self) -> None:

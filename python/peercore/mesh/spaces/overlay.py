@@ -30,7 +30,7 @@ class Overlay:
         The linked peers that hold the space. `Exchange.set_partner` changes this set in place, and removes the wish of
         a partner that has gone.
     their_wishes
-        Each partner's last wish. One that has told none gets news, as 0.8.0 expects.
+        Each partner's last wish. One that has told none yet gets news.
     """
 
     def __init__(self, own_id: str) -> None:
@@ -80,7 +80,7 @@ class Overlay:
         """Store a peer's `wishes_to_tell`, and return whether its idea of this holder's wish is out of date.
 
         If so, `Exchange` replies with digests, which carry the wish. Without a tree the wish is `NEWS`, and this
-        returns False. An empty `told`, as from 0.8.0, or an invalid one is ignored.
+        returns False. An empty or invalid `told` is ignored.
         """
         match told:
             case [int(wish), known, *_] if NOTHING <= wish <= NEWS:
@@ -101,8 +101,8 @@ class Overlay:
     def are_branches(self, peer_ids: Set[str]) -> bool:
         """Return whether these partners pass news along the tree, so that nobody gets it from two of them.
 
-        A partner that has told no wish may run 0.8.0, which forwards to everybody. `Exchange` then lists in each
-        message who has been sent it already, as it does without a tree.
+        A partner that has told no wish yet may forward to everybody. `Exchange` then lists in each message who has
+        been sent it already, as it does without a tree.
         """
         return self.is_tree and peer_ids <= self.their_wishes.keys()
 

@@ -18,7 +18,7 @@ from peercore.base.fork import reset_after_fork
 from peercore.base.task_group import TaskGroup
 from peercore.groups.errors import NotPermitted
 from peercore.identity import Identity
-from peercore.mesh.member_list import REMOVED, SPACE_TREES, MemberList
+from peercore.mesh.member_list import REMOVED, MemberList
 from peercore.mesh.roster import Roster
 from peercore.mesh.spaces import events, state
 from peercore.mesh.spaces.authors import Authors
@@ -159,10 +159,6 @@ class Replica:
         self.is_open = False
         for part in self.parts:
             part.close()
-
-    def knows_trees(self, peer_id: str) -> bool:
-        """Return whether a peer takes the fields that the `Overlay` needs, which 0.7.0 would refuse."""
-        return self._members.understands(peer_id, SPACE_TREES)
 
     def is_persistent(self, peer_id: str) -> bool:
         """Return whether a peer, or this node, is or acts for a member with a state directory."""

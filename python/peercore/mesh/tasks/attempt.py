@@ -203,13 +203,13 @@ class Attempt:
         """Send the status, the progress, the outcome, any retry advice, and what the task has emitted."""
         if self._delayed_failure:
             return
+        item: tuple[object, ...] = ("report", self.key, self.status, self._progress, self.outcome)
+        if buffer := self._buffer:
+            _, _, serial = buffer.name
+            item += (self.retry_advice, (serial, buffer.total if buffer.has_ended else None))
+        elif self.retry_advice is not None:
+            item += (self.retry_advice,)
         for session in sessions:
-            item: tuple[object, ...] = ("report", self.key, self.status, self._progress, self.outcome)
-            if (buffer := self._buffer) and session.accepts_extra_fields:
-                _, _, serial = buffer.name
-                item += (self.retry_advice, (serial, buffer.total if buffer.has_ended else None))
-            elif self.retry_advice is not None and session.accepts_extra_fields:
-                item += (self.retry_advice,)
             session.send(*item, size=len(self.outcome))
 
     async def process(self, task: BaseTask, threads: ReusedThreads) -> Any:

@@ -20,7 +20,6 @@ class AttemptInput(NamedTuple):
     author: str  # becomes `Task.submitter`
     fields: bytes  # the task's serialized fields
     inputs: list[bytes]  # the serialized results of the jobs in `after`
-    may_convert: bool  # whether the submitter can read a typed result
 
     def build(self, cls: type[BaseTask]) -> BaseTask:
         """Return the task, which has no `mesh` yet. Raises as `build_task` does."""

@@ -7,12 +7,10 @@ which avoids a circular dependency.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore._core import encode_cbor_in_order
 from peercore.agents.items import encode_item
-from peercore.base.lazy_annotations import own_annotations
 from peercore.base.options import read_number
 
 MAX_ITEM_BYTES = 10 << 20
@@ -26,30 +24,6 @@ class _Pause:
 
     def __await__(self) -> Generator[None, None, None]:
         yield
-
-
-class _FallbackMethod:
-    """A method of `BaseTask` that gives way to any other use of its name, which released programs were free to make.
-
-    An ordinary method would hide that of a mixin which is listed after `Task`, and become the default of a field.
-    """
-
-    def __init__(self, function: Any) -> None:
-        self.__wrapped__ = function
-        self.__doc__ = function.__doc__
-
-    def __get__(self, task: object, cls: type) -> Any:
-        name = self.__wrapped__.__name__
-        for base in cls.__mro__[cls.__mro__.index(BaseTask) + 1 :]:
-            if name in vars(base):
-                other = vars(base)[name]
-                return other.__get__(task, cls) if hasattr(type(other), "__get__") else other
-        if task is not None and (look_up := getattr(cls, "__getattr__", None)):
-            with suppress(AttributeError, KeyError):
-                return look_up(task, name)
-        if task is None and cls is not BaseTask and name in own_annotations(cls):
-            raise AttributeError(f"the field {name!r} of {cls.__name__} has no default")
-        return self.__wrapped__.__get__(task, cls)
 
 
 class BaseTask:
@@ -106,9 +80,6 @@ class BaseTask:
         if self._peercore_on_item is not None:
             self._peercore_on_item(encoded)
         return _Pause()
-
-    if not TYPE_CHECKING:
-        emit = _FallbackMethod(emit)
 
 
 def route_of(kind: str) -> str:

@@ -293,7 +293,7 @@ def _attempt(
         task._peercore_on_item = reporter.on_item
         if inspect.isawaitable(result := call_process(task)):
             result = loop.run_until_complete(result)
-        return "done", encode_result(cls, result, attempt_input.may_convert), None
+        return "done", encode_result(cls, result), None
     except Unfit as error:
         return "refused", encode_error("Unfit", str(error)), None
     except BaseException as error:

@@ -26,7 +26,7 @@ from typing import Any, Protocol
 from peercore.base import clock, randomness
 from peercore.base.logs import printable
 from peercore.members import Members
-from peercore.mesh.member_list import TASKS_2, Member, MemberList, logger
+from peercore.mesh.member_list import Member, MemberList, logger
 from peercore.mesh.tasks.backlog import Backlog, Choice, Lane, lane_of
 from peercore.mesh.tasks.base_task import kind_of
 from peercore.mesh.tasks.blame import CrashDetector
@@ -38,7 +38,7 @@ from peercore.mesh.tasks.retry_advice import RetryAdvice, read_advice
 from peercore.mesh.tasks.room import Room, amounts_in
 from peercore.mesh.tasks.search import Search
 from peercore.mesh.tasks.store import JobStore
-from peercore.mesh.tasks.values import as_plain, decode_result
+from peercore.mesh.tasks.values import decode_result
 from peercore.mesh.tasks.wire import (
     MAX_RESULT_BYTES,
     RESET,
@@ -300,8 +300,6 @@ class Dispatcher:
                     causes.append("PostgreSQL has not confirmed that they are still this member's")
                 else:
                     return None
-            elif lane.suits(worker.names, worker.capacity):
-                causes.append(f"the worker {worker.names[0]} runs 0.7.0, which takes no typed values")
         if causes:
             return min(causes)
         is_offered = any(route in each.capacity.slots for each in self.workers.values())
@@ -318,12 +316,8 @@ class Dispatcher:
         worker.last_success = {}
 
         scope = self._submitter.store.secret_for(peer_id)
-        # The record that names this run also says what it understands. The worker's record of this member may be old.
-        worker.accepts_extra_fields = peer_id == self._wire.node.peer_id or self._members.understands(peer_id, TASKS_2)
-        if worker.accepts_extra_fields:
-            worker.send("hello", run, scope, True)  # True says that this member accepts them too
-        else:
-            worker.send("hello", run, scope)
+        # Without the True, a worker of 0.12.0 sends no typed results, retry advice or output.
+        worker.send("hello", run, scope, True)
         return worker
 
     def _update_worker(self, worker: RemoteWorker, member: Member, routes: list[str]) -> None:
@@ -382,8 +376,6 @@ class Dispatcher:
                 self._submitter.keys.on_exit(worker.peer_id, read_key(key))
             case ["ready", list(crashed), *_]:
                 self._on_ready(worker, crashed)
-            case ["ready", *_]:
-                self._on_ready(worker, [])
             case ["ping", list(denied), *more]:
                 routes = frozenset(each for each in denied if isinstance(each, str))
                 revision = more[0] if more and type(more[0]) is int else None
@@ -454,8 +446,7 @@ class Dispatcher:
         for job in choice.jobs:
             # The job may have been cancelled or lost while its placement was written.
             if job.placement and job.placement.peer_id == worker.peer_id:
-                request = _run_request(job, worker)
-                worker.send("run", *request.to_wire(worker.accepts_extra_fields), size=job.size())
+                worker.send("run", *_run_request(job), size=job.size())
         worker.is_wanted = choice.has_more
         worker.send("pass", choice.has_more, choice.claim)
         if ask_again:
@@ -463,14 +454,10 @@ class Dispatcher:
         worker.flush()
 
 
-def _run_request(job: JobState, worker: RemoteWorker) -> RunRequest:
-    """Return the request that starts a job's current attempt on `worker`."""
+def _run_request(job: JobState) -> RunRequest:
+    """Return the request that starts a job's current attempt."""
     spec = job.spec
     demand = job.demand()
-    inputs = []
-    for dependency in job.inputs:
-        result = dependency.outcome or b""
-        inputs.append(result if worker.accepts_extra_fields else as_plain(result))
     signature = None
     if job.foreign_author is not None:
         signature = spec.signature or []
@@ -483,7 +470,7 @@ def _run_request(job: JobState, worker: RemoteWorker) -> RunRequest:
         is_alone=demand.is_alone,
         timeout=spec.timeout,
         fields=spec.fields,
-        inputs=inputs,
+        inputs=[dependency.outcome or b"" for dependency in job.inputs],
         signature=signature,
         trace=spec.trace,
         origin=spec.origin,

@@ -105,8 +105,7 @@ class RemoteWorker(Session):
         refusal = self.refusals.get(lane) if self.refusals else None
         if refusal and self._wire.loop.time() < refusal.at + PAUSE_S:
             return False
-        can_decode = self.accepts_extra_fields or not lane.shape.is_typed  # 0.7.0 has no typed values
-        return can_decode and lane.suits(self.names, self.capacity)
+        return lane.suits(self.names, self.capacity)
 
     def is_worth_waiting_for(self, lane: Lane) -> bool:
         """Return whether it is reachable and admits the jobs of a lane, as far as is known. It may be busy."""
@@ -133,8 +132,6 @@ class RemoteWorker(Session):
             if self.is_ready:
                 self.send("want")  # only then does the response have a verdict
             self.expect_response()
-        if not self.accepts_extra_fields:  # 0.7.0 gives no verdict
-            return list(filter(self.is_worth_waiting_for, suitable))
         return [each for each in suitable if self.verdicts.admit(each, self._wire.loop.time())]
 
     def expect_response(self) -> None:

@@ -75,7 +75,7 @@ class Task(BaseTask):
 
     def __init_subclass__(cls, kw_only: bool = False, **options: Any) -> None:
         super().__init_subclass__(**options)
-        reserved = {*own_annotations(BaseTask), *vars(BaseTask), *vars(Task)} - {"emit"}
+        reserved = {*own_annotations(BaseTask), *vars(BaseTask), *vars(Task)}
         inherited = {each.name for base in cls.__mro__[1:] if is_dataclass(base) for each in dataclasses.fields(base)}
         if taken := (own_annotations(cls).keys() | inherited) & reserved:
             raise TypeError(f"{cls.__name__} cannot have a field {min(taken)!r}, because Task uses that name")

@@ -30,7 +30,7 @@ _MAP = 0xA0
 _TAG = 0xC0
 _TYPED_TAG = 0x7063
 _TYPED_PREFIX = bytes([_TAG | 25]) + _TYPED_TAG.to_bytes(2, "big")  # 25 announces a 16-bit number
-"""Precedes a field or a result that `typed` has converted. `peercore.cbor` rejects it, and so does 0.7.0."""
+"""Precedes a field or a result that `typed` has converted. `peercore.cbor` rejects it."""
 
 
 class Unfit(Exception):
@@ -103,9 +103,9 @@ def build_task(cls: type[BaseTask], fields: bytes) -> BaseTask:
         raise  # it comes from `__post_init__`
 
 
-def encode_result(cls: type[BaseTask], result: Any, may_convert: bool) -> bytes:
-    """Serialize a result. `may_convert` says whether the submitter reads typed values. Raises as `encode_fields`."""
-    encoded = _encode(cls, typed.RESULT, result) if may_convert else encode_cbor_in_order(result)
+def encode_result(cls: type[BaseTask], result: Any) -> bytes:
+    """Serialize a result. Raises as `encode_fields`."""
+    encoded = _encode(cls, typed.RESULT, result)
     return _check_size("the result", encoded, MAX_RESULT_BYTES)
 
 
@@ -121,11 +121,6 @@ def decode_result(outcome: bytes, cls: type[BaseTask] | None = None) -> Any:
 def is_typed(outcome: bytes) -> bool:
     """Return whether a result was converted."""
     return outcome.startswith(_TYPED_PREFIX)
-
-
-def as_plain(outcome: bytes) -> bytes:
-    """Return an outcome that every release can read."""
-    return encode_cbor_in_order(decode_result(outcome)) if is_typed(outcome) else outcome
 
 
 def encode_items(items: list[Any]) -> bytes:

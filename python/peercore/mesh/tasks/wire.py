@@ -70,10 +70,6 @@ class RunRequest(NamedTuple):
     trace: object = None  # the tracing context, not validated here
     origin: object = None  # the module of the task's class, not validated here
 
-    def to_wire(self, accepts_extra_fields: bool) -> tuple[Any, ...]:
-        """Return the values that follow the item's name. 0.7.0 rejects the fields that have defaults."""
-        return self if accepts_extra_fields else self[:_REQUIRED_RUN_FIELDS]
-
     @classmethod
     def from_wire(cls, values: Sequence[Any]) -> RunRequest:
         """Validate the values that follow the item's name, and skip those of a later release. Raises ValueError."""
@@ -153,8 +149,6 @@ class Wire(Protocol):
 
 class Session:
     """One end of a session. Items that are sent in the same iteration of the event loop share a frame."""
-
-    accepts_extra_fields: bool  # the peer skips the fields that it does not know, which 0.7.0 refuses
 
     def __init__(self, wire: Wire, peer_id: str, direction: int, token: bytes) -> None:
         self._wire = wire

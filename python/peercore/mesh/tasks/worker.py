@@ -77,8 +77,6 @@ _OFFER_TIMEOUT_S = 0.25
 """How long, beyond two round trips, the others wait for a submitter that does not respond to an offer."""
 _LAST_REPORTS_S = 2.0
 """How long a shutdown waits for aborted code to end, for submitters to confirm the last outcomes, and for readers."""
-_PAUSE_S = 1.0
-"""How long 0.7.0 gets no offer for a class after a job that did not fit the class. It would send that job again."""
 _POLL_S = 0.01
 _EXPIRY_ROUND_S = 600.0
 _MAX_KEPT_BYTES = 64 << 20
@@ -102,7 +100,6 @@ class _Client(Session):
 
     member: Member
     scope: Scope
-    paused_until: dict[str, float]  # by route
     room: Room | None = None  # computed once for all items of a frame
     wants = False  # it has jobs for this worker
     has_offer = False  # it has not yet responded to an offer
@@ -241,7 +238,7 @@ class Worker:
         Return False if the "hello" is meant for another run of this worker, or its sender may not act as a member.
         """
         match hello:
-            case ["hello", bytes(run), str(shared), *more] if len(shared) <= 200:
+            case ["hello", bytes(run), str(shared), *_] if len(shared) <= 200:
                 if run != self._run or (member := self._host.members.acting(peer_id)) is None:
                     return False
             case _:
@@ -251,15 +248,10 @@ class Worker:
         client = self._clients[peer_id] = _Client(self._wire, peer_id, TO_SUBMITTER, token)
         client.member = member
         client.scope = scope_of(peer_id, shared)
-        client.accepts_extra_fields = more[:1] == [True]
-        client.paused_until = {}
         for (scope, key), attempt in self._held.items():
             if scope == client.scope:
                 client.send("held", key, attempt.status == "done")
-        if client.accepts_extra_fields:
-            client.send("ready", self._run_marker.crashed)
-        else:
-            client.send("ready")
+        client.send("ready", self._run_marker.crashed)
         return True
 
     def _close(self, client: _Client) -> None:
@@ -287,7 +279,7 @@ class Worker:
                 self._report_exit(client, read_key(key))
             case ["ping", *_]:
                 client.has_seen_room = False  # claims and the verdicts of `allow` change with time
-                if client.accepts_extra_fields and client.wants:
+                if client.wants:
                     denied = [route for route in self._services if not self._allows(client, route)]
                     client.send("ping", denied, self._revision)
                 client.ping()
@@ -302,7 +294,7 @@ class Worker:
             return Room({}, {})
         room = Room({}, amounts_in(self._host.members.own.labels))
         for route, service in self._services.items():
-            if client.paused_until.get(route, 0) <= self._wire.loop.time() and self._allows(client, route):
+            if self._allows(client, route):
                 room.slots[route] = service.concurrency
         for demand, count in self._demands.items():
             room.take(demand, count)
@@ -415,8 +407,7 @@ class Worker:
         service = self._services[route]
         classes.warn_if_origin_differs(service.cls, request.origin)
         job_id, _, attempt_number = request.key
-        may_convert = client.accepts_extra_fields
-        attempt_input = AttemptInput(job_id, attempt_number, author, request.fields, request.inputs, may_convert)
+        attempt_input = AttemptInput(job_id, attempt_number, author, request.fields, request.inputs)
         if service.location:
             with self._threads[route].lease() as thread:
                 children = self._children_for(route, service.location)
@@ -424,7 +415,7 @@ class Worker:
         task = attempt_input.build(service.cls)
         task.mesh = self._host.task_mesh
         result = await attempt.process(task, self._threads[route])
-        return encode_result(service.cls, result, may_convert)
+        return encode_result(service.cls, result)
 
     def _children_for(self, route: str, location: ClassLocation) -> Children:
         from peercore.mesh.tasks.children import Children
@@ -464,8 +455,6 @@ class Worker:
         self._release(attempt.demand)
         if attempt.status == "refused":
             self._drop(client.scope, attempt.key)
-            if not client.accepts_extra_fields:
-                client.paused_until[request.route] = self._wire.loop.time() + _PAUSE_S
         # The outcome counts against its submitter, which gets no more room while it leaves too much here.
         if self._held.get((client.scope, attempt.key)) is attempt:
             submitter_id = client.member.peer_id

@@ -24,7 +24,7 @@ from typing import Any
 from peercore.base import randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.members import Members
-from peercore.mesh.member_list import TASK_OUTPUT, logger
+from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.output.channel import ITEM_OVERHEAD_BYTES, WINDOW_BYTES, Channel
 from peercore.mesh.tasks.output.events import Execution
@@ -71,11 +71,11 @@ class OutputClient:
         return read_section(entry.sections.get(SECTION))[0] if entry else None
 
     def may_ask(self, peer_id: str) -> bool:
-        """Return whether a member is alive, and runs a release that serves output."""
+        """Return whether a member is alive, so that it can serve output."""
         if peer_id == self.host.node.peer_id:
             return True
         member = self.host.members.get(peer_id)
-        return member is not None and member.is_living and self.host.members.understands(peer_id, TASK_OUTPUT)
+        return member is not None and member.is_living
 
     def _on_items(self, peer_id: str, fields: list[Any]) -> None:
         if tuple(map(type, fields[:4])) != (int, int, list, str):

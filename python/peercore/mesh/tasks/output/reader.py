@@ -96,7 +96,7 @@ class Reader(AsyncIterator[JobEvent]):
     def _guess_location(self, job: JobState) -> OutputLocation | None:
         """Return where a final job without a stored location may have items nevertheless.
 
-        An owner on 0.10.0 stores only the worker's name, and a cancellation can overtake the report of a first item.
+        A cancellation can overtake the report of a first item.
         """
         if self._subscription and self._subscription.execution[:2] == (job.generation, job.attempt):
             return None
