@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import pytest
 
-from peercore.routing.multi_hop.options import HopOptions
+from peercore.multi_hop.options import HopOptions
 from peercore.services.multi_hop_router import MultiHopRouter
 
 

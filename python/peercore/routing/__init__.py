@@ -1,8 +1,8 @@
-"""Routers, which decide which peers get a message. Import the classes from `peercore.services`.
+"""The router, which decides which peers get a message. Import its classes from `peercore.services`.
 
 An application often knows what it needs done, but not which agent can do it or where that agent runs. `MessageRouter`
 looks the recipients up in a registry, and suppresses duplicates. It replaces the router of v1.2, the original Python
-services. `multi_hop` is a separate router, for peers that can be reached only through other peers.
+services. `peercore.multi_hop` is a separate router, for peers that can be reached only through other peers.
 
 A message for any one agent with some capability takes these steps:
 

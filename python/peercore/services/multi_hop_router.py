@@ -9,9 +9,9 @@ from typing import Optional
 
 from peercore.base.logs import get_logger
 from peercore.base.options import Unpack
-from peercore.routing.multi_hop.options import HopKeywords
-from peercore.routing.multi_hop.router import MultiHopRouter
-from peercore.routing.multi_hop.types import (
+from peercore.multi_hop.options import HopKeywords
+from peercore.multi_hop.router import MultiHopRouter
+from peercore.multi_hop.types import (
     DeliveryConfirmation,
     MessageStatus,
     QueuedMessage,

@@ -182,7 +182,7 @@ def test_stub_of_something_that_is_not_there_is_found_out(
 @pytest.mark.parametrize("service", SERVICES)
 def test_a_service_imports_nothing_slow_that_few_calls_need(service: str) -> None:
     slow = {"fastapi", "starlette", "aiohttp", "prometheus_client", "typer", "rich", "mimetypes", "uuid", "secrets"}
-    slow |= {"peercore.queue.delivery", "peercore.routing.multi_hop.file"}
+    slow |= {"peercore.queue.delivery", "peercore.multi_hop.file"}
     if service != "connection_pool":
         slow.add("peercore.pool.manager")
     if service != "rate_limiter":

@@ -20,7 +20,7 @@ IN_PYTHON = [
     # asyncio
     (
         "node/runtime.py outbox/outbox.py pool/websocket/link.py ratelimit/redis_client.py ratelimit/token_queue.py "
-        "routing/multi_hop/dispatch.py routing/multi_hop/file.py routing/multi_hop/router.py routing/fan_out.py "
+        "multi_hop/dispatch.py multi_hop/file.py multi_hop/router.py routing/fan_out.py "
         "mesh/tasks/attempt.py",
         "_get_running_loop",
         "Returns None where the public function would raise.",

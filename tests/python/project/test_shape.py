@@ -152,6 +152,7 @@ LAYERS = [
     {"bandwidth", "groups", "mailbox", "registry", "topics"},
     {"discovery", "http_dht", "onion"},
     {"agents", "routing"},
+    {"multi_hop"},
     {"mesh", "overlay", "services"},
     {"errors", "metrics", "spaces", "tasks"},
     {"bench"},

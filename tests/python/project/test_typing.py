@@ -14,6 +14,7 @@ from manual_examples import CLASSES_WITH_EXAMPLES, PAGES, ROOT, docstring_exampl
 
 from peercore import Mesh, Node, SyncMesh
 from peercore.mesh.sync_parts import SyncTasks
+from peercore.multi_hop.options import HopKeywords, HopOptions
 from peercore.node.options import NodeKeywords
 from peercore.pool import manager
 from peercore.pool.config import WebSocketConnectionConfig
@@ -22,7 +23,6 @@ from peercore.pool.peer_defaults import PeerDefaults
 from peercore.pool.websocket.options import WebSocketPeerKeywords
 from peercore.queue.options import QueueOptions
 from peercore.ratelimit.endpoint import LimiterKeywords
-from peercore.routing.multi_hop.options import HopKeywords, HopOptions
 from peercore.services.connection_pool import PooledConnectionManager, WebSocketConnectionPool
 from peercore.services.multi_hop_router import MultiHopRouter, init_multi_hop_router
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue

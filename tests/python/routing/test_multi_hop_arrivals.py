@@ -42,7 +42,7 @@ async def test_names_that_are_no_text_are_those_of_nobody() -> None:
 
 
 async def test_no_more_handlers_run_than_messages_may_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peercore.routing.multi_hop.receiver._HANDLER_GRACE_S", 0.01)
+    monkeypatch.setattr("peercore.multi_hop.receiver._HANDLER_GRACE_S", 0.01)
     router, free, got = MultiHopRouter("d", max_queue_size=2), asyncio.Event(), []
 
     async def take(payload: Any) -> None:

@@ -63,7 +63,7 @@ async def test_a_bundle_is_taken_in_order_with_a_result_for_each() -> None:
 
 
 async def test_a_slow_handler_does_not_hold_up_the_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peercore.routing.multi_hop.receiver._HANDLER_GRACE_S", 0.01)
+    monkeypatch.setattr("peercore.multi_hop.receiver._HANDLER_GRACE_S", 0.01)
     router, ended = a_router(), asyncio.Event()
 
     async def take(payload: Any) -> None:

@@ -51,8 +51,8 @@ def test_decision_endpoint_by_a_plain_or_async_resolver(is_async: bool) -> None:
         return f"http://{peer_id}.example"
 
     async def main() -> None:
-        from peercore.routing.multi_hop.options import HopOptions
-        from peercore.routing.multi_hop.transport import Endpoints
+        from peercore.multi_hop.options import HopOptions
+        from peercore.multi_hop.transport import Endpoints
 
         resolver = later if is_async else lambda peer_id: f"http://{peer_id}.example"
         assert await Endpoints(HopOptions(resolver=resolver).resolved()).url_of("b") == "http://b.example"
@@ -67,8 +67,8 @@ def test_decision_endpoint_by_the_peer_service_and_then_the_registry(monkeypatch
     import sys
     from types import SimpleNamespace
 
-    from peercore.routing.multi_hop.options import HopOptions
-    from peercore.routing.multi_hop.transport import Endpoints
+    from peercore.multi_hop.options import HopOptions
+    from peercore.multi_hop.transport import Endpoints
 
     service = SimpleNamespace(peers={"b": "http://b"})
     agents = SimpleNamespace(find_by_id={"c": SimpleNamespace(endpoint="http://c")}.get)

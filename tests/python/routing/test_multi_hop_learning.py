@@ -15,7 +15,7 @@ from node_pairs import identity, pair
 from waiting import until
 
 from peercore import Node, _core
-from peercore.routing.multi_hop.learning import ADVERTISEMENT
+from peercore.multi_hop.learning import ADVERTISEMENT
 from peercore.services.multi_hop_router import MultiHopRouter
 
 pytestmark = pytest.mark.usefixtures("hop_fast_path")

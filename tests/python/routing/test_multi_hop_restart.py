@@ -17,7 +17,7 @@ import virtual_time
 from hop_nodes import Nodes, Wire, collector, forwarded
 from waiting import until
 
-from peercore.routing.multi_hop.file import HopFile
+from peercore.multi_hop.file import HopFile
 from peercore.services.multi_hop_router import DeliveryConfirmation, MultiHopRouter
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
@@ -448,7 +448,7 @@ async def _sends(router: MultiHopRouter) -> bool:
 
 
 async def test_a_backlog_is_saved_and_loaded_in_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peercore.routing.multi_hop.file._SLICE_S", -1)  # one message a slice
+    monkeypatch.setattr("peercore.multi_hop.file._SLICE_S", -1)  # one message a slice
     path = str(tmp_path / "hops.json")
     router = MultiHopRouter("a", path)
     router.add_route("d", "d", 1, [], True)

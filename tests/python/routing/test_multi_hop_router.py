@@ -17,8 +17,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from peercore.identity import Identity
-from peercore.routing.multi_hop.options import HopOptions
-from peercore.routing.multi_hop.transport import Endpoints, HopTransport
+from peercore.multi_hop.options import HopOptions
+from peercore.multi_hop.transport import Endpoints, HopTransport
 from peercore.services.multi_hop_router import MultiHopRouter, get_multi_hop_router, init_multi_hop_router
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
@@ -372,7 +372,7 @@ def test_what_has_gone_on_is_recorded_once_the_disk_has_room(
             await super().mark_delivered(message_id)
 
     async def main() -> None:
-        monkeypatch.setattr("peercore.routing.multi_hop.backlog._RETRY_S", 0.01)
+        monkeypatch.setattr("peercore.multi_hop.backlog._RETRY_S", 0.01)
         async with Full(str(tmp_path / "hops.db")) as queue, Nodes() as nodes:
             await nodes.add("b")
             a = await nodes.add("a", queue=queue)

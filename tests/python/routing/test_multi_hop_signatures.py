@@ -12,7 +12,7 @@ from hop_nodes import Nodes, collector, forwarded
 
 from peercore import _core
 from peercore.identity import Identity
-from peercore.routing.multi_hop.signatures import Signatures
+from peercore.multi_hop.signatures import Signatures
 from peercore.services.multi_hop_router import MultiHopRouter
 
 KEYS = {name: Identity.from_seed(name.encode() * 32) for name in "abc"}

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from hop_nodes import forwarded
 
-from peercore.routing.multi_hop.options import HopOptions
-from peercore.routing.multi_hop.transport import Endpoints, HopTransport
+from peercore.multi_hop.options import HopOptions
+from peercore.multi_hop.transport import Endpoints, HopTransport
 from peercore.services.multi_hop_router import MultiHopRouter
 
 MESSAGES = [json.dumps(forwarded(f"m{number}")).encode() for number in range(5)]

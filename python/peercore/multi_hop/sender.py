@@ -13,10 +13,10 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore import _core
-from peercore.routing.multi_hop.dispatch import HopDispatcher
-from peercore.routing.multi_hop.links import HopLinks, PrivateHops
-from peercore.routing.multi_hop.trace import HopTrace
-from peercore.routing.multi_hop.transport import MAX_BATCH_BYTES, HopTransport
+from peercore.multi_hop.dispatch import HopDispatcher
+from peercore.multi_hop.links import HopLinks, PrivateHops
+from peercore.multi_hop.trace import HopTrace
+from peercore.multi_hop.transport import MAX_BATCH_BYTES, HopTransport
 
 ACCEPTED = ("accepted", "accepted_ex")
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.base.logs import get_logger
-from peercore.routing.multi_hop.options import HopOptions
+from peercore.multi_hop.options import HopOptions
 
 logger = get_logger("services.multi_hop_router")
 

@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
-from peercore.routing.multi_hop.receiver import HopReceiver
-from peercore.routing.multi_hop.transport import MAX_BATCH_SIZE, HopTransport, response_of, warn_send_failed
+from peercore.multi_hop.receiver import HopReceiver
+from peercore.multi_hop.transport import MAX_BATCH_SIZE, HopTransport, response_of, warn_send_failed
 
 if TYPE_CHECKING:
     from peercore.node.node import Node

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from peercore import _core
-from peercore.routing.multi_hop.dispatch import HopDispatcher
+from peercore.multi_hop.dispatch import HopDispatcher
 
 _HANDLER_GRACE_S = 1.0
 """How long the response to the sender waits for handlers. They go on after it."""

@@ -18,8 +18,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from peercore.asgi import DEFAULT_MAX_BODY_BYTES, MessageApplication
-from peercore.routing.multi_hop.receiver import HopReceiver
-from peercore.routing.multi_hop.transport import MAX_BATCH_SIZE
+from peercore.multi_hop.receiver import HopReceiver
+from peercore.multi_hop.transport import MAX_BATCH_SIZE
 
 OnMessage = Callable[[Any], "Awaitable[Any] | Any"]
 """Takes the JSON of a message that is not forwarded; what it returns is the response's JSON."""

@@ -18,7 +18,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.base.logs import get_logger
-from peercore.routing.multi_hop.options import Signer, Verifier
+from peercore.multi_hop.options import Signer, Verifier
 
 logger = get_logger("services.multi_hop_router")
 

@@ -25,8 +25,8 @@ from peercore.base.json_stream import JsonStream
 from peercore.base.logs import get_logger
 from peercore.base.owners import make_folder
 from peercore.base.paths import user_path
+from peercore.multi_hop.types import restore
 from peercore.registry.registry_file import RegistryFile
-from peercore.routing.multi_hop.types import restore
 
 logger = get_logger("services.multi_hop_router")
 

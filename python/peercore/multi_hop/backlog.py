@@ -14,10 +14,10 @@ from typing import Any
 
 from peercore import _core
 from peercore.base.logs import get_logger
+from peercore.multi_hop.dispatch import HopDispatcher
+from peercore.multi_hop.types import restore
 from peercore.queue.errors import MessageIdConflict, QueueFull
 from peercore.queue.records import pages
-from peercore.routing.multi_hop.dispatch import HopDispatcher
-from peercore.routing.multi_hop.types import restore
 
 logger = get_logger("services.multi_hop_router")
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.asgi import PATH
 from peercore.base.logs import get_logger
+from peercore.multi_hop.options import HopOptions, Resolver
 from peercore.registry import moves
-from peercore.routing.multi_hop.options import HopOptions, Resolver
 from peercore.routing.stack import find_peer_service, find_registry
 
 if TYPE_CHECKING:

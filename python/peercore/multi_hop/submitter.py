@@ -10,11 +10,11 @@ from __future__ import annotations
 from typing import Any
 
 from peercore import _core
+from peercore.multi_hop.backlog import Backlog
+from peercore.multi_hop.signatures import Signatures
+from peercore.multi_hop.trace import HopTrace
+from peercore.multi_hop.types import DeliveryConfirmation
 from peercore.queue.errors import QueueFull
-from peercore.routing.multi_hop.backlog import Backlog
-from peercore.routing.multi_hop.signatures import Signatures
-from peercore.routing.multi_hop.trace import HopTrace
-from peercore.routing.multi_hop.types import DeliveryConfirmation
 
 
 class HopSubmitter:

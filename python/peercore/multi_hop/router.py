@@ -29,25 +29,25 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.options import Unpack
+from peercore.multi_hop.asgi import HopApplication, OnMessage
+from peercore.multi_hop.backlog import Backlog
+from peercore.multi_hop.dispatch import HopDispatcher
+from peercore.multi_hop.learning import RouteLearner
+from peercore.multi_hop.links import HopLinks, PrivateHops
+from peercore.multi_hop.options import HopKeywords, HopOptions
+from peercore.multi_hop.receiver import HopReceiver, destination_of
+from peercore.multi_hop.sender import ACCEPTED, HopSender
+from peercore.multi_hop.signatures import Signatures
+from peercore.multi_hop.submitter import HopSubmitter
+from peercore.multi_hop.trace import HopTrace
+from peercore.multi_hop.transport import Endpoints, HopTransport
+from peercore.multi_hop.types import DeliveryConfirmation, QueuedMessage, RoutingEntry, SendOutcome, message_of
 from peercore.originals import Originals
-from peercore.routing.multi_hop.asgi import HopApplication, OnMessage
-from peercore.routing.multi_hop.backlog import Backlog
-from peercore.routing.multi_hop.dispatch import HopDispatcher
-from peercore.routing.multi_hop.learning import RouteLearner
-from peercore.routing.multi_hop.links import HopLinks, PrivateHops
-from peercore.routing.multi_hop.options import HopKeywords, HopOptions
-from peercore.routing.multi_hop.receiver import HopReceiver, destination_of
-from peercore.routing.multi_hop.sender import ACCEPTED, HopSender
-from peercore.routing.multi_hop.signatures import Signatures
-from peercore.routing.multi_hop.submitter import HopSubmitter
-from peercore.routing.multi_hop.trace import HopTrace
-from peercore.routing.multi_hop.transport import Endpoints, HopTransport
-from peercore.routing.multi_hop.types import DeliveryConfirmation, QueuedMessage, RoutingEntry, SendOutcome, message_of
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from peercore.routing.multi_hop.file import HopFile
+    from peercore.multi_hop.file import HopFile
 
 logger = get_logger("services.multi_hop_router")
 
@@ -167,7 +167,7 @@ class MultiHopRouter(_core.HopRouter):
         self._stopped = False
         self._handling = 0  # the number of handlers that are running
         if storage_path:  # few routers have a file, and pathlib is slow to import
-            from peercore.routing.multi_hop.file import HopFile
+            from peercore.multi_hop.file import HopFile
 
             self._file = HopFile(storage_path, self._forwarding, chosen.max_sends)
             self.storage_path = self._file.path

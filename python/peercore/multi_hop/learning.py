@@ -16,9 +16,9 @@ from typing import Any
 from peercore import _core
 from peercore.base.logs import get_logger
 from peercore.base.waiting import wait_for
-from peercore.routing.multi_hop.dispatch import HopDispatcher
-from peercore.routing.multi_hop.options import HopOptions
-from peercore.routing.multi_hop.signatures import Signatures
+from peercore.multi_hop.dispatch import HopDispatcher
+from peercore.multi_hop.options import HopOptions
+from peercore.multi_hop.signatures import Signatures
 
 logger = get_logger("services.multi_hop_router")
 
