@@ -29,7 +29,6 @@ from peercore.ratelimit.token_queue import Waiting, take_or_join
 from peercore.ratelimit.views import BucketsView, StatsView, attributes_of
 
 if TYPE_CHECKING:
-    from peercore.ratelimit.endpoint import EndpointRateLimiter
     from peercore.ratelimit.redis_store import RedisStore
 
 logger = get_logger("services.rate_limiter")
@@ -158,7 +157,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         self._v1_2 = v1_2
         self._cleanup_interval = seconds("cleanup_interval", cleanup_interval)
         self._cleanup_task: asyncio.Task[None] | None = None
-        self._owner: weakref.ref[EndpointRateLimiter] | None = None
+        self._owner: weakref.ref[object] | None = None  # the EndpointRateLimiter that made this one
         # The mapping of the EndpointRateLimiter that made this one, for the middleware once that object is gone.
         self._path_limits: Mapping[str, RateLimitConfig] = {}
         self._loop_lock: asyncio.Lock | None = None

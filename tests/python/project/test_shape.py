@@ -224,13 +224,10 @@ def circle_in(imports: dict[str, set[str]]) -> list[str]:
 
 
 PACKAGES = sorted(path.parent.name for path in ROOT.glob("python/peercore/*/__init__.py"))
-# The imports that close a circle which has no honest cut. All are only for annotations.
+# The imports that close a circle which no move cuts. They are only for annotations.
 CIRCLES = {
-    # A middleware that is given only an EndpointRateLimiter's inner limiter must find its owner's limits for paths.
-    "ratelimit": [("limiter", "endpoint")],
-    # Released signatures name each other: `Endpoint(host)` and `Host.quic_endpoints`, and the methods of `Endpoint`
-    # that a `Connection` calls with itself.
-    "transports": [("host", "quic.endpoint"), ("quic.connection", "quic.endpoint")],
+    # An endpoint and its connections call each other. They need two modules, so that only a handshake imports qh3.
+    "transports": [("quic.connection", "quic.endpoint")],
 }
 
 

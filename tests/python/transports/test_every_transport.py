@@ -177,6 +177,7 @@ async def way(
             "turn": {"listen": "quic://127.0.0.1:0", "turn": where},
         }
         right = Node(identity(2), **options.get(scheme, {"listen": where}))
+        cut = cutting_what_is_accepted(right.transport_host, stack)  # before a transport takes hold of `accept`
         await stack.enter_async_context(right)
         await until(lambda: right.addresses)
         right.on("echo", lambda message: message.payload)
@@ -184,8 +185,6 @@ async def way(
         if address.startswith(("tcp:", "tls:", "unix:")):
             proxy = await stack.enter_async_context(proxy_to(address))
             address, cut = proxy.address, proxy.cut
-        else:
-            cut = cutting_what_is_accepted(right.transport_host, stack)
         if scheme == "relay":
             address = stack.enter_context(Relay(peers={right.peer_id: address})).addresses[0]
         left = await stack.enter_async_context(Node(identity(1), None))

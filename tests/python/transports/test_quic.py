@@ -327,7 +327,7 @@ async def test_other_protocols_share_the_socket(right: Node) -> None:
 @contextlib.asynccontextmanager
 async def unread_stream(right: Node) -> AsyncIterator[tuple[Stream, connection.Connection]]:
     """Give a dialled stream that no link reads, and the listener's connection, on which the test writes."""
-    right.transport_host.accept = lambda *_: None  # type: ignore[method-assign]
+    endpoint_of(right)._accept = lambda *_: None
     async with Node(identity(1), ANY) as left:
         stream = await endpoint_of(left).dial(endpoint_of(right).address)
         stream._transport.write(b"opens the stream")

@@ -18,7 +18,6 @@ from peercore.base.waiting import wait_for
 from peercore.identity import Identity
 from peercore.node.nat.relay_client import IpPort, Observation, RelayClient
 from peercore.node.nat.servers import StunServer
-from peercore.transports.host import Host
 
 NO_NAT = "no NAT: peers can dial this host, unless a firewall is in the way"
 ORDINARY = "an ordinary NAT: direct links should work"
@@ -63,7 +62,7 @@ async def observe_by_stun(servers: Sequence[StunServer]) -> list[Observation]:
 
     seen: dict[IpPort, Observation] = {}
     server = servers[0]
-    endpoint = Endpoint(Host("", 0, ""), Counter(), listens=False)
+    endpoint = Endpoint(lambda *_: None, 0, Counter(), listens=False)
     try:
         endpoint.bind((routes.source_toward(str((await stun.resolve(server, "::")).ip)), 0))
         for server in servers:

@@ -99,7 +99,7 @@ class Connection:
             self._quic.connect(remote, self._heard_at)
         else:
             self._add_id(ids[1])
-            self._watch_in(endpoint.host.connection_timeout)
+            self._watch_in(endpoint.timeout)
 
     # -- called by the endpoint
 

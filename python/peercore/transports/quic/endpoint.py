@@ -24,12 +24,13 @@ from peercore.transports.quic.udp import Address, Arrival, UdpSocket
 from peercore.transports.stream import Stream, respond_now
 
 if TYPE_CHECKING:
-    from peercore.transports.host import Host
     from peercore.transports.quic.connection import Connection
 
 logger = get_logger("peercore.transports")
 
 Handler = Callable[[bytes, Address], bool]
+Accept = Callable[[Stream, str, str], None]
+"""Takes an incoming stream with its scheme and its source, as `Host.accept` does."""
 
 MAX_HANDSHAKES = 256
 """The limit on incoming handshakes in progress. One more evicts the oldest of the source that has the most."""
@@ -40,7 +41,7 @@ class Endpoint(asyncio.DatagramProtocol):
     """Accepts and dials QUIC connections through one socket. Belongs to the node's event loop.
 
     `Host.quic_endpoints` lists those that listen, from before the node's protocols start until the node has stopped.
-    Accepted connections go to ``host.accept`` by themselves, under `scheme`.
+    Accepted connections go to `accept` by themselves, under `scheme`. A handshake may take `timeout` seconds.
 
     Attributes
     ----------
@@ -50,8 +51,11 @@ class Endpoint(asyncio.DatagramProtocol):
         Another scheme for what is accepted from an address, such as a peer's at a TURN server.
     """
 
-    def __init__(self, host: Host, counts: Counter[str], scheme: str = "quic", *, listens: bool = True) -> None:
-        self.host = host
+    def __init__(
+        self, accept: Accept, timeout: float, counts: Counter[str], scheme: str = "quic", *, listens: bool = True
+    ) -> None:
+        self._accept = accept
+        self.timeout = timeout
         self.counts = counts
         self.scheme = scheme
         self.address: Address = ("", 0)
@@ -128,7 +132,7 @@ class Endpoint(asyncio.DatagramProtocol):
 
         Such a transport needs `sendto`, `close` and ``get_extra_info("sockname")``.
         """
-        return Endpoint(self.host, self.counts, scheme)
+        return Endpoint(self._accept, self.timeout, self.counts, scheme)
 
     def close(self) -> None:
         """End the connections, and close the socket or the transport."""
@@ -187,7 +191,7 @@ class Endpoint(asyncio.DatagramProtocol):
     def on_open(self, connection: Connection) -> None:
         """Hand an incoming connection to the node, now that its handshake is complete."""
         if (source := self._handshakes.pop(connection, None)) is not None:
-            self.host.accept(connection.stream, self.scheme_of_source.get(connection.remote, self.scheme), source)
+            self._accept(connection.stream, self.scheme_of_source.get(connection.remote, self.scheme), source)
 
     def forget(self, connection: Connection) -> None:
         """Remove a connection that has ended."""

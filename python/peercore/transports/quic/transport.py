@@ -54,7 +54,7 @@ class QuicTransport(Transport):
 
     def listen_now(self, address: str) -> str:
         """Listen without awaiting. Resolving a host name blocks, as it does for TCP listeners."""
-        endpoint = Endpoint(self.host, self._counts)
+        endpoint = Endpoint(self.host.accept, self.host.connection_timeout, self._counts)
         try:
             endpoint.bind(_in_order(socket.getaddrinfo(*_split(address), type=socket.SOCK_DGRAM))[0])
         except OSError as error:
@@ -93,7 +93,7 @@ class QuicTransport(Transport):
             if endpoint.address[0] in (source, wildcard, "::"):
                 return endpoint
         if wildcard not in self._dial_only:
-            endpoint = Endpoint(self.host, self._counts, listens=False)
+            endpoint = Endpoint(self.host.accept, self.host.connection_timeout, self._counts, listens=False)
             endpoint.bind((wildcard, 0))
             self._dial_only[wildcard] = endpoint
         return self._dial_only[wildcard]
