@@ -64,7 +64,7 @@ struct Line {
 
 class Bottleneck {
  public:
-  explicit Bottleneck(const Line& line, std::uint32_t features = kFeatures) : pair({}, features) {
+  explicit Bottleneck(const Line& line) {
     up.rate = down.rate = line.rate;
     up.delay = down.delay = Seconds{line.round_trip / 2};
     std::generate(payload.begin(), payload.end(), std::minstd_rand());
@@ -203,13 +203,6 @@ TEST(BandwidthSimTest, TheBackgroundDoesNotYieldToADownload) {
   line.down.competes = true;
   line.run(8, {Priority::background});
   EXPECT_GT(line.run(4, {Priority::background}).rate, 0.75 * kThin.rate);
-}
-
-TEST(BandwidthSimTest, APeerWithoutTheFeatureGetsShortQueuesToo) {
-  Bottleneck line(kThin, 0);
-  const auto outcome = line.run(5, {Priority::normal});
-  EXPECT_GT(outcome.rate, 0.9 * kThin.rate);
-  EXPECT_LT(outcome.p95, 0.08);
 }
 
 TEST(BandwidthSimTest, ALimitIsKeptAndCongestionEndsWithTheBacklog) {

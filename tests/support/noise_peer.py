@@ -36,7 +36,7 @@ class NoisePeer:
         identity: bytes,
         static: bytes,
         ephemeral: bytes | None = None,
-        features: int = 0,
+        features: int = 3,
         network_key: bytes | None = None,
         prologue: bytes = b"peercore link 1",
     ) -> None:

@@ -257,16 +257,13 @@ void PythonTransport::finish_dial(std::uint64_t number, Result<std::unique_ptr<n
           [](NodeHost& self, const std::string& peer_id) -> py::object {
             const node::Peer* const peer = running(self).node().find(peer_id);
             const node::Connection* const link = peer != nullptr ? peer->connection : nullptr;
-            if (link == nullptr || peer->route.scheme != "relay" ||
-                (link->link().peer().features & link::kPunchFeature) == 0) {
+            if (link == nullptr || peer->route.scheme != "relay") {
               return py::none();
             }
             const node::Connection::Origin& origin = link->origin();
             return py::make_tuple(origin.dialled ? origin.relay : origin.source, origin.dialled);
           },
-          py::arg("peer_id"),
-          "Return the relay of a link and whether this node dialled; None for other links, or if the peer cannot "
-          "punch.")
+          py::arg("peer_id"), "Return the relay of a link and whether this node dialled; None for other links.")
       .def(
           "transports",
           [](NodeHost& self) {

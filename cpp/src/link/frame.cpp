@@ -1,7 +1,6 @@
 #include "peercore/link/frame.hpp"
 
 #include <algorithm>
-#include <span>
 
 namespace peercore::link {
 namespace {
@@ -19,7 +18,7 @@ char* write_hello(const Hello& hello, char* out) noexcept {
   out = std::copy(hello.session.begin(), hello.session.end(), out);
   out = std::copy(hello.known.begin(), hello.known.end(), out);
   out = put_varint(out, hello.turn);
-  for (const Hello::LaneState& lane : std::span(hello.lanes).first(hello.lane_count)) {
+  for (const Hello::LaneState& lane : hello.lanes) {
     for (const std::uint64_t number : {lane.first, lane.taken, lane.received, lane.window}) {
       out = put_varint(out, number);
     }
@@ -32,7 +31,7 @@ bool read_hello(std::string_view bytes, Hello& out) noexcept {
   out.session = read_id(reader);
   out.known = read_id(reader);
   out.turn = reader.varint();
-  for (Hello::LaneState& lane : std::span(out.lanes).first(out.lane_count)) {
+  for (Hello::LaneState& lane : out.lanes) {
     for (std::uint64_t* number : {&lane.first, &lane.taken, &lane.received, &lane.window}) {
       *number = reader.varint();
     }

@@ -298,10 +298,12 @@ void Link::continue_handshake(std::string_view& bytes, Seconds now) {
 // latest hello carries the session.
 void Link::on_peer_known() {
   PEERCORE_ASSERT(state_ == State::handshake && session_ == nullptr);
+  if ((peer_->features & kFeatures) != kFeatures) {
+    ++context_.counters_.handshakes_failed;
+    fail(Reason::protocol_error, Errc::link_handshake, "the peer runs a release of peercore before 0.6.0: upgrade it");
+    return;
+  }
   state_ = State::hello;
-  // From here on, `lanes_ == kLanes` is the test for `kBandwidthFeature`: such a peer has all lanes, and also
-  // understands compressed frames and timed pongs.
-  lanes_ = (peer_->features & kBandwidthFeature) != 0 ? kLanes : kBasicLanes;
   leads_ = context_.identity_.public_key() < peer_->public_key;
   session_ = observer_.on_peer(*this, *peer_);
   if (session_ == nullptr) {
@@ -378,7 +380,7 @@ Violation Link::on_record(std::string_view plaintext, Seconds now) {
 }
 
 Violation Link::on_frame(std::uint8_t kind, Reader& reader, Seconds now) {
-  const auto [basic_kind, lane] = read_first_byte(kind, lanes_);
+  const auto [basic_kind, lane] = read_first_byte(kind);
   switch (basic_kind) {
     case FrameKind::awaited:
       report_now_ = true;
@@ -401,6 +403,11 @@ Violation Link::on_frame(std::uint8_t kind, Reader& reader, Seconds now) {
     case FrameKind::pong:
       on_pong(reader.varint(), std::nullopt, now);
       return Violation::none;
+    case FrameKind::timed_pong: {
+      const std::uint64_t ping = reader.varint();
+      on_pong(ping, Microseconds{static_cast<double>(reader.varint())}, now);
+      return Violation::none;
+    }
     case FrameKind::rekey:
       return reader.empty() && peer_->receive.rekey() ? Violation::none : Violation::rekey_misplaced;
     case FrameKind::leaving: {
@@ -419,26 +426,16 @@ Violation Link::on_frame(std::uint8_t kind, Reader& reader, Seconds now) {
       return Violation::none;
     default:
       if (kind < number(FrameKind::ignorable) || kind > kLastIgnorable) {
-        return lanes_ == kLanes ? on_new_frame(kind, reader, now) : Violation::frame_unknown;
+        return is_packed(kind) ? on_packed(static_cast<Packing>(kind - number(FrameKind::packed)), reader, now)
+                               : Violation::frame_unknown;
       }
       static_cast<void>(reader.take(reader.varint()));
       return Violation::none;
   }
 }
 
-// Handles the frame kinds that `kBandwidthFeature` added to the protocol: timed pongs and compressed data.
-Violation Link::on_new_frame(std::uint8_t kind, Reader& reader, Seconds now) {
-  if (kind == number(FrameKind::timed_pong)) {
-    const std::uint64_t ping = reader.varint();
-    on_pong(ping, Microseconds{static_cast<double>(reader.varint())}, now);
-    return Violation::none;
-  }
-  return is_packed(kind) ? on_packed(static_cast<Packing>(kind - number(FrameKind::packed)), reader, now)
-                         : Violation::frame_unknown;
-}
-
 Violation Link::on_packed(Packing packing, Reader& reader, Seconds now) {
-  const auto [kind, lane] = read_first_byte(reader.byte(), lanes_);
+  const auto [kind, lane] = read_first_byte(reader.byte());
   const std::string_view packed = reader.take(reader.varint());
   if (reader.failed()) {
     return Violation::frame_cut;
@@ -468,7 +465,6 @@ void Link::on_pong(std::uint64_t number, std::optional<Seconds> arrived_at, Seco
 
 Violation Link::on_hello(std::string_view bytes, Seconds now) {
   Hello hello;
-  hello.lane_count = lanes_;
   if (state_ != State::hello) {
     return Violation::frame_early;
   }
@@ -485,7 +481,6 @@ Violation Link::on_hello(std::string_view bytes, Seconds now) {
     carry(*session_);
     session_->turn_ = hello.turn;
   }
-  session_->set_peer_lanes(lanes_);
   std::array<std::uint64_t, kLanes> before;
   for (std::size_t lane = 0; lane < kLanes; ++lane) {
     before[lane] = session_->outgoing_[lane].acknowledged();
@@ -510,12 +505,11 @@ Violation Link::on_hello(std::string_view bytes, Seconds now) {
       observer_.on_acknowledged(*this, session_->acknowledged(static_cast<Lane>(lane)));
     }
   }
-  acknowledge_moved();
   return Violation::none;
 }
 
 Violation Link::on_data(std::size_t lane, std::string_view bytes, Seconds now) {
-  PEERCORE_ASSERT(state_ == State::open && session_->link_ == this && lane < lanes_);
+  PEERCORE_ASSERT(state_ == State::open && session_->link_ == this && lane < kLanes);
   session_->uses_all_lanes_ = session_->uses_all_lanes_ || lane >= kBasicLanes;
   std::string& later = deferred_[lane];
   if (const Violation violation = session_->incoming_[lane].check_credit(later.size() + bytes.size());
@@ -583,7 +577,7 @@ Violation Link::deliver_messages(std::size_t lane, std::string_view bytes, Secon
 }
 
 Violation Link::on_report(std::size_t lane, Reader& reader) {
-  PEERCORE_ASSERT(state_ == State::open && lane < lanes_);
+  PEERCORE_ASSERT(state_ == State::open && lane < kLanes);
   OutgoingLane& outgoing = session_->outgoing_[lane];
   const std::uint64_t taken = reader.varint();
   const std::uint64_t allowed = reader.varint();
@@ -595,21 +589,8 @@ Violation Link::on_report(std::size_t lane, Reader& reader) {
   }
   if (taken > 0) {
     observer_.on_acknowledged(*this, session_->acknowledged(static_cast<Lane>(lane)));
-    acknowledge_moved();
   }
   return Violation::none;
-}
-
-// If the peer lacks a lane, `Session::set_peer_lanes` moves its queued messages to a basic lane. The link's owner still
-// identifies them by the Place that `Session::send` returned, so acknowledgements are also reported for the original
-// lane.
-void Link::acknowledge_moved() {
-  for (std::size_t index = 0; session_ != nullptr && index < session_->moved_.size(); ++index) {
-    observer_.on_acknowledged(*this, session_->acknowledged(session_->moved_[index].lane));
-  }
-  if (session_ != nullptr) {
-    session_->forget_moved();
-  }
 }
 
 void Link::on_end(Reason reason) {
@@ -728,17 +709,15 @@ bool Link::rekey_due(Seconds now) const noexcept {
 char* Link::write_first(char* at) noexcept {
   if (due_.hello) {
     std::array<char, Hello::kMaxBytes> bytes;
-    const auto size = static_cast<std::size_t>(write_hello(session_->make_hello(lanes_), bytes.data()) - bytes.data());
+    const auto size = static_cast<std::size_t>(write_hello(session_->make_hello(), bytes.data()) - bytes.data());
     at = put_varint(put_kind(at, FrameKind::hello), size);
     at = std::copy_n(bytes.data(), size, at);
     due_.hello = false;
   }
   if (std::exchange(due_.pong, false)) {
-    at = put_varint(put_kind(at, lanes_ == kLanes ? FrameKind::timed_pong : FrameKind::pong), pong_);
-    if (lanes_ == kLanes) {
-      // The ping's arrival time. `began_at_` is constant after the handshake, and serves as the origin.
-      at = put_varint(at, static_cast<std::uint64_t>(Microseconds(pinged_at_ - began_at_).count()));
-    }
+    at = put_varint(put_kind(at, FrameKind::timed_pong), pong_);
+    // The ping's arrival time. `began_at_` is constant after the handshake, and serves as the origin.
+    at = put_varint(at, static_cast<std::uint64_t>(Microseconds(pinged_at_ - began_at_).count()));
   }
   return at;
 }

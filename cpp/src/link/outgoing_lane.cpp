@@ -95,23 +95,6 @@ void OutgoingLane::withdraw(const Place& place) {
   }
 }
 
-void OutgoingLane::move_to(OutgoingLane& other) {
-  const std::uint64_t offset = other.end_ - acknowledged();  // may wrap around, and back below
-  for (queue_.rewind(0); queue_.unread() > 0;) {
-    other.queue_.append(queue_.read_in_place(queue_.contiguous()));
-  }
-  other.queue_.mark();
-  other.awaited_end_ = other.end_ += queue_.size();
-  for (const auto& [start, size] : holes_) {
-    other.holes_.emplace(start + offset, size);
-  }
-  for (const auto& [start, head] : withdrawn_) {
-    other.withdrawn_.emplace(start + offset, head);
-  }
-  drop_all();
-  furthest_ = end_;
-}
-
 void OutgoingLane::drop_all() noexcept {
   queue_.drop_all();
   withdrawn_.clear();

@@ -14,17 +14,6 @@ constexpr std::size_t kMaxShared = std::size_t{16} << 10U;
 // A queue has a backlog from this fraction of its limit on.
 constexpr std::size_t kBacklogDivisor = 16;
 
-// What stands in for a lane at a peer without it.
-Lane basic_lane(Lane lane) noexcept {
-  if (static_cast<std::size_t>(lane) < kBasicLanes) {
-    return lane;
-  }
-  if (lane >= Lane::low_large) {
-    return Lane::huge;
-  }
-  return takes_small_only(lane) ? Lane::small : Lane::large;
-}
-
 bool is_response(const Message& message) noexcept {
   return message.kind == MessageKind::reply || message.kind == MessageKind::failure;
 }
@@ -50,7 +39,6 @@ Session::Session(Context& context, const SessionId& id)
 
 void Session::renew(const SessionId& id) noexcept {
   id_ = id;
-  moved_.clear();
   last_message_end_ = {};
   for (OutgoingLane& lane : outgoing_) {
     lane.restart();
@@ -88,27 +76,23 @@ Compress Session::compression_of(const Message& message) const noexcept {
   if (!message.compress || settings.compress_from == 0 || (message.request_id & kUncompressedResponse) != 0) {
     return Compress::never;
   }
-  if (settings.shared_compression && peer_lanes_ == kLanes && message.payload_bytes() <= kMaxShared) {
+  if (settings.shared_compression && message.payload_bytes() <= kMaxShared) {
     return Compress::shared;
   }
   return message.payload_bytes() >= settings.compress_from ? Compress::alone : Compress::never;
 }
 
 bool Session::packs_early(const Message& message, Priority priority) const noexcept {
-  if (peer_lanes_ == kBasicLanes) {
-    return true;  // the peer has no compressed frames
-  }
   const Settings& settings = context_.settings();
   const std::size_t size = message.payload.size();
   return !(settings.senders_wait && message.sender_waits) && size >= settings.compress_from &&
-         queued_bytes(size, priority) + size > settings.max_queue_bytes / kBacklogDivisor;
+         queued_bytes(priority) + size > settings.max_queue_bytes / kBacklogDivisor;
 }
 
 Lane Session::lane_for(std::size_t message_bytes, Priority priority) const noexcept {
   const LaneRange lanes = lanes_of(priority);
   const std::size_t size_class = message_bytes <= kSmallMessage ? 0 : message_bytes <= kLargeMessage ? 1 : 2;
-  const std::size_t lane = lanes.first + std::min(size_class, lanes.count - 1);
-  return lane < peer_lanes_ ? static_cast<Lane>(lane) : basic_lane(static_cast<Lane>(lane));
+  return static_cast<Lane>(lanes.first + std::min(size_class, lanes.count - 1));
 }
 
 Result<Place> Session::enqueue(const MessageHead& head, Priority priority, const SendOptions& options,
@@ -127,47 +111,19 @@ Result<Place> Session::enqueue(const MessageHead& head, Priority priority, const
   return Place{lane, end, head.body_bytes(), id_};
 }
 
-void Session::set_peer_lanes(std::size_t count) {
-  peer_lanes_ = count;
-  for (std::size_t index = count; index < kLanes; ++index) {
-    if (OutgoingLane& from = outgoing_[index]; from.waiting() > 0) {
-      const auto lane = static_cast<Lane>(index);
-      OutgoingLane& to = outgoing_[static_cast<std::size_t>(basic_lane(lane))];
-      moved_.push_back({lane, from.acknowledged(), from.end(), to.end() - from.acknowledged()});
-      from.move_to(to);
-    }
-  }
-}
-
-Place Session::locate(Place place) const noexcept {
-  for (const Moved& moved : moved_) {
-    if (moved.lane == place.lane && moved.start < place.end && place.end <= moved.end) {
-      return {basic_lane(place.lane), place.end + moved.offset, place.body_bytes, place.session};
-    }
-  }
-  return place;
-}
-
-void Session::forget_moved() noexcept {
-  std::erase_if(moved_, [this](const Moved& each) { return acknowledged(each.lane).end >= each.end; });
-}
-
 bool Session::cancel(const Place& place) {
-  const Place now = locate(place);
-  return place.session == id_ && outgoing_[static_cast<std::size_t>(now.lane)].cancel(now);
+  return place.session == id_ && outgoing_[static_cast<std::size_t>(place.lane)].cancel(place);
 }
 
 void Session::withdraw(const Place& place) {
   if (place.session == id_) {
-    const Place now = locate(place);
-    outgoing_[static_cast<std::size_t>(now.lane)].withdraw(now);
+    outgoing_[static_cast<std::size_t>(place.lane)].withdraw(place);
   }
 }
 
 bool Session::was_transmitted(const Place& place) const noexcept {
-  const Place now = locate(place);
-  const OutgoingLane& lane = outgoing_[static_cast<std::size_t>(now.lane)];
-  return place.session == id_ && now.end <= (link_ != nullptr ? lane.sent() : lane.acknowledged());
+  const OutgoingLane& lane = outgoing_[static_cast<std::size_t>(place.lane)];
+  return place.session == id_ && place.end <= (link_ != nullptr ? lane.sent() : lane.acknowledged());
 }
 
 // Under backpressure the peer may accept only urgent messages until its handlers get this response.
@@ -176,8 +132,8 @@ bool Session::needs_urgent_lane(const Message& message, std::size_t payload_byte
          !outgoing_[static_cast<std::size_t>(lane_for(0, message.priority))].allows(payload_bytes);
 }
 
-std::size_t Session::queued_bytes(std::size_t payload_bytes, Priority priority) const noexcept {
-  const LaneRange lanes = lanes_of(peer_lanes_ == kLanes ? priority : priority_of(lane_for(payload_bytes, priority)));
+std::size_t Session::queued_bytes(Priority priority) const noexcept {
+  const LaneRange lanes = lanes_of(priority);
   std::size_t waiting = 0;
   for (std::size_t lane = lanes.first; lane < lanes.first + lanes.count; ++lane) {
     waiting += outgoing_[lane].waiting();
@@ -186,7 +142,7 @@ std::size_t Session::queued_bytes(std::size_t payload_bytes, Priority priority) 
 }
 
 bool Session::can_take(std::size_t payload_bytes, Priority priority) const noexcept {
-  const std::size_t waiting = queued_bytes(payload_bytes, priority);
+  const std::size_t waiting = queued_bytes(priority);
   return waiting == 0 || waiting + payload_bytes <= context_.settings().max_queue_bytes;
 }
 
@@ -222,12 +178,6 @@ bool Session::should_coalesce() const noexcept {
 }
 
 Place Session::acknowledged(Lane lane) const noexcept {
-  for (const Moved& moved : moved_) {
-    const std::uint64_t basic = outgoing_[static_cast<std::size_t>(basic_lane(lane))].acknowledged();
-    if (moved.lane == lane && basic < moved.end + moved.offset) {
-      return {lane, std::max(basic, moved.start + moved.offset) - moved.offset};
-    }
-  }
   return {lane, outgoing_[static_cast<std::size_t>(lane)].acknowledged()};
 }
 
@@ -247,10 +197,9 @@ void Session::forget_unfinished() noexcept {
   }
 }
 
-Hello Session::make_hello(std::size_t lanes) noexcept {
+Hello Session::make_hello() noexcept {
   uses_all_lanes_ = uses_all_lanes_ || held_;  // they get no credit now, so they need a report later
   Hello hello;
-  hello.lane_count = lanes;
   hello.session = id_;
   hello.known = peer_;
   hello.turn = turn_;
@@ -264,7 +213,7 @@ Hello Session::make_hello(std::size_t lanes) noexcept {
 bool Session::is_newer(const Hello& hello) const noexcept { return hello.session != peer_ || hello.turn > turn_; }
 
 bool Session::has_missed_messages(const Hello& hello) const noexcept {
-  for (std::size_t lane = 0; hello.known == id_ && lane < hello.lane_count; ++lane) {
+  for (std::size_t lane = 0; hello.known == id_ && lane < kLanes; ++lane) {
     if (hello.lanes[lane].taken < outgoing_[lane].first()) {
       return true;
     }
@@ -283,8 +232,8 @@ Violation Session::resume(const Hello& hello, bool& restarted) noexcept {
   for (std::size_t lane = 0; lane < kLanes; ++lane) {
     const Hello::LaneState& theirs = hello.lanes[lane];
     OutgoingLane& outgoing = outgoing_[lane];
-    const std::uint64_t taken = known && lane < hello.lane_count ? theirs.taken : outgoing.first();
-    const std::uint64_t received = known && lane < hello.lane_count ? theirs.received : taken;
+    const std::uint64_t taken = known ? theirs.taken : outgoing.first();
+    const std::uint64_t received = known ? theirs.received : taken;
     if (const Violation violation = outgoing.resume(taken, received, theirs.window); violation != Violation::none) {
       return violation;
     }

@@ -166,9 +166,6 @@ void Shaper::end_record(Session& session, std::size_t size, bool has_data, Secon
 }
 
 int Shaper::level(const Session& session, Seconds now) const noexcept {
-  if (session.peer_lanes_ != kLanes) {
-    return 0;
-  }
   return std::max(bandwidth::compression_level(limit(session)),
                   local_ ? 0 : compression_level(path_, ratio_, context_.settings().shared_compression, now));
 }

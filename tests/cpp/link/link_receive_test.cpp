@@ -95,10 +95,22 @@ TEST_F(LinkReceiveTest, EndsWithANamedErrorAtEveryViolation) {
   }
 }
 
+TEST(LinkFeaturesTest, APeerThatLacksAFeatureIsRejectedAfterTheHandshake) {
+  for (const std::uint32_t features : {0U, kBandwidthFeature, kPunchFeature}) {
+    TestPair pair({}, features);
+    pair.run();
+    EXPECT_EQ(pair.left.opened, 0U);
+    EXPECT_EQ(pair.left_link->reason(), Reason::protocol_error);
+    EXPECT_EQ(pair.left.link_context().counters().handshakes_failed, 1U);
+    EXPECT_EQ(pair.left.link_context().counters().violations, 0U);
+  }
+}
+
 TEST(LinkUnpackingTest, WhatUnpacksToMuchWaitsForTheNextTurn) {
   constexpr std::uint64_t kMessages = 100;
   constexpr std::uint64_t kMaxAtOnce = PayloadCodec::kMaxUnpacked / 60'000 + 1;
-  TestPair pair({}, 0);
+  // Each message is a backlog in so short a queue, and is compressed whole.
+  TestPair pair({.max_queue_bytes = 512 << 10, .senders_wait = false});
   pair.run();
   for (std::uint64_t i = 0; i < kMessages; ++i) {
     const std::string payload = std::to_string(i) + std::string(60'000, 'x');

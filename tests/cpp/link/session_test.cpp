@@ -90,47 +90,17 @@ TEST(SessionTest, WithdrawsASentMessageWhereverItsHeadLies) {
 }
 
 TEST(SessionTest, ACancelledMessageTakesNoneOfTheLine) {
-  for (const std::uint32_t features : {kFeatures, 0U}) {
-    TestPair pair({.compress_from = 0}, features);
-    Session& session = pair.left.session();
-    const std::string large(50'000, 'x');
-    EXPECT_TRUE(session.cancel(session.send(one_way("t", large)).value()));
-    EXPECT_EQ(session.waiting_bytes(), 0U) << "nothing was before it";
-    ASSERT_TRUE(session.send(kCharge).ok());
-    EXPECT_TRUE(session.cancel(session.send(one_way("t", large)).value()));
-    ASSERT_TRUE(session.send(kCharge, {.awaited = true}).ok());
-    pair.run();
-    EXPECT_EQ(pair.right.messages, std::vector(2, Kept(kCharge)));
-    EXPECT_LT(session.traffic().sent, 1000U);
-    EXPECT_EQ(session.waiting_bytes(), 0U);
-  }
-}
-
-TEST(SessionTest, PlacesStayValidWhenThePeerLacksTheirLanes) {
-  TestPair pair({}, 0);
+  TestPair pair({.compress_from = 0});
   Session& session = pair.left.session();
-  const std::string large(100'000, 'x');
-  std::vector<Place> kept;
-  for (const Priority priority : {Priority::critical, Priority::high, Priority::low, Priority::background}) {
-    for (const std::string_view payload : {std::string_view("small"), std::string_view(large)}) {
-      ASSERT_TRUE(session.cancel(session.send({MessageKind::one_way, 0, "never", payload, priority}).value()));
-      kept.push_back(session.send({MessageKind::one_way, 0, "t", payload, priority}).value());
-    }
-  }
-  const Place late = session.send({MessageKind::one_way, 0, "never", large, Priority::background}).value();
-  while (pair.left.opened == 0) {
-    pair.move(*pair.left_link, *pair.right_link);
-    pair.move(*pair.right_link, *pair.left_link);
-  }
-  EXPECT_LT(session.acknowledged(kept.back().lane).end, kept.back().end);
-  EXPECT_TRUE(session.cancel(late));
+  const std::string large(50'000, 'x');
+  EXPECT_TRUE(session.cancel(session.send(one_way("t", large)).value()));
+  EXPECT_EQ(session.waiting_bytes(), 0U) << "nothing was before it";
+  ASSERT_TRUE(session.send(kCharge).ok());
+  EXPECT_TRUE(session.cancel(session.send(one_way("t", large)).value()));
+  ASSERT_TRUE(session.send(kCharge, {.awaited = true}).ok());
   pair.run();
-  pair.now += Seconds{1};
-  pair.run();
-  EXPECT_EQ(pair.right.received, kept.size());
-  for (const Place& place : kept) {
-    EXPECT_GE(pair.left.acknowledged[static_cast<std::size_t>(place.lane)], place.end);
-  }
+  EXPECT_EQ(pair.right.messages, std::vector(2, Kept(kCharge)));
+  EXPECT_LT(session.traffic().sent, 1000U);
   EXPECT_EQ(session.waiting_bytes(), 0U);
 }
 

@@ -32,8 +32,6 @@ TEST(ShaperTest, MessagesShareAContextOnlyIfAllAgree) {
   const std::uint64_t whole = 100 * kReport.size();
   TestPair by_default;
   EXPECT_GT(cost_of(by_default, report), whole);
-  TestPair old_peer({.shared_compression = true}, 0);
-  EXPECT_GT(cost_of(old_peer, report), whole);
   TestPair pair({.shared_compression = true});
   EXPECT_LT(cost_of(pair, report), 2 * whole / 3);
   EXPECT_GT(cost_of(pair, {MessageKind::one_way, 0, "t", kReport, Priority::normal, false}), whole);
@@ -54,23 +52,21 @@ TEST(ShaperTest, AnUncompressedMessageLeavesNoTraceInTheContext) {
 }
 
 // By hand from docs/internals/formats/wire_format.md. The zstd frames have a raw block each.
-TEST(ShaperTest, TheNewFramesAreReadAsDocumentedAndOnlyWithTheFeature) {
+TEST(ShaperTest, PackedFramesAndFurtherLanesAreReadAsDocumented) {
   using namespace std::string_literals;
   const std::string message = "\x05\x00\x01thi"s;
   const std::string packed = "\x0a\x29\x0b\x00\x00\x31\x00\x00"s + message;
   const std::string too_long = "\x08\x10\x06\x00\x28\x0b\x00\x02x"s;  // 16,385 times that letter
-  for (const std::uint32_t features : {kFeatures, 0U}) {
-    for (const std::string& frames : {packed, "\x25\x06"s + message, too_long, "\x08\x10\x01?"s}) {
-      testing::TestNode ours(1);
-      testing::TestNode other(2, {}, features);
-      const auto link = ours.connect(crypto::LinkHandshake::Role::initiator, Seconds{0});
-      RawPeer peer(other, *link, Seconds{0});
-      ASSERT_TRUE(peer.make_hello().ok());
-      static_cast<void>(peer.read());
-      const bool valid = features != 0 && frames.ends_with(message);
-      EXPECT_EQ(peer.send(frames).ok(), valid);
-      EXPECT_EQ(ours.received, valid ? 1U : 0U);
-    }
+  for (const std::string& frames : {packed, "\x25\x06"s + message, too_long, "\x08\x10\x01?"s}) {
+    testing::TestNode ours(1);
+    testing::TestNode other(2);
+    const auto link = ours.connect(crypto::LinkHandshake::Role::initiator, Seconds{0});
+    RawPeer peer(other, *link, Seconds{0});
+    ASSERT_TRUE(peer.make_hello().ok());
+    static_cast<void>(peer.read());
+    const bool valid = frames.ends_with(message);
+    EXPECT_EQ(peer.send(frames).ok(), valid);
+    EXPECT_EQ(ours.received, valid ? 1U : 0U);
   }
 }
 

@@ -80,8 +80,8 @@ class WireVectorsTest : public ::testing::Test {
   }
 
   std::vector<Block> blocks = read_blocks();
-  TestNode a{kSeedOfA, {}, 0};
-  TestNode b{kSeedOfB, {}, 0};
+  TestNode a{kSeedOfA};
+  TestNode b{kSeedOfB};
 };
 
 TEST_F(WireVectorsTest, TheLeadingNodeSaysWhatTheFileSays) {

@@ -33,7 +33,8 @@ def message(kind: int, request: int | None, name: str, payload: bytes, unpacked:
 def greeting(session: bytes, known: bytes, turn: int, sent: int = 0, received: int = 0) -> bytes:
     """Return a greeting; `sent` and `received` are of the lane for small messages, all of them taken."""
     small = number(sent) + number(received) + number(received) + number(SMALL_WINDOW)
-    others = b"".join(3 * number(0) + number(window) for window in (LARGE_WINDOW, LARGE_WINDOW, SMALL_WINDOW))
+    windows = [LARGE_WINDOW, LARGE_WINDOW, *[SMALL_WINDOW, LARGE_WINDOW] * 4]  # of the lanes 1 to 10
+    others = b"".join(3 * number(0) + number(window) for window in windows)
     return b"\x01" + sized(session + known + number(turn) + small + others)
 
 
@@ -60,7 +61,7 @@ def main() -> None:
         ("a", report(len(hello)) + data(request)),
         ("b", report(len(request)) + data(reply)),
         ("a", b"\x02\x01" + report(len(reply))),
-        ("b", b"\x03\x01"),
+        ("b", b"\x0b\x01\x00"),
         ("a", b"\x05\x00\x06"),
         ("b", b"\x06"),
     ]

@@ -14,7 +14,7 @@ from peercore.base.url import parse_url
 from peercore.node.errors import HandshakeError, WrongPeerError
 
 SEED, STATIC = bytes(range(32)), bytes(range(32, 64))
-HELLO, PING, PONG, REKEY, DATA = b"\x01", b"\x02", b"\x03", b"\x04", b"\x10"
+HELLO, PING, TIMED_PONG, REKEY, DATA = b"\x01", b"\x02", b"\x0b", b"\x04", b"\x10"
 END_FOR_A_VIOLATION = b"\x07\x04"
 RECORD_BYTES = 16384
 
@@ -48,7 +48,7 @@ class Connection:
     async def link(self) -> None:
         await self.shake_hands()
         lane = b"\0\0\0\x80\x80\x40"  # nothing has been sent, and the window is 1 MiB
-        hello = b"s" * 16 + bytes(16) + b"\x01" + lane * 4
+        hello = b"s" * 16 + bytes(16) + b"\x01" + lane * 11
         self.send(HELLO + bytes([len(hello)]) + hello)
         assert self.peer.open(await self.read()).startswith(HELLO)
 
@@ -106,7 +106,7 @@ def test_the_worked_example_is_what_others_make() -> None:
 
 @pytest.mark.parametrize("initiator", [True, False], ids=["initiator", "responder"])
 async def test_a_node_links_with_another_implementation(node: Node, initiator: bool) -> None:
-    theirs, got = NoisePeer(initiator, SEED, STATIC, features=1 << 31), []
+    theirs, got = NoisePeer(initiator, SEED, STATIC, features=3 | 1 << 31), []
     node.on("t", got.append)
     async with connect(node, theirs) as connection:
         await connection.link()
@@ -121,7 +121,7 @@ async def test_a_node_links_with_another_implementation(node: Node, initiator: b
         connection.send(REKEY)
         theirs.noise.rekey_outbound_cipher()
         connection.send(PING + b"\x55")
-        await connection.expect(PONG + b"\x55")
+        await connection.expect(TIMED_PONG + b"\x55")
 
         sending = asyncio.ensure_future(node.send(theirs.peer_id, "t", b"x" * 500, compress=False))
         await connection.expect(b"x" * 500)
@@ -134,6 +134,12 @@ async def test_a_stranger_is_refused(node: Node) -> None:
     with pytest.raises(WrongPeerError, match=theirs.peer_id):
         async with connect(node, theirs, wanted="0" * 64) as connection:
             await connection.shake_hands(2)
+
+
+async def test_a_node_without_the_required_features_is_told_to_upgrade(node: Node) -> None:
+    with pytest.raises(HandshakeError, match=r"before 0\.6\.0: upgrade it"):
+        async with connect(node, NoisePeer(False, SEED, STATIC, features=0)) as connection:
+            await connection.shake_hands()
 
 
 async def test_a_signature_of_somebody_else_is_refused(node: Node) -> None:

@@ -80,7 +80,7 @@ async def test_each_transport_carries_knocks_and_links_and_says_why_a_dial_fails
 async def test_another_implementation_knocks_as_in_the_kept_sample(door):
     sample = json.loads((Path(__file__).parents[2] / "data/noise/knock.json").read_text())
     keys, wire = list(map(bytes.fromhex, sample["initiator"].values())), list(map(bytes.fromhex, sample["wire"]))
-    kept, live = (NoisePeer(True, *keys, prologue=b"peercore knock 1") for _ in range(2))
+    kept, live = (NoisePeer(True, *keys, features=0, prologue=b"peercore knock 1") for _ in range(2))
     assert b"k" + kept.write() == b"k" + live.write() == wire[0]
     kept.read(wire[1])
     assert kept.write() + kept.seal(b"ab") == wire[2]

@@ -18,8 +18,9 @@ namespace peercore::link {
 
 /// The handshake's feature bit for the lanes of all priorities, compressed frames and timed pongs.
 inline constexpr std::uint32_t kBandwidthFeature = 1;
-/// The node responds to offers of a direct link. An older one would pass them to its application.
+/// The node responds to offers of a direct link.
 inline constexpr std::uint32_t kPunchFeature = 2;
+/// A node announces all of these, and rejects a peer that lacks one.
 inline constexpr std::uint32_t kFeatures = kBandwidthFeature | kPunchFeature;
 
 /// Totals over a node's links; monotonic.

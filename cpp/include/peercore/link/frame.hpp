@@ -44,12 +44,12 @@ struct FrameHead {
   FrameKind kind;
   std::size_t lane;
 };
-/// The reverse, on a link with so many lanes. Any other byte comes back as the kind.
-[[nodiscard]] constexpr FrameHead read_first_byte(std::uint8_t byte, std::size_t lanes) noexcept {
+/// The reverse. Any other byte comes back as the kind.
+[[nodiscard]] constexpr FrameHead read_first_byte(std::uint8_t byte) noexcept {
   if (byte >= 0x10 && byte < 0x1C) {
     return {static_cast<FrameKind>(byte & 0xFCU), byte & 0x03U};
   }
-  if (const std::size_t lane = byte & 0x0FU; byte >= 0x20 && byte < 0x50 && lane >= kBasicLanes && lane < lanes) {
+  if (const std::size_t lane = byte & 0x0FU; byte >= 0x20 && byte < 0x50 && lane >= kBasicLanes && lane < kLanes) {
     return {static_cast<FrameKind>(0x10 + ((byte - 0x20U) >> 4U) * 4), lane};
   }
   return {static_cast<FrameKind>(byte), 0};
@@ -69,14 +69,13 @@ struct Hello {
   /// Counts the leader's hellos. The link with the highest number carries the session.
   std::uint64_t turn = 0;
   std::array<LaneState, kLanes> lanes{};
-  std::size_t lane_count = kLanes;  ///< on the wire; not sent, since both sides know it
 
   static constexpr std::size_t kMaxBytes = 2 * sizeof(SessionId) + kMaxVarint * (1 + 4 * kLanes);
 };
 
 /// Writes the frame's body; returns its end.
 char* write_hello(const Hello& hello, char* out) noexcept;
-/// Reads `out.lane_count` lanes. False when truncated. Trailing bytes are reserved for later versions.
+/// False when truncated. Trailing bytes are reserved for later versions.
 [[nodiscard]] bool read_hello(std::string_view bytes, Hello& out) noexcept;
 
 }  // namespace peercore::link

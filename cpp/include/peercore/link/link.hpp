@@ -171,7 +171,6 @@ class Link {
   [[nodiscard]] Violation open_in_place(std::string_view sealed, std::size_t lane, char* place, Seconds now);
   [[nodiscard]] Violation on_record(std::string_view plaintext, Seconds now);
   [[nodiscard]] Violation on_frame(std::uint8_t kind, Reader& reader, Seconds now);
-  [[nodiscard]] Violation on_new_frame(std::uint8_t kind, Reader& reader, Seconds now);
   [[nodiscard]] Violation on_packed(Packing packing, Reader& reader, Seconds now);
   void on_pong(std::uint64_t number, std::optional<Seconds> arrived_at, Seconds now) noexcept;
   [[nodiscard]] Violation on_hello(std::string_view bytes, Seconds now);
@@ -179,7 +178,6 @@ class Link {
   [[nodiscard]] Violation deliver_messages(std::size_t lane, std::string_view bytes, Seconds now);
   [[nodiscard]] Violation catch_up(Seconds now);
   [[nodiscard]] Violation on_report(std::size_t lane, Reader& reader);
-  void acknowledge_moved();
   void on_end(Reason reason);
 
   // Output
@@ -199,8 +197,7 @@ class Link {
   RecordReader reader_;
   Liveness liveness_;
   Shaper shaper_;
-  std::size_t lanes_ = kBasicLanes;  ///< that both sides have
-  std::string message_history_;      ///< of received `Packing::fresh` and `continued` frames
+  std::string message_history_;  ///< of received `Packing::fresh` and `continued` frames
   std::string shared_history_;
 
   State state_ = State::handshake;

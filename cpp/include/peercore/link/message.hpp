@@ -58,7 +58,6 @@ enum class Lane : std::uint8_t {
   large = 1,   ///< normal, up to `kLargeMessage`
   huge = 2,    ///< normal, beyond
   urgent = 3,  ///< critical, up to `kSmallMessage` bytes
-  // Only with `kBandwidthFeature`.
   urgent_large,
   high,
   high_large,
@@ -68,6 +67,7 @@ enum class Lane : std::uint8_t {
   background_large,
 };
 inline constexpr std::size_t kLanes = 11;
+/// The first lanes. Most sessions use no others, and their frames have kinds of their own.
 inline constexpr std::size_t kBasicLanes = 4;
 
 /// The lanes of a priority are neighbours, and the first is for small messages.

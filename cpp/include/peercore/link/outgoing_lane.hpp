@@ -39,8 +39,6 @@ class OutgoingLane {
   bool cancel(const Place& place);
   /// As `Session::withdraw`.
   void withdraw(const Place& place);
-  /// Moves all unacknowledged messages to the end of another lane.
-  void move_to(OutgoingLane& other);
   /// `acknowledged` on the wire.
   [[nodiscard]] std::uint64_t first() const noexcept { return acknowledged() - dropped_holes_; }
   [[nodiscard]] std::uint64_t acknowledged() const noexcept { return end_ - queue_.size(); }

@@ -5,7 +5,6 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
-#include <vector>
 
 #include "peercore/bandwidth/pacer.hpp"
 #include "peercore/base/result.hpp"
@@ -99,23 +98,11 @@ class Session {
   friend class Link;
   friend class Shaper;
 
-  /// Messages that were queued in a lane which the peer turned out not to have. Their places stay valid.
-  struct Moved {
-    Lane lane;
-    std::uint64_t start;
-    std::uint64_t end;
-    std::uint64_t offset;  ///< to their positions in the basic lane
-  };
-
-  /// Sets how many lanes the peer has, and empties the others into the basic ones.
-  void set_peer_lanes(std::size_t count);
   /// The lanes that may have work. Most sessions use only the basic ones.
-  [[nodiscard]] std::size_t used_lanes() const noexcept { return uses_all_lanes_ ? peer_lanes_ : kBasicLanes; }
-  [[nodiscard]] Place locate(Place place) const noexcept;
-  void forget_moved() noexcept;
+  [[nodiscard]] std::size_t used_lanes() const noexcept { return uses_all_lanes_ ? kLanes : kBasicLanes; }
 
   /// The first frame over a new link.
-  [[nodiscard]] Hello make_hello(std::size_t lanes) noexcept;
+  [[nodiscard]] Hello make_hello() noexcept;
   /// Whether this is the leader's latest hello so far.
   [[nodiscard]] bool is_newer(const Hello& hello) const noexcept;
   /// Whether the hello's sender lacks messages that were acknowledged: another node with its key has taken them.
@@ -131,7 +118,7 @@ class Session {
   /// Whether to compress the whole payload before it is queued.
   [[nodiscard]] bool packs_early(const Message& message, Priority priority) const noexcept;
   /// What counts against the priority's limit.
-  [[nodiscard]] std::size_t queued_bytes(std::size_t payload_bytes, Priority priority) const noexcept;
+  [[nodiscard]] std::size_t queued_bytes(Priority priority) const noexcept;
   [[nodiscard]] Lane lane_for(std::size_t message_bytes, Priority priority) const noexcept;
   [[nodiscard]] bool needs_urgent_lane(const Message& message, std::size_t payload_bytes) const noexcept;
 
@@ -140,12 +127,10 @@ class Session {
   SessionId peer_{};  ///< the peer's session; zeros: none yet
   std::uint64_t turn_ = 0;
   Link* link_ = nullptr;
-  std::size_t peer_lanes_ = kLanes;  ///< on the last link
   bool uses_all_lanes_ = false;
   bool held_ = false;
   bandwidth::Pacer pacer_;
   Traffic traffic_;
-  std::vector<Moved> moved_;  ///< until they are acknowledged
   std::array<OutgoingLane, kLanes> outgoing_;
   std::array<IncomingLane, kLanes> incoming_;
   std::array<std::uint64_t, kLanes> last_message_end_{};  ///< of each lane's last request or one-way message
