@@ -1,6 +1,6 @@
 """``python -m benchmarks.distributed_registry.heartbeat_writes RELEASE [--quick]``: bytes written for heartbeats.
 
-RELEASE is a folder with the package, such as build/released/0.10.0. Each side is a process with a `ServiceRegistry` of
+RELEASE is a folder with the package, such as build/released/0.12.0. Each side is a process with a `ServiceRegistry` of
 1,000 agents, each of which sends a heartbeat every 30 s. The sides run at the same time, for five minutes. The run
 fails if this checkout does not write `FLOOR` times fewer bytes.
 """

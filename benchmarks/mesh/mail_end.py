@@ -1,6 +1,6 @@
 """``python -m benchmarks.mesh.mail_end mesh FOLDER [TICKET]`` or ``… jetstream URL``: a sender, a receiver or a hub.
 
-It responds to each line of JSON, which names a method and its arguments, with the result. It also runs on 0.7.0.
+It responds to each line of JSON, which names a method and its arguments, with the result.
 """
 
 from __future__ import annotations

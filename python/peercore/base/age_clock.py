@@ -23,7 +23,7 @@ CHECK_S = 5.0
 MAX_LAG_S = 60.0
 """How far a stored time may be ahead of the stored reading. Pass it to `AgeClock.save` when storing one."""
 
-# The table is created at the first write, without a new schema version, so that 0.7.0 can still open the file.
+# A file may lack this table. The first write creates it, and leaves the schema's version alone.
 _TABLE = "age_clocks (name PRIMARY KEY, reading REAL NOT NULL, lead REAL NOT NULL, since REAL NOT NULL) WITHOUT ROWID"
 _WRITE = "REPLACE INTO age_clocks VALUES (?, ?, ?, ?)"
 _NO_ROW = -math.inf, 0.0, -math.inf
@@ -36,7 +36,7 @@ _Newest = Callable[[sqlite3.Connection], float | None]
 def moved(column: str) -> str:
     """Return the SQL assignment that shifts a timestamp column, for the `moves` of `AgeClock.load`.
 
-    It adds the lead (?1), but never beyond the current wall time (?2), because 0.7.0 stores wall-clock times.
+    It adds the lead (?1), but never beyond the current wall time (?2), because 0.7.0 has stored wall-clock times.
     """
     return f"{column} = min({column} + ?1, max({column}, ?2))"
 
@@ -49,7 +49,7 @@ class AgeClock:
 
     - `reading`: this clock's time when the row was written.
     - `lead`: how far the wall clock was ahead of this clock. If a start finds it still that far ahead, `load` can add
-      the lead to the stored timestamps. They are then wall-clock times again, which is how 0.7.0 reads them.
+      the lead to the stored timestamps. They are then wall-clock times again.
     - `since`: the time of the last start at which this clock skipped ahead. The boot clock has measured all time since.
 
     If the wall clock is behind the stored times at a start, it is either wrong now or was wrong before. To expire

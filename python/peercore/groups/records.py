@@ -42,7 +42,7 @@ def digest(data: bytes) -> bytes:
 
 
 def epoch_of(generation: bytes, heads: list[bytes], members: Iterable[str]) -> bytes:
-    """Return a history's hash, followed by its members' fingerprints. 0.7.0 would reject a separate field for those."""
+    """Return a history's hash, followed by its members' fingerprints."""
     history_hash = digest(generation + b"".join(heads))
     return history_hash + b"".join(sorted(_fingerprint(history_hash, peer) for peer in members))
 

@@ -2,8 +2,7 @@
 
 A sender with a directory continues its message numbers after a restart, and delivers or fails the earlier messages
 first. Other members may still have copies of failed ones, which would arrive out of order. To recognize those, a stream
-id states when its run started and after which number. Receivers store the ids anyway, and older releases treat them as
-opaque.
+id states when its run started and after which number. Receivers store the ids anyway.
 """
 
 from __future__ import annotations

@@ -305,7 +305,7 @@ class NotedTicket(NamedTuple):
 
 KnownTicket = Invitation | NotedTicket
 Statement = Admission | Removal
-"""The statements that change who is a member. Unlike notes, 0.7.0 understands them too."""
+"""The statements that change who is a member. Notes do not."""
 _READERS: dict[bytes, type[Statement | TicketNote]] = {
     _FOUNDING_TAG: Admission,
     _ADMISSION_TAG: Admission,

@@ -34,7 +34,7 @@ _SCHEMA = (
     # With this index, neither polling nor checking the limits reads the payloads.
     "CREATE INDEX summary ON dead_letters (replay, size)",
 )
-# The first write adds this column without raising the version, so that release 0.10.0 still uses the file.
+# A file of release 0.10.0 lacks this column. The first write adds it, and leaves the version alone.
 _ADD_FAILED_AT = "ALTER TABLE dead_letters ADD COLUMN failed_at REAL"
 _INSERT = "INSERT INTO dead_letters (id, size, sender, type, payload, error, failed_at) VALUES (?, ?, ?, ?, ?, ?, ?)"
 _DELETE = "DELETE FROM dead_letters WHERE id = ?"

@@ -3,8 +3,8 @@
 That release keeps letters in ``letters.db`` and marks in ``handled.cbor``. The `Store` copies both into ``mail.db``
 with the functions here, all of which block.
 
-After a downgrade, 0.7.0 would silently run without the contents of ``mail.db``. The *barrier* prevents that: it is a
-``handled.cbor`` with a version number at which 0.7.0 refuses to start.
+The *barrier* is a ``handled.cbor`` with only the version number 3. It shows that the old marks are in ``mail.db``,
+and so reveals a ``mail.db`` that was emptied since. It also keeps 0.7.0 from starting without that file's contents.
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ class Stored(NamedTuple):
 
 
 def has_barrier(folder: Path) -> bool:
-    """Return whether 0.7.0 refuses the folder. Raises OSError."""
+    """Return whether the folder has the barrier. Raises OSError."""
     return (folder / MARKS).exists() and (folder / MARKS).read_bytes() == _BARRIER
 
 
 def put_barrier(folder: Path) -> None:
-    """Replace the old marks, so that 0.7.0 does not run without the mail that it cannot see. Raises OSError."""
+    """Replace the old marks with the barrier. Raises OSError."""
     for leftover in folder.glob(f"{MARKS}.*.tmp"):
         leftover.unlink()
     with atomic_write(folder / MARKS, mode=0o600) as file:

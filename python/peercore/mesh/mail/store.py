@@ -5,7 +5,7 @@ therefore needs a write to succeed. Marks and deletions take effect in memory at
 successful `flush`. Until then the `Journal` protects the marks of received letters against a crash.
 
 The store also migrates the files of release 0.7.0, and reads the letters that it could not copy yet from the old file.
-Before it stores any letter it writes the *barrier*, a file that keeps 0.7.0 from starting (see migration.py).
+Before it stores any letter it writes the *barrier*, a file that marks the folder as migrated (see migration.py).
 
 `Box` uses the letters. `Inbox`, `Dispatcher` and a hub's routes use the marks, which are grouped in bitmaps (*blocks*).
 """
@@ -217,7 +217,7 @@ class Store:
             self._is_connected = True
 
     def _open_journal(self) -> None:
-        """Open the journal once it is needed. The barrier must exist first, since 0.7.0 would miss these marks."""
+        """Open the journal once it is needed. The barrier must exist first, as for every write."""
         if self._journal is not None and self._journalled and self._is_open:
             self._journal.open()
 
@@ -400,7 +400,7 @@ class Store:
 
     async def _copy_batch(self, folder: Path) -> None:
         """Copy the next letters from the old file, in one commit."""
-        assert self._has_barrier, "0.7.0 would not see these letters"
+        assert self._has_barrier, "the barrier must precede the first letter"
         batch = dict[int, Stored]()
         size = 0
         for number, old in self._unmigrated.items():

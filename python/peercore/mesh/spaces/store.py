@@ -26,7 +26,7 @@ _TABLES = (
     "spaces (number INTEGER PRIMARY KEY, definition BLOB NOT NULL, keep REAL)",
     "authors (key BLOB PRIMARY KEY, admitted_as TEXT NOT NULL, name TEXT NOT NULL, proof BLOB NOT NULL)",
 )
-# This table is created with its first row and without a new schema version, so that 0.7.0 can still open the file.
+# A file may lack this table. Its first row creates it, and leaves the schema's version alone.
 _FURTHER_ADMISSIONS = "further_admissions (id BLOB PRIMARY KEY, key BLOB, admitted_as TEXT, proof BLOB)"
 
 

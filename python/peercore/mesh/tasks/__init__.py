@@ -28,5 +28,5 @@ Other terms:
 - typed value: a value that CBOR cannot encode, such as a dataclass (typed.py).
 - folder: a member's state directory. An ephemeral member has none.
 
-Older releases, back to 0.7.0, may share the mesh and the store. docs/internals/formats/tasks.md defines the formats.
+docs/internals/formats/tasks.md defines the formats.
 """

@@ -43,7 +43,7 @@ _MAX_BACKOFF_S = 300.0
 _VERSION = 1
 _LARGE_BYTES = 100_000
 _SPEC_FIELDS = 7
-"""How many fields of a `Spec` are in the `spec` column. 0.7.0 rejects a longer list, so the rest are in `extra`."""
+"""How many fields of a `Spec` are in the `spec` column. The rest are in `extra`, which old rows lack."""
 _HOOK_RESTART = 0
 """An entry of `JobState.deaths` that counts an unfinished restart of the hook. Real attempts are numbered from 1."""
 
@@ -104,7 +104,7 @@ class OutputLocation(NamedTuple):
 class StoredState(NamedTuple):
     """The list in the `state` column, in stored order. `JobState` describes the fields.
 
-    0.7.0 may share the store, and rejects a longer list. `output` is therefore omitted if it is None.
+    `output` is omitted if it is None.
     """
 
     generation: int

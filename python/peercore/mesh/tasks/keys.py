@@ -7,7 +7,7 @@ and reads back their holders. A line is polled while it waits for something that
 A holder lets go of its key in three ways:
 
 - It ends. If its code was interrupted, its owner first waits for the worker to confirm that the code has ended too.
-- It has ended, but its owner has crashed or is an older release. A member that waits for the key then deletes its row.
+- It has ended, but its owner has crashed. A member that waits for the key then deletes its row.
 - It *yields* to an earlier job that was repeated. It does so only before its first attempt or while it awaits an input.
 """
 

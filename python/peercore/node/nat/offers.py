@@ -33,7 +33,7 @@ class UdpOffer(NamedTuple):
 
 
 class Offer(NamedTuple):
-    """A TCP port's outside and local address, and the round trip to the relay. Release 0.6.0 has no `local`."""
+    """A TCP port's outside and local address, and the round trip to the relay."""
 
     outside: IpPort
     round_trip: float

@@ -3,8 +3,9 @@
 A queue that an older release created lacks them, and its users may have no right to add them, or to use the table.
 Everything but these two features must then keep working. The statements are in the SQL files of the same names.
 
-The function of an earlier release is replaced, unless another user owns it or somebody has modified it. Release 0.11.0
-overwrites a function without its search path, and adds an overload to one with another signature, so both must stay.
+The function of an earlier release is replaced, unless another user owns it or somebody has modified it. The last
+release may share the queue. It overwrites a function without its search path, and adds an overload to one with another
+signature, so both must stay.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Promotes scheduled messages: moves them into the queue once they are due, as if they had just been enqueued.
 
-Older releases do not see the scheduled messages, so they may have reused an id. An identical message is then dropped,
-and any other becomes a dead letter under a new id. An application's transaction may also hold the id uncommitted, for
+A writer that does not see the scheduled messages may have reused an id. An identical message is then dropped, and
+any other becomes a dead letter under a new id. An application's transaction may also hold the id uncommitted, for
 any length of time. Such a message stays scheduled meanwhile, and the others go ahead.
 
 Promotions take turns under an advisory lock. All idle workers wake at a due time, and if each took a share of the due

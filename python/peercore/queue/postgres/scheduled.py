@@ -1,8 +1,8 @@
 """The table of delayed messages, which are *scheduled* until `promotion` moves them into the queue.
 
-Older releases would send them early from `peercore_messages`. A new one is inserted there all the same, and `schedule`
-takes it out within the transaction. That gives it a row id from the same sequence, for which the user needs no further
-right, and makes concurrent writers of one message id wait for each other.
+A new one is first inserted into `peercore_messages`, and `schedule` takes it out within the transaction. That gives it
+a row id from the same sequence, for which the user needs no further right, and makes concurrent writers of one message
+id wait for each other.
 """
 
 from __future__ import annotations

@@ -198,7 +198,7 @@ class Subscription:
         if self._client.may_ask(self._peer_id):
             return False  # it will say so itself
         entry = self._client.membership.get(self._peer_id)
-        if entry is None or entry.is_living:  # it was forgotten, or rolled back to a release without output
+        if entry is None or entry.is_living:  # it was forgotten, or is not listed as a member
             return self._now() >= self._silent_since + _GOSSIP_S
         # A record of another run proves nothing, since the worker may have restarted behind a partition.
         return self._client.run_of(self._peer_id) == self.execution.run and (entry.status == "left" or entry.is_gone)

@@ -12,8 +12,7 @@ that several members share. One job passes through these files:
    over if the submitter stays away (takeover.py).
 
 schedule_table.py stores the state of periodic tasks, and key_table.py the order of the jobs that share a key.
-docs/internals/formats/jobs.md defines the tables, which older releases, back to 0.7.0, may share. The files use these
-terms:
+docs/internals/formats/jobs.md defines the tables. The files use these terms:
 
 - owner: the member that schedules a job. Only the owner may update the job's state.
 - request: "cancel" or "repeat", which anyone may write into a job's row for the owner to carry out.

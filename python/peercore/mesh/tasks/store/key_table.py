@@ -4,8 +4,8 @@ Each unfinished job with a key has one row. At most one row of a key is not wait
 write ends by granting a free key to the row with the lowest place. In PostgreSQL it begins by locking the key, so
 that there is only one holder, and places are in commit order. ../keys.py decides when a holder lets go.
 
-The table is created at first use. Older releases ignore it, so it does not change the store's version. They may still
-end or repeat a job that has a key, so a row can be left over or missing.
+The table is created at first use. It does not change the store's version. Releases before 0.11.0 have ended or repeated
+jobs without updating it, so a row can be left over or missing.
 """
 
 from __future__ import annotations

@@ -23,10 +23,10 @@ TABLES = (
 )
 
 ADD_EXTRA = "ALTER TABLE peercore_jobs ADD COLUMN extra {blob}"
-"""Adds a column that 0.7.0 lacks. `VERSION` stays the same, because 0.7.0 names the columns that it uses."""
+"""Adds a column that the tables of 0.7.0 lack. `VERSION` stays the same."""
 
 ARCHIVE = "peercore_failed_jobs"
-"""The table that archive.py creates. Older releases ignore it, so `VERSION` stays the same."""
+"""The table that archive.py creates. A store may lack it, whatever its `VERSION`."""
 
 MAX_ROWS = 256
 """The maximum number of rows in one statement."""

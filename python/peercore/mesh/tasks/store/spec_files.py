@@ -21,7 +21,7 @@ from peercore.mesh.tasks.store.sqlite import Sqlite
 
 _MAX_INLINE_BYTES = 100_000
 _REFERENCE_PREFIX = b"\x82\x02\x48"
-"""Begins the CBOR of ``[2, name]``. To 0.7.0 that is a spec of a later format, so it leaves the job alone."""
+"""Begins the CBOR of ``[2, name]``, which stands in the `spec` column of a job whose spec is in a file."""
 LOST_SPEC = cbor.encode([1, b"\xa0", 5, 0, None, None, [], False, "lost"])
 """Stands for a spec whose file is missing. It can be read, and has no fields, no inputs and no hooks."""
 # A reference has the 3 bytes of the prefix and the 8 bytes of the name.

@@ -24,9 +24,9 @@ SUMMARY = ("id", "kind", "status", "attempt", "worker", "progress", "request", "
 REQUESTS = {"cancel": ("waiting", "running"), "repeat": ("done", "failed", "cancelled")}
 """What an owner can be asked to do, and to jobs of which status."""
 TYPED = "+typed"
-"""Ends the `kind` of a job with typed values. So 0.7.0 neither takes the job over nor finds a worker for it."""
+"""Ends the `kind` of a job with typed values."""
 KEYED = "+keyed"
-"""Follows the class name of a job with a key. It has the same effect on 0.10.0, which would ignore the key."""
+"""Follows the class name of a job with a key."""
 
 # In the order of the fields of `Record`. A takeover makes `batch` negative (see takeover.py).
 _COLUMNS = """id, kind, spec, status, state, outcome, attempt, worker, progress, settled_at IS NOT NULL,
