@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,8 @@ from peercore.bench.rounds import Side, interleave
 from peercore.bench.scale import Scale
 
 ROOT = Path(__file__).parents[1]
+FLOOR = 0.8
+"""The share of the last release's speed below which a row fails."""
 
 RunSide = Callable[[Path, Scale], AbstractContextManager[Callable[[str], float]]]
 """Runs the peercore in a folder, and yields what takes a sample of a row."""
@@ -30,6 +32,12 @@ def compare(names: Collection[str], run_side: RunSide, release: Path, scale: Sca
         samplers = {name: stack.enter_context(run_side(package, scale)) for name, package in packages.items()}
         sides = {row: [Side(name, partial(sample, row)) for name, sample in samplers.items()] for row in names}
         return [compared(row, release.name, interleave(sides[row], scale.wall_rounds)) for row in names]
+
+
+def verdict(rows: Iterable[Row]) -> str | None:
+    """Return the complaint about the rows whose median is below the floor, or None."""
+    slow = [f"{row.name} ({row.ratio.median:.2f})" for row in rows if row.ratio and row.ratio.median < FLOOR]
+    return f"below {FLOOR} of the release's speed: {'; '.join(slow)}" if slow else None
 
 
 @contextmanager

@@ -2,7 +2,7 @@
 
 RELEASE is a folder with the package, such as build/released/0.12.0. Each side is a process with a `ServiceRegistry` of
 1,000 agents, each of which sends a heartbeat every 30 s. The sides run at the same time, for five minutes. The run
-fails if this checkout does not write `FLOOR` times fewer bytes.
+fails if this checkout writes so much more that the ratio is below `FLOOR`.
 """
 
 from __future__ import annotations
@@ -16,11 +16,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import peercore
-from benchmarks.beside_release import ROOT, member_process
+from benchmarks.beside_release import FLOOR, ROOT, member_process
 from peercore.bench.child_environment import without_leak_check
 from peercore.services.registry import ServiceRegistry
 
-FLOOR = 10.0
 _MODULE = "benchmarks.distributed_registry.heartbeat_writes"
 _AGENTS = 1000
 _INTERVAL_S = 30

@@ -1,7 +1,7 @@
 """``python -m benchmarks.mesh.call_cost RELEASE [--quick]``: the CPU time of calls, beside that of a release.
 
 RELEASE is a folder with the package, such as build/released/0.12.0. Each side has a caller and a callee in processes of
-their own, which talk over TCP on loopback. A figure is the CPU time of both. The run fails if a row is below its floor.
+their own, which talk over TCP on loopback. A figure is the CPU time of both. The run fails if a row is below the floor.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import resource
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -22,7 +22,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import peercore
-from benchmarks.beside_release import ROOT, compare, member_process
+from benchmarks.beside_release import ROOT, compare, member_process, verdict
 from benchmarks.run_scale import run_scale
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.report import Row
@@ -31,7 +31,7 @@ from peercore.bench.rounds import ResultsDiffer
 from peercore.bench.scale import Scale
 
 _SMALL, _LARGE, _COMMAND = "call, 200 B, 64 in flight", "call, 100 kB of text", "peercore mesh call, the whole command"
-FLOORS = {_SMALL: 1.3, _LARGE: 1.2, _COMMAND: 1.4}
+ROWS = _SMALL, _LARGE, _COMMAND
 _member = partial(member_process, "benchmarks.mesh.call_cost")
 _OPTIONS: dict[str, Any] = {"listen": "tcp://127.0.0.1:0", "shared_memory": False}
 _TEXT = "".join(pydoc_data.topics.topics.values())[:100_000]
@@ -103,14 +103,7 @@ def _side(package: Path, scale: Scale) -> Iterator[Callable[[str], float]]:
 
 def measure(release: Path, scale: Scale) -> list[Row]:
     """Return the rows; a ratio is how many times as long the release took. Raises ValueError if it does not run."""
-    return compare(FLOORS, _side, release, scale)
-
-
-def verdict(rows: Sequence[Row]) -> str | None:
-    """Return the complaint about the rows whose median is below their floor, or None."""
-    medians = {row.name: row.ratio.median for row in rows if row.ratio}
-    slow = [f"{name} ({ratio:.2f}, not {FLOORS[name]})" for name, ratio in medians.items() if ratio < FLOORS[name]]
-    return f"below the floor: {'; '.join(slow)}" if slow else None
+    return compare(ROWS, _side, release, scale)
 
 
 def main(words: list[str]) -> str | None:

@@ -2,7 +2,7 @@
 
 RELEASE is a directory with the package, such as build/released/0.12.0. In each sample, a worker is killed halfway
 through a backlog. A second worker of the same release then delivers the rest, with a clock by which the leases have
-expired. Its wall time is the result. The run fails if a row's median is below `FLOOR`.
+expired. Its wall time is the result. The run fails if a row's median is below the floor.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import peercore
-from benchmarks.beside_release import ROOT, compare, member_process
+from benchmarks.beside_release import ROOT, compare, member_process, verdict
 from benchmarks.run_scale import run_scale
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.queue_disk import on_disk
@@ -38,7 +38,6 @@ class Backlog(NamedTuple):
     send_s: float
 
 
-FLOOR = 0.8
 BACKLOGS = {
     "400 messages for 400 recipients, instant sends": Backlog(400, 400, 0.0),
     "400 messages for 400 recipients, sends of 2 ms": Backlog(400, 400, 0.002),
@@ -117,8 +116,7 @@ def main(words: list[str]) -> str | None:
     except ValueError as error:
         return f"{_MODULE}: {error}"
     print(rows_table(rows))
-    slow = [row.name for row in rows if row.ratio and row.ratio.median < FLOOR]
-    return f"below the floor: {'; '.join(slow)}" if slow and not scale.quick else None
+    return None if scale.quick else verdict(rows)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
 RELEASE is a folder with the package, such as build/released/0.12.0. Each side has a submitter with a folder on disk and
 a worker, in processes of their own that talk over TCP on loopback. A figure is the CPU time of both. The run fails if a
-row is below its floor.
+row is below the floor.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 import peercore
-from benchmarks.beside_release import ROOT, compare, member_process
+from benchmarks.beside_release import ROOT, compare, member_process, verdict
 from benchmarks.run_scale import run_scale
 from benchmarks.tasks import member
 from peercore.bench.child_environment import without_leak_check
@@ -30,7 +30,7 @@ from peercore.bench.scale import Scale
 from peercore.tasks import Task
 
 _LARGE, _EMPTY = "a task with a field of 900 kB", "an empty task, 100 in flight"
-FLOORS = {_LARGE: 1.4, _EMPTY: 1.0}
+ROWS = _LARGE, _EMPTY
 _COUNTS = {_LARGE: 20, _EMPTY: 1000}
 _member = partial(member_process, "benchmarks.tasks.task_cost")
 _DATA = os.urandom(900_000)
@@ -86,7 +86,7 @@ def _side(package: Path, scale: Scale) -> Iterator[Callable[[str], float]]:
 
 def measure(release: Path, scale: Scale) -> list[Row]:
     """Return the rows; a ratio is how many times as long the release took. Raises ValueError if it does not run."""
-    return compare(FLOORS, _side, release, scale)
+    return compare(ROWS, _side, release, scale)
 
 
 def main(words: list[str]) -> str | None:
@@ -100,8 +100,7 @@ def main(words: list[str]) -> str | None:
     except (ValueError, ResultsDiffer) as error:
         return f"benchmarks.tasks.task_cost: {error}"
     print(rows_table(rows))
-    slow = [row.name for row in rows if row.ratio and row.ratio.median < FLOORS[row.name]]
-    return f"below the floor: {'; '.join(slow)}" if slow and not scale.quick else None
+    return None if scale.quick else verdict(rows)
 
 
 if __name__ == "__main__":
