@@ -46,8 +46,10 @@ constexpr std::chrono::milliseconds kStall{50};
 
 // `SystemClock::monotonic` in the form that asio's timers need. On macOS, `steady_clock` is another clock.
 struct AlarmClock {
+  // NOLINTBEGIN(readability-identifier-naming): the standard's names for the types of a clock
   using duration = std::chrono::nanoseconds;
   using time_point = std::chrono::time_point<AlarmClock, duration>;
+  // NOLINTEND(readability-identifier-naming)
 
   static time_point now() noexcept { return time_point(std::chrono::floor<duration>(SystemClock().monotonic())); }
 
