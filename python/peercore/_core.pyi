@@ -625,7 +625,7 @@ class HttpPeer:
         url: str,
         /,
         *,
-        raise_for_status: bool,
+        raise_for_status: bool | None,
         step_directly: bool,
         receive_spin: float,
         max_connections: int,
@@ -634,6 +634,7 @@ class HttpPeer:
         max_answer_bytes: int,
         tls: dict[str, Any] | None,
         proxy: Any,
+        unix_socket: bytes,
         fields: list[tuple[str, str]],
     ) -> None: ...
     @property

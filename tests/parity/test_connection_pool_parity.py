@@ -86,12 +86,11 @@ async def test_what_comes_back(connection_pool: Side, asgi_server: AsgiServer) -
     assert await get(PEER, "/text?charset=utf-8") == await get(PEER, "/text?charset=iso-8859-15") == "grüße €"
     assert await get(PEER, "/status/204") == ""
     assert await get(PEER, "/empty-json") is None
-    assert await get(PEER, "/status/404") == {"status": 404}
     assert (await get(PEER, "/gzip"))["text"].startswith("peer peer")
     assert (await get(PEER, "/chunked/3")) == [0, 1, 2, -1]
     assert await manager.request(PEER, "DELETE", "/status/200") == {"status": 200}
-    assert await manager.request(PEER, "HEAD", "/status/404") is None
-    assert await counted(manager) == (10, 10, 0, 0, 0)
+    assert await manager.request(PEER, "HEAD", "/status/200") is None
+    assert await counted(manager) == (9, 9, 0, 0, 0)
 
 
 async def test_what_is_sent(connection_pool: Side, asgi_server: AsgiServer) -> None:

@@ -103,7 +103,8 @@ class HttpPeer {
     }
   }
 
-  bool raise_for_status = false;
+  /// Empty: only the calls that return just the body raise after a 4xx.
+  std::optional<bool> raise_for_status;
   bool ignores_cookies = false;  ///< Python need not see responses that set one
   bool has_cookies = false;      ///< Python has to see every request
   bool step_directly = false;    ///< resume the awaiting Task in the loop iteration that read the response

@@ -75,7 +75,7 @@ std::shared_ptr<HttpPeer> make_peer(const std::string& text, const py::dict& opt
   net::HttpOriginSettings settings;
   settings.target.host = url.host;
   settings.target.port = url.port;
-  settings.target.unix_path = url.unix_path;
+  settings.target.unix_path = options["unix_socket"].cast<std::string>();
   if (const py::object proxy = options["proxy"]; !proxy.is_none()) {
     settings.target.proxy = net::HttpProxy{.host = proxy.attr("host").cast<std::string>(),
                                            .port = proxy.attr("port").cast<std::uint16_t>(),
@@ -91,7 +91,7 @@ std::shared_ptr<HttpPeer> make_peer(const std::string& text, const py::dict& opt
   settings.parser.body_bytes = settings.decoder.output_bytes = options["max_answer_bytes"].cast<std::uint64_t>();
   auto peer = std::make_shared<HttpPeer>(std::move(url), std::move(settings),
                                          options["fields"].cast<std::vector<std::pair<std::string, std::string>>>());
-  peer->raise_for_status = options["raise_for_status"].cast<bool>();
+  peer->raise_for_status = options["raise_for_status"].cast<std::optional<bool>>();
   peer->step_directly = options["step_directly"].cast<bool>();
   peer->receive_spin = Seconds{options["receive_spin"].cast<double>()};
   return peer;

@@ -167,7 +167,8 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   }
   auto state = std::make_unique<PoolCall>();
   state->kind = call.kind;
-  state->raise_for_status = options.raise_for_status.value_or(peer->raise_for_status);
+  state->raise_for_status =
+      options.raise_for_status.value_or(peer->raise_for_status.value_or(call.kind == CallKind::body));
   state->allow_redirects = options.allow_redirects;
   state->body_type = arguments.body_type;
   state->manager = Ref::share(pool);
@@ -358,10 +359,8 @@ bool is_redirect(int status) noexcept {
 }
 
 /// Whether a retry, a redirect or an exception may follow from the status. The options decide that in Python.
-bool status_needs_python(const PoolCall& call, const net::HttpResponse& response) {
-  const int status = response.status;
-  return status >= 500 || (is_redirect(status) && call.allow_redirects) || (status >= 400 && call.raise_for_status) ||
-         (status == 429 && contains_ignoring_case(response.fields, "retry-after:"));
+bool status_needs_python(const PoolCall& call, int status) noexcept {
+  return status >= 500 || (is_redirect(status) && call.allow_redirects) || (status >= 400 && call.raise_for_status);
 }
 
 PyObject* or_none(const Ref& object) noexcept { return object ? object.get() : Py_None; }
@@ -377,7 +376,7 @@ PyObject* result_of(PyObject* object) {
   if (call.kind == CallKind::single_post) {  // Python discards a body that has not arrived with the head
     return response.status >= 200 && response.status < 300 && exchange.http().done() ? Py_NewRef(Py_None) : nullptr;
   }
-  if (status_needs_python(call, response)) {
+  if (status_needs_python(call, response.status)) {
     return nullptr;
   }
   if (call.kind == CallKind::body) {

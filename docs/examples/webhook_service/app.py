@@ -26,7 +26,7 @@ REMINDER_DELAY = float(os.environ.get("REMINDER_DELAY", "3600"))
 # The default of 5 attempts lasts for 15 s, and 300 last for about a day.
 ENQUEUE = text("""SELECT webhooks.peercore_enqueue('shop', :customer, :type, CAST(:payload AS json),
     max_retries => 300, message_id => :id, delay => :delay)""")
-Endpoint = Annotated[HttpUrl, Body(embed=True)]  # HttpUrl rejects other schemes, such as http+unix://
+Endpoint = Annotated[HttpUrl, Body(embed=True)]
 Row = TypeVar("Row")
 
 engine = create_async_engine(DATABASE_URL, pool_pre_ping=True)

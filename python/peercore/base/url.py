@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from peercore import _core
 
-HTTP_SCHEMES = ("http", "https", "http+unix")
+HTTP_SCHEMES = ("http", "https")
 REDIS_SCHEMES = tuple(
     name + end for name in ("redis", "valkey") for end in ("", "s", "+sentinel", "s+sentinel", "+unix")
 )
@@ -45,6 +45,13 @@ class Url(NamedTuple):
     rest: str
     """Path, query and fragment as written."""
 
+    @property
+    def origin(self) -> str:
+        """The scheme, the host and the port, unless that is HTTP's default. It holds no secret."""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        is_default = self.port in (0, {"http": 80, "https": 443}.get(self.scheme))
+        return f"{self.scheme}://{host}" if is_default else f"{self.scheme}://{host}:{self.port}"
+
 
 def scheme_of(text: str) -> str:
     """Return the scheme of a text that begins with ``scheme://``, in lower case; else an empty string."""
@@ -76,6 +83,15 @@ def url_for_log(url: object) -> str:
     """Return a web URL without its credentials and its query, where a token can have any name."""
     text = re.sub(r"(?s)^([^/]*//[^/]*/[^?#]*)[?#].*", r"\1", str(url))  # first, because a query may hold an "@"
     return without_credentials(text).partition("?")[0]
+
+
+def origin_for_log(url: str) -> str:
+    """Return the origin of a URL whose path may hold a token. It may be malformed."""
+    try:
+        return parse_url(url).origin
+    except ValueError:
+        # In a malformed URL, either side of an "@" may be the secret.
+        return "***" if "@" in url else re.sub(r"(?s)(?<![:/])/.*|[?#].*", "", url)
 
 
 def with_escaped_options(text: str) -> str:

@@ -92,7 +92,7 @@ def _is_url(target: str) -> bool:
         return False
     with suppress(ValueError):
         url = parse_url(target)
-        if url.scheme in HTTP_SCHEMES and (url.port or url.unix_path):
+        if url.scheme in HTTP_SCHEMES or url.unix_path:
             return True
     expected = "write tcp://HOST:PORT or http://HOST:PORT"
     raise typer.BadParameter(
@@ -108,7 +108,8 @@ async def _over_http(target: str, timeout: float) -> tuple[int, dict[str, Any]]:
     path = path if path.strip("/") else HEALTH
     shown = origin.replace(f"{url.userinfo}@", "", 1) + path  # without password and query, which may be secret
     pool = PooledConnectionManager()
-    pool.register_peer(shown, origin, max_retries=1, total_timeout=timeout)
+    base_url = f"http://{url.userinfo}{url.userinfo and '@'}{url.host}" if url.unix_path else origin
+    pool.register_peer(shown, base_url, max_retries=1, total_timeout=timeout, unix_socket=url.unix_path or None)
     try:
         response = await pool.request_full(shown, "GET", path + mark + query)
         code = response.status

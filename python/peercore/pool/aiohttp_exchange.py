@@ -139,13 +139,14 @@ class AiohttpExchange:
         if peer.closed:
             raise RuntimeError("the connections to this peer were closed")
         options["timeout"] = aiohttp.ClientTimeout(**call.timeouts._replace(total=total)._asdict())
-        url, socket_path = _address(call)
+        url = _url_of(call)
         defaults = call.applicable_defaults()
         options["headers"] = [*call.own_headers(), *((name, private_value(value, url)) for name, value in defaults)]
         if any(name.lower() == "authorization" for name, _ in (*call.headers, *defaults)):
             # The header replaces credentials in the URL, as in the native client. aiohttp rejects having both.
             url = url.with_user(None)
         fingerprint = tls.get("fingerprint", b"")
+        socket_path = call.registration.unix_socket
         settings = SessionSettings(socket_path, peer.config.keepalive_timeout, fingerprint, call.single_post)
         session = await peer.sessions.get(settings, peer.cookies.jar)
         return await session.request(call.method, url, trace_request_ctx=self, **options)
@@ -183,18 +184,15 @@ async def require_aiohttp(options: frozenset[str]) -> Any:
     return aiohttp
 
 
-def _address(call: Call) -> tuple[URL, str]:
-    """Return the URL as aiohttp takes it, and the path of the Unix socket, "" for a peer that is not on one."""
+def _url_of(call: Call) -> URL:
+    """Return the request's URL as aiohttp takes it."""
     from yarl import URL
 
     base_url = call.registration.config.base_url
-    parts = parse_url(base_url)
-    root = base_url.removesuffix(parts.rest)
-    if parts.unix_path:
-        root = f"http://{parts.userinfo}{'@' if parts.userinfo else ''}localhost"
     if call.single_post:
-        return URL(f"{URL(root)}{call.path}", encoded=True), parts.unix_path
+        root = base_url.removesuffix(parse_url(base_url).rest)
+        return URL(f"{URL(root)}{call.path}", encoded=True)
     # The native client adds no slash for an empty path. Giving a peer a proxy must not change its URLs.
     needs_no_slash = ("/",) if call.registration.proxy is None else ("/", "", "?", "#")
     separator = "" if call.path[:1] in needs_no_slash else "/"
-    return URL(root + parts.rest + separator + call.path), parts.unix_path
+    return URL(base_url + separator + call.path)

@@ -57,7 +57,7 @@ SERVER_ERROR = 500
 
 
 class _Refusal(NamedTuple):
-    """Wraps the error from `raise_for_status` for a status below 500, which the breaker counts as a success."""
+    """Wraps the error for a status below 500, which the breaker counts as a success."""
 
     error: Exception
 
@@ -487,7 +487,7 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
     """Return the decoded body, an open response, a FullResponse or a `_Refusal`, as the call asks.
 
     Raises the exchange's error, ServerError for a status of 500 or more, and errors of decoding the body. Raises
-    TooManyRequests where the body of a limiter's rejection would pass for a result.
+    TooManyRequests for a limiter's rejection that may be retried.
     """
     if call.single_post and exchange.status:  # the status counts even if the body is broken
         return await _result_without_body(exchange, info)
@@ -525,10 +525,21 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
         raise kind(status, Headers(exchange.headers), content, exchange.reason, info)
     if call.whole:
         return full_response(exchange, content, info)
-    if status == TOO_MANY_REQUESTS and check is None and "retry-after" in (headers := Headers(exchange.headers)):
-        call.record_rejection(after_redirect=info.method != call.method)
-        raise (await import_errors()).TooManyRequests(status, headers, content, exchange.reason, info)
+    if status >= CLIENT_ERROR and check is None:
+        return await _refuse_by_default(call, full_response(exchange, content, info))
     return body_value(content, exchange.content_type)
+
+
+async def _refuse_by_default(call: Call, response: FullResponse) -> _Refusal:
+    """Return the error for a 4xx whose body would pass for a result. Raise it instead if the peer asks for a retry."""
+    errors = await import_errors()
+    info = response.request_info
+    if response.status == TOO_MANY_REQUESTS and "retry-after" in response.headers:
+        call.record_rejection(after_redirect=info.method != call.method)
+        raise errors.TooManyRequests(response.status, response.headers, response.content, response.reason, info)
+    error = errors.StatusError(response.status, response.reason, response.headers, info)
+    error.body = response.content
+    return _Refusal(error)
 
 
 async def _result_without_body(exchange: Exchange, info: RequestInfo) -> FullResponse:

@@ -194,7 +194,7 @@ class _ResponseError(_Text):
 
 
 class StatusError(_ResponseError, base.ClientResponseError):
-    """The peer responded with a status of 400 or more, and the caller asked for an exception.
+    """The peer responded with a status of 400 or more.
 
     Attributes
     ----------

@@ -89,9 +89,9 @@ class PooledConnectionManager(_core.HttpPool):
     default_max_connections, default_max_keepalive, default_keepalive_timeout
         The settings for peers that are registered without their own. `PeerConnectionPool` explains them.
     raise_for_status
-        With True, every status of 400 or more raises an exception. With False, the body of every 4xx response is
-        returned. By default it is too, but a 429 with ``Retry-After`` is retried and then raised. A single request can
-        also set this option.
+        With True, every status of 400 or more raises an exception. With False, no 4xx does. By default, a 4xx
+        raises `StatusError` in the calls that return only the body, and a 429 with ``Retry-After`` is retried first. A
+        single request can also set this option.
     retry_timeouts
         Retry a request after a timeout. The default is True.
     retry_non_idempotent
@@ -232,17 +232,17 @@ class PooledConnectionManager(_core.HttpPool):
         A peer that is registered again keeps its statistics. It also keeps the state of its circuit breaker, unless the
         URL changes. With ``compat="v1.2"``, it keeps neither.
 
-        The peer keeps its connections, unless its URL, ``proxy``, ``max_connections``, ``max_keepalive``,
-        ``keepalive_timeout``, an option for HTTPS or a certificate file has changed. Busy connections then finish their
-        requests, and count toward ``max_connections`` until they close. An attempt that has begun, or that waits for a
-        connection, keeps the URL, the default headers, the proxy and the options for HTTPS that it began with. A retry
-        uses the new ones.
+        The peer keeps its connections, unless its URL, ``proxy``, ``unix_socket``, ``max_connections``,
+        ``max_keepalive``, ``keepalive_timeout``, an option for HTTPS or a certificate file has changed. Busy
+        connections then finish their requests, and count toward ``max_connections`` until they close. An attempt that
+        has begun, or that waits for a connection, keeps the address, the default headers, the proxy and the options for
+        HTTPS that it began with. A retry uses the new ones.
 
         Parameters
         ----------
         base_url
-            A URL that begins with ``http://``, ``https://`` or ``http+unix://%2Fpath%2Fof.sock``. It may end in a path
-            prefix. An invalid URL is reported by the first request.
+            A URL that begins with ``http://`` or ``https://``. It may end in a path prefix. An invalid URL is reported
+            by the first request.
         **kwargs
             Any field of `PeerConnectionPool`, and the options for HTTPS. ``verify`` says whether to check the peer's
             certificate. ``ca_file``, ``client_cert`` and ``client_key`` are paths of PEM files. ``spki_pins`` lists the
@@ -252,10 +252,13 @@ class PooledConnectionManager(_core.HttpPool):
             origin drops them.
 
             ``read_timeout`` is the number of seconds for which the peer may be silent. If it is set, ``total_timeout``
-            does not cover a streamed body, and cancelling `PooledResponse.iter_chunks` releases the response.
+            does not cover a streamed body.
 
             ``proxy`` is the URL of an HTTP proxy for all of the peer's requests, and may contain a user and a password.
             A proxy whose own URL is ``https://`` needs aiohttp, and cannot be combined with ``spki_pins``.
+
+            ``unix_socket`` is the path of a Unix socket to connect to. The URL then only names the host and the path of
+            the requests. Such a peer cannot have a proxy.
 
         Returns
         -------
@@ -265,7 +268,7 @@ class PooledConnectionManager(_core.HttpPool):
         Raises
         ------
         TypeError, ValueError
-            A keyword is unknown, or ``headers``, ``read_timeout`` or ``proxy`` is invalid. A pool with
+            A keyword is unknown, or ``headers``, ``read_timeout``, ``proxy`` or ``unix_socket`` is invalid. A pool with
             `ignore_unknown_options` ignores such a keyword. With `trust_env`, an invalid proxy in the environment
             raises ValueError too.
         """
@@ -427,8 +430,8 @@ class PooledConnectionManager(_core.HttpPool):
         TypeError, ValueError
             An argument is invalid. Nothing was sent.
         aiohttp.ClientError
-            The last attempt failed. For a status of 500 or more, the error is a `ServerError`. For a 429 with
-            ``Retry-After``, it is a `TooManyRequests`.
+            The last attempt failed. For a status of 500 or more, the error is a `ServerError`. For a 4xx it is a
+            `StatusError`, and for a 429 with ``Retry-After`` its subclass `TooManyRequests`. All have the ``body``.
         asyncio.TimeoutError
             The last attempt exceeded ``total_timeout`` or ``read_timeout``, or the ``deadline`` has passed.
         json.JSONDecodeError, UnicodeDecodeError
@@ -478,7 +481,10 @@ class PooledConnectionManager(_core.HttpPool):
 
     @native("http_pool.request_full")
     async def request_full(self, peer_id: str, method: str, path: str, **kwargs: Any) -> FullResponse:
-        """Send a request as `request` does, and return a `FullResponse` with the status, the headers and the body."""
+        """Send a request as `request` does, and return a `FullResponse` with the status, the headers and the body.
+
+        A 4xx response is returned too, unless `raise_for_status` is True.
+        """
         peer = self._peer(peer_id)
         call = self._read(peer, method, path, True, kwargs)
         call.whole = True

@@ -42,12 +42,13 @@ class PeerKeywords(TypedDict, total=False):
     headers: Mapping[Any, str] | Iterable[tuple[str, str] | list[str]] | None
     read_timeout: float | None
     proxy: str | None
+    unix_socket: str | os.PathLike[str] | None
 
 
 class HttpPoolOptions(NamedTuple):
     """The options that v1.2 does not have. None is the default, which `compat` decides."""
 
-    # This one may stay None after `resolved`. The only 4xx response that then raises is a 429 with Retry-After.
+    # This one may stay None after `resolved`. A 4xx then raises only in the calls that return just the body.
     raise_for_status: bool | None = None
     retry_timeouts: bool | None = None
     retry_non_idempotent: bool | None = None

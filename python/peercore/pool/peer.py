@@ -10,6 +10,7 @@ The manager creates and reconfigures peers, and `attempts` asks them for the poo
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import sys
 from collections import OrderedDict
@@ -18,7 +19,7 @@ from contextlib import suppress
 from typing import Any
 
 from peercore import _core
-from peercore.base.url import ascii_url, parse_url, scheme_of, url_for_log
+from peercore.base.url import ascii_url, origin_for_log, parse_url, scheme_of
 from peercore.pool.aiohttp_session import Sessions
 from peercore.pool.basic_auth import basic_authorization
 from peercore.pool.breaker import CircuitBreaker, given_values
@@ -89,6 +90,7 @@ class Peer:
             self._tls,
             self.defaults.headers,
             self.defaults.proxy,
+            self.defaults.unix_socket,
         )
 
     def _connect(self) -> _core.HttpPeer:
@@ -97,7 +99,7 @@ class Peer:
         self.base_url = self.config.base_url
         without_query = re.sub(_QUERY_OR_FRAGMENT, "", self.base_url)
         self._has_query = without_query != self.base_url
-        native = self._connect_to(without_query, self._tls, self.defaults.proxy)
+        native = self._connect_to(without_query, self._tls, self.defaults.proxy, self.defaults.unix_socket)
         if self.defaults != NO_DEFAULTS:
             self._configure_fast_path(native)
         return native
@@ -105,7 +107,7 @@ class Peer:
     def _configure_fast_path(self, native: _core.HttpPeer) -> None:
         native.set_defaults(self.defaults.headers, self.defaults.read_timeout or 0.0)
 
-    def _connect_to(self, url: str, tls: dict[str, Any], proxy: Proxy | None) -> _core.HttpPeer:
+    def _connect_to(self, url: str, tls: dict[str, Any], proxy: Proxy | None, unix_socket: str) -> _core.HttpPeer:
         config = self.config
         options = self.options
         try:
@@ -116,7 +118,7 @@ class Peer:
                     raise TypeError(f"{name} must be a number, not {value!r}")
             return _core.HttpPeer(
                 ascii_url(url),
-                raise_for_status=bool(options.raise_for_status),
+                raise_for_status=None if options.raise_for_status is None else bool(options.raise_for_status),
                 step_directly=options.step_directly,
                 receive_spin=options.receive_spin,
                 max_connections=config.max_connections,
@@ -125,6 +127,7 @@ class Peer:
                 max_answer_bytes=options.max_answer_bytes,
                 tls=tls,
                 proxy=proxy,
+                unix_socket=os.fsencode(unix_socket),
                 fields=default_fields(url, config.keepalive_timeout),
             )
         except (ValueError, TypeError) as error:
@@ -132,7 +135,7 @@ class Peer:
             raise kind(f"{self._describe(url)}: {error}") from None
 
     def _describe(self, url: str) -> str:
-        return f"peer {self.peer_id!r} at {url_for_log(url)!r}"
+        return f"peer {self.peer_id!r} at {origin_for_log(url)!r}"
 
     def _max_keepalive(self, config: PeerConnectionPool) -> int:
         """Return the limit on idle connections. As in v1.2 there is none by default, so that bursts reuse them."""
@@ -187,7 +190,7 @@ class Peer:
             raise ValueError(f"{self._describe(url)}: a base URL must have no query and no fragment")
         if call.ssl is True or call.ssl is None or not native.secure:
             return native
-        return self._variant(url, self.tls_for(call), call.registration.proxy)
+        return self._variant(url, self.tls_for(call), call.registration.proxy, call.registration.unix_socket)
 
     def _connect_late(self, call: Call) -> _core.HttpPeer:
         """Try settings that were invalid again, since a missing file may exist by now. Raises if they still are."""
@@ -197,7 +200,7 @@ class Peer:
             call.registration = self.registration = self._snapshot()
         else:  # it has been replaced meanwhile
             url = re.sub(_QUERY_OR_FRAGMENT, "", registration.config.base_url)
-            native = self._variant(url, registration.tls, registration.proxy)
+            native = self._variant(url, registration.tls, registration.proxy, registration.unix_socket)
             call.registration = registration._replace(native=native)
         return native
 
@@ -212,13 +215,13 @@ class Peer:
             return self.native_for(call)
         return self._variant(origin, self.tls_for(call), call.registration.proxy)
 
-    def _variant(self, url: str, tls: dict[str, Any], proxy: Proxy | None) -> _core.HttpPeer:
-        key = (url, proxy, *sorted(tls.items()))
+    def _variant(self, url: str, tls: dict[str, Any], proxy: Proxy | None, unix_socket: str = "") -> _core.HttpPeer:
+        key = (url, proxy, unix_socket, *sorted(tls.items()))
         native = self._variants.get(key)
         if native is None:
             if path := tls.get("ca_file"):
                 self._ca_versions.setdefault(path, file_version(path))
-            made = self._connect_to(url, tls, proxy)
+            made = self._connect_to(url, tls, proxy, unix_socket)
             native = self._variants.setdefault(key, made)  # another thread may have been quicker
             if len(self._variants) > MAX_VARIANTS:
                 self._drop_oldest_variant()
@@ -243,7 +246,8 @@ class Peer:
         self._keepalive_given = keepalive_given
         self._trailing_slashes = trailing_slashes
         earlier, self.defaults = self.defaults, defaults
-        if old is not None and defaults.proxy == earlier.proxy and self._connections_fit(config, tls):
+        same_route = (defaults.proxy, defaults.unix_socket) == (earlier.proxy, earlier.unix_socket)
+        if old is not None and same_route and self._connections_fit(config, tls):
             if defaults != earlier:
                 self._configure_fast_path(old)
             self.registration = self._snapshot()

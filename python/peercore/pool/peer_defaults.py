@@ -1,4 +1,4 @@
-"""The ``headers``, ``read_timeout`` and ``proxy`` options of `register_peer`.
+"""The ``headers``, ``read_timeout``, ``proxy`` and ``unix_socket`` options of `register_peer`.
 
 They are not fields of `PeerConnectionPool`. Programs print and serialize that dataclass, so it keeps v1.2's fields and
 must not contain API keys or passwords.
@@ -7,6 +7,7 @@ must not contain API keys or passwords.
 from __future__ import annotations
 
 import math
+import os
 import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
@@ -28,6 +29,7 @@ class PeerDefaults(NamedTuple):
     headers: tuple[tuple[str, str], ...] = ()
     read_timeout: float | None = None
     proxy: Proxy | None = None
+    unix_socket: str = ""
 
     def __repr__(self) -> str:
         return f"<PeerDefaults read_timeout={self.read_timeout}>"  # the others may hold secrets
@@ -45,7 +47,8 @@ def read_defaults(base_url: str, options: Mapping[str, Any], *, trust_env: bool,
     checks: dict[str, Callable[[Any], Any]] = {
         "headers": _check_headers,
         "read_timeout": _check_read_timeout,
-        "proxy": lambda given: check_proxy(given, base_url),
+        "proxy": check_proxy,
+        "unix_socket": _check_unix_socket,
     }
     checked: dict[str, Any] = {}
     for name, check in checks.items():
@@ -57,7 +60,9 @@ def read_defaults(base_url: str, options: Mapping[str, Any], *, trust_env: bool,
             if not ignore_invalid:
                 raise
             logger.warning("register_peer() ignores its %s option: %s", name, error)
-    if trust_env and "proxy" not in checked:
+    if "proxy" in checked and "unix_socket" in checked:
+        raise ValueError("a peer on a Unix socket cannot have a proxy")
+    if trust_env and "proxy" not in checked and "unix_socket" not in checked:
         checked["proxy"] = proxy_from_environment(base_url)
     return PeerDefaults(**checked)
 
@@ -65,6 +70,14 @@ def read_defaults(base_url: str, options: Mapping[str, Any], *, trust_env: bool,
 def _check_read_timeout(given: Any) -> float | None:
     seconds = check_seconds("read_timeout", given, allow_zero=True, allow_infinite=True)
     return seconds if 0 < seconds < math.inf else None  # as for the other timeouts, 0 means no limit
+
+
+def _check_unix_socket(given: Any) -> str:
+    if not isinstance(given, (str, os.PathLike)):
+        raise TypeError(f"unix_socket must be a path, not {type(given).__name__}")
+    if not (path := os.fsdecode(given)):
+        raise ValueError("unix_socket must not be empty")
+    return path
 
 
 def _check_headers(given: Any) -> tuple[tuple[str, str], ...]:

@@ -30,12 +30,10 @@ class Proxy(NamedTuple):
         return f"<Proxy at {self.host} port {self.port}>"  # the other fields may hold a password
 
 
-def check_proxy(given: Any, base_url: str) -> Proxy:
+def check_proxy(given: Any) -> Proxy:
     """Return the proxy that the ``proxy`` option of `register_peer` names. Raises TypeError or ValueError."""
     if not isinstance(given, str) and type(given).__module__ != "yarl":
         raise TypeError(f"proxy must be a URL, not {type(given).__name__}")
-    if scheme_of(base_url) == "http+unix":
-        raise ValueError("a peer on a Unix socket cannot have a proxy")
     return _parse_proxy("proxy", str(given))
 
 

@@ -51,6 +51,7 @@ class Registration(NamedTuple):
     tls: dict[str, Any]
     headers: tuple[tuple[str, str], ...]
     proxy: Proxy | None
+    unix_socket: str  # or ""
 
     @property
     def needs_aiohttp(self) -> bool:

@@ -219,14 +219,12 @@ class PooledResponse(_ResponseHead):
         self.headers = Headers(exchange.headers)
         self._body: bytes | None = None
         self._streamed = True
-        self._releases_on_cancel = False
 
     @classmethod
     def _for_call(cls, call: Call, exchange: Any, request_info: RequestInfo) -> PooledResponse:
         """Return the final response of a call. It keeps no reference to the call, whose body may be large."""
         response = cls(exchange, request_info, call.uploading)
         response._streamed = not call.read_response
-        response._releases_on_cancel = call.long_lived
         response._source.total_timeout = call.cut_after
         return response
 
@@ -245,13 +243,13 @@ class PooledResponse(_ResponseHead):
         """The body as a stream, with the methods of aiohttp's `StreamReader`."""
         return BodyReader(self._source.next_part)
 
-    def iter_chunks(self) -> AsyncIterator[bytes]:
+    async def iter_chunks(self) -> AsyncIterator[bytes]:
         """Yield the decoded body in parts as they arrive. If you read slowly, backpressure slows the peer down.
 
         If the request's body is still being sent and its source raises an exception, the iteration raises it too.
 
-        If the peer has a ``read_timeout``, cancelling, closing or abandoning the iteration releases the response. To
-        read a body in several steps, keep one iterator or use `content`.
+        Cancelling, closing or abandoning the iteration releases the response. To read a body in several steps, keep one
+        iterator or use `content`.
 
         Raises
         ------
@@ -262,12 +260,6 @@ class PooledResponse(_ResponseHead):
         RuntimeError
             Another task is already waiting for a part.
         """
-        if self._releases_on_cancel:
-            return self._iter_chunks_or_release()
-        return self.content.iter_any()
-
-    async def _iter_chunks_or_release(self) -> AsyncIterator[bytes]:
-        """Without a total timeout, an abandoned stream could occupy its connection forever."""
         try:
             while part := await self.content.readany():
                 yield part

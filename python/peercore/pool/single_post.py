@@ -3,7 +3,7 @@
 A durable queue retries by itself, and must know what became of each request. The pool's usual conveniences get in the
 way of that: a redirect passes a login page off as a success, and an unreadable body turns a success into an error.
 
-The queue stores the errors, so they omit the URL's credentials, query and path. Slack's tokens are in the path.
+The queue stores the errors, so they name only the origin of a URL. Slack's tokens are in the path.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import re
 from collections.abc import Awaitable, Mapping
 from typing import NamedTuple
 
-from peercore.base.url import url_for_log
+from peercore.base.url import origin_for_log, scheme_of
 from peercore.pool.body import json_body
 from peercore.pool.call import Call, read_call
 from peercore.pool.error_import import import_errors
@@ -30,7 +30,7 @@ class PostResponse(NamedTuple):
     status: int
     reason: str
     headers: Headers
-    location_for_log: str  # the Location header without secrets, or empty
+    redirect_origin: str  # the origin that the Location header leads to, or empty
 
 
 class ConnectFailedError(ConnectionPoolError):
@@ -67,17 +67,13 @@ async def finish_single_post(peer: Peer, call: Call, performing: Awaitable[FullR
         errors = await import_errors()
         if isinstance(error, errors.ServerError):
             return _post_response(call, error.status, error.message, error.headers)
-        url = url_for_log(call.registration.config.base_url)
-        origin = re.sub(r"(?s)(?<![:/])/.*", "", url)
-        if isinstance(error, errors.InvalidAddress):
-            raise errors.InvalidAddress(str(error).replace(repr(url), repr(origin)), error.url) from None
         is_network_error = isinstance(error, (errors.ClientError, asyncio.TimeoutError))
-        if not is_network_error or isinstance(error, errors.PoolSaturated):
+        if not is_network_error or isinstance(error, (errors.PoolSaturated, errors.InvalidAddress)):
             raise
         text = re.sub(r"(://[^\s/?]*)[/?]\S*", r"\1", str(error))  # some of aiohttp's errors quote the URL
         if not call.sent:
             timed_out = isinstance(error, asyncio.TimeoutError)
-            message = f"no connection to peer {peer.peer_id} at {origin}"
+            message = f"no connection to peer {peer.peer_id} at {origin_for_log(call.registration.config.base_url)}"
             raise ConnectFailedError(f"{message}: {text or 'timed out'}", timed_out) from None
         if text != str(error):
             raise errors.ClientError(text) from None
@@ -88,8 +84,12 @@ async def finish_single_post(peer: Peer, call: Call, performing: Awaitable[FullR
 
 
 def _post_response(call: Call, status: int, reason: str, headers: Headers) -> PostResponse:
-    if location := headers.get("Location", ""):
-        # A redirect often repeats the registered path. The rest, such as /login, tells what went wrong.
-        registered = set(url_for_log(call.registration.config.base_url).split("/")[3:]) - {""}
-        location = "/".join("***" if part in registered else part for part in url_for_log(location).split("/"))
-    return PostResponse(status, reason, headers, location)
+    location = headers.get("Location", "")
+    return PostResponse(status, reason, headers, location and _origin_of_redirect(call, location))
+
+
+def _origin_of_redirect(call: Call, location: str) -> str:
+    own = origin_for_log(call.registration.config.base_url)
+    if location.startswith("//"):
+        return origin_for_log(f"{scheme_of(own)}:{location}")
+    return origin_for_log(location) if scheme_of(location) else own

@@ -1,7 +1,7 @@
 """The attributes of a request's span, by OpenTelemetry's semantic conventions for HTTP clients.
 
-Traces leave the process, and a token in a query can have any name. The URL therefore has no credentials, and every
-query value is replaced.
+Traces leave the process. The URL therefore has only the origin of the registered URL, because webhooks and bots keep
+their tokens in its path. The call's own path follows, with every query value replaced, since a token can have any name.
 """
 
 from __future__ import annotations
@@ -20,25 +20,21 @@ def span_attributes(peer: Peer, call: Call) -> dict[str, str | int]:
         url = parse_url(call.registration.config.base_url)
     except ValueError:  # the request reports it
         return attributes
-    if url.unix_path:
-        attributes["server.address"] = url.unix_path
-        origin = "http://localhost"
+    if call.registration.unix_socket:
+        attributes["server.address"] = call.registration.unix_socket
     else:
         attributes["server.address"] = url.host
         attributes["server.port"] = url.port
-        host = f"[{url.host}]" if ":" in url.host else url.host
-        has_default_port = url.port == (443 if url.scheme == "https" else 80)
-        origin = f"{url.scheme}://{host}" if has_default_port else f"{url.scheme}://{host}:{url.port}"
-    attributes["url.full"] = origin + _redacted_target("" if call.single_post else url.rest, call)
+    # The path of a single POST includes the registered one.
+    attributes["url.full"] = url.origin + ("/" if call.single_post else _redacted_target(call))
     return attributes
 
 
-def _redacted_target(prefix: str, call: Call) -> str:
-    """Return the path below `prefix`, with the names of the query's parameters."""
+def _redacted_target(call: Call) -> str:
+    """Return the call's path, with the names of the query's parameters."""
     from urllib.parse import quote  # slow to import
 
-    separator = "" if call.path[:1] in ("", "/", "?", "#") else "/"
-    path, _, query = (prefix + separator + call.path).partition("#")[0].partition("?")
+    path, _, query = call.path.partition("#")[0].partition("?")
     fields = query.split("&")
     if isinstance(call.params, str):
         fields += call.params.split("&")
@@ -46,4 +42,4 @@ def _redacted_target(prefix: str, call: Call) -> str:
         fields += [f"{quote(name, errors='replace')}=" for name, _ in call.params]
     # A field without "=" may be a bare token.
     redacted = [f"{field.partition('=')[0]}={_REDACTED}" if "=" in field else _REDACTED for field in fields if field]
-    return (path or "/") + ("?" + "&".join(redacted) if redacted else "")
+    return "/" + path.removeprefix("/") + ("?" + "&".join(redacted) if redacted else "")

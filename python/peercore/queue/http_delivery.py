@@ -56,8 +56,8 @@ class Response(Protocol):
 
 class _PoolResponse(Response, Protocol):
     @property
-    def location_for_log(self) -> str:
-        """The ``Location`` header without secrets, or an empty string."""
+    def redirect_origin(self) -> str:
+        """The origin that the ``Location`` header leads to, or an empty string."""
 
 
 class Pool(Protocol):
@@ -83,10 +83,9 @@ class HttpDeliveryWorker(DeliveryWorker):
       open circuit breaker. A ``Retry-After`` in such a response pauses this worker's sends to the whole recipient, for
       1 to 300 s. With ``order="none"``, a postponement after a failure to connect or an open circuit breaker also
       pauses the recipient, for 1 s, except during `idle`. ``queue.mark_peer_online`` ends a pause.
-    - Everything else is a failed attempt. That includes an unregistered recipient, and a redirect. The error names the
-      redirect's ``Location``.
+    - Everything else is a failed attempt. That includes an unregistered recipient, and a redirect.
 
-    Errors omit the credentials, the path and the query of a recipient's URL, because any of them may hold a token.
+    Errors name only the origin of a recipient's URL or of a redirect, because any other part may hold a token.
 
     The recipients whose last request timed out share at most half of `concurrency`.
 
@@ -197,8 +196,8 @@ class HttpDeliveryWorker(DeliveryWorker):
         text = f"{response.status} {response.reason}".rstrip()
         if response.status in _UNAVAILABLE:
             return PeerUnavailable(text, retry_after, response.status)
-        if 300 <= response.status < 400 and response.location_for_log:
-            text += f"; the redirect to {response.location_for_log} was not followed"
+        if 300 <= response.status < 400 and response.redirect_origin:
+            text += f"; the redirect to {response.redirect_origin} was not followed"
         return UnexpectedStatus(text)
 
     def _health(self, result: SendResult) -> Health:

@@ -34,6 +34,11 @@ async def _post_again(side: Side) -> Any:
     return await _requests_seen(side, _BUSY, "POST")
 
 
+async def _rejection(side: Side) -> Any:
+    with ScriptedServer([request(), send(json_answer(b'"no"', 401))]) as server:
+        return await outcome(side.manager(server.url).get(PEER, "/"))
+
+
 async def _timeout_again(side: Side) -> Any:
     return await _requests_seen(side, [request(), hang()], "GET", total_timeout=0.5)
 
@@ -233,6 +238,14 @@ async def _unasked_answer(side: Side) -> Any:
 OK = {"ok": True}
 
 DIFFERENCES = [
+    Difference(
+        "a 4xx",
+        "a rejection must not pass for a result",
+        _rejection,
+        v1_2="no",
+        native="StatusError",
+        compat="no",
+    ),
     Difference(
         "POST after a 5xx",
         "sent again only when nothing can have happened twice",

@@ -136,7 +136,7 @@ async def test_a_peer_with_pinned_keys_is_not_asked_through_aiohttp(
 
 
 async def test_a_peer_on_a_unix_socket(pool: PooledConnectionManager, nginx_server: Nginx) -> None:
-    register(pool, f"http+unix://{str(nginx_server.unix_path).replace('/', '%2F')}")
+    register(pool, "http://localhost", unix_socket=nginx_server.unix_path)
     assert await pool.get(PEER, "/small", **COOKIES) == SMALL
 
 

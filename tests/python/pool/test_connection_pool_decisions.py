@@ -39,9 +39,12 @@ async def test_decision_result_of_a_request(of_manager: dict[str, Any]) -> None:
 async def test_decision_result_raise_for_status() -> None:
     with ScriptedServer(NOT_FOUND) as server:
         async with manager_for(server.url) as manager:
-            assert await manager.get(PEER, "/") == {"detail": "no"}
+            assert await outcome(manager.get(PEER, "/")) == "StatusError"
+            assert (await manager.request_full(PEER, "GET", "/")).status == 404
+            async with await manager.get(PEER, "/", read_response=False) as streamed:
+                assert streamed.status == 404
             with pytest.raises(aiohttp.ClientResponseError):
-                await manager.get(PEER, "/", raise_for_status=True)
+                await manager.request_full(PEER, "GET", "/", raise_for_status=True)
         async with manager_for(server.url, {"raise_for_status": True}) as manager:
             with pytest.raises(aiohttp.ClientResponseError) as raised:
                 await manager.get(PEER, "/")
@@ -127,7 +130,7 @@ async def test_decision_breaker_accounting_of_answers_and_cancelled_requests(of_
             asking.cancel()
             assert await asyncio.wait([asking])
             assert breaker.failure_count == 2
-            await manager.get(PEER, "/")
+            await outcome(manager.get(PEER, "/"))
             assert breaker.failure_count == 0
 
 

@@ -395,11 +395,11 @@ def test_threads_that_need_other_connections_at_once_share_them(monkeypatch: pyt
     pool.register_peer(PEER, "https://127.0.0.1:1")
     peer, settings = pool._peer(PEER), {"verify": False}
 
-    def interrupted(self: Peer, url: str, tls: dict[str, Any], proxy: None) -> Any:
+    def interrupted(self: Peer, url: str, tls: dict[str, Any], *route: Any) -> Any:
         if not others:
             others.append(None)
             others[0] = self._variant(url, settings, None)  # in the time that another thread has
-        return connect(self, url, tls, proxy)
+        return connect(self, url, tls, *route)
 
     monkeypatch.setattr(Peer, "_connect_to", interrupted)
     assert peer._variant("https://127.0.0.1:1", settings, None) is others[0]

@@ -141,15 +141,15 @@ async def test_a_request_continues_the_callers_trace(spans: list[Any], options: 
 @pytest.mark.parametrize(
     ("path", "params", "shown"),
     [
-        ("", None, "/api"),
-        ("orders/a@b#secret", None, "/api/orders/a@b"),
-        ("/?key=secret==&secret", {"a&b": ["secret", 1]}, "/api/?key=REDACTED&REDACTED&a%26b=REDACTED&a%26b=REDACTED"),
-        ("/", "to=secret@example.org", "/api/?to=REDACTED"),
+        ("", None, "/"),
+        ("orders/a@b#secret", None, "/orders/a@b"),
+        ("/?key=secret==&secret", {"a&b": ["secret", 1]}, "/?key=REDACTED&REDACTED&a%26b=REDACTED&a%26b=REDACTED"),
+        ("/", "to=secret@example.org", "/?to=REDACTED"),
     ],
 )
 async def test_a_spans_url_has_no_secrets(spans: list[Any], path: str, params: Any, shown: str) -> None:
     with ScriptedServer(FLAWLESS) as server:
-        async with manager_for(server.url.replace("//", "//shop:secret@") + "/api/") as manager:
+        async with manager_for(server.url.replace("//", "//shop:secret@") + "/bot@secret/") as manager:
             await manager.get(PEER, path, params=params)
     assert [span.attributes["url.full"] for span in spans] == [server.url + shown]
 
@@ -158,19 +158,19 @@ async def test_a_single_post_is_traced(spans: list[Any]) -> None:
     with ScriptedServer(FLAWLESS) as server:
         async with manager_for(f"{server.url}/hooks/?key=secret") as manager:
             await manager._post_once(PEER, b"{}")
-    assert [span.attributes["url.full"] for span in spans] == [f"{server.url}/hooks/?key=REDACTED"]
+    assert [span.attributes["url.full"] for span in spans] == [f"{server.url}/"]
     assert "traceparent" in server.requests[0].headers
 
 
 @pytest.mark.parametrize(
-    ("url", "expected"),
+    ("url", "unix_socket", "expected"),
     [
-        ("http+unix://%2Fnowhere.sock", {"server.address": "/nowhere.sock", "url.full": "http://localhost/"}),
-        ("http://shop:se/cret@127.0.0.1:1", {}),
+        ("http://localhost", "/nowhere.sock", {"server.address": "/nowhere.sock", "url.full": "http://localhost/"}),
+        ("http://shop:se/cret@127.0.0.1:1", None, {}),
     ],
 )
-async def test_a_span_of_a_peer_without_a_port(spans: list[Any], url: str, expected: dict[str, str]) -> None:
-    async with manager_for(url) as manager:
+async def test_a_span_of_a_peer_without_a_port(spans: list[Any], url: str, unix_socket: Any, expected: Any) -> None:
+    async with manager_for(url, unix_socket=unix_socket) as manager:
         await outcome(manager.get(PEER, "/"))
     (span,) = spans
     assert {name: value for name, value in span.attributes.items() if name.startswith(("server", "url"))} == expected

@@ -133,7 +133,7 @@ async def test_the_error_of_a_stream_that_is_cut_names_the_option(options: Any) 
 @CLIENTS
 @pytest.mark.parametrize("read_timeout", [None, 600])
 @pytest.mark.parametrize("between_parts", [False, True])
-async def test_cancelling_the_iteration_releases_only_with_the_option(
+async def test_cancelling_the_iteration_releases_the_response(
     options: Any, read_timeout: float | None, between_parts: bool
 ) -> None:
     started = asyncio.Event()
@@ -151,9 +151,8 @@ async def test_cancelling_the_iteration_releases_only_with_the_option(
             await started.wait()
             relaying.cancel()
             await asyncio.wait([relaying])
-            if read_timeout:
-                await until(server.connections[0].done.is_set)
-            assert in_use(manager) == (0 if read_timeout else 1)
+            await until(server.connections[0].done.is_set)
+            assert in_use(manager) == 0
 
 
 async def test_a_caller_that_is_cancelled_as_the_headers_arrive_leaks_no_connection(

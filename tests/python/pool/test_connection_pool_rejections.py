@@ -8,7 +8,7 @@ from typing import Any
 
 import aiohttp
 import pytest
-from pool_managers import OK, PEER, Delays, manager_for
+from pool_managers import OK, PEER, Delays, manager_for, outcome
 
 from peercore.pool.errors import ServerError, TooManyRequests
 from tests.servers.scripted import ScriptedServer, answer, forever, json_answer, respond
@@ -136,7 +136,7 @@ async def test_callers_who_see_the_status_or_have_chosen_get_the_first_response(
 
 
 @PATHS
-async def test_another_429_is_returned(options: dict[str, Any]) -> None:
+async def test_another_429_is_an_ordinary_4xx(options: dict[str, Any]) -> None:
     with responding(json_answer(b'"no quota"', 429, {"X-Retry-After": "1"})) as server:
         async with manager_for(server.url) as manager:
-            assert await manager.post(PEER, "/", **options) == "no quota"
+            assert await outcome(manager.post(PEER, "/", **options)) == "StatusError"

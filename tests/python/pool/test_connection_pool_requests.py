@@ -350,7 +350,7 @@ async def test_raise_for_status(
     pool: PooledConnectionManager, register: Callable[..., None], asgi_server: AsgiServer
 ) -> None:
     register(asgi_server.url)
-    assert await pool.get(PEER, "/status/404") == {"status": 404}
+    assert await pool.get(PEER, "/status/404", raise_for_status=False) == {"status": 404}
     with pytest.raises(aiohttp.ClientResponseError) as caught:
         await pool.get(PEER, "/status/404", raise_for_status=True)
     assert caught.value.status == 404

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+import socket
 import threading
 import time
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import aiohttp
 import pytest
 import pytest_asyncio
-from pool_managers import outcome
+from aiohttp import web
+from pool_managers import manager_for, outcome
 
 from peercore.bench.http_bodies import LARGE, SMALL
 from peercore.services.connection_pool import PooledConnectionManager
@@ -256,7 +259,7 @@ async def test_an_answer_before_the_body_is_there(pool: PooledConnectionManager,
     refused = answer(b'{"error": "too large"}', 413, {"Content-Type": "application/json", "Connection": "close"})
     with ScriptedServer([request_head(), send(refused), hang()], FLAWLESS) as server:
         register(pool, server.url, max_connections=1)
-        assert await pool.post(PEER, "/", data=data()) == {"error": "too large"}
+        assert await pool.post(PEER, "/", data=data(), raise_for_status=False) == {"error": "too large"}
         await asyncio.sleep(0)
         assert not under_way
         assert await pool.get(PEER, "/") == OK
@@ -412,7 +415,7 @@ async def test_an_upload_to_a_peer_that_closes(pool: PooledConnectionManager) ->
 
 
 async def test_a_peer_on_a_unix_socket(pool: PooledConnectionManager, nginx_server: Nginx) -> None:
-    register(pool, f"http+unix://{quote(str(nginx_server.unix_path), safe='')}")
+    register(pool, "http://localhost", unix_socket=nginx_server.unix_path)
     assert await asyncio.gather(*(pool.get(PEER, "/small") for _ in range(20))) == [SMALL] * 20
     assert await pool.post(PEER, "/sink", json={"n": 1}) == {"received": True}
     async with await open_answer(pool, "/large") as response:
@@ -420,7 +423,44 @@ async def test_a_peer_on_a_unix_socket(pool: PooledConnectionManager, nginx_serv
     assert (await pool.get_metrics(PEER))["success_rate"] == 100.0
 
 
+@pytest.mark.parametrize("compat", [None, "v1.2"])
+@pytest.mark.parametrize("options", [{}, {"chunked": True}], ids=["natively", "through aiohttp"])
+async def test_a_url_cannot_select_a_unix_socket(tmp_path: Path, compat: str | None, options: Any) -> None:
+    with socket.create_server(str(tmp_path / "s"), family=socket.AF_UNIX) as listener:
+        listener.setblocking(False)
+        async with manager_for(f"http+unix://{quote(str(tmp_path / 's'), safe='')}/", {"compat": compat}) as pool:
+            with pytest.raises(aiohttp.InvalidURL, match="must begin with http:// or https://"):
+                await pool.post(PEER, "/", data=b"1", **options)
+            with pytest.raises(aiohttp.InvalidURL):
+                await pool._post_once(PEER, b"{}")
+        with pytest.raises(BlockingIOError):
+            listener.accept()
+
+
+async def test_a_unix_socket_serves_only_its_own_origin_and_registration(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def respond(request: web.BaseRequest) -> web.Response:
+        if "to" in request.query:
+            raise web.HTTPFound(request.query["to"])
+        return web.Response(text=f"{request.host}{request.path}")
+
+    monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
+    monkeypatch.setenv("no_proxy", "")
+    runner = web.ServerRunner(web.Server(respond))
+    await runner.setup()
+    await web.UnixSite(runner, tmp_path / "s").start()
+    with ScriptedServer(FLAWLESS) as other:
+        async with manager_for("http://app.invalid/v1", {"trust_env": True}, unix_socket=tmp_path / "s") as pool:
+            assert await pool.get(PEER, "/", params={"to": "http://app.invalid/moved"}) == "app.invalid/moved"
+            assert await pool.get(PEER, "/", params={"to": other.url}) == OK
+            pool.register_peer(PEER, "http://app.invalid/v1", unix_socket=tmp_path / "gone", max_retries=1)
+            with pytest.raises(aiohttp.ClientConnectorError, match="gone"):
+                await pool.get(PEER, "/")
+    await runner.cleanup()
+
+
 async def test_a_unix_socket_that_is_not_there(pool: PooledConnectionManager) -> None:
-    register(pool, "http+unix://%2Fnonexistent%2Fpeer.sock")
+    register(pool, "http://localhost", unix_socket="/nonexistent/peer.sock")
     with pytest.raises(aiohttp.ClientConnectorError, match=r"peer\.sock"):
         await pool.get(PEER, "/small")

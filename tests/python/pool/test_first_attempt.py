@@ -32,9 +32,11 @@ RESPONSES = {
     "a cookie": (json_answer(b"1", 200, {"Set-Cookie": "a=b"}), 1, False),
     "300": (json_answer(b"1", 300, {"Location": "/"}), 1, True),
     "302 without a location": (json_answer(b"1", 302), 1, False),
-    "429": (json_answer(b"1", 429), 1, True),
+    "399": (json_answer(b"1", 399), 1, True),
+    "400 with broken JSON": (json_answer(b"{", 400), "StatusError", False),
+    "429": (json_answer(b"1", 429), "StatusError", False),
     "429 with Retry-After": (json_answer(b"1", 429, {"Retry-After": "1"}), "TooManyRequests", False),
-    "499": (json_answer(b"1", 499), 1, True),
+    "499": (json_answer(b"1", 499), "StatusError", False),
     "500": (json_answer(b"1", 500), "ServerError", False),
 }
 FAILURES_OF_THE_PEER = ("JSONDecodeError", "UnicodeDecodeError", "ServerError")
@@ -101,6 +103,18 @@ async def test_bytes_are_sent_again_after_a_reused_connection_broke_only_with_a_
             await pool.post(PEER, "/", data=b"first")
             assert (await outcome(pool.post(PEER, "/", data=b"second", headers=headers)) == OK) == bool(headers)
     assert len(server.requests) == requests
+
+
+async def test_a_rejection_raises_with_its_body_once_and_leaves_the_breaker_closed():
+    with ScriptedServer([forever(request(), send(json_answer(b'"expired"', 401)))]) as server:
+        async with manager_for(server.url, max_retries=3, failure_threshold=1) as pool:
+            with pytest.raises(aiohttp.ClientResponseError, match="401") as raised:
+                await pool.get(PEER, "/")
+            assert (raised.value.status, raised.value.body, len(server.requests)) == (401, b'"expired"', 1)
+            assert await pool.get(PEER, "/", raise_for_status=False) == "expired"
+        for options in {"compat": "v1.2"}, {"raise_for_status": False}:
+            async with manager_for(server.url, options) as pool:
+                assert await pool.get(PEER, "/") == "expired"
 
 
 @pytest.mark.parametrize(("status", "raises"), [(399, False), (400, True)])

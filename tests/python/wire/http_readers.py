@@ -7,7 +7,6 @@ from contextlib import closing, contextmanager, suppress
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 from unittest import mock
-from urllib.parse import quote
 
 import h11
 from aiohttp import http_exceptions
@@ -74,7 +73,7 @@ async def read_with_pool(path: str, data: bytes, head: bool, closes: bool) -> An
     answer = None
     async with await asyncio.start_unix_server(serve, path):
         async with PooledConnectionManager() as pool:
-            pool.register_peer("peer", f"http+unix://{quote(path, safe='')}", max_retries=1)
+            pool.register_peer("peer", "http://localhost", unix_socket=path, max_retries=1)
             with suppress(ClientError):
                 method = "HEAD" if head else "GET"
                 response = await pool.request_full("peer", method, "/", allow_redirects=False, auto_decompress=False)

@@ -220,12 +220,10 @@ Result<Redirect> resolve_redirect(const Url& base, std::string_view target, std:
       (has_scheme(location) ? std::string() : (base.secure() ? "https:" : "http:")) + std::string(location);
   std::string_view rest;
   Result<Url> url = parse_origin(with_scheme, rest);
-  if (!url || !url.value().unix_path.empty()) {
+  if (!url) {
     return bad_location();
   }
-  if (base.unix_path.empty() || url.value().host_header != base.host_header) {
-    redirect.url = url.value();
-  }
+  redirect.url = url.value();
   redirect.target = quoted_target(rest);
   return redirect;
 }

@@ -209,8 +209,8 @@ Result<Url> parse_any_url(std::string_view text, std::string_view& rest) {
 
 Result<Url> parse_origin(std::string_view text, std::string_view& rest) {
   const std::string scheme = scheme_of(text);
-  if (scheme != "http" && scheme != "https" && scheme != kUnixScheme) {
-    return invalid_url("a URL must begin with http://, https:// or http+unix://");
+  if (scheme != "http" && scheme != "https") {
+    return invalid_url("a URL must begin with http:// or https://");
   }
   return parse_any_url(text, rest);
 }

@@ -86,7 +86,7 @@ std::string redirected(std::string_view location, std::string_view base = "http:
   }
   const Url& url = to.value().url;
   EXPECT_EQ(url.prefix, "");
-  return url.scheme + "://" + (url.unix_path.empty() ? url.host_header : url.unix_path) + to.value().target;
+  return url.scheme + "://" + url.host_header + to.value().target;
 }
 
 TEST(Redirect, RelativeLocations) {
@@ -107,12 +107,6 @@ TEST(Redirect, AbsoluteLocations) {
   EXPECT_EQ(redirected("//i/x"), "http://i/x");
   EXPECT_EQ(redirected("//i/x", "https://h"), "https://i/x");
   EXPECT_EQ(redirected("http://i/../x"), "http://i/x");
-}
-
-TEST(Redirect, AUnixSocketKeepsItsOwnLocations) {
-  EXPECT_EQ(redirected("/x", "http+unix://s"), "http+unix://s/x");
-  EXPECT_EQ(redirected("http://localhost/x", "http+unix://s"), "http+unix://s/x");
-  EXPECT_EQ(redirected("http://i/x", "http+unix://s"), "http://i/x");
 }
 
 TEST(Redirect, OtherThingsAreRefused) {

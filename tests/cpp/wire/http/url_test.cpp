@@ -61,17 +61,19 @@ TEST(Url, ATrailingDotAndAZoneAreForTheResolverAlone) {
   }
 }
 
-TEST(Url, UnixSockets) {
-  const Url url = read("http+unix://%2Frun%2fmy%20app.sock/v1");
+TEST(Url, AUnixSocketIsReadButIsNoBaseUrl) {
+  EXPECT_FALSE(parse_url("http+unix://%2Frun%2Fapp.sock").ok());
+  std::string_view rest;
+  const Url url = parse_any_url("http+unix://%2Frun%2fmy%20app.sock/v1", rest).value();
   EXPECT_EQ(url.scheme, "http+unix");
   EXPECT_EQ(url.unix_path, "/run/my app.sock");
   EXPECT_EQ(url.host, "localhost");
   EXPECT_EQ(url.host_header, "localhost");
   EXPECT_EQ(url.port, 0);
-  EXPECT_EQ(url.prefix, "/v1");
+  EXPECT_EQ(rest, "/v1");
   for (const std::string_view bad : {"http+unix://", "http+unix:///run/a.sock", "http+unix://a%00b", "http+unix://%2",
                                      "http+unix://%", "http+unix://%2x"}) {
-    EXPECT_FALSE(parse_url(bad).ok()) << bad;
+    EXPECT_FALSE(parse_any_url(bad, rest).ok()) << bad;
   }
 }
 
@@ -88,7 +90,6 @@ TEST(Url, OriginsAreComparedByWhereTheyConnect) {
   EXPECT_TRUE(read("http://h/a").same_origin(read("http://H:80/b")));
   EXPECT_FALSE(read("http://h").same_origin(read("https://h")));
   EXPECT_FALSE(read("http://h").same_origin(read("http://h:81")));
-  EXPECT_FALSE(read("http+unix://a").same_origin(read("http+unix://b")));
 }
 
 TEST(Url, BadOnesAreRefused) {

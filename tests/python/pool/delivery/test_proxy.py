@@ -317,7 +317,7 @@ async def test_what_cannot_have_a_proxy_is_not_contacted_directly(proxy: Proxy, 
         with pytest.raises(ValueError, match="spki_pins"):
             await manager.get(PEER, "/")
         with pytest.raises(ValueError, match="Unix socket"):
-            manager.register_peer(PEER, "http+unix://%2Fnowhere.sock", proxy=proxy.url)
+            manager.register_peer(PEER, "http://localhost", unix_socket="/nowhere.sock", proxy=proxy.url)
     assert secure.connections == []
 
 

@@ -189,10 +189,30 @@ async def test_an_invalid_url(pool: PooledConnectionManager, start: str) -> None
     assert "secret" not in repr(raised.value)
 
 
+@pytest.mark.parametrize(
+    ("location", "origin"),
+    [
+        ("/hooks/secret%3D/", "{own}"),
+        ("secret", "{own}"),
+        ("//login.invalid/a@secret", "http://login.invalid"),
+        ("https://a:secret@login.invalid:8443/b@secret?next=secret", "https://login.invalid:8443"),
+        ("https://login invalid/b@secret", "***"),
+    ],
+)
+async def test_only_a_redirects_origin_is_named(
+    pool: PooledConnectionManager, location: str, origin: str
+) -> None:
+    with ScriptedServer([request(), send(answer(status=301, headers={"Location": location}))]) as server:
+        pool.register_peer(PEER, f"{server.url}/hooks/secret=")
+        response = await pool._post_once(PEER, b"{}")
+    assert response is not None
+    assert response.redirect_origin == origin.format(own=server.url)
+
+
 async def test_a_refused_connection(pool: PooledConnectionManager) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        pool.register_peer(PEER, f"http://a:secret@127.0.0.1:{closed.getsockname()[1]}/secret?key=secret")
+        pool.register_peer(PEER, f"http://a:secret@127.0.0.1:{closed.getsockname()[1]}/bot@secret?key=secret")
         with pytest.raises(ConnectFailedError, match=r"127\.0\.0\.1") as raised:
             await pool._post_once(PEER, b"{}")
     assert not raised.value.timed_out

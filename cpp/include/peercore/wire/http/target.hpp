@@ -32,9 +32,8 @@ struct Redirect {
 };
 
 /// Resolves a Location field against its request (RFC 3986 §5.2; `target` as sent to `base`).
-/// `http_malformed` when it is not a URL of http or https. An absolute location with the host of a Unix-socket peer
-/// stays on its socket. Whether another origin may be told the caller's credentials is for the caller to decide:
-/// `Url::same_origin`.
+/// `http_malformed` when it is not a URL of http or https. Whether another origin may be told the caller's
+/// credentials is for the caller to decide: `Url::same_origin`.
 [[nodiscard]] Result<Redirect> resolve_redirect(const Url& base, std::string_view target, std::string_view location);
 
 }  // namespace peercore::wire::http

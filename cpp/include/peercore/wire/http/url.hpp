@@ -12,7 +12,7 @@ namespace peercore::wire::http {
 struct Url {
   std::string scheme;       ///< lower case
   std::string host;         ///< lower case, without brackets, for the resolver; "localhost" for a Unix socket
-  std::string unix_path;    ///< path of the socket for http+unix, else empty
+  std::string unix_path;    ///< path of the socket for http+unix, which only `parse_any_url` reads
   std::uint16_t port = 0;   ///< as given, else 80 or 443 for HTTP and WebSocket, else 0
   std::string prefix;       ///< the path, as written, without trailing slashes; empty or begins with "/"
   std::string host_header;  ///< "h", "h:8080", "[::1]:80": the port only where it is not the scheme's own
@@ -24,7 +24,7 @@ struct Url {
   [[nodiscard]] std::string origin() const;
   /// Whether a connection to one is a connection to the other.
   [[nodiscard]] bool same_origin(const Url& other) const noexcept {
-    return scheme == other.scheme && host == other.host && port == other.port && unix_path == other.unix_path;
+    return scheme == other.scheme && host == other.host && port == other.port;
   }
 };
 
@@ -45,7 +45,7 @@ struct Url {
 [[nodiscard]] std::string_view server_name_of(std::string_view host) noexcept;
 
 /// Reads a base URL (RFC 3986, the absolute form with a host): `http://h`, `https://user:pw@h:8443/prefix`,
-/// `http://[::1]:80`, `http+unix://%2Frun%2Fapp.sock/prefix`. Errors: `request_refused`, saying what is wrong: another
+/// `http://[::1]:80`. Errors: `request_refused`, saying what is wrong: another
 /// scheme, no host, control characters or spaces anywhere, a port outside 1 to 65535, a host with other than ASCII
 /// letters, digits, `-`, `.`, `_` (international names in their `xn--` form), a query or a fragment (a
 /// path is going to be appended).
