@@ -91,6 +91,21 @@ def run(capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str, str
     return call
 
 
+async def test_status_takes_the_url_of_a_unix_socket(tmp_path: Path, run: Any) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        heads.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(b'HTTP/1.0 200 OK\r\n\r\n{"status": "healthy"}')
+        writer.close()
+
+    heads: list[bytes] = []
+    async with await asyncio.start_unix_server(respond, tmp_path / "s"):
+        url = "http+unix://shop:secret@" + str(tmp_path / "s").replace("/", "%2F")
+        code, output, _ = await asyncio.to_thread(run, "status", url, "--json")
+    assert (code, json.loads(output)) == (0, {"status": "healthy"})
+    assert heads[0].startswith(b"GET /health HTTP/1.1\r\nHost: localhost\r\n")
+    assert b"Authorization: Basic c2hvcDpzZWNyZXQ=" in heads[0]
+
+
 def test_a_service_is_scraped_asked_and_drained(service: Service, tmp_path: Path, run: Any) -> None:
     for number in range(3):
         service.ask("/orders", number)

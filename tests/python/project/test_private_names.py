@@ -53,6 +53,7 @@ IN_PYTHON = [
     ("postgres/default_files.py", "_dot_postgresql_path", "asyncpg has no option to skip its default TLS files."),
     ("postgres/server.py", "_transport", "Reaches asyncpg's socket."),
     ("ratelimit/redis_pipeline.py", "_sock", "Lets the event loop watch redis-py's socket."),
+    ("ratelimit/routes.py", "_match_low_priority", "FastAPI's `frontend` is not among an application's routes."),
     ("transports/brokers/redis.py", "_writer", "Reaches redis-py's transport."),
     (
         "transports/brokers/nats.py",

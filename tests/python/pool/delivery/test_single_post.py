@@ -199,9 +199,7 @@ async def test_an_invalid_url(pool: PooledConnectionManager, start: str) -> None
         ("https://login invalid/b@secret", "***"),
     ],
 )
-async def test_only_a_redirects_origin_is_named(
-    pool: PooledConnectionManager, location: str, origin: str
-) -> None:
+async def test_only_a_redirects_origin_is_named(pool: PooledConnectionManager, location: str, origin: str) -> None:
     with ScriptedServer([request(), send(answer(status=301, headers={"Location": location}))]) as server:
         pool.register_peer(PEER, f"{server.url}/hooks/secret=")
         response = await pool._post_once(PEER, b"{}")
