@@ -1,6 +1,6 @@
 """``python -m benchmarks.guard RELEASE`` compares the main rows with a release, and fails if one has fallen below 0.8.
 
-RELEASE is a folder with the package, such as build/released/0.10.0. Each side is a process that runs the same code on
+RELEASE is a folder with the package, such as build/released/0.12.0. Each side is a process that runs the same code on
 its own peercore: ``python -m benchmarks.guard`` responds to each name of a row with the nanoseconds of one sample.
 """
 
@@ -11,13 +11,13 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 
 import peercore
-from benchmarks.beside_release import compare
+from benchmarks.beside_release import compare, verdict
 from benchmarks.connection_pool import broadcast, everyday, new_peers
 from benchmarks.mesh import pair
 from benchmarks.message_router import compat
@@ -36,7 +36,6 @@ from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import Side, interleave, nothing_logged
 from peercore.bench.scale import Scale
 
-FLOOR = 0.8
 _ROOT = Path(__file__).parents[1]
 _METHODS = (
     "TokenBucketRateLimiter: check_rate_limit",
@@ -134,12 +133,6 @@ def _side(package: Path, scale: Scale) -> Iterator[Callable[[str], float]]:
 def measure(release: Path, scale: Scale) -> list[Row]:
     """Return the rows; a ratio is how many times as long the release took. Raises ValueError if it does not run."""
     return compare(ROWS, _side, release, scale)
-
-
-def verdict(rows: Sequence[Row]) -> str | None:
-    """Return the complaint about the rows below the floor, or None."""
-    slow = [f"{row.name} ({row.ratio.median:.2f})" for row in rows if row.ratio and row.ratio.median < FLOOR]
-    return f"below {FLOOR} of the release's speed: {'; '.join(slow)}" if slow else None
 
 
 if __name__ == "__main__":
