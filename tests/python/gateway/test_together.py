@@ -24,8 +24,7 @@ async def test_an_http_client_reads_what_the_tasks_of_a_gone_worker_have_written
     worker = await meshes.start(None, join=await hub.invite("worker"), listen=None)
     for each in (hub, worker):
         each.tasks.serve(Remember, concurrency=3)
-    jobs = [await boss.tasks.submit(Remember(key), where=lambda member: member.presence) for key in "abc"]
-    await worker.set_presence(mood="calm")
+    jobs = [await boss.tasks.submit(Remember(key), where="worker") for key in "abc"]
     for job in jobs:
         await job.result()
     await worker.stop()

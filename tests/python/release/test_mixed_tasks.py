@@ -63,3 +63,18 @@ async def test_an_older_submitter_gets_its_isolated_child_job_past_a_waiting_par
     await worker.until("mesh.tasks.get_stats()['working']", 1)
     await worker.ask(f"mesh.tasks.serve({child})")
     assert await old.ask(RESULT.format("a")) == 8
+
+
+async def test_a_job_that_was_stored_with_a_where_function_keeps_to_the_members_that_it_accepted(team):
+    member = await team.start(LAST, "member", create=True)
+    chosen = await team.join(NEW, "chosen", member)
+    await member.until("'chosen' in mesh.members")
+    await chosen.stop()
+    await member.ask("mesh.tasks.submit(Double(4), id='a', where=lambda member: member.name == 'chosen')")
+    await member.stop()
+
+    member = await team.start(NEW, "member")
+    await team.join(NEW, "other", member)
+    await member.until("'where=' in str(mesh.tasks.overview(1))")
+    await team.join(NEW, "chosen", member)
+    assert await member.ask(RESULT.format("a")) == 8

@@ -26,12 +26,15 @@ async def test_a_failed_attempt_logs_its_traceback_with_causes(team, caplog, pro
     assert len(entry) < 10_000
 
 
-async def test_an_id_that_belongs_to_another_class_is_logged(team, caplog):
-    await team.submit("a", id="order-7")
-    await team.submit("b", id="order-7")
-    assert "order-7" not in caplog.text
-    assert "of Step" in repr(await team.tasks.submit(Act("pid"), id="order-7"))
-    assert "The Act task was not submitted, because its id 'order-7' belongs to a Step job" in caplog.text
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_an_id_that_belongs_to_another_class_is_rejected(team, has_ended):
+    job = await team.submit("a", id="order-7", key="customer")
+    if has_ended:
+        await job.cancel()
+    assert (await team.submit("b", id="order-7")).status == job.status
+    with pytest.raises(ValueError, match="the id 'order-7' belongs to a Step job, so the Act task was not submitted"):
+        await team.tasks.submit(Act("pid"), id="order-7")
+    assert team.tasks.get_stats()["submitted"] == 1
 
 
 async def test_a_job_goes_on_after_the_timeout_of_result(team):

@@ -39,12 +39,12 @@ async def test_one_id_is_one_job(team):
 
 async def test_order_is_by_priority_and_submission_and_skips_what_fits_nobody(team):
     await team.submit("large", priority=1, needs={"gpu": 2})
-    await team.submit("elsewhere", priority=1, where=lambda member: member.labels["tpu"])
+    await team.submit("elsewhere", priority=1, where="late")
     jobs = [await team.submit(n, priority=each, needs={"gpu": n % 2}) for n, each in enumerate([9, 5, 5, 1, 5])]
     await team.worker(labels={"gpu": 1})
     await jobs[0].result()
     assert team.starts == [3, 1, 2, 4, 0]
-    await team.worker("late", labels={"tpu": 1})
+    await team.worker("late")
     await until(lambda: "elsewhere" in team.starts)
 
 
@@ -155,6 +155,16 @@ async def test_map_keeps_order_reads_little_ahead_and_cancels_the_rest(team):
         assert [(await anext(results))[0] for _ in range(20)] == list(range(20))
     assert next(numbers) == 24
     await until(lambda: team.tasks.get_stats()["cancelled"] == 4 and not team.running)
+
+
+async def test_a_function_in_where_is_rejected(team):
+    options = {"where": lambda member: True}
+    with pytest.raises(TypeError, match=r"where must be member names.*needs="):
+        await team.submit("a", **options)
+    with pytest.raises(TypeError, match="where"):
+        await anext(team.tasks.map([Step("a")], **options))
+    with pytest.raises(TypeError, match="where"):
+        team.tasks.schedule(Step("a"), id="a", every=1, **options)
 
 
 async def test_bad_arguments_are_named(team):

@@ -50,7 +50,7 @@ async def test_the_end_of_a_workers_loop_costs_no_retry(team):
 async def test_a_restarted_submitter_computes_nothing_again(team):
     await team.worker(concurrency=2)
     jobs = [await team.submit(name, waits=True) for name in "ab"]
-    last = await team.submit("c", after=jobs, where=lambda member: member.name == "worker")
+    last = await team.submit("c", after=jobs, where="worker")
     waiter = asyncio.create_task(last.result())
     await until(lambda: len(team.running) == 2)
     team.tasks._submitter._unsaved.clear()  # as after a crash
@@ -74,7 +74,7 @@ async def test_a_second_submit_does_not_widen_a_list_of_workers(team, restarts):
     if restarts:
         await team.boss.stop()
         await team.boss.start()
-    job = await team.submit("a", id="a", where=lambda member: True)
+    job = await team.submit("a", id="a", where=["other"])
     assert await team.run("later") == ["later", "other", 1]
     await team.worker("chosen")
     assert await job.result() == ["a", "chosen", 1]

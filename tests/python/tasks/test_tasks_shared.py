@@ -1,7 +1,6 @@
 """Jobs in PostgreSQL: their authors, owners that are gone, and rows that are lost."""
 
 import asyncio
-import gc
 from unittest.mock import Mock, patch
 
 import pytest
@@ -11,7 +10,7 @@ from waiting import until
 
 from peercore.errors import TaskFailed
 from peercore.mesh.tasks import authors, dispatcher, recovery, remote_worker, tasks
-from peercore.mesh.tasks.store import store, takeover
+from peercore.mesh.tasks.store import store
 from peercore.tasks import Task
 
 
@@ -226,20 +225,6 @@ async def test_a_lost_job_of_an_absent_owner_fails_with_those_that_follow_it(tea
     for error in await asyncio.gather(lost.result(), follower.result(), return_exceptions=True):
         assert isinstance(error, TaskFailed)
         assert "the store has lost the job 'a'" in str(error)
-
-
-async def test_a_function_that_is_submitted_again_waits_for_the_job_to_come_back(team, join):
-    author, heir = await join("author"), await join("heir")
-    await author.tasks.submit(Step("a"), id="a", where=lambda member: member.name == "late")
-    await author.stop()
-    await until(lambda: owned_by(heir))
-    with patch.object(takeover.Takeover, "_take_back", return_value=[]):
-        await author.start()
-        await author.tasks.submit(Step("a"), id="a", where=lambda member: member.name == "late")
-        gc.collect()
-    await until(lambda: owned_by(author))
-    await team.worker("late")
-    await until(lambda: team.starts)
 
 
 async def test_a_job_without_hooks_that_was_cancelled_for_its_owner_is_settled(join, queue_url):

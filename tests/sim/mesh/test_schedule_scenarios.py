@@ -403,20 +403,6 @@ async def test_other_field_values_spare_a_waiting_job_while_its_owner_declares_i
     assert [await status_of(ann, time) for time in ("08:00:20", "08:01:20")] == ["cancelled", "waiting"]
 
 
-@both_stores
-@simulated
-async def test_a_where_function_still_finds_new_workers_after_a_restart(team, url):
-    options = {"every": 60, "where": lambda member: member.name == "late"}
-    ann = await start(team, url)
-    ann.tasks.schedule(Tick(), id="tick", **options)
-    await at(team, 65)
-    ann = await redeploy(team, ann, **options)
-    await at(team, 70)
-    assert not Tick.runs
-    (await team.join(ann, "late")).tasks.serve(Tick)
-    await until(lambda: times_run() == ["08:01:00"], within=10)
-
-
 @pytest.mark.parametrize(("days", "rows", "status"), [(29, 1, "waiting"), (31, 0, "cancelled")])
 @simulated(limit_s=40 * DAY)
 async def test_a_removed_schedule_stops_at_once_and_is_deleted_after_a_month(team, days, rows, status):

@@ -1,7 +1,6 @@
 """Jobs that come from the store: repeated chains, and heirs that cannot place what they have taken over."""
 
 import asyncio
-import gc
 import logging
 from unittest.mock import Mock
 
@@ -205,17 +204,6 @@ async def test_a_function_in_allow_may_change_its_mind_about_the_author(team):
     await until(lambda: "nobody" in database.owners)
     admitted.add("web")
     await until(lambda: steps.hooks, within=65)
-
-
-@simulated
-async def test_a_function_in_where_still_chooses_for_a_job_that_was_given_up(team):
-    database, options = Database(team, steps := await steps_of(team)), {"where": lambda member: member.name == "late"}
-    await (await inherit(database, **options)).tasks.submit(Step("a"), id="a", **options)
-    await until(lambda: "nobody" in database.owners)
-    await asyncio.sleep(5)
-    gc.collect()
-    await steps.worker("late")
-    await until(lambda: steps.hooks)
 
 
 @simulated

@@ -335,27 +335,14 @@ async def test_a_repetition_that_cannot_be_stored_does_not_run(team, monkeypatch
     assert (steps.starts, job.status) == (["a"], "done")
 
 
-@simulated
-async def test_a_repetition_asks_the_function_in_where_again(team):
-    steps = await steps_of(team)
-    first = await steps.worker("gpu1")
-    await steps.worker("other")
-    await (job := await steps.submit("a", where=lambda member: member.name.startswith("gpu"))).result()
-    for name in ("gpu2", "gpu3"):
-        await first.stop()
-        first = await steps.worker(name)
-        await job.repeat()
-        assert await job.result() == ["a", name, 1]
-
-
 # -- submitting again
 
 
 @simulated
-async def test_a_submit_that_failed_after_its_commit_keeps_its_where_when_repeated(team, monkeypatch):
+async def test_a_submit_that_failed_after_its_commit_runs_once_when_repeated(team, monkeypatch):
     steps = await steps_of(team)
     table = steps.boss.tasks._submitter.store._table
-    insert, options = table.insert, {"id": "a", "waits": True, "where": lambda member: member.name == "late"}
+    insert, options = table.insert, {"id": "a", "waits": True, "where": "late"}
 
     async def lose_the_response(*arguments):
         await insert(*arguments)
@@ -370,7 +357,6 @@ async def test_a_submit_that_failed_after_its_commit_keeps_its_where_when_repeat
     await steps.worker("late")
     await until(lambda: steps.running)
     assert [each[1] for each in steps.running] == ["late"]
-    assert not steps.boss.tasks._recovery._awaited
 
 
 # -- requests

@@ -270,4 +270,4 @@ async def test_jobs_for_a_name_reach_its_next_run_before_and_after_the_last_is_f
     await asyncio.sleep(120)
     steps.gates["a"].set()
     assert await job.result() == ["a", "worker", 2]
-    assert await steps.run("b", where=lambda member: member.name == "worker") == ["b", "worker", 1]
+    assert await steps.run("b", where="worker") == ["b", "worker", 1]

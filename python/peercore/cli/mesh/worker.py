@@ -46,7 +46,7 @@ def worker(
         Texts,
         option(
             "KEY=VALUE",
-            "A worker label, such as gpu=2. Jobs select workers by label with needs= or where=. The value is parsed "
+            "A worker label, such as gpu=2. Jobs select workers by label with needs=. The value is parsed "
             "as JSON, falling back to a string. Can be repeated.",
         ),
     ] = None,
@@ -61,7 +61,7 @@ def worker(
     stun: Stun = None,
     turn: Turn = None,
     region: Annotated[
-        Text, option("TEXT", "This member's region. Jobs can select workers by region with where=.")
+        Text, option("TEXT", "This member's region. Calls prefer providers in the caller's region.")
     ] = None,
     join: Join = None,
     name: Name = None,

@@ -26,7 +26,6 @@ from peercore import cbor
 from peercore.base import clock, randomness
 from peercore.base.backoff import backoff_delay
 from peercore.mesh.errors import TaskCancelled, TaskFailed
-from peercore.mesh.member_list import Member
 from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask, route_of
 from peercore.mesh.tasks.room import Demand, read_needs
@@ -60,7 +59,7 @@ class Spec(NamedTuple):
     has_hooks: bool = False
     signature: list[Any] | None = None  # see authors.py
     trace: str | None = None  # the tracing context of the submission
-    has_worker_list: bool | None = None  # `where` was a list, so a function must not replace `allowed`
+    has_worker_list: bool | None = None  # `where` was given; without it, 0.12.0 lets a function replace `allowed`
     origin: str | None = None  # the module of its class
     retry_delay: float | None = None  # None stands for the default
     key: str | None = None  # see keys.py
@@ -157,7 +156,6 @@ class JobState:
     avoided: frozenset[str] = frozenset()  # the workers that do not get the retry for now (see retries.py)
     avoids_until: float | None = None  # set when the retry is due
     suspected_crashes = 0  # lost attempts whose workers may have died
-    where: Callable[[Member], object] | None = None
     inputs: Sequence[JobState] = ()
     missing_inputs = 0  # how many inputs are not done; the job is queued only at 0
     timer: asyncio.TimerHandle | None = None  # queues the job when its delay ends

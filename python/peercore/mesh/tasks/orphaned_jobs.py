@@ -30,7 +30,7 @@ from peercore.mesh.tasks.host import Host
 from peercore.mesh.tasks.job_state import JobState
 from peercore.mesh.tasks.store import Record
 from peercore.mesh.tasks.store.store import split_by_size
-from peercore.mesh.tasks.submitter import Submitter, accepted_by
+from peercore.mesh.tasks.submitter import Submitter
 from peercore.node.errors import NodeClosed
 
 _ROUND_S = 1.0
@@ -135,11 +135,6 @@ class OrphanedJobs:
         lanes = {job_id: lane for job_id, (_, lane) in self._unowned.items() if lane}
         if not (lanes and self._submitter.is_open):
             return
-        # The store has only the workers that a `where` function once accepted. If this member has the function itself,
-        # evaluate it for the current members.
-        for job in list(self._submitter.foreign.values()):
-            if job.where and job.id in lanes:
-                lanes[job.id] = lanes[job.id]._replace(allowed=accepted_by(job.where, *self._host.members.values()))
         # Workers respond asynchronously, so this returns what they said in earlier rounds.
         admitted = self._dispatcher.probe(set(lanes.values()))
         self._store.take([job_id for job_id, lane in lanes.items() if lane in admitted])

@@ -22,14 +22,14 @@ final: it is foreign, even to its owner, until the store hands the request over.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from weakref import WeakValueDictionary
 
 from peercore import cbor
 from peercore.base.waiting import poll_until
 from peercore.members import Members
-from peercore.mesh.member_list import Member, logger
+from peercore.mesh.member_list import logger
 from peercore.mesh.tasks import authors
 from peercore.mesh.tasks.classes import CLASSES
 from peercore.mesh.tasks.host import Host
@@ -58,8 +58,6 @@ class Recovery:
         self._store = submitter.store
         self._dispatcher = submitter.dispatcher
         self._foreign = submitter.foreign
-        # `_foreign` has weak references. This keeps the jobs whose `where` function is needed if they are adopted.
-        self._awaited: dict[str, JobState] = {}
         # Each job's `number` at its adoption. If it differs later, the job was lost and adopted again in between.
         self._adopted: dict[JobState, int] = {}
         self._final: WeakValueDictionary[tuple[str, bytes], JobState] = WeakValueDictionary()  # by id and state
@@ -84,7 +82,7 @@ class Recovery:
                 elif record.id not in self._submitter.jobs and not record.is_settled:
                     # A `Job` handle may refer to the foreign state, so the same object goes on. That of an ended job
                     # is left to `_poll`, because a reload does not say whether the job is to be repeated.
-                    followed = None if record.status in FINAL else self._unfollow(record.id)
+                    followed = None if record.status in FINAL else self._foreign.pop(record.id, None)
                     job = followed or JobState.read(record)
                     job.load(record)
                     self._take(job, record)
@@ -101,8 +99,6 @@ class Recovery:
             if job := self._submitter.jobs.pop(job_id, None):
                 self._submitter.release(job)
                 self._follow(job)
-                if job.where and job.id in self._foreign:
-                    self._awaited[job.id] = job
 
     def recall(self, job_id: str) -> tuple[Record, Sequence[str]] | None:
         """Return one of this member's jobs with its spec, and the ids of its inputs."""
@@ -141,22 +137,12 @@ class Recovery:
             job = self._final[key] = JobState.read(record)
         return job
 
-    def resubmitted(self, record: Record, where: Callable[[Member], object] | None) -> JobState:
-        """Return the stored job whose id was submitted again, and restore its `where` function if that was lost."""
-        job = self.state_of(record)
-        had_where_function = job.allowed is not None and not job.spec.has_worker_list
-        if where and had_where_function and not job.where:
-            self._submitter.select(job, where)  # a restart has lost the function
-            if job.id in self._foreign and (record.is_taken or record.owner == self._host.node.peer_id):
-                self._awaited[job.id] = job
-        return job
-
     def _repeat(self, record: Record) -> None:
         """Start a new generation of a final job. Do nothing if it has been restarted already."""
         old = JobState.read(record)
         if self._submitter.jobs.get(old.id, old).is_final:
             fresh = JobState(old.id, old.kind, old.spec)
-            job = self._unfollow(old.id) or fresh
+            job = self._foreign.pop(old.id, None) or fresh
             job.load(fresh.record())
             job.spec = old.spec
             job.allowed = old.allowed
@@ -170,8 +156,6 @@ class Recovery:
         job.inputs = ()
         job.missing_inputs = 1  # so that nothing queues it before `_resume` does
         self._submitter.own(job, is_new=False)
-        if job.where:
-            self._submitter.select(job, job.where)
         if record.spec == LOST_SPEC:
             self._submitter.finish(job, "failed", encode_error("LookupError", "the file with the job's fields is lost"))
             self._submitter.save(job)  # also one that had ended is settled, since no hook can run
@@ -254,11 +238,6 @@ class Recovery:
                 self._polling = self._wire.spawn(self._poll())
         return job
 
-    def _unfollow(self, job_id: str) -> JobState | None:
-        job = self._foreign.pop(job_id, None)
-        self._awaited.pop(job_id, None)
-        return job
-
     async def _poll(self) -> None:
         """Refresh the foreign jobs from the store for as long as there are any."""
         misses: dict[str, int] = {}
@@ -275,7 +254,7 @@ class Recovery:
 
     def _fail_missing(self, job_id: str) -> None:
         """Fail a foreign job whose row has disappeared, in memory only, so that its waiters do not hang."""
-        if job := self._unfollow(job_id):
+        if job := self._foreign.pop(job_id, None):
             job.outcome = encode_error("LookupError", f"the store has lost the job {job_id!r}")
             job.status = "failed"
             job.is_final = True
@@ -287,7 +266,7 @@ class Recovery:
             job.load(_as_followed(record))
             job.placement = None  # only the owner follows attempts
             if job.is_final:
-                self._unfollow(job.id)
+                self._foreign.pop(job.id, None)
             if job.is_final or job.output != output:
                 job.notify()
 

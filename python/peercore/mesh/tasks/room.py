@@ -87,13 +87,10 @@ def read_needs(needs: object) -> tuple[tuple[str, float], ...]:
     return tuple(sorted(needs.items()))
 
 
-def read_names(option: str, given: Any) -> frozenset[str]:
-    """Return one member's name or id, or several, as a set. Raises TypeError.
-
-    `option` is "allow" or "where". Both also accept a function, as the error says, but the callers handle that first.
-    """
+def read_names(given: Any, expectation: str) -> frozenset[str]:
+    """Return one member's name or id, or several, as a set. Raises a TypeError that begins with `expectation`."""
     is_collection = isinstance(given, Iterable) and not isinstance(given, str | Mapping)
     names = list(given) if is_collection else [given]
     if not all(isinstance(name, str) for name in names):
-        raise TypeError(f"{option} must be member names or a synchronous function, not {given!r:.100}")
+        raise TypeError(f"{expectation}, not {given!r:.100}")
     return frozenset(names)

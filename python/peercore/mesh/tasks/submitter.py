@@ -27,9 +27,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import Counter, deque
-from collections.abc import Callable
 from contextlib import suppress
-from functools import cache, partial
+from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -57,7 +56,6 @@ _CRASH_VERDICT_WAIT_S = 4.0
 """How long a job is delayed if one more confirmed crash would fail it. Confirming a crash takes three seconds."""
 _INPUT_HEADER_BYTES = 5  # the CBOR header of each input, at most
 _SUMMARIES_KEPT = 15
-_where_errors = LogThrottle(3, 60.0)
 
 
 class Submitter:
@@ -86,7 +84,6 @@ class Submitter:
         self.placed: dict[str, dict[JobState, None]] = {}
         self.foreign: WeakValueDictionary[str, JobState] = WeakValueDictionary()
         self.last_ended: deque[list[Any]] = deque(maxlen=_SUMMARIES_KEPT)
-        self._jobs_with_where: dict[JobState, None] = {}  # those with a function as `where`
         self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
         self.hooks = Hooks(host, self._owns, self._save_hook_count, self._on_settled, store)
         self.blame = CrashDetector(host, self._on_verdict)
@@ -143,9 +140,7 @@ class Submitter:
     # -- taking jobs on
 
     def prepare(self, job: JobState, trace: str) -> None:
-        """Complete a new job before it is stored: add its eligible workers, its signature and its tracing context."""
-        if job.where:
-            job.allowed = accepted_by(job.where, *self._host.members.values())
+        """Complete a new job before it is stored: add its signature and its tracing context."""
         if self.store.is_shared:
             job.spec = job.spec._replace(signature=authors.sign(self._host, job.id, job.kind, job.spec.fields))
         if trace:
@@ -169,11 +164,8 @@ class Submitter:
                 # A `get` has overtaken the response to the commit, and its handle has to follow the same object.
                 seen.inputs = job.inputs
                 seen.cls = job.cls
-                seen.where = job.where
                 job = self.foreign.pop(job.id)
             self.own(job, is_new=True)
-            if job.where:
-                self.select(job, job.where)  # a worker may have come during the write
             self.await_inputs(job)
 
     def own(self, job: JobState, *, is_new: bool) -> None:
@@ -196,32 +188,9 @@ class Submitter:
         self._unqueue(job)
         self._unplace(job)
         self.unfinished.discard(job)
-        self._jobs_with_where.pop(job, None)
         self._unsaved.pop(job, None)
         if job.spec.key:
             self.keys.remove(job.spec.key, job)
-
-    def select(self, job: JobState, where: Callable[[Member], object]) -> None:
-        """Set the function that selects a job's workers. For a foreign job, it takes effect on adoption."""
-        job.where = where
-        if job in self.unfinished:
-            self._jobs_with_where[job] = None
-            self._set_allowed(job, accepted_by(where, *self._host.members.values()))
-
-    def reconsider(self, member: Member) -> None:
-        """Evaluate the jobs' `where` functions for a worker that is new or has changed."""
-        # Many jobs share a function, so each function is called once, and equal sets of workers share one object.
-        verdicts: dict[int, frozenset[str]] = {}
-        updated = cache(lambda allowed, verdict: allowed - {member.peer_id} | verdict)
-        for job in self._jobs_with_where:
-            if job.where and id(job.where) not in verdicts:
-                verdicts[id(job.where)] = accepted_by(job.where, member)
-            self._set_allowed(job, updated(job.allowed, verdicts[id(job.where)]))
-
-    def _set_allowed(self, job: JobState, allowed: frozenset[str]) -> None:
-        if allowed != job.allowed:
-            job.allowed = allowed
-            self._change_lane(job)
 
     def _change_lane(self, job: JobState) -> None:
         """Requeue a job whose requirements have changed, if it is queued, and save it in the next round."""
@@ -584,16 +553,3 @@ def _may_retry(job: JobState, advice: RetryAdvice) -> bool:
     if advice is None:
         return job.failures < job.spec.retries
     return advice != "never"
-
-
-def accepted_by(where: Callable[[Member], object], *members: Member) -> frozenset[str]:
-    """Return the ids of the members for which a function is true. An exception, as for a missing label, is a no."""
-    accepted = set()
-    for member in members:
-        try:
-            if where(member):
-                accepted.add(member.peer_id)
-        except Exception as error:
-            if not isinstance(error, KeyError) and _where_errors.admit() is not None:
-                logger.exception("A job's where= failed for the member %s", member.name)
-    return frozenset(accepted)

@@ -21,12 +21,11 @@ from typing import Any, Generic, TypedDict, TypeVar, overload
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
-from peercore.base.log_throttle import LogThrottle
 from peercore.base.options import Unpack, check_int, check_seconds, check_text, read_duration, read_flag
 from peercore.base.platform import require_linux
 from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
-from peercore.mesh.member_list import REMOVED, Member, logger
+from peercore.mesh.member_list import REMOVED, logger
 from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask, has_hooks, route_of
 from peercore.mesh.tasks.class_options import warn_of_class_options
@@ -45,6 +44,7 @@ from peercore.mesh.tasks.schedules.scheduler import Scheduler
 from peercore.mesh.tasks.schedules.timing import read_timing
 from peercore.mesh.tasks.spans import job_span
 from peercore.mesh.tasks.store import JobStore, Record
+from peercore.mesh.tasks.store.table import class_name
 from peercore.mesh.tasks.submitter import Submitter
 from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
 from peercore.mesh.tasks.values import encode_fields
@@ -72,7 +72,7 @@ class JobOptions(TypedDict, total=False):
     retry_delay: float | timedelta
     timeout: float | timedelta | None
     needs: Mapping[str, float] | None
-    where: Callable[[Member], object] | Iterable[str] | None
+    where: Iterable[str] | None
 
 
 class _MapOptions(JobOptions, total=False):
@@ -154,7 +154,8 @@ class Job(Generic[Result]):
         ValueError
             The cursor is malformed. This call raises that, and the iteration raises the other errors.
         EventsPruned
-            The job has ended, and unread items of its last attempt are gone. `result` still works.
+            The worker has dropped unread items, or the job has ended and they are gone. The job may still be running,
+            and `result` still works.
         ConnectionError
             The job has ended, and the worker that has those items is unreachable.
         NotPermitted
@@ -213,12 +214,9 @@ class Job(Generic[Result]):
         OSError, NodeClosed, NotPermitted
             As in `Tasks.submit`.
         """
-        where = self._state.where
         again = await self._tasks._repeat(self.id)
         self._submitter = again._submitter
         self._state = again._state
-        if where:  # the store cannot keep a function
-            self._submitter.select(self._state, where)
 
     async def _current(self) -> JobState:
         """Return the job's state, which is a new object after each start of the mesh."""
@@ -275,7 +273,6 @@ class Tasks:
         self._schedules: dict[str, Schedule] = {}
         self._scheduler: Scheduler | None = None
         self._repeating: set[str] = set()
-        self._id_clashes = LogThrottle(10, 60.0)
         self._has_warned_of_keys = False
         self._exit = AsyncExitStack()
         self._is_stopping = False
@@ -415,7 +412,7 @@ class Tasks:
         timeout: float | timedelta | None = None,
         delay: float | timedelta = 0,
         needs: Mapping[str, float] | None = None,
-        where: Callable[[Member], object] | Iterable[str] | None = None,
+        where: Iterable[str] | None = None,
         after: Iterable[Job] = (),
         key: str | None = None,
     ) -> Job[_Returned]: ...
@@ -432,7 +429,7 @@ class Tasks:
         timeout: float | timedelta | None = None,
         delay: float | timedelta = 0,
         needs: Mapping[str, float] | None = None,
-        where: Callable[[Member], object] | Iterable[str] | None = None,
+        where: Iterable[str] | None = None,
         after: Iterable[Job] = (),
         key: str | None = None,
     ) -> Job[_Returned]: ...
@@ -448,7 +445,7 @@ class Tasks:
         timeout: float | timedelta | None = None,
         delay: float | timedelta = 0,
         needs: Mapping[str, float] | None = None,
-        where: Callable[[Member], object] | Iterable[str] | None = None,
+        where: Iterable[str] | None = None,
         after: Iterable[Job] = (),
         key: str | None = None,
     ) -> Job:
@@ -462,7 +459,7 @@ class Tasks:
             An instance of a subclass of `Task`.
         id
             An id for the job, of 1 to 200 printable characters. If a job with this id exists, that job is returned.
-            All task classes share one set of ids, so a warning is logged if that job is of another class.
+            All task classes share one set of ids, so that job must be of the same class.
         priority
             Jobs with a lower number start first.
         retries
@@ -477,8 +474,7 @@ class Tasks:
         needs
             How much of a worker's labels each attempt reserves, such as ``{"gpu": 1}``.
         where
-            The names of the members that may do the work, or a function of a `Member`. A function does not survive a
-            restart of this member. The job then keeps to the members that the function has accepted.
+            The names or peer ids of the members that may do the work. To select workers by label, use `needs`.
         after
             Jobs that must be done first. The task receives their results as ``inputs``.
         key
@@ -488,7 +484,8 @@ class Tasks:
         Raises
         ------
         TypeError, ValueError
-            An argument is invalid, or the task's fields cannot be encoded in 1 MiB.
+            An argument is invalid, `id` belongs to a job of another class, or the task's fields cannot be encoded in
+            1 MiB.
         OSError
             The job could not be stored.
         NotPermitted
@@ -515,9 +512,12 @@ class Tasks:
             submitter.prepare(job, trace)
             existing = await submitter.add(job)
         if existing is not None:
-            stored = recovery.resubmitted(existing, job.where)
-            self._warn_if_class_differs(job, stored)
-            return Job(self, submitter, stored)
+            if (kind := class_name(existing.kind)) != job.kind:
+                raise ValueError(
+                    f"the id {job_id!r} belongs to a {kind} job, so the {job.kind} task was not submitted. "
+                    "Prefix ids with the task's name"
+                )
+            return Job(self, submitter, recovery.state_of(existing))
         return Job(self, submitter, submitter.jobs.get(job.id, job))
 
     def schedule(
@@ -533,7 +533,7 @@ class Tasks:
         retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
         timeout: float | timedelta | None = None,
         needs: Mapping[str, float] | None = None,
-        where: Callable[[Member], object] | Iterable[str] | None = None,
+        where: Iterable[str] | None = None,
     ) -> None:
         """Submit a task periodically, whenever the mesh runs. A new schedule first runs at its next due time.
 
@@ -684,11 +684,6 @@ class Tasks:
             )
         await self._store.keys.create()
 
-    def _warn_if_class_differs(self, ignored: JobState, stored: JobState) -> None:
-        if ignored.kind != stored.kind and self._id_clashes.admit() is not None:
-            message = "The %s task was not submitted, because its id %r belongs to a %s job. Prefix ids with the class"
-            logger.warning(message, ignored.kind, ignored.id, stored.kind)
-
     def _abandon(self, submission: asyncio.Task[Job]) -> None:
         """Cancel a job that `map` has submitted, and whose result will not be read."""
         if submission.cancelled() or submission.exception() or self._host.is_removed():
@@ -716,7 +711,7 @@ class Tasks:
             return None
         if callable(allow) and not inspect.iscoroutinefunction(allow):
             return lambda peer_id, name: peer_id == own_id or allow(name)
-        names = read_names("allow", allow) | {own_id}
+        names = read_names(allow, "allow must be member names or a synchronous function") | {own_id}
         return lambda peer_id, name: name in names or peer_id in names
 
     async def _repeat(self, job_id: str) -> Job:
@@ -779,7 +774,7 @@ def _new_job(
     retry_delay: float | timedelta,
     timeout: float | timedelta | None,
     needs: Mapping[str, float] | None,
-    where: Callable[[Member], object] | Iterable[str] | None,
+    where: Iterable[str] | None,
 ) -> JobState:
     """Check the options that `submit` and `schedule` share, and return a job that is not stored yet."""
     cls = type(task)
@@ -800,10 +795,8 @@ def _new_job(
     job = JobState(job_id, cls.__name__, spec)
     job.cls = cls
     job.shape = shape
-    if callable(where) and not inspect.iscoroutinefunction(where):
-        job.where = where
-    elif where is not None:
-        job.allowed = read_names("where", where)
+    if where is not None:
+        job.allowed = read_names(where, "where must be member names (to select workers by label, use needs=)")
         job.spec = spec._replace(has_worker_list=True)
     return job
 

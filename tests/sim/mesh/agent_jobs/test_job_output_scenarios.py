@@ -152,6 +152,20 @@ async def test_the_limits_drop_old_items_and_spare_a_reader_that_keeps_up(team, 
 
 
 @simulated
+async def test_a_reader_behind_dropped_items_is_told_while_the_job_runs(team, monkeypatch):
+    monkeypatch.setattr(buffers, "MAX_ATTEMPT_BYTES", 60_000)
+    steps, _ = await talkers(team)
+    job = await steps.tasks.submit(Talk(count=60, size=10_000))
+    cursor = (await anext(job.events())).cursor
+    await asyncio.sleep(20)
+    for after in (None, cursor):
+        with pytest.raises(EventsPruned):
+            await asyncio.wait_for(anext(job.events(after=after)), 1)
+    assert job.status == "running"
+    assert await job.result() == "said"
+
+
+@simulated
 async def test_a_reader_needs_the_store_and_the_workers_permission(team, monkeypatch):
     steps, _ = await talkers(team, allow=["web", "audit"])
     database = Database(team, steps)

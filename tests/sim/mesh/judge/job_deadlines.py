@@ -206,7 +206,6 @@ class Deadlines:
 
     def _workers_for(self, job: Job, owner: App) -> list[App]:
         jobs = self._jobs
-        has_function = owner is job.app and job.has_succeeded and not (jobs.has_moved(job) or jobs.fresh_starts(job))
         return [
             app
             for app in self._present()
@@ -217,7 +216,6 @@ class Deadlines:
             and (service.allowed is None or job.app.removed_at == math.inf)
             and job.gpus <= app.host.seat.gpus
             and job.is_meant_for(app)
-            and (not callable(job.where) or has_function or app.peer_id in job.accepted)
         ]
 
     def _has_room(self, worker: App, job: Job) -> bool:

@@ -109,10 +109,19 @@ class OutputRules:
         elif isinstance(error, NotPermitted):
             yield Finding("output-allow", any(self._may_reject(each.run.app, reading) for each in job.attempts), about)
         elif isinstance(error, EventsPruned):
-            yield Finding("output-pruned", outcome and any(_may_be_gone(each, reading) for each in attempts), about)
+            is_gone = outcome and any(_may_be_gone(each, reading) for each in attempts)
+            yield Finding("output-pruned", is_gone or any(map(_is_too_large, job.attempts)), about)
+            yield from self._judge_promptness(reading)
         else:
             is_apart = any(between(app.host, each.run.app.host, reading.begun, now()) for each in attempts)
             yield Finding("output-error", outcome and is_apart, about)
+
+    def _judge_promptness(self, reading: Reading) -> Iterator[Finding]:
+        """Judge when a reader has learned that a running worker has dropped its items."""
+        match reading.job.attempts:
+            case [only] if _is_too_large(only) and only.run.app.is_running and not self._is_hindered(reading, only):
+                due_at = max(reading.begun, only.emitted_at[-1]) + TRAVEL_S
+                yield Finding("output-is-live", now() < due_at, [reading.job, reading, "EventsPruned"])
 
     def _may_reject(self, worker: App, reading: Reading) -> bool:
         service = self._jobs.services[worker, reading.job.kind]
@@ -141,11 +150,14 @@ def _is_later(one: Attempt, other: Attempt) -> bool:
     return one.run.begun > other.run.begun or one.number > other.number
 
 
+def _is_too_large(attempt: Attempt) -> bool:
+    return len(attempt.emitted_at) * (attempt.job.item_length + _ITEM_OVERHEAD_BYTES) > MAX_OUTPUT
+
+
 def _may_be_gone(attempt: Attempt, reading: Reading) -> bool:
-    """Return whether a reader may be unable to get the rest of an attempt's items."""
+    """Return whether a reader may be unable to get the rest of an ended attempt's items."""
     worker = attempt.run.app
     has_expired = min(worker.stopping_at, worker.ended_at, worker.removed_at, attempt.run.ended + _KEEP_S) < now()
-    is_too_large = len(attempt.emitted_at) * (attempt.job.item_length + _ITEM_OVERHEAD_BYTES) > MAX_OUTPUT
     # A worker that seemed dead can return with the result, but its items must not follow those of a later attempt.
     is_overtaken = reading.last is not None and _is_later(reading.last.attempt, attempt)
-    return has_expired or is_too_large or is_overtaken
+    return has_expired or is_overtaken

@@ -72,7 +72,7 @@ class Outcome(NamedTuple):
 class Job(Operation):
     """A job, and the `submit` that made it. mesh_id: its id in the mesh, once known. kind: the name of its class.
 
-    mishaps: how its first attempts go wrong. accepted: the peer ids that its function in `where` has accepted at first.
+    mishaps: how its first attempts go wrong.
     outcomes: each that anybody has seen, and when first. given_up_at: when its `map` has ended.
     is_abandoned: that `map` has had to cancel it.
     postponement_s: the delay of each `RetryLater` that its task or hook raises.
@@ -97,7 +97,6 @@ class Job(Operation):
         self.postponement_s = 0.0
         self.hook_postponements = 0
         self.postponed_hooks: list[Run] = []
-        self.accepted: list[str] = []
         self.after: list[Job] = []
         self.child: Job | None = None
         self.attempts: list[Attempt] = []
@@ -131,13 +130,10 @@ class Job(Operation):
         return self.retry_delay * 2 ** (failures - 1)
 
     def is_meant_for(self, worker: App) -> bool:
-        if callable(self.where):
-            return worker.host.seat.region == "eu"
         return self.where is None or worker.name in self.where or worker.peer_id in self.where
 
     def __str__(self) -> str:
-        options = {name: "eu" if callable(each) else each for name, each in self.options.items()}
-        return f"{super().__str__()}, {options}" + "".join(f" after {each.id}" for each in self.after)
+        return f"{super().__str__()}, {self.options}" + "".join(f" after {each.id}" for each in self.after)
 
 
 @dataclass(eq=False)

@@ -25,8 +25,6 @@ class JobClient:
         """Return the job's handle, unless that fails. The main program then waits for the result."""
         app, handle, options = job.app, None, job.options | ({"after": [*after.values()]} if after else {})
         job.after = [*(after or ())]
-        if callable(job.where):
-            job.accepted = [each.peer_id for each in app.mesh.members.values() if job.where(each)]
         with job.attempt():
             self._jobs.append(job)
             handle = await app.mesh.tasks.submit(task_of(job), id=job.mesh_id, **options)

@@ -159,7 +159,7 @@ class Tasks(Subject):
             "timeout": (0.2 * (kind != "Bill"), dice.choice((0.05, 1.0, 4.0))),
             "delay": (0.15, dice.choice((0.5, 3, 12))),
             "needs": (0.2, {"gpu": min(dice.choice((1, 2)), max(each.gpus for each in self.program.plan.seats))}),
-            "where": (0.25, self._draw_where(step)),
+            "where": (0.25, [step.peer().name, step.peer().name]),
         }
         options = {name: value for name, (chance, value) in choices.items() if dice.random() < chance}
         job = Job(step, kind, Script.draw(step, 12.0 if kind == "Chore" else 2.0), **options)
@@ -208,11 +208,6 @@ class Tasks(Subject):
         apps = [app for app in self.program.present() if self.jobs.can_read(app, job) and not app.loop.is_frozen]
         app = step.dice.choice(apps or [step.app])
         app.spawn(self._reader.read(app, job))
-
-    def _draw_where(self, step: Step) -> Any:
-        if step.dice.random() < 0.4 and any(each.region == "eu" for each in self.program.plan.seats):
-            return lambda member: member.region == "eu"
-        return [step.peer().name, step.peer().name]
 
     def _readable(self, app: App) -> list[Job]:
         return [job for job in self.jobs if job.stored_at < math.inf and self.jobs.can_read(app, job)]

@@ -1,7 +1,8 @@
 """Follows a job from one attempt to the next, and decides when its output is complete.
 
-While a job is unfinished, missing items are no error, because a retry may replace them. The reader just waits for the
-job's `output` to change. Once the job is final, the reader must get all items of its last attempt, or raise.
+If an attempt is lost with its worker, the missing items are no error, because the next one replaces them. The reader
+waits for the job's `output` to change. Items that a worker has dropped at its limits are an error at once, since their
+attempt may run on for hours. Once the job is final, the reader must get all items of its last attempt, or raise.
 """
 
 from __future__ import annotations
@@ -50,6 +51,8 @@ class Reader(AsyncIterator[JobEvent]):
             if self._changed.is_set():
                 continue
             self._follow(job)
+            if self._subscription and self._subscription.state == "pruned":
+                raise _pruned(job)
             if job.is_final and self._is_complete(job):
                 await self.aclose()
             else:
@@ -124,14 +127,13 @@ class Reader(AsyncIterator[JobEvent]):
             is_still_running = subscription.state == "open" and total is None and job.status != "done"
             if is_still_running and subscription.heard_at > self._final_since + _LAST_ITEMS_S:
                 return True
-            has_items |= subscription.state == "pruned"
-            is_gone = subscription.state in ("pruned", "unknown") or subscription.has_worker_ended()
+            is_gone = subscription.state == "unknown" or subscription.has_worker_ended()
             if not is_gone and not subscription.is_worker_unreachable():
                 return False
         if not has_items:
             return True
         if is_gone:
-            raise EventsPruned(f"the output of the job {job.id!r} is no longer available; use its result instead")
+            raise _pruned(job)
         raise ConnectionError(f"the output of the job {job.id!r} is on the worker {job.worker}, which is unreachable")
 
     async def _wait(self, job: JobState) -> None:
@@ -150,3 +152,7 @@ class Reader(AsyncIterator[JobEvent]):
 
     def _on_job_change(self, job: JobState) -> None:
         self._changed.set()
+
+
+def _pruned(job: JobState) -> EventsPruned:
+    return EventsPruned(f"the output of the job {job.id!r} is no longer available; use its result instead")

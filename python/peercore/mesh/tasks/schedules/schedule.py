@@ -49,7 +49,6 @@ class Schedule:
         job = JobState(f"{self.id}@{format_time(due_ms)}", self.template.kind, self.template.spec)
         job.cls = self.template.cls
         job.shape = self.template.shape
-        job.where = self.template.where
         job.allowed = self.template.allowed
         return job
 

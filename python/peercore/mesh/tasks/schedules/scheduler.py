@@ -172,8 +172,6 @@ class Scheduler:
             await self._observe(entry, stored)
         now_ms = wall_ms()
         row = _reconcile(entry, stored, now_ms)
-        if schedule.template.where:
-            await self._restore_where(schedule, row)
         due_ms = schedule.timing.latest_between(row.due_ms, now_ms)
         if due_ms is not None:
             assert row.due_ms < due_ms <= now_ms, "an occurrence is handled once, and never early"
@@ -258,16 +256,6 @@ class Scheduler:
         # The store learns of an attempt a moment after it starts.
         status = self._submitter.jobs.get(job.id, job).status
         return status != "running" or is_orphaned
-
-    async def _restore_where(self, schedule: Schedule, row: ScheduleRow) -> None:
-        """Give the last job its `where` function back after a restart or a takeover.
-
-        The store keeps only the workers that the function has accepted. If they were replaced, the job would block its
-        schedule forever.
-        """
-        if row.job_digest == schedule.digest and (job := await self._unfinished_job(row)):
-            with suppress(ValueError):  # the owner of an unreadable job reports it
-                self._recovery.resubmitted(job, schedule.template.where)
 
     async def _prune_periodically(self) -> None:
         while True:
