@@ -13,6 +13,7 @@ import pytest
 from mesh_commands import output_of, own_folders, run  # noqa: F401
 from waiting import SAFETY_S, until
 
+from peercore.cli.mesh import jobs
 from peercore.cli.mesh.reruns import Selection, list_reruns, repeat_failed
 from peercore.errors import RetryLater
 from peercore.mesh.mail import mail
@@ -29,17 +30,17 @@ WEEK = 7 * DAY
 DIGESTS = ["a@b@2030-01-01T07:00:00Z", "a@b@2030-01-01T07:00:00.500Z", "a@b@2030-01-02T07:00:00Z"]
 
 
-async def fail(store, job_id, kind="Charge", after=(), text="down"):
-    record = JobState(job_id, kind, Spec(b"\xa0")).record(has_spec=True)
+async def fail(store, job_id, kind="Charge", after=(), text="down", key=None):
+    record = JobState(job_id, kind, Spec(b"\xa0", key=key)).record(has_spec=True)
     await store.add(record, after)
     await store.save(record._replace(status="failed", outcome=encode_error("OSError", text), is_settled=True))
 
 
-async def fail_schedule(store, ids=DIGESTS):
+async def fail_schedule(store, ids=DIGESTS, key=None):
     await store.schedules.get("a@b")
     await store.schedules.write(ScheduleRow("a@b", "Digest", "every day", 0, 0))
     for job_id in ids:
-        await fail(store, job_id, "Digest")
+        await fail(store, job_id, "Digest", key=key)
 
 
 async def selected(store, capsys, **options):
@@ -104,6 +105,34 @@ async def test_a_second_latest_selects_no_older_failure(store, capsys, days_befo
     assert sorted(await selected(store, capsys)) == sorted(DIGESTS if status == "failed" else DIGESTS[:2])
 
 
+@pytest.mark.parametrize("how", ["by id", "all", "with the API"])
+async def test_latest_respects_every_other_kind_of_rerun(meshes, capsys, how):
+    class Digest(Task):
+        async def process(self):
+            if is_down:
+                raise OSError("down")
+
+    is_down = True
+    tasks = (await meshes.found()).tasks
+    tasks.serve(Digest)
+    await fail_schedule(tasks._store, DIGESTS[:1])
+    newest = await tasks.submit(Digest(), id=DIGESTS[-1])
+    await until(lambda: newest.status == "failed")
+    is_down = False
+    table = tasks._store._table
+    if how == "by id":
+        await jobs._request(table, Archive(table), [newest.id], "repeat", None)
+    elif how == "all":
+        await jobs._wait_for_owners(table, await repeat_failed(table, Selection(WEEK)))
+        await until(lambda: tasks.get_stats()["done"] == 2)
+        await fail(tasks._store, DIGESTS[1], "Digest")
+    else:
+        await newest.repeat()
+    await (await tasks.get(newest.id)).result()
+    await jobs._wait_for_owners(table, [newest.id])
+    assert await selected(tasks._store, capsys, latest=True) == []
+
+
 async def test_latest_archives_no_job_that_has_an_archived_jobs_number(store, capsys):
     await fail_schedule(store, DIGESTS[:1])
     await pass_days(store, 2)
@@ -119,14 +148,14 @@ async def test_latest_needs_no_access_to_the_archive(store, capsys, caplog, monk
     await fail_schedule(store)
     monkeypatch.setattr(Archive, "_create", deny)
     assert await selected(store, capsys, latest=True) == DIGESTS[-1:]
-    assert "a second --latest would select an older failure" in caplog.text
+    assert "a later --latest may select an older failure" in caplog.text
 
 
-@pytest.mark.parametrize(("limit", "warnings"), [(None, 2), (1, 0)])
-async def test_a_backfill_is_warned_of(store, capsys, caplog, limit, warnings):
-    await fail_schedule(store)
+@pytest.mark.parametrize(("limit", "key", "warnings"), [(None, None, 2), (1, None, 0), (None, "k", 0)])
+async def test_a_backfill_without_a_key_is_warned_of(store, capsys, caplog, limit, key, warnings):
+    await fail_schedule(store, key=key)
     assert await selected(store, capsys, limit=limit) == DIGESTS[:limit]
-    assert caplog.text.count("belong to the schedule 'a@b', and may run at once") == warnings
+    assert caplog.text.count("of the schedule 'a@b' have no key, and may run at once") == warnings
 
 
 async def test_without_access_to_the_schedules_only_latest_fails(store, capsys, monkeypatch):

@@ -364,7 +364,7 @@ async def test_a_dead_members_job_of_a_renamed_class_does_not_block_the_schedule
     ann.tasks.schedule(Tick(), id="tick", every=20)
     await at(team, 39)
     assert await status_of(ann, "08:00:20") == status
-    await at(team, 45)
+    await at(team, 48)  # the key stays taken for 5 s, while the cancelled code may still run
     assert await status_of(ann, "08:00:40") == "done"
     assert worker.tasks.get_stats()["working"] == 0
 
@@ -401,6 +401,42 @@ async def test_other_field_values_spare_a_waiting_job_while_its_owner_declares_i
         await team.kill(owner)
     await at(team, 95)
     assert [await status_of(ann, time) for time in ("08:00:20", "08:01:20")] == ["cancelled", "waiting"]
+
+
+@both_stores
+@simulated
+async def test_reruns_overlap_neither_each_other_nor_the_current_run(team, url):
+    ann = await start(team, url)
+    ann.tasks.schedule(Tick(seconds=6), id="tick", every=10)
+    await at(team, 42)
+    for time in ("08:00:30", "08:00:10", "08:00:20"):
+        await (await ann.tasks.get(f"tick@2027-01-15T{time}Z")).repeat()
+    while team.now < 75:
+        assert ann.tasks.get_stats()["working"] <= 1
+        await asyncio.sleep(0.5)
+    assert times_run()[3:] == ["08:00:40", "08:00:10", "08:00:20", "08:00:30", "08:00:50"]
+
+
+@both_stores
+@pytest.mark.parametrize("change", ["class", "needs", "where", "fields"])
+@simulated
+async def test_a_waiting_rerun_is_cancelled_only_if_it_needs_other_workers(team, url, change):
+    ann = await start(team, url)
+    old = await team.join(ann, "old", labels={"gpu": 1})
+    task = OldTick() if change == "class" else Tick(seconds=1)
+    old.tasks.serve(type(task))
+    options = {"needs": {"needs": {"gpu": 1}}, "where": {"where": "old"}}.get(change, {})
+    ann.tasks.schedule(task, id="tick", every=10, **options)
+    await at(team, 15)
+    await old.stop()
+    ann.tasks.schedule(Tick(seconds=12 if change == "fields" else 0), id="tick", every=10)
+    await at(team, 25)
+    await (await ann.tasks.get("tick@2027-01-15T08:00:10Z")).repeat()
+    await at(team, 45)
+    is_outdated = change != "fields"
+    assert await status_of(ann, "08:00:10") == ("cancelled" if is_outdated else "done")
+    assert len(warnings_with(team, "waiting reruns ['tick@2027-01-15T08:00:10Z'] are cancelled")) == is_outdated
+    assert times_run()[2:] == ["08:00:30" if is_outdated else "08:00:10", "08:00:40"]
 
 
 @pytest.mark.parametrize(("days", "rows", "status"), [(29, 1, "waiting"), (31, 0, "cancelled")])

@@ -188,6 +188,8 @@ async def _find(table: JobTable, archive: Archive, ids: list[str]) -> list[Recor
 
 async def _request(table: JobTable, archive: Archive, ids: list[str], request: str, limit: int | None) -> None:
     from peercore.mesh.tasks.job_state import key_of
+    from peercore.mesh.tasks.schedules.reruns import record_reruns
+    from peercore.mesh.tasks.store.schedule_table import ScheduleTable
 
     records = await _find(table, archive, list(dict.fromkeys(ids)))
     if request == "repeat":  # a step that came before its input would get that input's old outcome
@@ -207,6 +209,9 @@ async def _request(table: JobTable, archive: Archive, ids: list[str], request: s
             stored.append(job.id)
         else:
             reasons.append(f"{job.id!r}, whose status is {await table.status_of(job.id) or job.status}")
+    if request == "repeat":
+        failed = {job.id for job in records if job.status == "failed"}
+        await record_reruns(ScheduleTable(table), archive, failed.intersection(stored))
     await _wait_for_owners(table, stored)
     if reasons:
         raise ValueError(f"cannot {request} {'; '.join(reasons)}")

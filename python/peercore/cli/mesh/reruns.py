@@ -6,7 +6,6 @@ release, can therefore ignore an option that restricts the selection.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -17,11 +16,11 @@ from peercore.cli.mesh.options import table_of
 from peercore.cli.node import print_json
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.job_state import key_of
-from peercore.mesh.tasks.schedules.schedule import read_occurrence
+from peercore.mesh.tasks.schedules.reruns import group_by_schedule, record_reruns
 from peercore.mesh.tasks.schedules.timing import format_time
 from peercore.mesh.tasks.store.archive import Archive, Failure
 from peercore.mesh.tasks.store.schedule_table import ScheduleTable
-from peercore.mesh.tasks.store.table import JobTable, class_name
+from peercore.mesh.tasks.store.table import KEYED, JobTable, class_name
 from peercore.mesh.tasks.wire import read_error
 
 _MAX_ERROR_WIDTH = 200
@@ -40,9 +39,8 @@ async def repeat_failed(table: JobTable, selection: Selection) -> list[str]:
     """Request the reruns, and print their number. Return the ids of the jobs that have a request."""
     archive = Archive(table)
     jobs, skipped = await _select(table, archive, selection)
-    if selection.latest:
-        await _record_reruns(table, archive, jobs)
     stored = [job.id for job in jobs if await _request(table, archive, job)]
+    await record_reruns(ScheduleTable(table), archive, stored)
     typer.echo(f"{len(stored)} to repeat, {skipped + len(jobs) - len(stored)} skipped")
     return stored
 
@@ -95,46 +93,22 @@ async def _select(table: JobTable, archive: Archive, selection: Selection) -> tu
 
 async def _stale_occurrences(table: JobTable, archive: Archive, failures: list[Failure]) -> dict[str, set[str]]:
     """Return the ids of all failures but the newest, by schedule. One that has been rerun can still be the newest."""
-    schedules = await _repeated_schedules(table, [*(job.id for job in failures), *await archive.rerun_ids()])
+    job_ids = [*(job.id for job in failures), *await archive.rerun_ids()]
+    schedules = await group_by_schedule(ScheduleTable(table), job_ids, minimum=2)
     return {schedule_id: set(ids[:-1]) for schedule_id, ids in schedules.items()}
 
 
-async def _record_reruns(table: JobTable, archive: Archive, jobs: list[Failure]) -> None:
-    """Archive the occurrences that are about to be rerun, so that a second ``--latest`` selects no older ones."""
-    occurrences = [(job, found[0]) for job in jobs if (found := read_occurrence(job.id))]
-    schedule_ids = {row.id for row in await ScheduleTable(table).all()} if occurrences else set()
-    for job, schedule_id in occurrences:
-        if schedule_id in schedule_ids:
-            try:
-                await archive.add_early(job)
-            except PermissionError as error:
-                message = "Cannot record the rerun of %r, so a second --latest would select an older failure: %s"
-                logger.warning(message, job.id, error)
-
-
 async def _warn_of_backfills(table: JobTable, jobs: list[Failure]) -> None:
+    """Warn of occurrences that have no key, because an earlier release stored them or the store has no keys."""
+    keyless = [job.id for job in jobs if KEYED not in job.kind]
     try:
-        schedules = await _repeated_schedules(table, [job.id for job in jobs])
+        schedules = await group_by_schedule(ScheduleTable(table), keyless, minimum=2)
     except PermissionError as error:  # a role needs only the tables of jobs to rerun them
         logger.warning("Cannot check whether several of these jobs belong to one schedule: %s", error)
         return
     for schedule_id, ids in schedules.items():
-        message = "%d of these jobs belong to the schedule %r, and may run at once. --latest selects only the newest."
+        message = "%d jobs of the schedule %r have no key, and may run at once. --latest selects only the newest."
         logger.warning(message, len(ids), schedule_id)
-
-
-async def _repeated_schedules(table: JobTable, ids: list[str]) -> dict[str, list[str]]:
-    """Return the schedules that several of the jobs belong to, each with the ids of those jobs by due time."""
-    due_times = defaultdict[str, dict[str, int]](dict)
-    for job_id in ids:
-        if occurrence := read_occurrence(job_id):
-            schedule_id, due_ms = occurrence
-            due_times[schedule_id][job_id] = due_ms
-    repeated = {name: sorted(times, key=times.__getitem__) for name, times in due_times.items() if len(times) > 1}
-    if not repeated:
-        return {}
-    # An application may give its own jobs ids of the same form.
-    return {row.id: repeated[row.id] for row in await ScheduleTable(table).all() if row.id in repeated}
 
 
 async def _can_repeat(archive: Archive, job: Failure) -> bool:

@@ -202,6 +202,7 @@ class Keys:
         try:
             holders = await self._store.keys.update(list(lines), changes)
         except OSError:
+            self._store.keys.check_again()
             for line, entering, leaving in taken:
                 line.entering |= entering
                 line.leaving |= leaving

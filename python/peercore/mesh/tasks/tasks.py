@@ -39,6 +39,7 @@ from peercore.mesh.tasks.output.reader import Reader
 from peercore.mesh.tasks.output.server import serve_no_output
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.room import read_names, read_needs
+from peercore.mesh.tasks.schedules.reruns import record_reruns
 from peercore.mesh.tasks.schedules.schedule import Schedule
 from peercore.mesh.tasks.schedules.scheduler import Scheduler
 from peercore.mesh.tasks.schedules.timing import read_timing
@@ -539,6 +540,7 @@ class Tasks:
 
         Members that share ``tasks_url`` may all declare the same schedule, and each occurrence becomes one job. An
         occurrence is skipped while the previous job is unfinished. After downtime, one late occurrence runs.
+        A schedule's jobs share a key, so reruns of old occurrences run one at a time too.
 
         Parameters
         ----------
@@ -727,6 +729,8 @@ class Tasks:
             raise ValueError(f"the job {job_id!r} cannot be repeated, because it has not ended")
         self._repeating.add(job_id)
         try:
+            if record.status == "failed" and not self._store.is_in_memory:
+                await record_reruns(self._store.schedules, self._store.archive, [job_id])
             await self._request_repetition(record)
         finally:
             self._repeating.remove(job_id)

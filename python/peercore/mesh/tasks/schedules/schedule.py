@@ -2,6 +2,7 @@
 
 `Tasks.schedule` serializes the task once, as a template job. The `Scheduler` copies it for each occurrence. The copy's
 id consists of the schedule's id and the due time, so every member derives the same id for the same occurrence.
+The copies share a job key, so that a rerun of an old occurrence overlaps neither another rerun nor the current run.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from peercore.mesh.tasks.values import plain_fields
 
 _MAX_ID_LENGTH = 175
 """A job's id has at most 200 characters, of which the due time takes up to 25."""
+_KEY_PREFIX = "peercore.schedule:"
 
 
 class Schedule:
@@ -30,6 +32,7 @@ class Schedule:
         if not 0 < len(template.id) <= _MAX_ID_LENGTH or not template.id.isprintable():
             raise ValueError(f"id must have 1 to {_MAX_ID_LENGTH} printable characters, not {template.id!r:.100}")
         self.id = template.id
+        self.key = _KEY_PREFIX + template.id
         self.template = template
         self.timing = timing
         self.digest = _digest_of(template)
@@ -44,9 +47,16 @@ class Schedule:
                 earlier.template.kind,
             )
 
-    def job_at(self, due_ms: int) -> JobState:
+    def needs_same_workers(self, job: JobState) -> bool:
+        """Return whether a stored job has the class, `needs` and `where` of this declaration."""
+        template = self.template
+        return (job.kind, job.spec.needs, job.allowed) == (template.kind, template.spec.needs, template.allowed)
+
+    def job_at(self, due_ms: int, *, has_key: bool) -> JobState:
         """Return a new job for one occurrence."""
-        job = JobState(f"{self.id}@{format_time(due_ms)}", self.template.kind, self.template.spec)
+        # The template has no key, so that `digest` is the same for every release and every store.
+        spec = self.template.spec._replace(key=self.key if has_key else None)
+        job = JobState(f"{self.id}@{format_time(due_ms)}", self.template.kind, spec)
         job.cls = self.template.cls
         job.shape = self.template.shape
         job.allowed = self.template.allowed

@@ -21,14 +21,14 @@ from peercore.base.task_group import TaskGroup
 from peercore.base.waiting import is_set_within, poll_until
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.host import Host
-from peercore.mesh.tasks.job_state import FINAL
+from peercore.mesh.tasks.job_state import FINAL, JobState
 from peercore.mesh.tasks.recovery import Recovery
 from peercore.mesh.tasks.schedules.schedule import Schedule
 from peercore.mesh.tasks.schedules.timing import format_time, wall_ms
 from peercore.mesh.tasks.spans import job_span
 from peercore.mesh.tasks.store import Record
 from peercore.mesh.tasks.store.schedule_table import ScheduleRow
-from peercore.mesh.tasks.store.table import class_name
+from peercore.mesh.tasks.store.table import KEYED, class_name
 from peercore.mesh.tasks.submitter import Submitter
 from peercore.mesh.tasks.wire import Wire
 
@@ -56,7 +56,7 @@ class _Entry:
     row: ScheduleRow | None = None
     check_at: float = -math.inf  # by the monotonic clock
     retries: int = 0  # how many checks in a row could not bring the row up to date
-    is_cancelling: bool = False  # this member has asked to cancel the outdated previous job
+    is_cancelling: bool = False  # this member has asked to cancel an outdated job
     is_failing: bool = False  # the last job that has ended has failed
     is_skipping: bool = False  # an occurrence was skipped for a job that is still unfinished
     log_throttles: dict[str, LogThrottle] = field(default_factory=dict)
@@ -88,6 +88,7 @@ class Scheduler:
         self._entries: dict[str, _Entry] = {}
         self._declared = asyncio.Event()
         self._tasks = TaskGroup()
+        self._has_warned_of_keys = False
 
     def start(self, schedules: Iterable[Schedule]) -> None:
         """Start with the schedules that have been declared so far."""
@@ -152,6 +153,7 @@ class Scheduler:
             row = await self._advance(entry)
         except OSError as error:
             entry.warn("is delayed until the job store works: %s", error)
+            self._store.keys.check_again()
             row = None
         if row is None:
             delay = backoff_delay(entry.retries, _FIRST_RETRY_S, _MAX_RETRY_S)
@@ -202,22 +204,57 @@ class Scheduler:
 
     async def _run_or_skip(self, entry: _Entry, row: ScheduleRow) -> ScheduleRow | None:
         """Handle the occurrence at `row.due_ms`. Returns as `_advance` does."""
+        key_error = await self._check_keys()
+        if key_error is None:
+            await self._cancel_outdated_reruns(entry, row)
         previous = await self._unfinished_job(row)
         if previous is None:
-            return await self._submit(entry.schedule, row)
-        has_changed = row.job_digest != entry.schedule.digest
-        if has_changed and self._is_waiting(previous):
+            return await self._submit(entry.schedule, row, key_error)
+        if (cause := self._why_replaced(entry, row, previous, key_error)) and self._is_waiting(previous):
             if previous.request != "cancel" and not self._defers_to_owner(entry, previous):
-                entry.warn("has changed, so its waiting job %r is cancelled", previous.id)
-                entry.is_cancelling = True
-                await self._store.request(previous.id, "cancel")
-                self._store.hurry()
+                entry.warn("%s, so its waiting job %r is cancelled", cause, previous.id)
+                await self._cancel(entry, previous)
             return None  # the occurrence stays due until the job's owner cancels the job, or skips the occurrence
         if not await self._store.schedules.write(row):
             return None
         entry.is_skipping = True
         entry.warn("skips its run at %s, because the job %r has not finished", format_time(row.due_ms), previous.id)
         return row
+
+    async def _check_keys(self) -> OSError | None:
+        """Return why a job cannot have a key now, or None if it can. A schedule goes on either way."""
+        try:
+            await self._store.keys.create_unless_published()
+        except OSError as error:
+            return error
+        return None
+
+    def _why_replaced(self, entry: _Entry, row: ScheduleRow, job: Record, key_error: OSError | None) -> str | None:
+        """Return why the schedule's last job must make way for the next one if it is still waiting, or None."""
+        if row.job_digest != entry.schedule.digest:
+            return "has changed"
+        # Its owner would never learn that the job holds its key, as after a takeover by a role with fewer privileges.
+        if isinstance(key_error, PermissionError) and KEYED in job.kind and job.owner == self._host.node.peer_id:
+            return "cannot use the table of keys"
+        return None
+
+    async def _cancel_outdated_reruns(self, entry: _Entry, row: ScheduleRow) -> None:
+        """Cancel the waiting reruns that may never find a worker, since they would hold the schedule's key forever."""
+        ids = [each for each in await self._store.keys.first_jobs(entry.schedule.key) if each != row.job]
+        cancelled = []
+        for job in (await self._store.get(ids)).values():
+            if _is_unfinished(job) and job.request != "cancel" and self._is_waiting(job):
+                with suppress(ValueError):  # the owner of an unreadable job reports it
+                    if not entry.schedule.needs_same_workers(JobState.read(job)):
+                        await self._cancel(entry, job)
+                        cancelled.append(job.id)
+        if cancelled:
+            entry.warn("has another class, needs= or where= now, so its waiting reruns %s are cancelled", cancelled)
+
+    async def _cancel(self, entry: _Entry, job: Record) -> None:
+        entry.is_cancelling = True
+        await self._store.request(job.id, "cancel")
+        self._store.hurry()
 
     def _defers_to_owner(self, entry: _Entry, job: Record) -> bool:
         """Return whether to wait for the owner of a job that differs from this member's declaration.
@@ -229,15 +266,19 @@ class Scheduler:
         has_other_owner = job.owner != self._host.node.peer_id
         return has_same_class and has_other_owner and entry.retries < _OWNER_RETRIES
 
-    async def _submit(self, schedule: Schedule, row: ScheduleRow) -> ScheduleRow | None:
+    async def _submit(self, schedule: Schedule, row: ScheduleRow, key_error: OSError | None) -> ScheduleRow | None:
         """Store the occurrence's job together with the row. Return None if this member did not insert the job."""
-        job = schedule.job_at(row.due_ms)
+        job = schedule.job_at(row.due_ms, has_key=key_error is None)
         row = row._replace(job=job.id, job_ms=row.due_ms, job_digest=schedule.digest)
         with tracing.detached(), job_span("send", job.kind, job.id) as trace:
             self._submitter.prepare(job, trace)
             if not await self._store.add_scheduled(job.record(has_spec=True), row):
                 return None
         self._submitter.accept(job)
+        if key_error and not self._has_warned_of_keys:  # only now is it clear that the cause is no outage
+            self._has_warned_of_keys = True
+            message = "Scheduled jobs get no key, so their reruns may overlap. peercore_job_keys is unusable: %s"
+            logger.warning(message, key_error)
         return row
 
     async def _unfinished_job(self, row: ScheduleRow) -> Record | None:
@@ -245,9 +286,7 @@ class Scheduler:
         if row.job is None:
             return None
         job = (await self._store.get([row.job])).get(row.job)
-        if job and (job.status not in FINAL or job.request == "repeat"):
-            return job
-        return None
+        return job if job and _is_unfinished(job) else None
 
     def _is_waiting(self, job: Record) -> bool:
         """Return whether an unfinished job waits, either for a worker or for an owner."""
@@ -274,6 +313,10 @@ class Scheduler:
                 logger.warning("The schedule %r was removed, so its waiting job %r is cancelled", row.id, job.id)
                 await self._store.request(job.id, "cancel")
             await self._store.schedules.delete(row)
+
+
+def _is_unfinished(job: Record) -> bool:
+    return job.status not in FINAL or job.request == "repeat"
 
 
 def _reconcile(entry: _Entry, stored: ScheduleRow | None, now_ms: int) -> ScheduleRow:

@@ -51,6 +51,7 @@ _IS_LIVE = f"EXISTS (SELECT 1 FROM peercore_jobs AS live WHERE {_SAME_JOB})"
 _IS_FAILURE = "status = 'failed' AND NOT is_restored"
 _ANY_FAILURE = "SELECT 1 FROM peercore_jobs WHERE status = 'failed' LIMIT 1"
 _MARK_REUSED = f"UPDATE {ARCHIVE} AS kept SET is_reused = true WHERE NOT is_reused AND {_IS_HIDDEN} AND NOT {_IS_LIVE}"
+_MARK_RESTORED = f"UPDATE {ARCHIVE} SET is_restored = true WHERE id = ? AND mesh = ?"
 # The expired jobs that have failed or have a copy, unless that copy is complete and up to date.
 _TO_COPY = f"""SELECT live.settled_at, live.number FROM peercore_jobs AS live LEFT JOIN {ARCHIVE} AS kept ON {_SAME_JOB}
     WHERE live.settled_at < ? AND (live.status = 'failed' OR kept.id IS NOT NULL)
@@ -141,14 +142,14 @@ class Archive:
                 raise
             self._warn("Failed jobs are deleted after a day, because they cannot be archived: %s", error)
 
-    async def add_early(self, job: Failure) -> None:
-        """Copy a job that has no inputs before it expires, so that `rerun_ids` finds it once it is restored."""
-        if await self._select("id", "id = ? AND submitted_at = ?", job.id, job.submitted_at):
-            return  # and its number may belong to another live job by now
+    async def note_rerun(self, job_id: str) -> None:
+        """Copy a live job that has no inputs before it expires, so that `rerun_ids` finds it."""
         if not await self._backend.has_table(ARCHIVE):
             await self._create()
-        [(now,)] = await self._backend.run(("SELECT {age}", ()))
-        await self._copy([_Copy(job.number, now, "{}")])
+        query = "SELECT number, {age} FROM peercore_jobs WHERE id = ? AND mesh = ?"
+        for number, now in await self._backend.run((query, (job_id, self._mesh))):
+            await self._copy([_Copy(number, now, "{}")])
+            await self._backend.run((_MARK_RESTORED, (job_id, self._mesh)))
 
     async def _create(self) -> None:
         await self._backend.create_table(ARCHIVE, _CREATE, unless_published=True)
@@ -277,7 +278,7 @@ class Archive:
             statements.append((_ADD_INPUTS % marks(chunk), (job_id, self._mesh, *chunk)))
         # With its old time, the job could be pruned again before it gets its request.
         statements.append(self._insert_live([job_id], settled_at="{age}"))
-        statements.append((f"UPDATE {ARCHIVE} SET is_restored = true WHERE id = ? AND mesh = ?", (job_id, self._mesh)))
+        statements.append((_MARK_RESTORED, (job_id, self._mesh)))
         await self._backend.run(*statements)
         return True
 

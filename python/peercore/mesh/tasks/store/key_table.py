@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from peercore.mesh.tasks.store.schema import ADD_EXTRA, Backend, Statement, batches, marks
+from peercore.mesh.tasks.store.schema import ADD_EXTRA, MAX_ROWS, Backend, Statement, batches, marks
 
 _TABLE = "peercore_job_keys"
 _CREATE = (
@@ -51,6 +51,7 @@ _YIELD = f"""UPDATE {_TABLE} SET is_waiting = true, place = coalesce((
 _FIRST_JOBS = f"""SELECT (SELECT job FROM {_TABLE} WHERE key = column1 AND mesh = ?
     ORDER BY is_waiting, place, job LIMIT 1) FROM (VALUES %s) AS wanted"""
 _GRANT = f"UPDATE {_TABLE} SET is_waiting = false WHERE job IN ({_FIRST_JOBS}) AND {_IN_MESH} AND is_waiting"
+_LINE = f"SELECT job FROM {_TABLE} WHERE key = ? AND mesh = ? ORDER BY is_waiting, place, job LIMIT {MAX_ROWS}"
 _HOLDERS = f"""SELECT key, job,
         NOT EXISTS ({_ITS_JOB} AND {_IS_UNFINISHED}),
         EXISTS ({_ITS_JOB} AND status <> 'done' AND attempt > 0),
@@ -106,6 +107,16 @@ class KeyTable:
                 raise
             self._checked_connection = self._backend.connections
 
+    async def create_unless_published(self) -> None:
+        """As `create`, but raise PermissionError instead of adding a table to a logical replication."""
+        if self._checked_connection != self._backend.connections and not await self._backend.has_table(_TABLE):
+            await self._backend.create_table(_TABLE, _CREATE, unless_published=True)
+        await self.create()
+
+    def check_again(self) -> None:
+        """Make the next `create` check the table. Call this after a failure, since a privilege may be revoked."""
+        self._checked_connection = None
+
     async def _create(self) -> None:
         # PostgreSQL requires the CREATE privilege even if IF NOT EXISTS would make the statement do nothing.
         if not await self._backend.has_table(_TABLE):
@@ -118,7 +129,7 @@ class KeyTable:
         )
         if not self._backend.has_extra:
             add_column = ADD_EXTRA.format(blob="bytea")
-            raise OSError(f"a job cannot have a key until the table's owner has run `{add_column}`")
+            raise PermissionError(f"a job cannot have a key until the table's owner has run `{add_column}`")
 
     def around_insert(self, inserts: list[Statement], keys: Mapping[str, str], batch: int) -> list[Statement]:
         """Extend the transaction that inserts a `batch` of jobs, so that the new ones get rows. `keys` is by job id."""
@@ -146,6 +157,10 @@ class KeyTable:
         else:
             rows = await self._backend.read(select)
         return {key: Holder(*holder) for key, *holder in rows}
+
+    async def first_jobs(self, key: str) -> list[str]:
+        """Return the ids of the first `MAX_ROWS` jobs that hold a key or wait for it."""
+        return [job_id for (job_id,) in await self._backend.run((_LINE, (key, self._mesh)))]
 
     async def prune(self) -> None:
         """Delete the rows of pruned jobs. A crash can leave one behind, for a key that is never used again."""

@@ -61,6 +61,7 @@ class ScheduleTable:
         self._backend = jobs.backend
         self._mesh = jobs.mesh
         self._owner = jobs.owner
+        self._keys = jobs.keys
         self._is_created = False
 
     async def get(self, schedule_id: str) -> ScheduleRow | None:
@@ -92,7 +93,7 @@ class ScheduleTable:
         """Store a row and a waiting job in one transaction. Return whether the job was inserted.
 
         If another member has written the row since it was read, nothing is stored. If the job's id exists already,
-        only the row is.
+        only the row is. If the job has a key, the table of keys must exist.
         """
         revision = randomness.source.getrandbits(62)
         values: dict[str, Any] = {
@@ -108,12 +109,10 @@ class ScheduleTable:
         insert = f"""INSERT INTO peercore_jobs (mesh, batch, status, attempt, submitted_at, {", ".join(values)})
             SELECT mesh, revision, 'waiting', 0, {{now}}, {marks(list(values))} {_AT_REVISION}
             ON CONFLICT (id, mesh) DO NOTHING"""
-        inserted = await self._backend.run(
-            self._swap(row, revision),
-            (insert, (*values.values(), self._mesh, row.id, revision)),
-            (_IS_INSERTED, (job.id, self._mesh, revision)),
-        )
-        return bool(inserted)
+        writes = [self._swap(row, revision), (insert, (*values.values(), self._mesh, row.id, revision))]
+        if job.key:
+            writes = self._keys.around_insert(writes, {job.id: job.key}, revision)
+        return bool(await self._backend.run(*writes, (_IS_INSERTED, (job.id, self._mesh, revision))))
 
     async def delete(self, row: ScheduleRow) -> None:
         """Delete a row, unless it has changed since it was read."""
