@@ -169,7 +169,7 @@ BREAKS = {
         "mesh/tasks/submitter.py", 'elif status == "done" or', 'elif (status == "done" and key[2] > 1) or', ("tasks",)
     ),
     "priorities-are-reversed": Break(
-        "mesh/tasks/backlog.py", " job.spec.priority,", " -job.spec.priority,", ("tasks",)
+        "mesh/tasks/job_state.py", "return self.spec.priority,", "return 9 - self.spec.priority,", ("tasks",)
     ),
     "retries-return-to-their-worker": Break("mesh/tasks/retries.py", "_AVOID_S = 30.0", "_AVOID_S = 0.0", ("tasks",)),
     "postponed-jobs-do-not-wait": Break("mesh/tasks/submitter.py", "job.postpone(advice)", "pass", ("tasks",)),

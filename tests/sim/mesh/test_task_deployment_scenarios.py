@@ -64,7 +64,7 @@ async def test_the_folder_shows_crashes_that_the_submitter_has_not_seen(team):
     steps = await steps_of(team)
     await steps.submit("a", waits=True, id="a")
     boss = steps.boss
-    for _ in range(3):
+    for _ in range(5):
         boss.tasks.serve(Step, grace=0)
         await until(lambda: steps.running)
         await team.kill("boss", loses_power=True)
@@ -72,18 +72,18 @@ async def test_the_folder_shows_crashes_that_the_submitter_has_not_seen(team):
     boss.tasks.serve(Step)
     with pytest.raises(TaskFailed, match="WorkerDied"):
         await (await boss.tasks.get("a")).result()
-    assert len(steps.starts) == 3
+    assert len(steps.starts) == 5
 
 
 @pytest.mark.parametrize("returns", [True, False])
 @simulated
 async def test_silence_moves_a_job_at_once_and_counts_after_five_minutes(team, returns):
     steps = await steps_of(team)
-    for name in "xyz":
+    for name in "vwxyz":
         await steps.worker(name)
     job = await steps.submit("a", waits=True, id="a")
     with ExitStack() as frozen:
-        for count in (1, 2, 3):
+        for count in range(1, 6):
             await until(lambda count=count: len(steps.starts) == count)
             frozen.enter_context(team.frozen(steps.running[-1][1]))
         await asyncio.sleep(blame.SILENCE_S - 60)

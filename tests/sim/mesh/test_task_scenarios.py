@@ -78,19 +78,15 @@ async def test_a_returning_worker_keeps_what_has_not_moved_and_gives_up_what_has
 
 
 @simulated
-async def test_after_two_deaths_a_task_runs_alone_and_the_third_fails_it(team):
+async def test_after_three_deaths_a_task_starts_alone_and_the_fifth_fails_it(team):
     steps = await steps_of(team)
-    for name in "xyz":
-        await steps.worker(name, concurrency=2)
-        await steps.run("hello", where=name)
     job = await steps.submit("poison", waits=True, retries=9)
-    for count in (1, 2, 3):
+    for count, name in enumerate("vwxyz", 1):
+        await steps.worker(name, concurrency=2)
         await until(lambda count=count: steps.starts.count("poison") == count)
-        if count == 3:
-            other = await steps.submit("other")
-            await asyncio.sleep(10)
-            assert other.status == "waiting"
-        await team.kill(steps.running[-1][1])
+        other = await steps.submit("other")
+        assert round(await until(lambda other=other: other.status == "done")) == (10 if count > 3 else 0)
+        await team.kill(name)
     with pytest.raises(TaskFailed, match="WorkerDied"):
         await job.result()
 

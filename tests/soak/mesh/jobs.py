@@ -17,7 +17,7 @@ from tests.soak.mesh.ways import Id
 
 RUNNING, CRASHING, ENDED = "%", "x", "#"
 DONE, RETRIES = "done", 1
-_DEATHS_UNTIL_BLAMED = 3
+_DEATHS_UNTIL_BLAMED = 5
 
 
 class _End(NamedTuple):

@@ -100,7 +100,7 @@ STORIES = {
         "after 2 kills",
     ),
     "a task that is blamed after three": (BLAMED + "crash bea 0 101; crash bea 1 101; crash cal 0 101", ""),
-    "a task that is blamed for its children": (BLAMED + CRASH * 3, "failed with WorkerDied"),
+    "a task that is blamed for its children": (BLAMED + CRASH * 5, "failed with WorkerDied"),
     "a task whose children all crash": (DIED + CRASH * 2, ""),
     "a task that is not retried after a crash": (DIED + CRASH, "1 crashes of its own"),
     "a task that fails by another's crashes": (DIED + CRASH.replace(".1", ".2") * 2, "0 crashes of its own"),

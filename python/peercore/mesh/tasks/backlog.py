@@ -20,8 +20,8 @@ from peercore.mesh.tasks.values import Shape
 _FIRST_CLAIM_PERIOD_S = 10.0
 _CLAIM_FRACTION = 0.25
 
-_Heap = list[tuple[float, int, int]]
-"""The `refusal_rank`, priority and `number` of each job in a lane. The lowest entry starts first."""
+_Entry = tuple[float, int, int]
+"""A job's `refusal_rank`, followed by its `rank`. The lowest entry of a lane starts first."""
 
 
 class Lane(NamedTuple):
@@ -58,15 +58,15 @@ class Choice(NamedTuple):
 
 
 class Backlog:
-    """A heap for each non-empty lane, in order of priority and submission.
+    """A heap for each non-empty lane, in order of `JobState.rank`.
 
     Deletion is lazy: `_jobs` says which jobs are queued, and `_head` discards the stale entries of a heap. Jobs that a
     worker has rejected are ordered by `refusal_rank` first, so that one that can never run does not block the others.
     """
 
     def __init__(self) -> None:
-        self.lanes: dict[Lane, _Heap] = {}
-        self._jobs: dict[int, tuple[JobState, _Heap, Lane]] = {}  # by the job's number
+        self.lanes: dict[Lane, list[_Entry]] = {}
+        self._jobs: dict[int, tuple[JobState, _Entry, Lane]] = {}  # by the job's number
 
     def __len__(self) -> int:
         return len(self._jobs)
@@ -78,27 +78,21 @@ class Backlog:
         """Queue a job. Return its lane, and whether that was empty."""
         lane = lane_of(job)
         heap = self.lanes.setdefault(lane, [])
-        heapq.heappush(heap, (job.refusal_rank, job.spec.priority, job.number))
-        self._jobs[job.number] = job, heap, lane
+        entry = (job.refusal_rank, *job.rank())
+        heapq.heappush(heap, entry)
+        self._jobs[job.number] = job, entry, lane
         return lane, len(heap) == 1
 
     def discard(self, job: JobState) -> bool:
         """Take a job out, and return whether it was queued. Its entry in the heap is skipped later."""
-        if entry := self._jobs.pop(job.number, None):
-            _, _, lane = entry
+        if queued := self._jobs.pop(job.number, None):
+            _, _, lane = queued
             self._head(lane)  # deletes the lane if it is empty now
-        return entry is not None
+        return queued is not None
 
     def jobs_in(self, lanes: list[Lane]) -> list[JobState]:
         """Return the jobs that wait in these lanes."""
-        found: dict[JobState, None] = {}  # a job that was queued again may have two entries in a heap
-        for lane in lanes:
-            for _, _, number in self.lanes[lane]:
-                if number in self._jobs:
-                    job, _, current_lane = self._jobs[number]
-                    if current_lane == lane:
-                        found[job] = None
-        return list(found)
+        return [job for lane in lanes for entry in self.lanes[lane] if (job := self._job_of(entry))]
 
     def choose(
         self, suits: Callable[[Lane], bool], room: Room, limit: int, now: float, max_size: float = math.inf
@@ -114,7 +108,8 @@ class Backlog:
         claim: Claim = False
         size = 0
         while heads and len(jobs) < limit and size < max_size:
-            (_, number), lane = heapq.heappop(heads)
+            (_, position), lane = heapq.heappop(heads)
+            number = abs(position)
             job = self._jobs[number][0]
             demand = lane.demand
             if room.fits(demand):
@@ -133,15 +128,17 @@ class Backlog:
                     room.withhold(claim)
         return Choice(jobs, any(lane in self.lanes for lane in suitable), claim, size)
 
+    def _job_of(self, entry: _Entry) -> JobState | None:
+        """Return the job of an entry, unless it has been taken out or queued again since."""
+        queued = self._jobs.get(abs(entry[2]))
+        return queued[0] if queued and queued[1] is entry else None
+
     def _head(self, lane: Lane) -> tuple[int, int] | None:
-        """Return the priority and number of a lane's first job. Delete the lane and return None if it is empty."""
+        """Return the rank of a lane's first job. Delete the lane and return None if it is empty."""
         heap = self.lanes.get(lane)
         while heap:
-            _, priority, number = heap[0]
-            if entry := self._jobs.get(number):
-                _, current_heap, _ = entry
-                if current_heap is heap:
-                    return priority, number
+            if self._job_of(heap[0]):
+                return heap[0][1:]
             heapq.heappop(heap)
         self.lanes.pop(lane, None)
         return None

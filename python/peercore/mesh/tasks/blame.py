@@ -10,8 +10,15 @@ died      this member saw the run alive, and then saw its process end without le
 died      the worker's next run reports that this run did not shut down gracefully (see `exits.RunMarker`)
 innocent  the worker left, was removed, is back in the same run, or reports no crash; or no evidence comes
 
-The job is queued again while its case is open. After two deaths it runs alone on a worker, and a third one fails it.
-An attempt that waits for another job is exempt from that isolation (see job_waits.py).
+The job is queued again while its case is open. After three deaths it is a *suspect*, and the fifth fails it. A suspect
+starts only on an idle worker, which it then *isolates*, so that the jobs that have died with it are blamed no further.
+
+An isolation must not keep out a job that the suspect waits for. It ends when the attempt waits for a job (see
+job_waits.py). Other kinds of waiting cannot be seen, so it also admits ordinary jobs after `ALONE_S`, and other
+suspects after `APART_S`.
+
+A poison job may therefore still take with it a suspect that starts after it. So suspects start newest first after three
+deaths, and oldest first after four, whatever their priorities. Of any two, each goes first once, and can finish.
 """
 
 from __future__ import annotations
@@ -27,6 +34,8 @@ from peercore.mesh.tasks.job_state import JobState, Placement
 from peercore.mesh.tasks.wire import SECTION, read_section
 
 SILENCE_S = 300.0
+ALONE_S = 10.0
+APART_S = 3600.0
 
 
 class _Case(NamedTuple):

@@ -35,8 +35,9 @@ from peercore.mesh.tasks.values import Shape, decode_result, encode_items, plain
 from peercore.mesh.tasks.wire import Key, read_error
 
 FINAL = ("done", "failed", "cancelled")
-DEATHS_UNTIL_ALONE = 2
-"""After this many worker crashes, a job runs alone on its worker. One more crash is then its fault, and fails it."""
+DEATHS_UNTIL_ALONE = 3
+"""After this many worker crashes, a job is a *suspect*, and starts alone on its worker (see blame.py)."""
+DEATHS_UNTIL_FAILED = 5
 DEFAULT_RETRY_DELAY_S = 0.25
 _MAX_BACKOFF_S = 300.0
 _VERSION = 1
@@ -284,11 +285,25 @@ class JobState:
         """Whether it was adopted, and `Recovery` has yet to learn if a worker is running it."""
         return bool(self.missing_inputs) and not self.inputs
 
+    @property
+    def possible_deaths(self) -> int:
+        """How many workers have died under it, or may have."""
+        return len(self.deaths) + self.suspected_crashes
+
     def demand(self) -> Demand:
         """Return the capacity that the job's next attempt occupies on a worker."""
         needs = read_needs(self.spec.needs) if self.spec.needs else ()
-        is_alone = len(self.deaths) + self.suspected_crashes >= DEATHS_UNTIL_ALONE
-        return _demand(self.kind, needs, is_alone)
+        return _demand(self.kind, needs, self.possible_deaths >= DEATHS_UNTIL_ALONE)
+
+    def rank(self) -> tuple[int, int]:
+        """Return the job's order in the backlog, lowest first. The second value is its `number`, or minus that.
+
+        Suspects go before all other jobs, in the order that blame.py explains.
+        """
+        deaths = self.possible_deaths
+        if deaths < DEATHS_UNTIL_ALONE:
+            return self.spec.priority, self.number
+        return (-2, -self.number) if deaths == DEATHS_UNTIL_ALONE else (-1, self.number)
 
     def size(self) -> int:
         """Return the bytes of its fields and inputs."""

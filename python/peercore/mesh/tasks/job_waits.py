@@ -1,8 +1,8 @@
 """Tells a worker that one of its attempts has begun to wait for another job.
 
 A job that is suspected of crashing workers runs in isolation (see blame.py). If it waited for a job that needs the same
-worker, or if the job that it waited for had to run in isolation there, neither could ever end. So from its first wait,
-an attempt neither isolates its worker nor keeps an isolated job from starting. It keeps its slot and its labels.
+worker, or if the job that it waited for had to run in isolation there, both would stall. So from its first wait, an
+attempt neither isolates its worker nor keeps an isolated job from starting. It keeps its slot and its labels.
 
 The attempt is found through the context, which its asyncio tasks, its thread and the calls of a `SyncMesh` inherit.
 """

@@ -24,8 +24,8 @@ class Demand(NamedTuple):
 
     route: str  # identifies the served class
     needs: tuple[tuple[str, float], ...] = ()
-    is_alone: bool = False  # it starts only on an idle worker, and nothing else starts there while it runs
-    has_waited: bool = False  # it has waited for another job, so a worker with only such attempts counts as idle
+    is_alone: bool = False  # it starts only on an idle worker, and nothing else starts there while this is set
+    is_exempt: bool = False  # from isolation (see blame.py), so a worker with only such attempts counts as idle
 
 
 @dataclass(slots=True)
@@ -38,7 +38,7 @@ class Room:
 
     slots: dict[str, float]  # whole numbers, typed as float because `amounts_in` also parses an offer's slots
     amounts: dict[str, float]
-    is_idle: bool = True  # no attempt has been subtracted, except those that have waited for another job
+    is_idle: bool = True  # no attempt has been subtracted, except exempt ones
 
     def fits(self, demand: Demand) -> bool:
         """Return whether an attempt could start."""
@@ -48,7 +48,7 @@ class Room:
 
     def take(self, demand: Demand, count: int = 1) -> None:
         """Subtract `count` attempts without a check, so values can go negative. For a new one, call `fits` first."""
-        self.is_idle &= demand.has_waited
+        self.is_idle &= demand.is_exempt
         if demand.route in self.slots:
             self.slots[demand.route] -= count
         for label, need in demand.needs:

@@ -40,7 +40,7 @@ from peercore.mesh.tasks.blame import CrashDetector
 from peercore.mesh.tasks.dispatcher import Dispatcher
 from peercore.mesh.tasks.hooks import Hooks
 from peercore.mesh.tasks.host import Host
-from peercore.mesh.tasks.job_state import DEATHS_UNTIL_ALONE, FINAL, JobState, OutputLocation, Placement
+from peercore.mesh.tasks.job_state import DEATHS_UNTIL_FAILED, FINAL, JobState, OutputLocation, Placement
 from peercore.mesh.tasks.keys import Keys
 from peercore.mesh.tasks.retry_advice import RetryAdvice
 from peercore.mesh.tasks.store import JobStore, Record
@@ -401,7 +401,7 @@ class Submitter:
         if placement and may_have_died:
             self._log_loss(job)
             self.blame.open_case(job, placement)
-            if job.suspected_crashes and len(job.deaths) + job.suspected_crashes > DEATHS_UNTIL_ALONE:
+            if job.suspected_crashes and job.possible_deaths >= DEATHS_UNTIL_FAILED:
                 job.postpone(_CRASH_VERDICT_WAIT_S)
         self._schedule(job)
 
@@ -414,7 +414,7 @@ class Submitter:
 
     def _on_verdict(self, job: JobState) -> None:
         """Fail a job that has crashed too many workers. Otherwise update its lane, which says if it runs alone."""
-        if len(job.deaths) > DEATHS_UNTIL_ALONE:
+        if len(job.deaths) >= DEATHS_UNTIL_FAILED:
             text = f"{len(job.deaths)} workers died while running this task"
             if job in self.unfinished:
                 logger.error("The job %r of the task %s has failed with WorkerDied: %s", job.id, job.kind, text)

@@ -39,7 +39,7 @@ from peercore.base.reused_threads import ReusedThreads
 from peercore.base.waiting import poll_until
 from peercore.members import Members
 from peercore.mesh.member_list import Member, logger
-from peercore.mesh.tasks import authors, classes
+from peercore.mesh.tasks import authors, blame, classes
 from peercore.mesh.tasks.attempt import Attempt
 from peercore.mesh.tasks.attempt_input import AttemptInput
 from peercore.mesh.tasks.base_task import BaseTask, kind_of
@@ -389,9 +389,11 @@ class Worker:
             self._demands[demand] += 1
             client.room.take(demand)
             self.working[attempt] = self._context.run(self._wire.loop.create_task, self._work(client, attempt, request))
+            if demand.is_alone:
+                self._limit_isolation(attempt)
 
     def _is_idle(self) -> bool:
-        return all(each.demand.has_waited for each in self.working)
+        return all(each.demand.is_exempt for each in self.working)
 
     def _count_working(self, route: str) -> int:
         total = 0
@@ -470,14 +472,28 @@ class Worker:
 
     def _on_job_wait(self, attempt: Attempt) -> None:
         """Learn that an attempt waits for another job. This may be called from any thread."""
-        if not attempt.demand.has_waited:
+        if not attempt.demand.is_exempt:
             with suppress(RuntimeError):  # a thread may outlive the loop
-                self._wire.loop.call_soon_threadsafe(self._exempt_from_isolation, attempt)
+                self._wire.loop.call_soon_threadsafe(partial(self._relax_isolation, attempt, is_exempt=True))
 
-    def _exempt_from_isolation(self, attempt: Attempt) -> None:
-        if attempt in self.working and not attempt.demand.has_waited:
+    def _limit_isolation(self, attempt: Attempt) -> None:
+        """Let an isolated attempt admit other jobs in time, since it may be waiting for one of them."""
+        timers = [
+            self._wire.call_later(blame.ALONE_S, partial(self._relax_isolation, attempt, is_exempt=False)),
+            self._wire.call_later(blame.APART_S, partial(self._relax_isolation, attempt, is_exempt=True)),
+        ]
+
+        def cancel_timers(_: object) -> None:
+            for timer in timers:
+                timer.cancel()
+
+        self.working[attempt].add_done_callback(cancel_timers)
+
+    def _relax_isolation(self, attempt: Attempt, *, is_exempt: bool) -> None:
+        """Admit ordinary jobs beside an attempt, and with `is_exempt` also a suspect."""
+        if attempt in self.working and not attempt.demand.is_exempt:
             self._release(attempt.demand)
-            attempt.demand = attempt.demand._replace(is_alone=False, has_waited=True)
+            attempt.demand = attempt.demand._replace(is_alone=False, is_exempt=is_exempt)
             self._demands[attempt.demand] += 1
             self._on_new_room()
 

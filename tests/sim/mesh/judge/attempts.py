@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 from tests.sim.mesh.judge.faults import APART, DOWN, FULL_DISK, STEP, STILL, between, hits, may_seem_dead, recovered_at
 from tests.sim.mesh.judge.jobs import (
+    ALONE_S,
+    DEATHS_UNTIL_ALONE,
     MAX_DEATHS,
     NO_DATABASE,
     POSTPONES,
@@ -99,11 +101,20 @@ class AttemptRules:
         return any(app.is_killed and since < app.ended_at < until for app in workers)
 
     def beside(self, attempt: Attempt) -> list[Run]:
-        """Return the other attempts that its worker has run meanwhile, before either had waited for a job."""
+        """Return the other attempts that its worker has run meanwhile, although an isolation keeps them out."""
         others = [each for each in self._jobs.attempts[attempt.run.app] if each is not attempt]
-        return [
-            each.run for each in others if each.run.begun < attempt.exempt_at and attempt.run.begun < each.exempt_at
+        overlapping = [
+            each for each in others if each.run.begun < attempt.exempt_at and attempt.run.begun < each.exempt_at
         ]
+        admits_at = attempt.run.begun + ALONE_S - SLACK_S
+        return [each.run for each in overlapping if each.run.begun < admits_at or self._is_evident_suspect(each)]
+
+    def _is_evident_suspect(self, attempt: Attempt) -> bool:
+        job = attempt.job
+        if self._jobs.fresh_starts(job) or self.count_rival_owners(job) or self.may_seem_dead(attempt):
+            return False
+        earlier = job.attempts[: job.attempts.index(attempt)]
+        return sum(map(self._is_evident_death, earlier)) >= DEATHS_UNTIL_ALONE
 
     def _judge_retry(self, earlier: list[Attempt], retry: Attempt, is_clock_right: bool) -> Iterator[Finding]:
         job = retry.job
@@ -174,7 +185,7 @@ class AttemptRules:
     def _judge_after_deaths(self, job: Job) -> Iterator[Finding]:
         deaths = 0
         for attempt in job.attempts:
-            must_run_alone = deaths >= MAX_DEATHS - 1
+            must_run_alone = deaths >= DEATHS_UNTIL_ALONE
             if must_run_alone and not self.may_seem_dead(attempt):
                 beside = self.beside(attempt)
                 yield Finding("job-alone", not beside, [job, *beside])

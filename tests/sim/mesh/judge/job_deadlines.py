@@ -9,7 +9,16 @@ from typing import TYPE_CHECKING
 from tests.sim.mesh.judge import faults as kinds
 from tests.sim.mesh.judge.attempts import AVOID_S
 from tests.sim.mesh.judge.faults import APART, DOWN, NEWS_S, STILL, Fault, between, hits, recovered_at
-from tests.sim.mesh.judge.jobs import EXIT_WAIT_S, MAX_DEATHS, NO_DATABASE, POSTPONES, ROLL_CALL_S, Job, Jobs, Wait
+from tests.sim.mesh.judge.jobs import (
+    DEATHS_UNTIL_ALONE,
+    EXIT_WAIT_S,
+    NO_DATABASE,
+    POSTPONES,
+    ROLL_CALL_S,
+    Job,
+    Jobs,
+    Wait,
+)
 from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import now
 
@@ -40,7 +49,7 @@ _MAX_JITTER = 1.2
 _REFUSAL_S = 5.0
 """A worker that has refused a job is not asked again for so long, even if it serves another class by then."""
 _SUSPICION_S = 60.0
-"""For so long after two faults, a job may be around that needs a worker for itself."""
+"""For so long after three faults, a job may be around that needs a worker for itself."""
 
 
 class Deadlines:
@@ -226,7 +235,7 @@ class Deadlines:
         recent = [each for each in self._program.faults if each.ended > now() - _SUSPICION_S]
         possible_deaths = sum(each.kind in (kinds.KILL, kinds.POWER, *APART) for each in recent)
         is_busy = any(each.waited_at == math.inf for each in self._jobs.working(worker))
-        if is_busy and possible_deaths >= MAX_DEATHS - 1:
+        if is_busy and possible_deaths >= DEATHS_UNTIL_ALONE:
             return False
         is_claimed = any(each.gpus > 1 and not self._jobs.outcome_of(each) for each in self._jobs)
         used = sum(each.gpus for each in working)

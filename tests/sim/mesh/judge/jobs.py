@@ -28,7 +28,10 @@ MAX_RESULT = (16 << 20) // SCALE
 MAX_INPUTS = (56 << 20) // SCALE
 MAX_OUTPUT = (32 << 20) // SCALE
 MAX_ERROR = 16_000
-MAX_DEATHS = 3
+DEATHS_UNTIL_ALONE = 3
+ALONE_S = 10.0
+"""After so many deaths a job starts alone, and for so long not even an ordinary job may join it."""
+MAX_DEATHS = 5
 """A job fails with `WorkerDied` after this many workers have died under it. Its last attempt must start alone."""
 TRAVEL_S = 2.0
 """Without a fault, news of a job reaches its worker or its store sooner."""

@@ -10,9 +10,11 @@ from uuid import UUID
 
 from tests.sim.mesh.judge.faults import KILL, STOP
 from tests.sim.mesh.judge.jobs import (
+    DEATHS_UNTIL_ALONE,
     EXITS,
     GIVES_UP,
     KILLS,
+    MAX_DEATHS,
     MAX_FIELDS,
     MAX_OUTPUT,
     MAX_RESULT,
@@ -100,9 +102,9 @@ class Tasks(Subject):
             await self._crash_under_a_parent(workers[0])
 
     async def _crash_under_a_parent(self, app: App) -> None:
-        """Let a job kill its submitter twice while another waits for it there. Both then need a worker alone."""
+        """Let a job kill its submitter three times while another waits for it there. Both then need a worker alone."""
         child, parent = [Job(Step(app), "Chore", Script(1.0), where=[app.name], priority=each) for each in (1, 0)]
-        child.mesh_id, child.mishaps = f"job {child.id}", [KILLS] * 2
+        child.mesh_id, child.mishaps = f"job {child.id}", [KILLS] * DEATHS_UNTIL_ALONE
         parent.child = child
         await self.program.run_on(app, self._client.submit_all([child, parent]))
         await self.program.until(lambda: child.outcomes and parent.outcomes, f"{parent} and its child have ended")
@@ -386,7 +388,7 @@ class Tasks(Subject):
         """Submit a job that kills its workers, and one that runs beside it, or waits for it on their submitter."""
         where = [self._worker_of(step, "Chore").name for _ in range(step.dice.choice((1, 1, 3)))]
         deadly, other = [Job(step, "Chore", Script(seconds), where=where) for seconds in (1, 2)]
-        deadly.mishaps = [KILLS] * 5
+        deadly.mishaps = [KILLS] * (MAX_DEATHS + 2)
         if self.program.world.dice(f"parent of {deadly.id}").random() < 0.5:
             deadly.mesh_id = f"job {deadly.id}"
             deadly.options["where"] = other.options["where"] = [step.app.name]
