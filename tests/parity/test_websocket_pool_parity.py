@@ -165,7 +165,6 @@ async def test_sending(connection_pool: Side) -> None:
 async def test_sending_to_an_offline_peer(connection_pool: Side) -> None:
     pool = connection_pool.sockets("p")
     assert await pool.send_message("p", {"n": 1}) is False
-    assert list(pool._message_queues["p"]) == [{"n": 1}]
     assert (await pool.get_metrics("p"))["messages_sent"] == 0
 
 
@@ -173,7 +172,6 @@ async def test_a_send_that_fails(connection_pool: Side) -> None:
     pool = connection_pool.sockets("p", failure_threshold=1)
     await pool.accept_connection("p", Socket(failing=("send_json",)))
     assert await pool.send_message("p", {"n": 1}) is False
-    assert list(pool._message_queues["p"]) == [{"n": 1}]
     metrics = await pool.get_metrics("p")
     assert (metrics["connections_failed"], metrics["messages_sent"]) == (1, 0)
     assert await pool.get_circuit_states() == {"p": "open"}

@@ -28,13 +28,15 @@ async def _above_the_rate(side: Side) -> Any:
     return "ImportError" if found == "ModuleNotFoundError" else found
 
 
-async def _flush(side: Side) -> Any:
+async def _unsent(side: Side) -> Any:
     pool, socket = side.sockets("p"), Socket()
     for number in range(3):
         await pool.send_message("p", {"n": number})
+    await pool.accept_connection("p", Socket(failing=("send_json",)))
+    await pool.send_message("p", {"n": 3})
     await pool.accept_connection("p", socket)
     await asyncio.sleep(0.01)
-    return [message["n"] for message in socket.sent]
+    return [[message["n"] for message in each] for each in (socket.sent, pool._message_queues["p"])]
 
 
 async def _unknown_ids(side: Side) -> Any:
@@ -155,12 +157,12 @@ DIFFERENCES = [
         compat=True,
     ),
     Difference(
-        "messages that waited for a peer",
-        "sent in order when it connects; v1.2 never sends them",
-        _flush,
-        v1_2=[],
-        native=[0, 1, 2],
-        compat=[],
+        "messages that could not be sent",
+        "not kept; v1.2 keeps them, but never sends them",
+        _unsent,
+        v1_2=[[], [0, 1, 2, 3]],
+        native=[[], []],
+        compat=[[], [0, 1, 2, 3]],
     ),
     Difference(
         "messages to ids nobody registered",

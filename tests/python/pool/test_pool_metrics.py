@@ -121,7 +121,7 @@ def test_prometheus_sees_a_websocket_pool():
 
 
 async def test_a_real_websocket_pool_tells_its_figures():
-    pool = WebSocketConnectionPool()
+    pool = WebSocketConnectionPool(max_queued_per_peer=1)
     assert pool.snapshot() == {}
     pool.register_peer("a", "ws://a", failure_threshold=1)
     await pool.send_message("a", {"n": 1})

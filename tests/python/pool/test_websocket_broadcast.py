@@ -38,7 +38,7 @@ class RecordingSocket(WebSocket):
 
 @pytest_asyncio.fixture
 async def pool():
-    made = WebSocketConnectionPool()
+    made = WebSocketConnectionPool(max_queued_per_peer=1000)
     yield made
     await made.stop()
 

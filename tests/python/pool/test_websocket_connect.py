@@ -107,7 +107,9 @@ async def test_the_handler_gets_what_comes_without_receive_message(server):
 
 
 async def test_a_killed_server_is_connected_to_again_and_gets_what_waited(server):
-    pool = await connected_pool(server, peer={"failure_threshold": 100, "max_reconnect_attempts": 100})
+    pool = await connected_pool(
+        server, peer={"failure_threshold": 100, "max_reconnect_attempts": 100}, max_queued_per_peer=3
+    )
     await server.kill()
     await until(lambda: pool.get_connection_state("p") is WebSocketState.RECONNECTING)
     assert await pool.receive_message("p") is None
@@ -247,7 +249,7 @@ async def test_against_uvicorn_and_fastapi(asgi_server):
 
 
 async def test_both_ends_are_pools():
-    inside, done = WebSocketConnectionPool(), asyncio.Event()
+    inside, done = WebSocketConnectionPool(max_queued_per_peer=1000), asyncio.Event()
     inside.register_peer("client", "")
 
     class Accepted:

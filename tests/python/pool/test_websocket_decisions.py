@@ -30,6 +30,15 @@ async def test_decision_waiting_messages_flushed_on_accept(options, sent):
     await pool.stop()
 
 
+async def test_by_default_a_message_reported_as_unsent_is_never_sent(caplog):
+    async with WebSocketConnectionPool() as pool:
+        pool.register_peer("p", "ws://127.0.0.1:1/ws")
+        assert await pool.send_message("p", {"n": 1}) is False
+        assert (await connected(pool)).sent == []
+        assert pool.snapshot()["p"]["dropped"] == 0
+    assert [record for record in caplog.records if record.levelname == "WARNING"] == []
+
+
 async def test_decision_waiting_messages_are_so_many():
     pool = make_pool()
     for number in range(1005):

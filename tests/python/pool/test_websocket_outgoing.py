@@ -90,7 +90,7 @@ async def test_the_handler_gets_messages_while_the_queue_still_goes_out():
         got.append(message)
 
     async with Raw(send_and_read_nothing) as url:
-        pool = WebSocketConnectionPool()
+        pool = WebSocketConnectionPool(max_queued_per_peer=1)
         pool.register_peer("p", url, handler)
         await pool.send_message("p", {"text": "x" * 20_000_000})
         connecting = asyncio.create_task(pool.connect("p"))

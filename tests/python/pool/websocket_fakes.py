@@ -47,9 +47,9 @@ class FakeWebSocket:
 
 
 def make_pool(**options):
-    """A pool with one registered peer, "p"; `peer` holds the keywords of its registration."""
+    """A pool with a queue and one registered peer, "p"; `peer` holds the keywords of its registration."""
     peer = options.pop("peer", {})
-    pool = WebSocketConnectionPool(**options)
+    pool = WebSocketConnectionPool(**{"max_queued_per_peer": 1000, **options})
     pool.register_peer("p", "ws://127.0.0.1:1/ws", **peer)
     return pool
 

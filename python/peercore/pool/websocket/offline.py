@@ -88,8 +88,7 @@ class OfflineMessages(MutableSequence[Message]):
         while self._limit is not None and len(self._items) > self._limit:
             self._items.popleft()
             self.dropped += 1
-            if self._limit:  # with a limit of 0, the application has chosen to handle unsent messages itself
-                self._note_loss(f"more than {self._limit} were waiting (max_queued_per_peer)")
+            self._note_loss(f"more than {self._limit} were waiting (max_queued_per_peer)")
 
     def _expire(self) -> None:
         oldest = self._clock() - self._ttl if self._ttl is not None else None

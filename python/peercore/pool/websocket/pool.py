@@ -66,7 +66,7 @@ _reader: ContextVar[asyncio.Task[None] | None] = ContextVar("reader", default=No
 
 @monitored
 class WebSocketConnectionPool:
-    """Keeps at most one WebSocket to each peer, and queues messages while a peer is not connected.
+    """Keeps at most one WebSocket to each peer, and can queue messages while a peer is not connected.
 
     Each registered peer also has a circuit breaker and metrics. `connect` opens a WebSocket to a peer, and
     `accept_connection` takes a WebSocket that the peer has opened. An accepted socket may be a ``WebSocket`` of FastAPI
@@ -90,8 +90,8 @@ class WebSocketConnectionPool:
     flush_on_accept
         Send a peer's queued messages as soon as it connects. They do not count towards `max_messages_per_minute`.
     max_queued_per_peer
-        How many messages may wait for one peer. Beyond that, the oldest is dropped with a warning. None sets no
-        limit. Use 0 if you retry unsent messages yourself, as a `DeliveryWorker` does, or they are sent twice.
+        How many messages may wait for a peer that is not connected. Beyond that, the oldest is dropped with a warning.
+        None sets no limit. With 0, a message for which `send_message` returns False is not sent later.
     queue_ttl
         The seconds after which a queued message expires. None sets no limit.
     queue_unknown_peers
@@ -120,7 +120,7 @@ class WebSocketConnectionPool:
         *,
         max_messages_per_minute: int | None = DEFAULT_MESSAGES_PER_MINUTE,
         flush_on_accept: bool = True,
-        max_queued_per_peer: int | None = 1000,
+        max_queued_per_peer: int | None = 0,
         queue_ttl: float | None = 3600.0,
         queue_unknown_peers: bool = False,
         ignore_unknown_options: bool = False,
@@ -313,7 +313,7 @@ class WebSocketConnectionPool:
         return None if (peer := self._peers_by_id.get(peer_id)) is None else peer.state
 
     def is_connected(self, peer_id: str) -> bool:
-        """Return whether the peer is connected, so that messages to it are sent instead of queued."""
+        """Return whether the peer is connected, so that messages can be sent to it."""
         return (peer := self._peers_by_id.get(peer_id)) is not None and peer.state is CONNECTED
 
     def get_connected_peers(self) -> list[str]:
@@ -408,7 +408,7 @@ class WebSocketConnectionPool:
         The connection replaces the peer's previous one. If the peer has a message handler, the pool receives the
         messages and passes them to it. Heartbeats are ping frames. The pool does not offer permessage-deflate.
 
-        While the pool reconnects, the peer's state is ``RECONNECTING`` and messages are queued. The delays between
+        While the pool reconnects, the peer's state is ``RECONNECTING`` and no message is sent. The delays between
         attempts grow, with random jitter. After `max_reconnect_attempts` failed attempts, the state is ``ERROR``.
 
         A connection that ends within 5 s does not reset the delay. It also counts as a failed attempt, unless it
@@ -656,13 +656,13 @@ class WebSocketConnectionPool:
     # -- messages
 
     async def send_message(self, peer_id: str, message: dict) -> bool:  # type: ignore[type-arg]
-        """Send a message to a peer, or queue it if that is not possible.
+        """Send a message to a peer.
 
         Returns
         -------
         bool
-            True if the message was sent. False if the peer is not connected or its socket failed. The pool then queues
-            a copy, provided that the peer is registered or the pool has `queue_unknown_peers`.
+            True if the message was sent. False if the peer is not connected or its socket failed. A pool with
+            `max_queued_per_peer` then queues a copy, if the peer is registered or the pool has `queue_unknown_peers`.
 
         Raises
         ------
@@ -694,7 +694,9 @@ class WebSocketConnectionPool:
 
     def _enqueue(self, peer_id: str, peer: Peer | None, message: Message | Broadcast) -> None:
         """Queue a copy of a message, unless it is a ping or the pool queues nothing for this id."""
-        if type(message) is not Heartbeat and ((peer and peer.config) or self._options.queue_unknown_peers):
+        if type(message) is Heartbeat or self._options.max_queued_per_peer == 0:
+            return
+        if (peer and peer.config) or self._options.queue_unknown_peers:
             copy = _core.snapshot(_unwrapped(message))
             peer = peer or self._peer_table.ensure(peer_id)
             peer.ensure_queue().put(copy)
