@@ -508,12 +508,11 @@ using Class = py::class_<Engine>;
 [[gnu::cold]] void define_expiry_watch(py::module_& module) {
   using queue::ExpiryWatch;
   py::class_<ExpiryWatch, std::shared_ptr<ExpiryWatch>>(module, "ExpiryWatch",
-                                                        "Whose expired messages become dead letters, and which did.")
+                                                        "Whether expired messages become dead letters, and which did.")
       .def(py::init<>())
       .def("add", &ExpiryWatch::add)
       .def("remove", &ExpiryWatch::remove)
       .def("is_active", &ExpiryWatch::is_active)
-      .def("recipients", &ExpiryWatch::recipients)
       .def("report", &ExpiryWatch::report)
       .def("take", [](ExpiryWatch& watch) -> py::object {
         auto id = watch.take();  // another program may have stored one that is not UTF-8

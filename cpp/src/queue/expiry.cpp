@@ -10,39 +10,21 @@ namespace peercore::queue {
 
 // ---- the watch
 
-void ExpiryWatch::add(const std::optional<std::string>& recipient) {
+void ExpiryWatch::add() {
   const MutexLock lock(mutex_);
-  ++watchers_[recipient];
+  ++watchers_;
 }
 
-void ExpiryWatch::remove(const std::optional<std::string>& recipient) {
+void ExpiryWatch::remove() {
   const MutexLock lock(mutex_);
-  const auto found = watchers_.find(recipient);
-  if (found != watchers_.end() && --found->second == 0) {
-    watchers_.erase(found);
+  if (watchers_ > 0) {
+    --watchers_;
   }
 }
 
 bool ExpiryWatch::is_active() const {
   const MutexLock lock(mutex_);
-  return !watchers_.empty();
-}
-
-bool ExpiryWatch::covers(const std::string& recipient) const {
-  const MutexLock lock(mutex_);
-  return watchers_.contains(std::nullopt) || watchers_.contains(recipient);
-}
-
-std::optional<std::vector<std::string>> ExpiryWatch::recipients() const {
-  const MutexLock lock(mutex_);
-  std::vector<std::string> names;
-  for (const auto& [recipient, count] : watchers_) {
-    if (!recipient) {
-      return std::nullopt;
-    }
-    names.push_back(*recipient);
-  }
-  return names;
+  return watchers_ > 0;
 }
 
 void ExpiryWatch::report(const std::vector<std::string>& message_ids) {
@@ -84,9 +66,8 @@ Result<bool> Queue::expire(std::size_t limit, Instant now) {
       return lease.error();
     }
     const bool may_be_in_flight = lease.value() && lease.value()->until > text;
-    if (may_be_in_flight || !config_.expiry_watch->covers(message.state.recipient_id)) {
-      std::string& earliest = scan.skipped.try_emplace(message.state.recipient_id, message.expires_at).first->second;
-      earliest = std::min(earliest, message.expires_at);
+    if (may_be_in_flight) {
+      scan.earliest_skipped = std::min(scan.earliest_skipped.value_or(message.expires_at), message.expires_at);
     } else {
       PEERCORE_RETURN_IF_ERROR(fail(message.state, message.message_id, kExpired, now));
       unsettled_expired_.push_back(message.message_id);
@@ -124,7 +105,7 @@ Result<std::string> Queue::deletable_before(const std::string& now) {
   return std::min(now, expiry_scan_.position.expires_at);
 }
 
-// Afterwards, no watched recipient has a pending message before the scan's position.
+// Afterwards, no pending message lies before the scan's position.
 Result<void> Queue::rewind_expiry_scan() {
   ExpiryScan& scan = change_expiry_scan();
   const auto rewind_to = [&scan](const std::string& expires_at) {
@@ -141,13 +122,9 @@ Result<void> Queue::rewind_expiry_scan() {
   if (const auto& earliest = added.value().earliest_expiry) {
     rewind_to(*earliest);
   }
-  std::erase_if(scan.skipped, [&](const auto& skipped) {
-    const bool is_watched = config_.expiry_watch->covers(skipped.first);
-    if (is_watched) {
-      rewind_to(skipped.second);
-    }
-    return is_watched;
-  });
+  if (const auto skipped = std::exchange(scan.earliest_skipped, std::nullopt)) {
+    rewind_to(*skipped);
+  }
   return {};
 }
 

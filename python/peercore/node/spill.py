@@ -58,6 +58,7 @@ class Spill:
             self._deliver,
             concurrency=_CONCURRENCY,
             cleanup_interval=_CLEANUP_S,
+            dead_letter_expired=False,  # `_remove_from_backlog` needs messages to end in the order of sending
             on_delivered=self._on_delivered,
             on_failed=lambda message, _: self._probe_later(message.recipient_id),
             on_dead=lambda message, _: self._remove_from_backlog(message),

@@ -431,7 +431,7 @@ class Outbox:
     def expire_soon(self) -> None:
         """Make dead letters of expired messages in the background, and report them, if the settings ask for that."""
         expiry = self._settings.expiry
-        if expiry is not None and expiry.is_active:
+        if expiry is not None:
             self._is_expiry_due = True
             if self._expiring is None:
                 self._expiring = self._spawn(self._expire(expiry), self._advance)

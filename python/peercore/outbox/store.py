@@ -151,10 +151,6 @@ class Store(Protocol):
 class Expiry(Protocol):
     """Makes dead letters of a store's expired messages. Any call of its async methods may raise."""
 
-    @property
-    def is_active(self) -> bool:
-        """Whether `scan` and `take` are worth calling."""
-
     def open(self) -> None:
         """Keep the store from deleting the messages that are to become dead letters."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from peercore.base import life_cycle, tracing
@@ -25,7 +25,7 @@ from peercore.outbox.sender import Sender, call_hook
 from peercore.outbox.store import Delivery, SendResult, Verdict
 from peercore.queue.expiry import WorkerExpiry
 from peercore.queue.full_disk import FullDiskStore
-from peercore.queue.postponement import is_postponed_automatically, postponement
+from peercore.queue.postponement import postponement
 
 if TYPE_CHECKING:
     from peercore.queue.messages import QueuedMessage
@@ -50,8 +50,7 @@ class DeliveryWorker:
     If `send` fails because of an open circuit breaker, a saturated connection pool, the WebSocket pool's rate limit, or
     a 429 with ``Retry-After``, the peer has not handled the message. The worker then postpones it for 1 to 300 s, and
     does not count the attempt. This applies only if the message's ``max_retries`` exceeds 1, and the delay ends in the
-    first half of its lifetime or at least 36 hours before it expires. From such a failure until its next delivery to
-    that recipient, the worker treats the recipient's expired messages as with `dead_letter_expired`.
+    first half of its lifetime or at least 36 hours before it expires.
 
     A message can crash the process that sends it. So after a worker has died, the next worker records each of its
     messages before it sends the recipient's next one, and treats a recipient's first such message as suspect. It sends
@@ -118,7 +117,8 @@ class DeliveryWorker:
         Make dead letters of expired messages, also of offline recipients, so that they reach `on_dead` and can be
         replayed. The worker does so at each poll. While it runs, `queue` does the same before a cleanup, and when it
         needs room. A cleanup through another queue object or process can come first, and delete them. The option has no
-        effect on a queue with ``return_expired`` or ``compat``, which still delivers expired messages.
+        effect on a queue with ``return_expired`` or ``compat``, which still delivers expired messages. With False,
+        expired messages stay pending until a cleanup deletes them.
     name
         The name of this worker in leases and logs.
 
@@ -144,7 +144,7 @@ class DeliveryWorker:
         on_failed: Callable[..., Any] | None = None,
         on_dead: Callable[..., Any] | None = None,
         cleanup_interval: float | None = None,
-        dead_letter_expired: bool = False,
+        dead_letter_expired: bool = True,
         name: str | None = None,
     ) -> None:
         if not hasattr(queue, "_outbox_store"):
@@ -157,7 +157,7 @@ class DeliveryWorker:
         self._sender = Sender(send)
         self._hooks = {"delivered": on_delivered, "retry": on_failed, "postponed": on_failed, "dead": on_dead}
         self._postponement_log = LogThrottle(1, 60.0)
-        self._expiry = WorkerExpiry(queue, read_flag("dead_letter_expired", dead_letter_expired))
+        keeps_expired = read_flag("dead_letter_expired", dead_letter_expired) and not queue._options.return_expired
         self._settings = Settings(
             name=name if name is not None else f"DeliveryWorker-{next(_numbers)}",
             logger=logger,
@@ -171,8 +171,8 @@ class DeliveryWorker:
             cleanup_s=_optional_seconds("cleanup_interval", cleanup_interval),
             send_timeout_s=_optional_seconds("send_timeout", send_timeout),
             drain_timeout_s=_optional_seconds("drain_timeout", drain_timeout, allow_zero=True),
-            postponement=self._postponement,
-            expiry=self._expiry,
+            postponement=postponement,
+            expiry=WorkerExpiry(queue) if keeps_expired else None,
             on_idle=self._note_idle,
         )
         self._counters = Counter(dict.fromkeys(_COUNTERS.split(), 0))
@@ -312,28 +312,15 @@ class DeliveryWorker:
         leases = self._outbox.schedule.leases if self._outbox is not None else {}
         return [lease.message for lease in leases if lease.phase is not Phase.REPORTING]
 
-    def _postponement(self, message: QueuedMessage, error: BaseException, now: float) -> float | None:
-        # A message that is too old to be postponed again may have been postponed before the worker was restarted.
-        if is_postponed_automatically(message, error):
-            self._expiry.postponed(message.recipient_id)
-        return postponement(message, error, now)
-
     async def _record_deliveries(self, deliveries: list[Delivery]) -> None:
         await self._store.record_deliveries(deliveries)
-        self._note_delivered({message.recipient_id for _, message in deliveries})
-
-    def _note_delivered(self, recipient_ids: Iterable[str]) -> None:
-        if self._expiry.delivered(recipient_ids) and self._outbox is not None:
-            self._outbox.expire_soon()
 
     async def _report(self, message: QueuedMessage, verdict: Verdict, result: SendResult) -> None:
         """Log a result that the store has recorded, and call its hook."""
         name = self.name
         message_id = message.message_id
         peer_id = message.recipient_id
-        if verdict == "delivered":
-            self._note_delivered((peer_id,))
-        elif verdict == "dead":
+        if verdict == "dead":
             extra = {"worker": name, "message_id": message_id, "peer_id": peer_id}
             logger.warning(
                 "%s: message %s for %.200r given up: %s", name, message_id, peer_id, result.error, extra=extra

@@ -110,10 +110,10 @@ class Engine(Protocol):
         """
 
     def expire(self, limit: int, at: int | None, /) -> Call[bool]:
-        """Make dead letters of the expired, unleased messages that the options' `expiry_watch` covers.
+        """Make dead letters of the expired, unleased messages, if the options' `expiry_watch` is active.
 
-        Looks at `limit` messages, reports the ids to the watch, and returns whether more may be left. `cleanup` spares
-        the pending messages that the watch covers, and an `enqueue` that needs room treats them as this method does.
+        Looks at `limit` messages, reports the ids to the watch, and returns whether more may be left. While the watch
+        is active, `cleanup` spares pending messages, and an `enqueue` that needs room treats them as this method does.
         """
 
     def promote(self, at: int | None, /) -> Call[object]:

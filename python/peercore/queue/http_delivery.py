@@ -113,8 +113,10 @@ class HttpDeliveryWorker(DeliveryWorker):
     pause_after_429
         With ``order="none"``, whether a 429 without ``Retry-After`` causes that pause of 1 s too. That spares a
         throttled endpoint its whole backlog. But if it throttles only some messages, they then delay its others.
-    concurrency, per_recipient, dead_letter_expired
+    concurrency, per_recipient
         As for `DeliveryWorker`, with other defaults.
+    dead_letter_expired
+        As for `DeliveryWorker`.
     **options
         The other keyword arguments of `DeliveryWorker`.
 

@@ -421,7 +421,7 @@ class PersistentOfflineQueue(QueueInspection):
                 logger.warning("%s: %d undelivered messages have expired and were deleted", self._name, count)
 
     async def _dead_letter_expired(self, now_us: int) -> None:
-        """Make dead letters of the expired messages that workers watch, and have the workers report them."""
+        """Make dead letters of the expired messages, and have the workers report them."""
         try:
             while await self._write(lambda engine: engine.expire(EXPIRY_SLICE, now_us)):
                 pass

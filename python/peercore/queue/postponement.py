@@ -53,7 +53,7 @@ def postponement(message: QueuedMessage, error: BaseException, now: float) -> fl
         has_expired = expires is not None and expires <= now
         return None if has_expired else requested_delay(error)
 
-    if not is_postponed_automatically(message, error) or (created := to_epoch(message.created_at)) is None:
+    if not _is_postponed_automatically(message, error) or (created := to_epoch(message.created_at)) is None:
         return None
 
     if (retry_after := _retry_after(error)) is not None:
@@ -69,7 +69,7 @@ def postponement(message: QueuedMessage, error: BaseException, now: float) -> fl
     return delay if now + delay <= expires - lifetime / 2 else None
 
 
-def is_postponed_automatically(message: QueuedMessage, error: BaseException) -> bool:
+def _is_postponed_automatically(message: QueuedMessage, error: BaseException) -> bool:
     """Return whether `error` postpones the message without a `RetryLater`, as long as the message is young enough."""
     is_outage = isinstance(error, PeerUnavailable) or _retry_after(error) is not None or was_rejected_by_pool(error)
     return is_outage and not (isinstance(message.max_retries, int | float) and message.max_retries <= 1)

@@ -2,7 +2,6 @@
 #include "peercore/queue/expiry.hpp"
 
 #include <memory>
-#include <optional>
 #include <string>
 #include <vector>
 
@@ -19,20 +18,14 @@ using ::testing::ElementsAre;
 using testing::FakeStore;
 using ::testing::IsEmpty;
 using testing::kNow;
-using ::testing::Optional;
 
-TEST(ExpiryWatchTest, CountsWhoWatchesEachRecipient) {
+TEST(ExpiryWatchTest, IsActiveUntilTheLastWatcherHasLeft) {
   ExpiryWatch watch;
-  watch.add("bob");
-  watch.add("bob");
-  watch.add(std::nullopt);
-  EXPECT_TRUE(watch.covers("carol"));
-  EXPECT_EQ(watch.recipients(), std::nullopt);
-  watch.remove(std::nullopt);
-  watch.remove("bob");
-  EXPECT_FALSE(watch.covers("carol"));
-  EXPECT_THAT(watch.recipients(), Optional(ElementsAre("bob")));
-  watch.remove("bob");
+  watch.add();
+  watch.add();
+  watch.remove();
+  EXPECT_TRUE(watch.is_active());
+  watch.remove();
   EXPECT_FALSE(watch.is_active());
 }
 
@@ -61,20 +54,17 @@ class Expiry : public ::testing::Test {
   Queue queue_{store_, Config{.expiry_watch = watch_}};
 };
 
-TEST_F(Expiry, MakesDeadLettersOfWatchedRecipientsOnly) {
-  store_message("other", "carol", kNow + 1s);
+TEST_F(Expiry, MakesDeadLettersOnlyWhileWatched) {
   store_message("expired", "bob", kNow + 1s);
   store_message("alive", "bob", kNow + 1h);
   EXPECT_THAT(expire_at(kNow + 2s), IsEmpty());
-  watch_->add("bob");
+  watch_->add();
   EXPECT_THAT(expire_at(kNow + 2s), ElementsAre("expired"));
   EXPECT_EQ(store_.row("expired").error, Queue::kExpired);
-  watch_->add("carol");
-  EXPECT_THAT(expire_at(kNow + 3s), ElementsAre("other"));
 }
 
 TEST_F(Expiry, ContinuesWhereTheLastScanEndedUnlessAnEarlierMessageWasStored) {
-  watch_->add(std::nullopt);
+  watch_->add();
   expire_at(kNow + 1h);
   expire_at(kNow + 2h);
   EXPECT_EQ(store_.expired_since, to_text(kNow + 1h));
@@ -83,7 +73,7 @@ TEST_F(Expiry, ContinuesWhereTheLastScanEndedUnlessAnEarlierMessageWasStored) {
 }
 
 TEST_F(Expiry, LeavesALeasedMessageToItsWorkerAndKeepsItFromACleanup) {
-  watch_->add(std::nullopt);
+  watch_->add();
   store_message("in flight", "bob", kNow + 1s);
   ASSERT_TRUE(queue_.claim({"me", 60s, 1, 1, {}, {}, true}, kNow));
   EXPECT_THAT(expire_at(kNow + 2s), IsEmpty());
@@ -93,7 +83,7 @@ TEST_F(Expiry, LeavesALeasedMessageToItsWorkerAndKeepsItFromACleanup) {
 }
 
 TEST_F(Expiry, ARollbackReportsNothingAndRepeatsTheScan) {
-  watch_->add(std::nullopt);
+  watch_->add();
   store_message("expired", "bob", kNow + 1s);
   const auto rows = store_.rows;
   ASSERT_TRUE(queue_.expire(10, kNow + 2s));

@@ -6,7 +6,6 @@ import pytest
 from queue_files import HOUR, put
 from waiting import until
 
-from peercore.errors import RetryLater
 from peercore.services.connection_pool import CircuitBreakerOpenError
 from peercore.services.persistent_offline_queue import DeliveryWorker
 
@@ -48,7 +47,7 @@ async def test_a_poll_finds_the_messages_of_an_offline_recipient_and_a_replay_de
     await queue.mark_peer_offline("bob")
     ids = [await put(queue, ttl_hours=1) for _ in range(3)]
     await put(queue, ttl_hours=3)
-    async with application.worker(queue, dead_letter_expired=True, poll_interval=0.01) as worker:
+    async with application.worker(queue, poll_interval=0.01) as worker:
         await worker.idle()
         wall_clock.advance(2 * HOUR)
         await until(lambda: len(application.dead) == 3)
@@ -64,14 +63,14 @@ async def test_more_messages_than_one_transaction_takes(queue, wall_clock, monke
     application = Application()
     ids = await asyncio.gather(*(put(queue, ttl_hours=1) for _ in range(7)))
     wall_clock.advance(HOUR)
-    async with application.worker(queue, dead_letter_expired=True) as worker:
+    async with application.worker(queue) as worker:
         await worker.idle()
         assert sorted(application.dead) == sorted(ids)
 
 
 async def test_a_message_that_another_queue_object_stores_after_its_expiry(queue, open_queue, wall_clock):
     application = Application()
-    async with application.worker(queue, dead_letter_expired=True) as worker:
+    async with application.worker(queue) as worker:
         await worker.idle()
         late = await put(open_queue(clock=lambda: wall_clock() - 2 * HOUR), ttl_hours=1)
         await worker.idle()
@@ -83,7 +82,7 @@ async def test_a_cleanup_keeps_them_only_while_the_worker_runs(queue, wall_clock
     await queue.mark_peer_offline("bob")
     first = await put(queue, ttl_hours=1)
     await put(queue, ttl_hours=3)
-    async with application.worker(queue, dead_letter_expired=True) as worker:
+    async with application.worker(queue) as worker:
         await worker.idle()
         wall_clock.advance(2 * HOUR)
         assert await queue.cleanup_expired(max_age_days=0) == 0
@@ -100,7 +99,7 @@ async def test_a_full_queue_makes_room_without_deleting_them(open_queue, wall_cl
     await queue.mark_peer_offline("bob")
     alive = await put(queue, ttl_hours=3)
     expired = await put(queue, ttl_hours=1)
-    async with application.worker(queue, dead_letter_expired=True) as worker:
+    async with application.worker(queue) as worker:
         await worker.idle()
         wall_clock.advance(2 * HOUR)
         await put(queue)
@@ -118,7 +117,7 @@ async def test_a_message_that_expires_in_flight_waits_for_its_result(queue, wall
     application = Application()
     application.send = send
     message_id = await put(queue, ttl_hours=1)
-    async with application.worker(queue, dead_letter_expired=True) as worker:
+    async with application.worker(queue) as worker:
         await worker.idle()
         await worker.idle()
     assert application.dead == ([] if is_delivered else [message_id])
@@ -130,7 +129,7 @@ async def test_a_queue_that_returns_expired_messages_still_delivers_them(open_qu
     application = Application(bob=CircuitBreakerOpenError())
     queue = open_queue(**options)
     await put(queue, ttl_hours=1)
-    async with application.worker(queue, dead_letter_expired=True) as worker:
+    async with application.worker(queue) as worker:
         await worker.idle()
         application.errors.clear()
         wall_clock.advance(2 * HOUR)
@@ -138,48 +137,15 @@ async def test_a_queue_that_returns_expired_messages_still_delivers_them(open_qu
     assert (worker.stats()["delivered"], application.dead) == (1, [])
 
 
-async def test_by_default_only_between_an_automatic_postponement_and_the_next_delivery(queue, wall_clock):
-    application = Application(bob=CircuitBreakerOpenError(), carol=RetryLater(5), dave=OSError())
-    backlog = [await put(queue, ttl_hours=1) for _ in range(3)]
-    for recipient in ("carol", "dave"):
-        await put(queue, recipient, ttl_hours=1)
-    async with application.worker(queue) as worker:
-        await worker.idle()
-        wall_clock.advance(2 * HOUR)
-        application.errors.clear()
-        await put(queue)  # its delivery comes before the next poll
-        await until(lambda: worker.stats()["delivered"])
-        await worker.idle()
-        assert sorted(application.dead) == sorted(backlog)
-
-        await queue.mark_peer_offline("bob")
-        await put(queue, ttl_hours=1)
-        wall_clock.advance(2 * HOUR)
-        await worker.idle()
-        assert await queue.cleanup_expired() == 3
-    assert sorted(await dead_ids(queue)) == sorted(backlog)
-
-
-async def test_a_cleanup_deletes_the_expired_messages_of_other_recipients(queue, wall_clock):
-    application = Application(bob=CircuitBreakerOpenError(), carol=RetryLater(5))
-    kept = await put(queue, ttl_hours=1)
-    await put(queue, "carol", ttl_hours=1.5)
-    async with application.worker(queue) as worker:
-        await worker.idle()
-        wall_clock.advance(2 * HOUR)
-        assert await queue.cleanup_expired() == 1
-    assert application.dead == [kept]
-
-
-async def test_a_new_worker_keeps_the_backlog_that_is_too_old_to_be_postponed(queue, wall_clock):
+async def test_without_the_option_a_cleanup_deletes_them_even_after_a_postponement(queue, wall_clock):
     application = Application(bob=CircuitBreakerOpenError())
-    backlog = [await put(queue, ttl_hours=1) for _ in range(3)]
-    wall_clock.advance(0.9 * HOUR)
-    async with application.worker(queue) as worker:
+    await put(queue, ttl_hours=1)
+    async with application.worker(queue, dead_letter_expired=False) as worker:
         await worker.idle()
-        wall_clock.advance(HOUR)
+        wall_clock.advance(2 * HOUR)
         await worker.idle()
-    assert sorted(application.dead) == sorted(backlog)
+        assert await queue.cleanup_expired() == 1
+    assert application.dead == await dead_ids(queue) == []
 
 
 async def test_a_stop_cancels_a_hook_that_hangs(queue, wall_clock):
@@ -191,6 +157,6 @@ async def test_a_stop_cancels_a_hook_that_hangs(queue, wall_clock):
 
     message_id = await put(queue, ttl_hours=1)
     wall_clock.advance(HOUR)
-    async with Application().worker(queue, dead_letter_expired=True, on_dead=hang, drain_timeout=0):
+    async with Application().worker(queue, on_dead=hang, drain_timeout=0):
         await entered.wait()
     assert await dead_ids(queue) == [message_id]

@@ -7,6 +7,7 @@ import itertools
 import sqlite3
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
+from types import SimpleNamespace
 
 from queue_files import WallClock
 
@@ -51,6 +52,7 @@ class FakeDeliveryQueue:
 
     def __init__(self, clock=None, retry_s=1.0):
         self._clock = clock or WallClock()
+        self._options = SimpleNamespace(return_expired=True)  # so that no worker scans it for expired messages
         self.retry_s = retry_s
         self.rows: dict[str, Row] = {}
         self.offline: set[str] = set()

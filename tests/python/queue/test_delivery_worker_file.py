@@ -212,7 +212,8 @@ async def test_what_expires_while_it_waits_its_turn_is_not_sent(queue, queue_pat
         wall_clock.advance(2 * HOUR)
         return True
 
-    async with DeliveryWorker(queue, send, lease_seconds=4 * HOUR, cleanup_interval=0.01) as worker:
+    options = {"lease_seconds": 4 * HOUR, "cleanup_interval": 0.01, "dead_letter_expired": False}
+    async with DeliveryWorker(queue, send, **options) as worker:
         await worker.idle()
         assert sent == [first]
         assert worker.stats()["expired"] == 1

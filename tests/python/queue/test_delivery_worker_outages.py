@@ -90,7 +90,7 @@ async def test_a_postponed_message_still_expires(queue, wall_clock):
     await send_due(queue, raising(RetryLater(60)))
     wall_clock.advance(61)
     assert (await send_due(queue, bool))["claimed"] == 0
-    assert await queue.cleanup_expired() == 1
+    assert len(await queue.dead_letters()) == 1
 
 
 async def test_do_not_retry_makes_a_dead_letter_at_once(queue):

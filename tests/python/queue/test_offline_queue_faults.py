@@ -402,7 +402,7 @@ async def test_cleanup_can_run_by_itself(queue, queue_path, wall_clock):
 
     await put(queue, ttl_hours=1)
     wall_clock.advance(2 * HOUR)
-    async with DeliveryWorker(queue, lambda message: True, cleanup_interval=0.001):
+    async with DeliveryWorker(queue, lambda message: True, cleanup_interval=0.001, dead_letter_expired=False):
         await until(lambda: queue.counters["cleaned_expired"] == 1)
     assert rows_of(queue_path) == []
 

@@ -128,10 +128,10 @@ class Program:
 
     async def expire(self):
         """Watch only during this step, because the two engines share the watch."""
-        self.watch.add(recipient := self.peer if self.flag else None)
+        self.watch.add()
         while await self.engine.expire(self.limit, self.at)[0]:
             pass
-        self.watch.remove(recipient)
+        self.watch.remove()
         return sorted(iter(self.watch.take, None))
 
     async def replay(self):

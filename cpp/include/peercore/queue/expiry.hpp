@@ -2,7 +2,6 @@
 
 #include <cstddef>
 #include <deque>
-#include <map>
 #include <optional>
 #include <string>
 #include <vector>
@@ -11,23 +10,18 @@
 
 namespace peercore::queue {
 
-/// Says whose expired messages become dead letters instead of being deleted, and collects the ids of those that did.
+/// Says whether expired messages become dead letters instead of being deleted, and collects the ids of those that did.
 ///
-/// It connects a queue object's workers with its engine. The workers add the recipients that they watch. The engine
-/// reports the dead letters, also those that an enqueue made to get room, and a worker takes them to call its hook.
+/// It connects a queue object's workers with its engine. Each worker that wants such dead letters adds itself. The
+/// engine reports them, also those that an enqueue made to get room, and a worker takes them to call its hook.
 ///
 /// Thread-safe. The queue object owns it, so it outlives a connection that is closed and opened again.
 class ExpiryWatch {
  public:
-  /// Watches a recipient, or all with std::nullopt, until `remove` has been called as often as `add`.
-  void add(const std::optional<std::string>& recipient);
-  void remove(const std::optional<std::string>& recipient);
-
-  /// Whether any recipient is watched.
+  /// Activates the watch, until `remove` has been called as often as `add`.
+  void add();
+  void remove();
   [[nodiscard]] bool is_active() const;
-  [[nodiscard]] bool covers(const std::string& recipient) const;
-  /// The watched recipients, or std::nullopt for all.
-  [[nodiscard]] std::optional<std::vector<std::string>> recipients() const;
 
   /// Adds the ids of dead letters whose transaction is committed.
   void report(const std::vector<std::string>& message_ids);
@@ -36,8 +30,7 @@ class ExpiryWatch {
 
  private:
   mutable Mutex mutex_;
-  /// How many watch each recipient. No entry is 0.
-  std::map<std::optional<std::string>, std::size_t> watchers_ PEERCORE_GUARDED_BY(mutex_);
+  std::size_t watchers_ PEERCORE_GUARDED_BY(mutex_) = 0;
   std::deque<std::string> reported_ PEERCORE_GUARDED_BY(mutex_);
 };
 

@@ -108,9 +108,9 @@ class Queue {
   /// Errc::message_id_conflict. Errc::queue_full and payload_too_large as the quota says. `waited`: for how long its
   /// sender has been waiting for room since `now`.
   [[nodiscard]] Result<void> enqueue(const NewMessage& message, Instant now, std::chrono::microseconds waited = {});
-  /// After `enqueue` had no room: deletes the messages that had expired then, or makes dead letters of the watched
-  /// ones. Whether there were any, so that it is worth another try. Apart from `enqueue`, which changes nothing when it
-  /// fails.
+  /// After `enqueue` had no room: deletes the messages that had expired then, or makes dead letters of them while
+  /// the ExpiryWatch is active. Whether there were any, so that it is worth another try. Apart from `enqueue`, which
+  /// changes nothing when it fails.
   [[nodiscard]] Result<bool> drop_expired();
   [[nodiscard]] Result<void> set_peer(const std::string& peer_id, bool online, Instant now);
   /// Marks the peer online and returns its first pending messages, leased if `lease` is given.
@@ -141,11 +141,11 @@ class Queue {
   [[nodiscard]] Result<std::vector<Message>> take_due(std::size_t limit, bool include_offline,
                                                       const std::optional<Lease>& lease, Instant now,
                                                       bool promotes = true);
-  /// Makes dead letters of the expired messages of watched recipients (see ExpiryWatch), unless they are leased. Looks
+  /// Makes dead letters of the expired messages while the ExpiryWatch is active, unless they are leased. Looks
   /// at `limit` messages; call again while it returns true.
   [[nodiscard]] Result<bool> expire(std::size_t limit, Instant now);
   /// Deletes a slice of what is past its time; call again after its last row while the slice is full. It deletes no
-  /// pending message of a watched recipient. While any is watched, call `expire` first, or it may spare others too.
+  /// pending message while the ExpiryWatch is active.
   [[nodiscard]] Result<Deleted> cleanup(std::chrono::microseconds max_age, RowSlice slice, Instant now);
   [[nodiscard]] Result<std::int64_t> replay(const Filter& filter, Instant expires_at, Instant now);
   [[nodiscard]] Result<Deleted> purge(const Filter& filter, RowSlice slice);
@@ -215,8 +215,8 @@ class Queue {
   struct ExpiryScan {
     ExpiryPosition position;
     bool has_more = false;  ///< the last slice was full
-    /// The earliest expiry of each recipient's messages before `position` that were leased or not watched.
-    std::map<std::string, std::string> skipped;
+    /// The earliest expiry of the messages before `position` that were leased.
+    std::optional<std::string> earliest_skipped;
     /// Later rows were stored after the scan began, and may lie before `position`.
     std::int64_t last_row = std::numeric_limits<std::int64_t>::max();
   };

@@ -324,13 +324,14 @@ class _Quota:
         return await self._delete("dropped_oldest", sql, *values) > 0
 
     async def _remove_expired(self) -> bool:
-        """Delete some expired messages, or make dead letters of the watched ones. Return whether more may be left."""
+        """Delete some expired messages, or make dead letters of them. Return whether more may be left."""
+        if not self._db.options.expiry_watch.is_active():
+            sql = _DELETE.format(f"expires_at < $1 LIMIT {_MAX_EXPIRED}")
+            return await self._delete("cleaned_expired", sql) == _MAX_EXPIRED
         dead = await writes.give_up_expired(self._db, _MAX_EXPIRED, self._now)
         for row in dead:
             self.add(row["recipient_id"], -1, -row["size"])
-        is_expired, watched = writes.deletable_expired(self._db)
-        deleted = await self._delete("cleaned_expired", _DELETE.format(f"{is_expired} LIMIT {_MAX_EXPIRED}"), watched)
-        return _MAX_EXPIRED in (len(dead), deleted)
+        return len(dead) == _MAX_EXPIRED
 
     async def _count_leased(self) -> _Quota:
         """Return what would be pending if all messages without a lease were dropped."""

@@ -33,7 +33,6 @@ _GIVE_UP = _FAILED.format(
 )
 _DELIVERED = f"""status = 'delivered', {_UNLEASED},
     error_message = CASE WHEN status <> 'pending' THEN error_message END"""
-_IS_WATCHED = "($2::text[] IS NULL OR recipient_id = ANY($2))"  # $2 is what `_watched` returns
 
 
 async def check(db: QueueSession) -> None:
@@ -188,27 +187,16 @@ async def expire(db: QueueSession, limit: int, at: int | None) -> bool:
 
 
 async def give_up_expired(db: QueueSession, limit: int, now: datetime) -> list[Any]:
-    """Make dead letters of up to `limit` expired messages that are watched and not leased. Return their rows."""
-    sql = f"""SELECT id, message_id, originals, recipient_id, octet_length(payload) AS size FROM peercore_messages
-        WHERE status = 'pending' AND expires_at <= $1 AND (lease_until IS NULL OR lease_until <= $1) AND {_IS_WATCHED}
-        ORDER BY expires_at LIMIT $3 FOR UPDATE SKIP LOCKED"""
+    """Make dead letters of up to `limit` expired, unleased messages, if the watch is active. Return their rows."""
+    sql = """SELECT id, message_id, originals, recipient_id, octet_length(payload) AS size FROM peercore_messages
+        WHERE status = 'pending' AND expires_at <= $1 AND (lease_until IS NULL OR lease_until <= $1)
+        ORDER BY expires_at LIMIT $2 FOR UPDATE SKIP LOCKED"""
     if not db.options.expiry_watch.is_active():
         return []
-    found = await db.connection.fetch(sql, now, _watched(db), limit)
+    found = await db.connection.fetch(sql, now, limit)
     await give_up(db, [(row, _core.MESSAGE_EXPIRED) for row in found], now)
     db.expired += [rows.text_of(row, "message_id") for row in found]
     return list(found)
-
-
-def deletable_expired(db: QueueSession) -> tuple[str, list[str] | None]:
-    """Return the condition for messages that expired before $1 and are not watched, and its parameter $2."""
-    return f"expires_at < $1 AND NOT {_IS_WATCHED}", _watched(db)
-
-
-def _watched(db: QueueSession) -> list[str] | None:
-    """Return the keys of the recipients whose expired messages become dead letters, or None for all."""
-    recipients = db.options.expiry_watch.recipients()
-    return None if recipients is None else [*map(rows.key, recipients)]
 
 
 async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: int, limit: int) -> Deleted:
@@ -216,11 +204,11 @@ async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: 
     now = await db.now(at)
     cutoff = rows.shifted(now, -max_age_us / 1e6)
     is_old = "coalesce(delivered_at, failed_at, created_at) < $1"
-    is_expired, watched = deletable_expired(db)
-    kinds: list[tuple[str, str, list[Any]]] = [
-        ("cleaned_expired", f"status = 'pending' AND {is_expired}", [now, watched]),
-        ("cleaned_delivered", f"status IN ('delivered', 'failed') AND delivered_at IS NOT NULL AND {is_old}", [cutoff]),
-    ]
+    kinds: list[tuple[str, str, list[Any]]] = []
+    if not db.options.expiry_watch.is_active():
+        kinds.append(("cleaned_expired", "status = 'pending' AND expires_at < $1", [now]))
+    is_delivered = "status IN ('delivered', 'failed') AND delivered_at IS NOT NULL"
+    kinds.append(("cleaned_delivered", f"{is_delivered} AND {is_old}", [cutoff]))
     if not db.options.keep_failed:
         kinds.append(("cleaned_failed", f"status = 'failed' AND delivered_at IS NULL AND {is_old}", [cutoff]))
     async with db.transaction():
