@@ -83,7 +83,7 @@ TEST_P(ForwardingSim, LossPartitionsAndRestartsLoseNothingThatIsNotReported) {
   }
 }
 
-TEST_P(ForwardingSim, NoMessageIsGivenUpWithinItsRetryWindow) {
+TEST_P(ForwardingSim, NoMessageIsGivenUpBeforeThreeConfirmTimeouts) {
   for (const std::uint64_t seed : seeds_of(GetParam())) {
     SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
     const Trouble trouble{.lost_requests = 0.3, .restarts = true, .partitions = true, .few_retries = true};
@@ -91,8 +91,8 @@ TEST_P(ForwardingSim, NoMessageIsGivenUpWithinItsRetryWindow) {
     live(network);
     expect_honest_ends(network);
     for (const auto& [id, sent] : network.sent()) {
-      const bool window_ended = sent.told_at >= sent.sent_at + HopNetwork::kRetryWindow;
-      EXPECT_TRUE(sent.confirmed || window_ended) << id << ": " << sent.reason;
+      const bool has_waited = sent.told_at >= sent.sent_at + 3 * HopNetwork::kConfirmTimeout;
+      EXPECT_TRUE(sent.confirmed || has_waited) << id << ": " << sent.reason;
     }
   }
 }

@@ -91,9 +91,9 @@ void HopNetwork::connect(std::size_t nodes) {
 void HopNetwork::start(std::size_t index) {
   Node& node = nodes_[index];
   ForwardingConfig config;
-  config.max_retries = trouble_.few_retries ? 3 : 50;
-  config.retry_window = Seconds{trouble_.few_retries ? kRetryWindow : 0};
-  config.confirm_timeout = Seconds{20};
+  config.max_retries = trouble_.few_retries ? HopMessage::kNoRetryLimit : 50;
+  config.max_accepted_sends = trouble_.few_retries ? 3 : HopMessage::kNoRetryLimit;
+  config.confirm_timeout = Seconds{kConfirmTimeout};
   config.hash_key = {random_(), random_()};
   node.core = std::make_unique<Forwarding>(node.name, config);
   node.forwarded.clear();

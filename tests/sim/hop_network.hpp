@@ -22,14 +22,14 @@ struct Trouble {
   double handler_errors = 0;
   bool restarts = false;     ///< relays lose all they know, some of them for a while
   bool partitions = false;   ///< links go for a while
-  bool few_retries = false;  ///< nodes have the default of three sends, and rely on the retry window
+  bool few_retries = false;  ///< nodes have the default limit of three sends that a hop accepts
 };
 
 /// Nodes in virtual time, connected at random, that send each other messages over the shortest ways. Everything follows
 /// from the seed.
 class HopNetwork {
  public:
-  static constexpr double kRetryWindow = 60;
+  static constexpr double kConfirmTimeout = 20;
 
   HopNetwork(std::uint64_t seed, std::size_t nodes, Trouble trouble);
 

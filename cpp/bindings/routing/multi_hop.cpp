@@ -285,13 +285,13 @@ ForwardingConfig config_of(const py::dict& given) {
   read("max_queue_size", config.max_queue_size);
   read("default_ttl", config.default_ttl_s);
   read("max_retries", config.max_retries);
+  read("max_accepted_sends", config.max_accepted_sends);
   read("clamp_incoming", config.clamp_incoming);
   read("keep_forwarded", config.keep_forwarded);
   read("has_copies", config.has_copies);
   read("sign_confirmations", config.sign_confirmations);
   read("v1_2", config.v1_2);
   read_seconds("confirm_timeout", config.confirm_timeout);
-  read_seconds("retry_window", config.retry_window);
   read_seconds("route_max_age", config.route_max_age);
   read_seconds("remember", config.remember);
   config.hash_key = value_or_raise(crypto::random_hash_key());

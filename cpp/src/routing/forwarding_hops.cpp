@@ -25,10 +25,6 @@ std::string_view previous_hop(const HopMessage& message, std::string_view own_id
 
 bool has_sends_left(const Held& held) noexcept { return held.message.retry_count < held.message.max_retries; }
 
-bool may_retry(const Held& held, Moment now) noexcept {
-  return has_sends_left(held) || (held.retry_until && now.steady < *held.retry_until);
-}
-
 }  // namespace
 
 [[gnu::flatten]] std::string_view Forwarding::next_hop(const HopMessage& message, std::string_view sender,
@@ -134,9 +130,6 @@ Forwarding::Taken Forwarding::start(Held& held, Moment now) {
   message.status = HopStatus::forwarding;
   message.last_attempt_us = now.wall_us;
   ++message.retry_count;
-  if (held.confirm && !held.retry_until && config_.retry_window > Seconds{0.0}) {
-    held.retry_until = now.steady + config_.retry_window;
-  }
   ++version_;
   Taken taken{std::string(message.id), {}};
   taken.wire.reserve(message.payload.size() + 384);
@@ -249,6 +242,7 @@ void Forwarding::accepted(Held& held, std::string_view hop, bool native, Moment 
   routes_.confirm(message.final_destination, hop, now);
   if (held.confirm && (native || !arrived)) {
     counters_.forwarded += arrived ? 0 : 1;
+    ++held.accepted_sends;
     move_until(held, unconfirmed_, now.steady + config_.confirm_timeout);
     return;
   }
@@ -266,7 +260,7 @@ void Forwarding::accepted(Held& held, std::string_view hop, bool native, Moment 
 
 void Forwarding::failed(Held& held, HopResponse response, Moment now) {
   HopMessage& message = held.message;
-  if (response == HopResponse::refused || !may_retry(held, now)) {
+  if (response == HopResponse::refused || !has_sends_left(held)) {
     ++counters_.failed;
     finish(held, HopStatus::failed, response == HopResponse::refused ? "refused" : "failed", now);
     return;
@@ -279,11 +273,6 @@ void Forwarding::failed(Held& held, HopResponse response, Moment now) {
   ++version_;
   if (response == HopResponse::declined) {
     held.due = now.steady + backoff_delay(message.retry_count - 1, config_.first_delay, config_.max_delay);
-  }
-  if (held.retry_until && !has_sends_left(held)) {
-    // The last attempt is made when the window ends, and not a whole back-off later.
-    held.due = std::min(held.due, *held.retry_until);
-    held.lane->shorten_rest(*held.retry_until);
   }
   place(held, now);
 }
@@ -330,7 +319,7 @@ void Forwarding::expire(Held& held, Moment now) {
 }
 
 void Forwarding::resend(Held& held, Moment now) {
-  if (!may_retry(held, now)) {
+  if (!has_sends_left(held) || held.accepted_sends >= config_.max_accepted_sends) {
     ++counters_.failed;
     finish(held, HopStatus::failed, "unconfirmed", now);
     return;

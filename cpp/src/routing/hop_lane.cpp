@@ -48,11 +48,4 @@ void HopLane::rest(Seconds now, Seconds first, Seconds max) noexcept {
   failures_ = std::min(failures_ + 1, 30);
 }
 
-void HopLane::shorten_rest(Seconds until) noexcept {
-  if (until < rests_until_ && !shortened_) {
-    rests_until_ = until;
-    shortened_ = true;
-  }
-}
-
 }  // namespace peercore::routing

@@ -14,7 +14,8 @@ from typing import Any, Protocol, TypedDict
 from peercore.compat import V1_2, check_compat, side
 
 NO_RETRY_LIMIT = 2**31 - 1
-_DEFAULT_MAX_SENDS = 3
+_V1_2_MAX_SENDS = 3
+_DEFAULT_MAX_ACCEPTED_SENDS = 3
 DEFAULT_MAX_PAYLOAD_BYTES = 4 * 2**20
 _MAX_ONION_PAYLOAD_BYTES = 2_000_000
 """Leaves room in one onion request for the ids that travel with the payload."""
@@ -103,16 +104,13 @@ class HopOptions:
 
     @property
     def max_sends(self) -> int:
-        """`max_retries`, or its default."""
-        # In a queue on disk, a message for an unreachable hop waits until it expires, however many attempts that takes.
-        return self.max_retries or (NO_RETRY_LIMIT if self.queue is not None else _DEFAULT_MAX_SENDS)
+        """`max_retries`, or its default, with which a message waits for its hop until it expires."""
+        return self.max_retries or (_V1_2_MAX_SENDS if self.v1_2 and self.queue is None else NO_RETRY_LIMIT)
 
     @property
-    def retry_window(self) -> float:
-        """The seconds for which `send_message_ex` keeps trying, even beyond `max_sends`. For resolved options."""
-        if self.max_retries is not None or self.v1_2:
-            return 0.0
-        return _DEFAULT_MAX_SENDS * self.confirm_timeout
+    def max_accepted_sends(self) -> int:
+        """How often `send_message_ex` sends a message that its hop accepts, but that is not confirmed."""
+        return self.max_retries or (_DEFAULT_MAX_ACCEPTED_SENDS if self.queue is None else NO_RETRY_LIMIT)
 
     def resolved(self) -> HopOptions:
         """Return the options that apply. Raises ValueError naming the option."""
@@ -152,7 +150,7 @@ class HopOptions:
             "max_queue_size": max_queue_size,
             "default_ttl": default_ttl,
             "max_retries": self.max_sends,
-            "retry_window": self.retry_window,
+            "max_accepted_sends": self.max_accepted_sends,
             "confirm_timeout": self.confirm_timeout,
             "route_max_age": self.route_max_age,
             "clamp_incoming": self.clamp_incoming,

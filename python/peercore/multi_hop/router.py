@@ -91,8 +91,8 @@ class MultiHopRouter(_core.HopRouter):
     queue
         A `PersistentOfflineQueue`. With it, a message is on disk before `send_message` returns.
     max_retries
-        How many times a message is sent at most. The default is 3, or no limit if the router has `queue`. With the
-        default and no `compat`, `send_message_ex` keeps trying for at least three times `confirm_timeout`.
+        How many times a message is sent at most. By default, the router retries until the next hop accepts the message
+        or the message expires. `send_message_ex` describes the limit for messages that are not confirmed.
     confirm_timeout
         The seconds after which `send_message_ex` sends an unconfirmed message again.
     route_max_age
@@ -315,10 +315,9 @@ class MultiHopRouter(_core.HopRouter):
         once the destination has the message. Until then the router resends the message, and the destination drops the
         duplicates. If the router is stopped, the confirmation is False at once.
 
-        With the default `max_retries` and no `compat`, the router keeps trying for three times `confirm_timeout`, which
-        is 90 s by default. The message survives an outage of the next hop of that length, or of a later hop of two
-        thirds of it. After that time and at least three sends, the next failure makes the confirmation False. With
-        `queue`, the router keeps trying until the message expires.
+        With the default `max_retries` and no `compat`, the router retries an unreachable next hop until the message
+        expires. It resends a message that the hop has accepted after `confirm_timeout`, and the confirmation is False
+        once three such sends have gone unconfirmed. With `queue`, the router resends it until it expires.
         """
         confirmation = DeliveryConfirmation()
         message_id, reason = await self._submit(destination, payload, ttl, confirmation)

@@ -59,44 +59,30 @@ TEST(ForwardingHops, AHopThatDoesNotAnswerIsTriedAgainLaterAndLater) {
   EXPECT_EQ(node.size(), 0U);
 }
 
-// Returns the seconds at which the node sends to a hop that always gives `response`.
-std::vector<int> attempts_with_window(HopResponse response, bool confirm) {
-  Node node({.retry_window = Seconds{90}});
+// Returns the seconds at which the node sends to a hop that is unreachable until `back_at`, and then gives `response`.
+std::vector<int> attempts_in_three_minutes(int back_at, HopResponse response, bool confirm) {
+  Node node({.max_retries = HopMessage::kNoRetryLimit, .max_accepted_sends = 3});
   node.send(0, confirm);
   std::vector<int> attempts;
-  for (int second = 0; second <= 90; ++second) {
+  for (int second = 0; second < 180; ++second) {
     node.tick(at(second));
     for (const std::string& id : node.taken("c", second)) {
       attempts.push_back(second);
-      node.settle("c", id, response, at(second));
+      node.settle("c", id, second < back_at ? HopResponse::unreachable : response, at(second));
     }
   }
-  EXPECT_EQ(node.counters().failed, 1U);
   return attempts;
 }
 
-TEST(ForwardingHops, AConfirmedMessageIsRetriedUntilItsWindowEnds) {
-  EXPECT_THAT(attempts_with_window(HopResponse::unreachable, true), ElementsAre(0, 1, 3, 7, 15, 31, 63, 90));
-  EXPECT_THAT(attempts_with_window(HopResponse::declined, true), ElementsAre(0, 1, 3, 7, 15, 31, 63, 90));
-  EXPECT_THAT(attempts_with_window(HopResponse::accepted_ex, true), ElementsAre(0, 30, 60));
-  EXPECT_THAT(attempts_with_window(HopResponse::refused, true), ElementsAre(0));
-  EXPECT_THAT(attempts_with_window(HopResponse::unreachable, false), ElementsAre(0, 1, 3));
-}
-
-TEST(ForwardingHops, AStreamOfEndingWindowsKeepsTheBackOff) {
-  Node node({.retry_window = Seconds{90}});
-  std::vector<int> attempts;
-  for (int second = 0; second < 240; ++second) {
-    node.send(second, true);
-    const std::vector<std::string> ids = node.taken("c", second);
-    for (const std::string& id : ids) {
-      node.settle("c", id, HopResponse::unreachable, at(second));
+TEST(ForwardingHops, OnlyAcceptedSendsCountTowardsTheirLimit) {
+  for (const bool confirm : {false, true}) {
+    for (const HopResponse response : {HopResponse::unreachable, HopResponse::declined}) {
+      EXPECT_THAT(attempts_in_three_minutes(0, response, confirm), ElementsAre(0, 1, 3, 7, 15, 31, 63, 123));
     }
-    if (!ids.empty()) {
-      attempts.push_back(second);
-    }
+    EXPECT_THAT(attempts_in_three_minutes(0, HopResponse::refused, confirm), ElementsAre(0));
   }
-  EXPECT_THAT(attempts, ElementsAre(0, 1, 3, 7, 15, 31, 63, 90, 150, 210));
+  EXPECT_THAT(attempts_in_three_minutes(0, HopResponse::accepted_ex, true), ElementsAre(0, 30, 60));
+  EXPECT_THAT(attempts_in_three_minutes(10, HopResponse::accepted_ex, true), ElementsAre(0, 1, 3, 7, 15, 45, 75));
 }
 
 TEST(ForwardingHops, TellsWhenAHopThatRestsHasSomethingAgain) {

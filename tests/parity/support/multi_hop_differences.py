@@ -39,6 +39,13 @@ async def _delivery_counted(side: Side) -> Any:
     return router.get_stats()["messages_delivered"]
 
 
+async def _max_retries(side: Side) -> Any:
+    router = side.plain("a")
+    router.add_route("d", "d", 1, ["d"], True)
+    message_id = await router.send_message("d", {})
+    return router._message_queue[message_id].max_retries
+
+
 async def _failed_send(side: Side) -> Any:
     side.away.add("d")
     router = side.router("a")
@@ -148,6 +155,7 @@ DIFFERENCES = (
         "pending",
         "forwarding",
     ),
+    Difference("max_retries of a message", "it is retried until it expires", _max_retries, 3, 2**31 - 1, 3),
     Difference("a route that leads back", "the sender would drop it", _back_to_the_sender, ["a"], [], []),
     Difference("ttl=0", "0 seconds are no hour", _ttl_of_zero, [3600], [], [3600]),
     Difference(

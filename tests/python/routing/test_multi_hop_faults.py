@@ -30,7 +30,7 @@ def in_virtual_time(scenario: Any) -> None:
 
 def test_a_failed_send_is_repeated_with_growing_pauses() -> None:
     async def scenario(nodes: Nodes) -> None:
-        a, _ = await nodes.line("a", "b")
+        a, _ = await nodes.line("a", "b", max_retries=3)
         nodes.wires["a"].away.add("b")
         message_id = await a.send_message("b", {})
         await asyncio.sleep(0.5)
@@ -385,7 +385,7 @@ def _stored(**changes: Any) -> dict[str, Any]:
     }
 
 
-@pytest.mark.parametrize("retry_count", [1, 7])  # `send_message_ex` can exceed `max_retries`
+@pytest.mark.parametrize("retry_count", [1, 7])  # the earlier run may have had a higher limit
 def test_what_was_under_way_is_sent_after_a_restart(tmp_path: Path, retry_count: int) -> None:
     path = tmp_path / "queue.json"
     path.write_text(json.dumps({"messages": [_stored(status="forwarding", retry_count=retry_count)]}))

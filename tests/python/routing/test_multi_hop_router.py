@@ -49,14 +49,13 @@ def test_a_message_crosses_several_hops_and_is_confirmed() -> None:
     ("options", "outage_s", "confirmed"),
     [
         ({}, 20, True),
-        ({}, 89, True),
-        ({}, 91, False),
-        ({"confirm_timeout": 100}, 299, True),
+        ({}, 3000, True),
+        ({}, 3601, False),
         ({"max_retries": 3}, 20, False),
         ({"compat": "v1.2"}, 20, False),
     ],
 )
-def test_a_confirmed_message_waits_three_timeouts_for_its_next_hop(
+def test_a_confirmed_message_waits_for_its_next_hop_until_it_expires(
     options: dict[str, Any], outage_s: int, confirmed: bool
 ) -> None:
     async def scenario(nodes: Nodes) -> None:
@@ -68,6 +67,36 @@ def test_a_confirmed_message_waits_three_timeouts_for_its_next_hop(
         nodes.wires["a"].away.clear()
         assert await outcome.confirmation is confirmed
         assert got == ([{}] if confirmed else [])
+
+    in_virtual_time(scenario)
+
+
+@pytest.mark.parametrize(("sender", "away"), [("a", "b"), ("b", "c")])
+def test_an_accepted_message_survives_an_outage_of_any_hop(sender: str, away: str) -> None:
+    async def scenario(nodes: Nodes) -> None:
+        a, _, c = await nodes.line(*"abc")
+        got = collector(c)
+        nodes.wires[sender].away.add(away)
+        assert await a.send_message("c", {})
+        await asyncio.sleep(3000)
+        nodes.wires[sender].away.clear()
+        await asyncio.sleep(61)
+        assert got == [{}]
+
+    in_virtual_time(scenario)
+
+
+def test_an_outage_uses_up_none_of_the_three_unconfirmed_sends() -> None:
+    async def scenario(nodes: Nodes) -> None:
+        a, *_ = await nodes.line(*"abc")
+        nodes.wires["a"].away.add("b")
+        nodes.wires["b"].away.add("c")
+        confirmation = (await a.send_message_ex("c", {})).confirmation
+        await asyncio.sleep(200)
+        nodes.wires["a"].away.clear()
+        nodes.wires["a"].sent.clear()
+        assert (await confirmation, confirmation.reason) == (False, "unconfirmed")
+        assert len(nodes.wires["a"].sent) == 3
 
     in_virtual_time(scenario)
 
@@ -150,7 +179,7 @@ def test_a_failing_handler_gets_another_chance_when_somebody_waits() -> None:
 
 def test_whoever_waits_is_told_why_it_was_in_vain() -> None:
     async def scenario(nodes: Nodes) -> None:
-        a, _ = await nodes.line("a", "b")
+        a, _ = await nodes.line("a", "b", max_retries=3)
         nodes.wires["a"].away.add("b")
         failed = (await a.send_message_ex("b", {})).confirmation
         assert await asyncio.gather(failed, failed) == [False, False]

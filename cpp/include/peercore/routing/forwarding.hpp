@@ -31,8 +31,9 @@ struct ForwardingConfig {
   Seconds first_delay{1.0};           ///< after the first failure; doubled by each further one
   Seconds max_delay{60.0};
   Seconds confirm_timeout{30.0};  ///< after which a message that is not confirmed is resent
-  Seconds retry_window{0.0};      ///< from its first send, in which such a message may exceed `max_retries`
-  Seconds remember{3600.0};       ///< how long the ids of seen messages are kept
+  /// How many sends of such a message a hop may accept. Sends that fail count only towards `max_retries`.
+  std::int32_t max_accepted_sends = HopMessage::kNoRetryLimit;
+  Seconds remember{3600.0};  ///< how long the ids of seen messages are kept
   std::size_t max_remembered = 100'000;
   Seconds route_max_age{3600.0};
   bool clamp_incoming = true;       ///< false: an incoming message's own ttl and max_hops hold, whatever they are

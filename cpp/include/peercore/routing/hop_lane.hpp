@@ -3,7 +3,6 @@
 #include <cstddef>
 #include <cstdint>
 #include <limits>
-#include <optional>
 #include <utility>
 
 #include "peercore/routing/multi_hop_message.hpp"
@@ -20,14 +19,14 @@ struct Held {
   Held(HopMessage&& taken, std::uint32_t hash) noexcept : message(std::move(taken)), id_hash(hash) {}
 
   HopMessage message;
-  Seconds deadline{0.0};               ///< when it expires
-  Seconds due{0.0};                    ///< its meaning in each stage is listed at `Forwarding::Stage`
-  std::optional<Seconds> retry_until;  ///< the end of its retry window, from its first send on
-  std::uint64_t sequence = 0;          ///< order of arrival
-  std::uint32_t begun = 0;             ///< counts resends; part of its id on the wire
-  bool own = false;                    ///< this node's application sent it
-  bool confirm = false;                ///< and waits for a confirmation
-  bool copied = false;                 ///< it is on disk, so its end is reported in `gone`
+  Seconds deadline{0.0};            ///< when it expires
+  Seconds due{0.0};                 ///< its meaning in each stage is listed at `Forwarding::Stage`
+  std::uint64_t sequence = 0;       ///< order of arrival
+  std::uint32_t begun = 0;          ///< counts resends; part of its id on the wire
+  std::int32_t accepted_sends = 0;  ///< that a hop has accepted, and that are not confirmed
+  bool own = false;                 ///< this node's application sent it
+  bool confirm = false;             ///< and waits for a confirmation
+  bool copied = false;              ///< it is on disk, so its end is reported in `gone`
   HopLane* lane = nullptr;
   Held* previous = nullptr;
   Held* next = nullptr;
@@ -56,10 +55,7 @@ class HopLane {
   [[nodiscard]] Seconds rests_until() const noexcept { return rests_until_; }
   /// The hop did not respond: the back-off doubles from `first` up to `max`.
   void rest(Seconds now, Seconds first, Seconds max) noexcept;
-  /// Ends the back-off at `until` at the latest. Works once per outage, or a stream of messages would defeat it.
-  void shorten_rest(Seconds until) noexcept;
   void responded() noexcept {
-    shortened_ = false;
     failures_ = 0;
     rests_until_ = Seconds{0.0};
   }
@@ -73,7 +69,6 @@ class HopLane {
   Held* joined_ = nullptr;  // last: those that move here from another lane come in order
   Seconds rests_until_{0.0};
   int failures_ = 0;
-  bool shortened_ = false;
 };
 
 }  // namespace peercore::routing
