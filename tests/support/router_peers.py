@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
+from peercore.errors import RetryLater
 from peercore.services.message_router import MessageRouter
 
 Sent = tuple[str, str, Any]
@@ -39,6 +40,33 @@ class Peers:
     @property
     def targets(self) -> list[str]:
         return [target for target, _, _ in self.sent]
+
+
+class DecliningPeers(Peers):
+    """Raises RetryLater instead of returning False, so that an anycast tries another agent."""
+
+    async def send_message(self, target_id: str, message_type: str, payload: Any) -> bool:
+        if await super().send_message(target_id, message_type, payload):
+            return True
+        raise RetryLater(1)
+
+
+class DiscoveringPeers(DecliningPeers):
+    """Also reaches the agents whose address the router passes. `addresses` has that argument of each send."""
+
+    def __init__(self, *peers: str, **options: Any) -> None:
+        super().__init__(*peers, **options)
+        self.addresses: list[str | None] = []
+
+    async def send_message(
+        self, target_id: str, message_type: str, payload: Any, registry_address: str | None = None
+    ) -> bool:
+        self.addresses.append(registry_address)
+        if registry_address is None or target_id in self.down:
+            return await super().send_message(target_id, message_type, payload)
+        self.sent.append((target_id, message_type, payload))
+        self.reached.append(target_id)
+        return True
 
 
 class PlainPeers(Peers):

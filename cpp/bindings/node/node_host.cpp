@@ -245,7 +245,7 @@ PyObject* NodeHost::send_one(node::Peer& peer, const link::Message& message, nod
   if (!future) {
     return nullptr;
   }
-  const node::Ticket ticket = ticket_of(future.get()) | flags;
+  const node::Ticket ticket = ticket_of(future.get()) | kSingle | flags;
   const auto sent = node_->send(peer, message, ticket);
   if (!sent) {
     const Ref unused = future_of(ticket);
@@ -600,14 +600,25 @@ void NodeHost::on_answer(node::Peer& peer, node::Ticket ticket, const link::Mess
   set_future_exception(future.get(), (payload ? take_exception() : reject(peer)).get());
 }
 
-void NodeHost::on_failed(node::Ticket ticket, const Error& error) {
+void NodeHost::on_failed(node::Ticket ticket, const Error& error) { fail_ticket(ticket, error, false); }
+
+// A batch has the ticket of its last message, and earlier ones may have arrived.
+void NodeHost::on_unsent(node::Ticket ticket, const Error& error) {
+  fail_ticket(ticket, error, (ticket & kSingle) != 0);
+}
+
+void NodeHost::fail_ticket(node::Ticket ticket, const Error& error, bool is_unsent) {
   const Ref future = future_of(ticket);
   if (unknown_ != nullptr) {
     raise_unknown(unknown_->id);
   } else {
     raise(error);
   }
-  set_future_exception(future.get(), take_exception().get());
+  const Ref exception = take_exception();
+  if (is_unsent && PyObject_SetAttrString(exception.get(), "_peercore_unsent", Py_True) < 0) {
+    PyErr_Clear();  // without the mark, callers assume that the message may have arrived
+  }
+  set_future_exception(future.get(), exception.get());
   // Retrieving the exception keeps the future from logging it.
   if ((ticket & kPosted) != 0 && !Ref::steal(PyObject_CallMethod(future.get(), "exception", nullptr))) {
     PyErr_Clear();  // it was cancelled

@@ -150,13 +150,16 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   /// For each lane, where the last message of a batch ends.
   using Ends = std::array<std::optional<link::Place>, link::kLanes>;
 
-  /// A ticket is a reference to the waiting future, plus `kPosted` if its failure may go unnoticed.
+  /// A ticket is a reference to the waiting future, plus `kPosted` if its failure may go unnoticed, and `kSingle`
+  /// if it stands for one message and not for a batch.
   static constexpr node::Ticket kPosted = 1;
+  static constexpr node::Ticket kSingle = 2;
   [[nodiscard]] static node::Ticket ticket_of(PyObject* future) noexcept {
     return reinterpret_cast<node::Ticket>(Py_NewRef(future));
   }
   [[nodiscard]] static Ref future_of(node::Ticket ticket) noexcept {
-    return Ref::steal(reinterpret_cast<PyObject*>(ticket & ~kPosted));  // NOLINT(performance-no-int-to-ptr): it was one
+    // NOLINTNEXTLINE(performance-no-int-to-ptr): it was one
+    return Ref::steal(reinterpret_cast<PyObject*>(ticket & ~(kPosted | kSingle)));
   }
 
   NodeHost(std::shared_ptr<LoopIo> driver, PyObject* deliver, PyObject* on_link, PyObject* connector, Seconds linger)
@@ -170,6 +173,9 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   void on_delivered(node::Ticket ticket) override;
   void on_answer(node::Peer& peer, node::Ticket ticket, const link::Message& response) override;
   void on_failed(node::Ticket ticket, const Error& error) override;
+  void on_unsent(node::Ticket ticket, const Error& error) override;
+  /// Fails the ticket's future. With `is_unsent`, the exception gets the mark of peercore.pool.unsent.
+  void fail_ticket(node::Ticket ticket, const Error& error, bool is_unsent);
   void on_room(node::Peer& peer) override;
   void on_link(node::Peer& peer, bool up) override;
   void on_congestion(node::Peer& peer) override;

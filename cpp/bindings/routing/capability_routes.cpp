@@ -61,28 +61,20 @@ bool remove_own_id(const CapabilityRoute& route, PyObject* endpoints) {
   return is_listed == 0 || (is_listed == 1 && PyDict_DelItem(endpoints, own_id.get()) == 0);
 }
 
-// The address of `peer`, if `peers` is a plain dict with a string for it. Otherwise null, with no error set.
-Ref configured_address(PyObject* peers, PyObject* peer) {
+// Whether `peers` is a plain dict with an address for `peer`, so that the send needs none from the registry.
+bool is_configured(PyObject* peers, PyObject* peer) {
   PyObject* const address = PyDict_CheckExact(peers) ? PyDict_GetItem(peers, peer) : nullptr;
-  return Ref::share(address != nullptr && PyUnicode_CheckExact(address) ? address : nullptr);
+  return address != nullptr && address != Py_None;
 }
 
-// A dict with the `configured_address` of each of the list `recipients`, or None if one has none or the list is empty.
-// Null with a Python error set.
-Ref configured_addresses(const CapabilityRoute& route, PyObject* recipients) {
-  const Ref peers = attribute_or_none(route.peer_service, capability_names_.peers);
-  Ref addresses = Ref::steal(peers ? PyDict_New() : nullptr);
-  for (Py_ssize_t i = 0; addresses && i < PyList_GET_SIZE(recipients); ++i) {
-    PyObject* const peer = PyList_GET_ITEM(recipients, i);
-    const Ref address = configured_address(peers.get(), peer);
-    if (!address) {
-      return Ref::share(Py_None);
-    }
-    if (PyDict_SetItem(addresses.get(), peer, address.get()) < 0) {
-      return {};
+// Whether the list `recipients` is not empty, and each of them `is_configured`.
+bool are_configured(PyObject* peers, PyObject* recipients) {
+  for (Py_ssize_t i = 0; i < PyList_GET_SIZE(recipients); ++i) {
+    if (!is_configured(peers, PyList_GET_ITEM(recipients, i))) {
+      return false;
     }
   }
-  return addresses && PyList_GET_SIZE(recipients) == 0 ? Ref::share(Py_None) : std::move(addresses);
+  return PyList_GET_SIZE(recipients) != 0;
 }
 
 // Runs a send until it ends or suspends. Returns its outcome, or a tuple of its coroutine and what that has yielded.
@@ -114,11 +106,11 @@ Ref begin_multicast(const CapabilityRoute& route, bool include_self) {
     return {};
   }
   const Ref recipients = Ref::steal(PyDict_Keys(endpoints.get()));
-  const Ref tried = recipients ? configured_addresses(route, recipients.get()) : Ref();
-  if (!tried) {
+  const Ref peers = recipients ? attribute_or_none(route.peer_service, capability_names_.peers) : Ref();
+  if (!peers) {
     return {};
   }
-  if (tried.get() == Py_None) {
+  if (!are_configured(peers.get(), recipients.get())) {
     return call_by_name(route.router, capability_names_.deliver_multicast, route.message, route.capability,
                         endpoints.get());
   }
@@ -131,7 +123,7 @@ Ref begin_multicast(const CapabilityRoute& route, bool include_self) {
     if (begun.get() != Py_True || SystemClock().monotonic() > busy_until) {
       const Ref reached = Ref::steal(PyList_GetSlice(recipients.get(), 0, i));
       return reached ? call_by_name(route.router, capability_names_.continue_multicast, route.message, endpoints.get(),
-                                    tried.get(), reached.get(), begun.get())
+                                    reached.get(), begun.get())
                      : Ref();
     }
   }
@@ -161,8 +153,7 @@ Ref begin_anycast(const CapabilityRoute& route, bool first_only) {
     return {};
   }
   PyObject* const best = PyList_GET_ITEM(ranked.get(), 0);
-  const Ref tried = configured_address(peers.get(), best);
-  if (!tried) {
+  if (!is_configured(peers.get(), best)) {
     return in_python();
   }
   const Ref begun = begin_send(route, best);
@@ -171,7 +162,7 @@ Ref begin_anycast(const CapabilityRoute& route, bool first_only) {
   }
   if (begun.get() != Py_True) {
     return call_by_name(route.router, capability_names_.continue_anycast, route.message, candidates.get(), ranked.get(),
-                        tried.get(), begun.get());
+                        begun.get());
   }
   const Ref recipients = Ref::steal(PyList_GetSlice(ranked.get(), 0, 1));
   return recipients ? delivered_to(recipients.get()) : Ref();

@@ -34,6 +34,7 @@ struct RouterObject {
   bool raise_errors;     // whether exceptions of the peer service reach the caller
   bool reports_v1_2_id;  // a result has v1.2's `message_id`, and not the id of the duplicate check
   bool multicast_self;   // a multicast goes to this node too
+  bool uses_routes;      // otherwise `routes` is only stored
   AnycastChoice anycast;
 
   auto references() noexcept { return std::array{&peer_service, &agents, &routes, &registry_peers}; }
@@ -195,7 +196,7 @@ bool goes_straight_to_target(const RouterObject& router, PyObject* strategy, PyO
   const auto lists_target = [target](PyObject* table) {
     return PyDict_GET_SIZE(table) != 0 && PyDict_Contains(table, target) != 0;
   };
-  return !lists_target(router.routes) && !lists_target(router.registry_peers) &&
+  return !(router.uses_routes && lists_target(router.routes)) && !lists_target(router.registry_peers) &&
          (router.peer_service != Py_None || lists_target(router.agents));
 }
 
@@ -328,17 +329,18 @@ AnycastChoice anycast_choice(std::string_view name) {
 }
 
 PyObject* configure(PyObject* object, PyObject* args) {
-  int v1_2 = 0, raise_errors = 0, keep_failed = 0, multicast_self = 0;
+  int v1_2 = 0, raise_errors = 0, keep_failed = 0, multicast_self = 0, uses_routes = 0;
   double keep_for = 0.0;
   Py_ssize_t max_ids = 0;
   const char* anycast = nullptr;
-  if (PyArg_ParseTuple(args, "ppdnpps:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed,
-                       &multicast_self, &anycast) == 0) {
+  if (PyArg_ParseTuple(args, "ppdnppsp:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed,
+                       &multicast_self, &anycast, &uses_routes) == 0) {
     return nullptr;
   }
   as_router(object).reports_v1_2_id = v1_2 != 0;
   as_router(object).raise_errors = raise_errors != 0;
   as_router(object).multicast_self = multicast_self != 0;
+  as_router(object).uses_routes = uses_routes != 0;
   as_router(object).anycast = anycast_choice(anycast);
   as_router(object).state->configure({Seconds{keep_for}, static_cast<std::size_t>(max_ids), keep_failed != 0});
   Py_RETURN_NONE;
@@ -370,7 +372,7 @@ PyObject* bind(PyObject* /*type*/, PyObject* args) {
 
 PyMethodDef methods[] = {
     {"_configure", configure, METH_VARARGS,
-     "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed, multicast_self, anycast)."},
+     "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed, multicast_self, anycast, uses_routes)."},
     {"_sent_ages", Guarded<sent_ages>::call, METH_NOARGS, "Return a dict: id -> seconds since the message was begun."},
     {"_sent_count", sent_count, METH_NOARGS, "Return the number of known ids."},
     {"_rank", Guarded<rank>::call, METH_VARARGS, "_rank(peers, reachable): a list of the peers, best first."},
@@ -381,7 +383,7 @@ PyMemberDef members[] = {
     {"_agents", T_OBJECT_EX, offsetof(RouterObject, agents), READONLY, "dict: agent id -> handler."},
     {"_routing_table", T_OBJECT_EX, offsetof(RouterObject, routes), READONLY, "dict: destination -> route."},
     {"_registry_peers", T_OBJECT_EX, offsetof(RouterObject, registry_peers), READONLY,
-     "dict: peer id -> the address that the router copied from the registry to the peer service."}};
+     "dict: peer id -> the address that the router copied from the registry to its node."}};
 
 }  // namespace
 

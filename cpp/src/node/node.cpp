@@ -1,6 +1,7 @@
 #include "peercore/node/node.hpp"
 
 #include <algorithm>
+#include <array>
 #include <cerrno>
 #include <utility>
 
@@ -947,15 +948,25 @@ void Node::give_up(Peer& peer, const Error& error) {
   peer.full = false;
   update_hold(peer);
   peer.session->forget_unfinished();
+  // A message is unsent only if the renewal drops it, and the renewal also resets the positions.
+  std::array<std::uint64_t, link::kLanes> unsent_after{};
+  unsent_after.fill(link::kMaxPosition);
   if (peer.session->waiting_bytes() > 0) {
     if (const auto id = link::draw_session_id()) {
+      for (std::size_t lane = 0; lane < link::kLanes; ++lane) {
+        unsent_after[lane] = peer.session->written(static_cast<link::Lane>(lane));
+      }
       peer.session->renew(id.value());
     }
   }
   fail_requests(peer, error, false);
-  for (const Ticket ticket : peer.deliveries.take_all()) {
+  for (const auto& [ticket, lane, end] : peer.deliveries.take_all()) {
     shaping().forget_deadline(ticket);
-    observer_.on_failed(ticket, error);
+    if (end > unsent_after[static_cast<std::size_t>(lane)]) {
+      observer_.on_unsent(ticket, error);
+    } else {
+      observer_.on_failed(ticket, error);
+    }
   }
   for (const Linked& linked : std::exchange(peer.linked, {})) {
     linked(error);

@@ -24,6 +24,7 @@ from peercore.base.url import parse_url, scheme_of
 from peercore.base.waiting import wait_for
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, UnknownPeer
 from peercore.node.http_post import MessageRefused, envelope, post
+from peercore.pool import unsent
 
 if TYPE_CHECKING:
     from peercore.pool.manager import PooledConnectionManager
@@ -195,6 +196,7 @@ class HttpPeers:
             logger.warning("Not delivered: %s", refusal, extra={"peer_id": peer_id, "message_type": message_type})
             if refusal.temporary and self._has_queue:
                 raise LinkLost(str(refusal)) from refusal
+            unsent.report(unsent.is_marked(refusal))
             return False
         return True
 
@@ -224,7 +226,10 @@ class HttpPeers:
                     raise NodeClosed("the node was stopped before the peer accepted the message") from refusal
                 try:
                     return await self._post(peer_id, peer, message_type, payload)
-                except MessageRefused as error:
+                except NodeError as error:
+                    unsent.mark(error, unsent.is_marked(error) and unsent.is_marked(refusal))  # every attempt counts
+                    if not isinstance(error, MessageRefused):
+                        raise
                     refusal = error
         raise refusal
 

@@ -49,6 +49,7 @@ from peercore.node.peers import Peers, PeerTable
 from peercore.node.runtime import Runtime
 from peercore.node.send_queues import Batch, SendQueues, key_of, wait_until
 from peercore.node.spill import Spill
+from peercore.pool import unsent
 from peercore.transports.host import Host
 
 if TYPE_CHECKING:
@@ -647,9 +648,13 @@ class Node(_core.NodeCalls):
         def attempt() -> _core.LoopFuture | None:
             return core.send(peer_id, message_type, payload, *options, end - clock.monotonic())
 
-        sent = attempt() if key_of(peer_id, options.priority) not in self._waiters else None
-        if sent is None:
-            sent = await self._queues.retry_until(end, core, peer_id, attempt, options.priority)
+        try:
+            sent = attempt() if key_of(peer_id, options.priority) not in self._waiters else None
+            if sent is None:
+                sent = await self._queues.retry_until(end, core, peer_id, attempt, options.priority)
+        except (UnknownPeer, SendQueueFull) as error:
+            unsent.mark(error)
+            raise
         arrived: bool = await sent
         return arrived
 
@@ -739,15 +744,18 @@ class Node(_core.NodeCalls):
 
     # -- as v1.2's peer service, for MessageRouter
 
+    @unsent.reporter
     async def send_message(self, target_id: str, message_type: str, payload: Any) -> bool:
         """Send a message like `send`, but return False where `send` raises a `NodeError`. This is v1.2's method.
 
         It still raises `NodeClosed` if the node is not running at the time of the call.
         """
         self._runtime.require_core()
+        unsent.report(False)  # `send` also returns False for a message that it has stored for later
         try:
             return await self.send(target_id, message_type, payload)
-        except NodeError:
+        except NodeError as error:
+            unsent.report(unsent.is_marked(error))
             return False
 
     async def broadcast_message(

@@ -23,6 +23,7 @@ from peercore import _core
 from peercore.base import tracing
 from peercore.base.url import ascii_url
 from peercore.base.waiting import wait_for
+from peercore.pool import unsent
 from peercore.pool.aiohttp_exchange import AiohttpExchange, require_aiohttp
 from peercore.pool.basic_auth import basic_authorization
 from peercore.pool.body import EMPTY, Body
@@ -78,6 +79,7 @@ async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> 
     ends = None if call.deadline is None else time.monotonic() - _age(first) + call.deadline
     for file in call.body.files:
         file.begin_upload()
+    may_be_taken = False  # unlike `call.sent`, it stays true if a later attempt gets a 429
     try:
         if admission is None:
             admission = await peer.admit()
@@ -88,6 +90,7 @@ async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> 
                 call.status = 0
                 exchange, info = await _start_attempt(peer, call, taken_over, ends)
                 call.status = exchange.status
+                may_be_taken |= bool(info.history)
                 await _prepare_to_raise(call, exchange)
                 value = await result_of(call, exchange, info)
             except Exception as failed:
@@ -101,6 +104,8 @@ async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> 
                 if isinstance(value, _Refusal):
                     raise value.error
                 return value
+            finally:
+                may_be_taken |= call.sent and call.status != TOO_MANY_REQUESTS
             delay = _next_delay(peer, call, error, retries, ends)
             if not await _record_failure(peer, admission, error, delay):
                 metrics.record_failure()
@@ -112,6 +117,9 @@ async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> 
                 raise _public_error(peer, error) from None
             metrics.record_retry()
             call.bind(peer.registration)  # a retry follows a new URL, API key or proxy
+    except Exception as raised:
+        unsent.mark(raised, not may_be_taken)
+        raise
     finally:
         for file in call.body.files:
             file.end_upload(sent=call.sent)

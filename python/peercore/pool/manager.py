@@ -28,6 +28,7 @@ from peercore.base.native import native
 from peercore.base.options import Unpack
 from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
+from peercore.pool import unsent
 from peercore.pool.attempts import FirstAttempt, perform, perform_maybe_traced
 from peercore.pool.body import json_body
 from peercore.pool.breaker import CircuitBreaker, apply_settings, breaker_for, states_of
@@ -615,7 +616,7 @@ class PooledConnectionManager(_core.HttpPool):
     def _peer(self, peer_id: str) -> Peer:
         peer = self._find_peer(peer_id)
         if peer is None:
-            raise PeerNotRegisteredError(f"Peer {peer_id} not registered")
+            raise unsent.mark(PeerNotRegisteredError(f"Peer {peer_id} not registered"))
         return peer
 
     def _read(self, peer: Peer, method: str, path: str, read_response: bool, options: dict[str, Any]) -> Call:

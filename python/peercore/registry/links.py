@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
@@ -146,14 +147,11 @@ class LinkGossip:
             if address is not None and node_id not in self._node.links and self._lacks_links():
                 self._follow(node_id, address)
 
-            # This has the signature that `moves.resend` needs: it takes a list of peers, and returns a result for each.
-            async def attempt(_peers: object = None) -> list[bool]:
-                return [await self._node.send_message(node_id, TYPE, message)]
-
+            attempt = partial(self._node.send_message, node_id, TYPE, message)
             # The peer may have moved. `moves.follow` tests a new link address with a handshake, but any other address
             # can be tested only by sending to it.
-            if await attempt() == [False] and address is not None and not address.startswith(moves.LINK_SCHEMES):
-                await moves.resend(self._node, {node_id: address}, attempt)
+            if not await attempt() and address is not None and not address.startswith(moves.LINK_SCHEMES):
+                await moves.resend(self._node, node_id, address, attempt)
         finally:
             self._sending.discard(task)
             self._waiting[node_id] -= 1

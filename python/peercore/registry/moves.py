@@ -1,17 +1,15 @@
 """Updates a peer's address when a registry reports that the peer has moved.
 
 An agent may restart at another address, but the registry must not simply overwrite an address that the application
-chose. This module therefore remembers which addresses came from a registry. `follow` and `unfollow` work on a `Node`.
-`resend` works on any *peer service* that, like a `Node`, has a read-only mapping ``peers`` and a method ``add_peer``.
+chose. This module therefore remembers which addresses came from a registry.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import weakref
-from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeGuard
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
 from peercore.base.url import without_credentials
 
@@ -41,6 +39,16 @@ def add_listed(node: Node, peer_id: str, address: str) -> None:
 def _is_shown_as(address: str | None, shown: str | None) -> bool:
     """Return whether `shown`, a value of `Node.peers`, is `address`. That mapping omits passwords."""
     return address is not None and shown in (address, without_credentials(address))
+
+
+def is_configured(node: Node, peer_id: str) -> bool:
+    """Return whether the application has set the peer's current address with `add_peer`."""
+    given = _given.get(node, {})
+    if (added := _added_addresses(node, peer_id)) is not None:
+        return added is not given.get(peer_id)
+    if (by_http := node._http.peers.get(peer_id)) is None:
+        return False
+    return peer_id not in given or by_http.url != _listed[node][peer_id].strip()
 
 
 def follow(node: Node, peer_id: str, address: str) -> bool:
@@ -82,44 +90,18 @@ def probe(node: Node, peer_id: str, address: str) -> None:
     attempt.add_done_callback(lambda _: attempt.cancelled() or attempt.exception())
 
 
-async def resend(
-    service: Any,
-    listed: Mapping[str, Any],
-    send: Callable[[list[str]], Awaitable[list[bool]]],
-    tried: Mapping[str, Any] | None = None,
-) -> set[str]:
-    """After failed sends, try the peers for which a registry lists another address; return those that were reached.
-
-    These keep the new address, the others get theirs back. `send` says for each peer whether the message arrived.
-    `tried` has the peers' addresses from before the failed sends. Another failed send may have replaced them since.
-    """
-    if not (isinstance(getattr(service, "peers", None), Mapping) and hasattr(service, "add_peer")):
-        return set()
-    previous = {}
-    moved = []
-    for peer_id, address in listed.items():
-        known = service.peers.get(peer_id)
-        if differs(known, address):
-            with contextlib.suppress(ValueError):
-                service.add_peer(peer_id, address)
-                previous[peer_id] = known
-                moved.append(peer_id)
-        elif known and tried and differs(tried.get(peer_id), address):
-            moved.append(peer_id)
-    reached: set[str] = set()
+async def resend(node: Node, peer_id: str, address: str, send: Callable[[], Awaitable[bool]]) -> None:
+    """After a failed send, call `send` again if a registry lists another `address`. The node keeps it if that works."""
+    known = node.peers.get(peer_id)
+    if not known or known.rstrip("/") == address.rstrip("/"):
+        return
     try:
-        if moved:
-            arrived = await send(moved)
-            reached = {peer_id for peer_id, ok in zip(moved, arrived, strict=True) if ok}
+        node.add_peer(peer_id, address)
+    except ValueError:  # registry entries are untrusted
+        return
+    arrived = False
+    try:
+        arrived = await send()
     finally:
-        for peer_id in previous.keys() - reached:
-            if service.peers.get(peer_id) == listed[peer_id]:
-                service.add_peer(peer_id, previous[peer_id])
-    return reached
-
-
-def differs(known: Any, listed: Any) -> TypeGuard[str]:
-    """Return whether both are addresses, and differ in more than a trailing slash."""
-    if not (known and isinstance(known, str) and isinstance(listed, str)):
-        return False
-    return known.rstrip("/") != listed.rstrip("/")
+        if not arrived and node.peers.get(peer_id) == address:
+            node.add_peer(peer_id, known)

@@ -10,9 +10,9 @@ A message for any one agent with some capability takes these steps:
    case, the core does the other steps too, until a send fails or has to wait. `steps` then continues that send.
 2. `stack` finds the application's registry, and asks it for the agents with the capability.
 3. `router` ranks these candidates, or `round_robin` rotates them, as the `options` say.
-4. The peer service sends the message. If it lacks the candidate's address, `addresses` copies that from the registry,
-   or `lending` supplies it for this send. After a failure, the router tries the next candidate. A multicast sends to
-   all of them through `fan_out`. `added_peers` removes such peers from a `Node` when their agents leave.
+4. The peer service sends the message. `addresses` decides whether it gets the candidate's address from the registry.
+   If the candidate certainly did not take the message, the router tries the next one. A multicast sends to all of them
+   through `fan_out`. `added_peers` makes such agents peers of a `Node`, until they leave.
 5. `delivery` turns the outcomes into lists of recipients and errors, which the caller gets as a `result`.
 
 Terms:

@@ -1,4 +1,4 @@
-"""Removes the peers that a router added to a `Node`, once their agents have left the registry.
+"""Makes a registry's agents peers of a `Node`, follows their moves, and removes them once they have left.
 
 A node keeps every peer that it is given, and a broadcast waits ``give_up_after`` seconds for one that is gone. The
 application cannot remove these peers itself, because it never added them.
@@ -40,16 +40,40 @@ class AddedPeers:
         self.present: set[str] = set()
         self.departed: dict[str, object] = {}  # peer -> its last heartbeat, in the order of departure
 
-    def add(self, node: Node, peer: str, address: str) -> None:
-        """Add a peer that the node does not know. Raises ValueError for an invalid id or address."""
-        moves.add_listed(node, peer, address)
-        self.record(peer, address)
+    def offer(self, node: Node, peer: str, address: str) -> None:
+        """Give the node the registry's address of an agent, unless the application has configured one.
 
-    def record(self, peer: str, address: str) -> None:
+        Raises ValueError if the node does not know the peer, and its id or address is invalid.
+        """
+        if peer not in node.peers:
+            self._add(node, peer, address)
+        elif moves.is_configured(node, peer):
+            self._copied.pop(peer, None)
+        elif moves.follow(node, peer, address):  # the agent has dialled this node, which had no address for it
+            self._record(node, peer, address)
+        elif peer in self._copied:
+            self._copied[peer] = address
+
+    def refresh(self, node: Node, registry: Any, peer: str) -> None:
+        """Follow a peer whose address came from the registry, if the registry has another one by now."""
+        agent = _look_up(registry, [peer]).get(peer)
+        if agent is not None and agent.endpoint != self._copied[peer] and peer in node.peers:
+            self.offer(node, peer, agent.endpoint)
+
+    def _add(self, node: Node, peer: str, address: str) -> None:
+        moves.add_listed(node, peer, address)
+        self._record(node, peer, address)
+
+    def _record(self, node: Node, peer: str, address: str) -> None:
         """Record that the router has given the node its first address for a peer."""
         self._copied[peer] = address
         self.present.add(peer)
         self.departed.pop(peer, None)
+        # Bound the records by dropping the peers that the application has removed from the node.
+        if len(self.present) > len(known := node.peers):
+            for removed in self.present.difference(known):
+                self.present.remove(removed)
+                self._copied.pop(removed, None)
 
     async def broadcast(self, node: Node, registry: Any, message_type: str, payload: Any) -> dict[str, bool]:
         """Broadcast through the node, and remove the added peers that have left the registry and are not reached.
@@ -136,7 +160,7 @@ class AddedPeers:
             self._copied.pop(peer, None)
         elif agent is not None:
             with contextlib.suppress(ValueError):  # registry entries are untrusted
-                self.add(node, peer, agent.endpoint)
+                self._add(node, peer, agent.endpoint)
 
     def _remove(self, node: Node, peer: str, last_heartbeat: object) -> None:
         self.present.remove(peer)

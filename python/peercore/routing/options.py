@@ -28,7 +28,7 @@ class RouterOptions:
     anycast_strict_target: bool = False
     multicast_self: bool = False
     multicast_concurrency: int = 100
-    use_routing_table: bool = True
+    use_routing_table: bool = False
     compat: str | None = None
 
     def resolved(self) -> RouterOptions:

@@ -9,10 +9,9 @@ a send fails or has to wait, it calls `_continue_multicast` or `_continue_anycas
 
 The base class is in ``cpp/bindings/routing/message_router.cpp``. It implements the methods marked ``@native``, and
 provides `_configure`, `_rank`, `_sent_count` and `_sent_ages`. It also holds `_peer_service`, `_routing_table`,
-`_agents` (the local handlers by id) and `_registry_peers` (the addresses that were copied from the registry).
+`_agents` (the local handlers by id) and `_registry_peers` (the addresses that a node got from the registry).
 
-Several methods take `unconfirmed`, which has the registry's address for each peer whose address in the peer service is
-missing or different.
+An *endpoint* is an agent's address according to the registry.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from __future__ import annotations
 import inspect
 import math
 import sys
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from datetime import datetime, timedelta, timezone
 from functools import partial
 from itertools import islice
@@ -32,6 +31,8 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.waiting import wait_for
+from peercore.outbox.errors import RetryLater
+from peercore.pool import unsent
 from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
 from peercore.routing.delivery import (
@@ -44,7 +45,6 @@ from peercore.routing.delivery import (
     summarize_direct,
 )
 from peercore.routing.fan_out import OnWait, fan_out
-from peercore.routing.lending import Lender, own_address
 from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
@@ -77,8 +77,8 @@ class MessageRouter(_core.MessageRouter):
     peer_service
         The object that sends the messages. It needs the dict ``peers``, from peer ids to URLs. It also needs the
         methods ``send_message(peer, type, payload)`` and ``broadcast_message(type, payload)``, which may be plain or
-        async. If ``send_message`` also has a parameter ``registry_address``, it gets the URL of an agent that the
-        router has found in the registry. By default, the router uses the process's peer service once there is one.
+        async. If ``send_message`` also has a parameter ``registry_address``, it gets the registry's URL of an agent
+        that is not in ``peers``. By default, the router uses the process's peer service once there is one.
     dedup_failed
         Also remember the id of a message that reached no peer. A retry of that message is then refused.
     dedup_ttl
@@ -91,6 +91,10 @@ class MessageRouter(_core.MessageRouter):
         With ``"ranked"``, an anycast tries up to three candidates, the best one first. With ``"first"``, it tries only
         the first candidate in the registry. With ``"round_robin"``, the candidates of each capability take turns. An
         anycast then tries up to three too, and the share of a candidate that fails is spread evenly over the others.
+
+        An anycast goes on to the next candidate only if the previous one certainly did not take the message. A `Node`,
+        ``peer_messaging`` and the connection pool's errors tell the router so. Any other ``send_message`` or handler
+        can raise `peercore.errors.RetryLater`. Any other failure ends the anycast.
     anycast_strict_target
         Let an anycast fail if its target is unreachable, even if it also names a capability.
     multicast_self
@@ -98,7 +102,8 @@ class MessageRouter(_core.MessageRouter):
     multicast_concurrency
         How many sends of a multicast may run at once.
     use_routing_table
-        If a message's target is not in ``peers``, send the message to the next hop of the target's route.
+        If a message's target is not in ``peers``, send the message to the next hop of the target's route. The
+        message does not name its target, so set this only if your hops know how to forward it.
     compat
         ``"v1.2"`` selects v1.2's behaviour for all of these options.
 
@@ -129,7 +134,7 @@ class MessageRouter(_core.MessageRouter):
         asyncio.run(main())
     """
 
-    __slots__ = ("_added_peers", "_lender", "_message_handlers", "_options", "_registry", "_round_robins")
+    __slots__ = ("_added_peers", "_address_parameter", "_message_handlers", "_options", "_registry", "_round_robins")
 
     def __init__(
         self,
@@ -143,7 +148,7 @@ class MessageRouter(_core.MessageRouter):
         anycast_strict_target: bool = False,
         multicast_self: bool = False,
         multicast_concurrency: int = 100,
-        use_routing_table: bool = True,
+        use_routing_table: bool = False,
         compat: str | None = None,
     ) -> None:
         options = RouterOptions(
@@ -171,6 +176,7 @@ class MessageRouter(_core.MessageRouter):
             options.dedup_failed,
             options.multicast_self,
             options.anycast,
+            options.use_routing_table,
         )
         self._options = options
         self._registry: Any = None
@@ -191,7 +197,7 @@ class MessageRouter(_core.MessageRouter):
     def peer_service(self, service: Any) -> None:
         self._peer_service = service or stack.find_peer_service()
         self._registry_peers.clear()
-        self._lender = Lender()
+        self._address_parameter = addresses.AddressParameter()
         self._added_peers = AddedPeers(self._registry_peers)
 
     @property
@@ -279,10 +285,10 @@ class MessageRouter(_core.MessageRouter):
     # -- routes
 
     def add_route(self, destination: str, next_hop: str, metric: int = 1) -> None:
-        """Send the messages for `destination` to the peer `next_hop`. The route replaces an earlier one.
+        """Record that `destination` is reached through the peer `next_hop`. The route replaces an earlier one.
 
-        The router uses the route only if `destination` is not a peer itself. The next hop gets the message unchanged,
-        and has to forward it. `metric` is stored, but has no effect.
+        The router uses the route only with `use_routing_table`, and only if `destination` is not a peer itself. The
+        next hop gets the message unchanged, and has to forward it. `metric` is stored, but has no effect.
         """
         self._routing_table[destination] = {
             "next_hop": next_hop,
@@ -351,8 +357,8 @@ class MessageRouter(_core.MessageRouter):
             if target in self._added_peers.departed:
                 self._added_peers.add_if_listed(service, self.registry, target)
             else:
-                addresses.refresh(service, self.registry, self._registry_peers, target)
-        return summarize_direct(target, await self._send_to_one(message, target, endpoint))
+                self._added_peers.refresh(service, self.registry, target)
+        return summarize_direct(target, await self._send_to(target, message, endpoint))
 
     async def _deliver_broadcast(self, message: Message) -> Delivery:
         """Send to all peers: through the peer service's `broadcast_message`, or one by one if it has none."""
@@ -379,7 +385,7 @@ class MessageRouter(_core.MessageRouter):
                 if self._added_peers.present:
                     self._added_peers.remove_crashed(self._peer_service, self.registry)
         else:
-            outcomes = await self._sync_and_send(message, dict.fromkeys(service.peers))
+            outcomes = await self._fan_out(message, dict.fromkeys(service.peers))
         recipients, failed, errors = summarize(outcomes)
         return recipients, failed, ([] if recipients else ["All sends failed"]) + ([] if self._options.v1_2 else errors)
 
@@ -398,16 +404,11 @@ class MessageRouter(_core.MessageRouter):
             return [], [], [f"No agents found with capability: {capability}"]
         if not service and endpoints.keys().isdisjoint(self._agents):
             return [], list(endpoints), []
-        tried = addresses.configured(service, endpoints)
-        if tried is None:
-            return summarize(await self._sync_and_send(message, endpoints))
-        outcomes = await fan_out(self._send, message, endpoints, self._options.multicast_concurrency)
-        if all_arrived(outcomes):
-            return list(outcomes), [], []
-        return summarize(await self._resend_to_moved(message, outcomes, endpoints, tried))
+        outcomes = await self._fan_out(message, endpoints)
+        return (list(outcomes), [], []) if all_arrived(outcomes) else summarize(outcomes)
 
     async def _continue_multicast(
-        self, message: Message, endpoints: dict[str, Any], tried: dict[str, str], reached: list[str], begun: Begun
+        self, message: Message, endpoints: dict[str, Any], reached: list[str], begun: Begun
     ) -> Delivery:
         """Finish a multicast of the base class, which has `reached` the first peers and `begun` the next send."""
         remaining = list(endpoints)[len(reached) :]
@@ -417,9 +418,7 @@ class MessageRouter(_core.MessageRouter):
 
         outcomes: dict[str, Outcome] = dict.fromkeys(reached, True)
         outcomes |= await fan_out(send, message, remaining, self._options.multicast_concurrency)
-        if all_arrived(outcomes):
-            return list(outcomes), [], []
-        return summarize(await self._resend_to_moved(message, outcomes, endpoints, tried))
+        return (list(outcomes), [], []) if all_arrived(outcomes) else summarize(outcomes)
 
     async def _deliver_anycast_to(self, message: Message, target: str, capability: str | None) -> Delivery:
         """Send to the target if it is reachable, or else to one agent with the capability."""
@@ -464,30 +463,38 @@ class MessageRouter(_core.MessageRouter):
             order = _ranked_attempts(self._rank(tuple(candidates), reachable), reachable)
         outcomes: dict[str, Outcome] = {}
         for peer in order:
+            is_local = peer in self._agents
             try:
-                outcomes[peer] = await self._send_to_one(message, peer, candidates[peer])
+                outcomes[peer] = await self._send_to(peer, message, candidates[peer])
             finally:  # a send that the caller's timeout cancels has failed too
                 if round_robin:
                     round_robin.record(peer, outcomes.get(peer) is True)
-            if outcomes[peer] is True:
+            if not self._was_not_taken(outcomes[peer], is_local=is_local):
                 break
         return summarize_anycast(outcomes, notes)
 
     async def _continue_anycast(
-        self, message: Message, candidates: dict[str, Any], ranked: list[str], tried: str, begun: Begun
+        self, message: Message, candidates: dict[str, Any], ranked: list[str], begun: Begun
     ) -> Delivery:
-        """Finish an anycast of the base class, which has `begun` a send to the best candidate's address `tried`."""
-        best = ranked[0]
-        outcomes = {best: await finish(begun)}
-        if outcomes[best] is not True:
-            outcomes = await self._resend_to_moved(message, outcomes, {best: candidates[best]}, {best: tried})
+        """Finish an anycast of the base class, which has `begun` a send to the best candidate."""
+        outcome = await finish(begun)
         if self._options.anycast == FIRST:
-            return summarize_direct(best, outcomes[best])
+            return summarize_direct(ranked[0], outcome)
+        outcomes = {ranked[0]: outcome}
+        is_local = False
         for peer in ranked[1:_MAX_ANYCAST_ATTEMPTS]:
-            if True in outcomes.values():
+            if not self._was_not_taken(outcome, is_local=is_local):
                 break
-            outcomes[peer] = await self._send_to_one(message, peer, candidates[peer])
+            is_local = peer in self._agents
+            outcome = outcomes[peer] = await self._send_to(peer, message, candidates[peer])
         return summarize_anycast(outcomes)
+
+    def _was_not_taken(self, outcome: Outcome, *, is_local: bool) -> bool:
+        """Return whether the agent certainly did not take the message of the send that has just ended in this task."""
+        if isinstance(outcome, bool):
+            return not outcome and unsent.was_reported(self._peer_service.send_message)
+        # A local handler may have done its work before a request of its own failed.
+        return isinstance(outcome, RetryLater) or (not is_local and unsent.is_marked(outcome))
 
     def _update_registry_peers(self, service: Any) -> None:
         """Follow the departures, returns and moves of the peers whose addresses came from the registry."""
@@ -495,7 +502,7 @@ class MessageRouter(_core.MessageRouter):
         if added.departed:
             added.add_returned(service, self.registry)
         for peer in self._registry_peers.keys() - added.departed.keys():
-            addresses.refresh(service, self.registry, self._registry_peers, peer)
+            added.refresh(service, self.registry, peer)
 
     def _round_robin(self, capability: str | None) -> RoundRobin:
         """Return the rotation of a capability, from an LRU cache."""
@@ -518,74 +525,36 @@ class MessageRouter(_core.MessageRouter):
         """
         raise _not_a_router(self)
 
-    async def _send_to_one(self, message: Message, peer: str, endpoint: str | None) -> Outcome:
-        """Send to one peer, and follow it if it has moved. `endpoint` is its address in the registry."""
-        configured = addresses.configured(self._peer_service, (peer,))
-        if configured is None:
-            return (await self._sync_and_send(message, {peer: endpoint}))[peer]
-        outcome = await self._send(peer, message, peer, None)
-        if outcome is True:
-            return True
-        return (await self._resend_to_moved(message, {peer: outcome}, {peer: endpoint}, configured))[peer]
+    def _send_to(self, peer: str, message: Message, endpoint: Any, on_wait: OnWait = None) -> Awaitable[Outcome]:
+        """Send once to a peer: by its route, at its configured address, or at `endpoint` if the service takes that."""
+        next_hop = self._next_hop(peer) if peer in self._routing_table else peer
+        has_endpoint = endpoint and isinstance(endpoint, str)  # a registry can hold anything
+        if has_endpoint and next_hop == peer and not self._options.v1_2 and peer not in self._agents:
+            service = self._peer_service
+            if self._address_parameter.exists_in(service):
+                if not addresses.has_address(service, peer):
+                    return self._send(peer, message, peer, on_wait, endpoint)
+            elif addresses.is_node(service):
+                return self._send_through_node(peer, message, endpoint, on_wait)
+        return self._send(peer, message, next_hop, on_wait)
 
-    async def _sync_and_send(self, message: Message, endpoints: Mapping[str, Any]) -> dict[str, Outcome]:
-        """Send through a peer service that may first need `endpoints`, the peers' addresses in the registry or None."""
-        service = self._peer_service
-        unconfirmed = {} if self._options.v1_2 else addresses.sync(service, endpoints, self._agents, self._added_peers)
-        known = addresses.known_to(service)
-        tried = {peer: own_address(known, peer) for peer in unconfirmed}
-        missing = {peer: address for peer, address in unconfirmed.items() if tried[peer] is None}
-        outcomes = await self._fan_out(message, endpoints, missing)
-        return await self._resend_to_moved(message, outcomes, unconfirmed, tried)
-
-    async def _resend_to_moved(
-        self, message: Message, outcomes: dict[str, Outcome], endpoints: Mapping[str, Any], tried: Mapping[str, Any]
-    ) -> dict[str, Outcome]:
-        """Try the registry's address of each peer that was not reached at the one `tried`. Return all outcomes."""
-        if self._options.v1_2:
-            return outcomes
-        unconfirmed = {
-            peer: endpoint
-            for peer, endpoint in endpoints.items()
-            if endpoint and endpoint != tried[peer] and peer not in self._agents
-        }
-        if not unconfirmed:
-            return outcomes
-        if failed := {peer: address for peer, address in unconfirmed.items() if outcomes[peer] is not True}:
-            reached = await addresses.resend(self._peer_service, failed, tried, partial(self._fan_out, message))
-            outcomes |= dict.fromkeys(reached, True)
-        addresses.remember(self._peer_service, unconfirmed, self._registry_peers, self._added_peers)
-        return outcomes
-
-    async def _fan_out(self, message: Message, peers: Collection[str], given: Mapping[str, str]) -> dict[str, Outcome]:
-        """Send to `peers`, by their routes if they have any. `given` has the addresses that the peer service needs."""
-
-        def send(peer: str, message: Message, next_hop: str, on_wait: OnWait) -> Awaitable[Outcome]:
-            if peer in self._routing_table:
-                next_hop = self._next_hop(peer)
-            if peer in given:
-                return self._send_to_address(peer, message, next_hop, on_wait, given[peer])
-            return self._send(peer, message, next_hop, on_wait)
-
-        return await fan_out(send, message, peers, self._options.multicast_concurrency)
-
-    async def _send_to_address(
-        self, peer: str, message: Message, next_hop: str, on_wait: OnWait, address: str
-    ) -> Outcome:
-        """Like `_send`, for a peer whose `address` the peer service does not have."""
-        service = self._peer_service
-        send = partial(self._send, peer, message, next_hop, on_wait)
+    async def _send_through_node(self, peer: str, message: Message, endpoint: str, on_wait: OnWait) -> Outcome:
         try:
-            if next_hop == peer and self._lender.accepts_address(service):
-                return await send(address)
-            if addresses.has_mutable_peers(service):
-                return await self._lender.lend(service, peer, address, send)
-            addresses.add(service, peer, address, self._added_peers)
+            self._added_peers.offer(self._peer_service, peer, endpoint)
         except Exception as error:
             if self._options.raise_transport_errors:
                 raise
-            return error
-        return await send()
+            return unsent.mark(error)
+        return await self._send(peer, message, peer, on_wait)
+
+    def _fan_out(self, message: Message, endpoints: Mapping[str, Any]) -> Awaitable[dict[str, Outcome]]:
+        """Send to several peers. `endpoints` has None for those that the registry has no address for."""
+
+        def send(peer: str, message: Message, _next_hop: str, on_wait: OnWait) -> Awaitable[Outcome]:
+            return self._send_to(peer, message, endpoints[peer], on_wait)
+
+        is_plain = addresses.are_configured(self._peer_service, endpoints)
+        return fan_out(self._send if is_plain else send, message, endpoints, self._options.multicast_concurrency)
 
     def _next_hop(self, target: str) -> str:
         """Return the peer to send to: the next hop if `target` has a route and is not a peer, or else `target`."""

@@ -57,7 +57,8 @@ TEST(DeliveriesTest, GivesBackWhatIsLeftOnce) {
   deliveries.add({Lane::small, 2}, 2);
   deliveries.add({Lane::large, 1}, 3);
   EXPECT_THAT(acknowledge(deliveries, {Lane::small, 1}), ElementsAre(1));
-  EXPECT_THAT(deliveries.take_all(), ElementsAre(2, 3));
+  EXPECT_THAT(deliveries.take_all(),
+              ElementsAre(::testing::FieldsAre(2, Lane::small, 2), ::testing::FieldsAre(3, Lane::large, 1)));
   EXPECT_THAT(deliveries.take_all(), IsEmpty());
 }
 

@@ -5,10 +5,13 @@ In the form of registry_differences.py.
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 from difference import Difference
 from message_router_sides import Peers, Side, fields_of
+
+from peercore.errors import RetryLater
 
 
 async def _retry(side: Side) -> Any:
@@ -24,8 +27,18 @@ async def _effective_id(side: Side) -> Any:
 
 
 async def _failover(side: Side) -> Any:
-    router = side.router(Peers("a", "b", down=("a",)), "a", "b")
-    result = await router.route_message({"msg_id": "m"}, side.strategy("anycast"), capability="cap")
+    def send_message(peer: str, *_: Any) -> Any:
+        if peer == "a":
+            raise RetryLater(1)
+        return asyncio.sleep(0, True)
+
+    service: Any = Peers("a", "b")
+    service.send_message = send_message
+    router = side.router(service, "a", "b")
+    try:
+        result = await router.route_message({"msg_id": "m"}, side.strategy("anycast"), capability="cap")
+    except RetryLater:
+        return "raised"
     return fields_of(result)[2:]
 
 
@@ -42,18 +55,17 @@ async def _self(side: Side) -> Any:
 
 
 async def _only_registered(side: Side) -> Any:
-    router = side.router(Peers("b"), "b", "c")
+    async def send_message(peer: str, message_type: str, payload: Any, registry_address: str | None = None) -> bool:
+        return peer == "b" or registry_address is not None
+
+    service: Any = Peers("b")
+    service.send_message = send_message
+    router = side.router(service, "b", "c")
     return (await router.route_message({"msg_id": "m"}, side.strategy("multicast"), capability="cap")).recipients
 
 
 async def _partial_broadcast(side: Side) -> Any:
     return (await side.router(Peers("a", "b", down=("b",))).route_message({}, side.strategy("broadcast"))).errors
-
-
-async def _routes(side: Side) -> Any:
-    router = side.router(Peers("b"))
-    router.add_route("far", "b")
-    return (await router.route_message({"msg_id": "m"}, target="far")).success
 
 
 async def _exceptions(side: Side) -> Any:
@@ -75,12 +87,12 @@ DIFFERENCES = [
     Difference("a failed message, again", "nobody has got it", _retry, False, True, False),
     Difference("id of a result", "the one it is known by", _effective_id, "unknown", "n", "unknown"),
     Difference(
-        "anycast when the first fails",
+        "anycast when the first does not take it",
         "another can do it as well",
         _failover,
-        ([], ["a"], ["Send failed"]),
-        (["b"], ["a"], ["Failed to send to a"]),
-        ([], ["a"], ["Send failed"]),
+        "raised",
+        (["b"], ["a"], ["Failed to send to a: RetryLater: retry in 1 s"]),
+        "raised",
     ),
     Difference(
         "anycast to somebody else than the target",
@@ -100,7 +112,6 @@ DIFFERENCES = [
         ["b"],
     ),
     Difference("errors of a broadcast", "one for each", _partial_broadcast, [], ["Failed to send to b"], []),
-    Difference("the routing table", "it is there to be used", _routes, False, True, False),
     Difference("exceptions of the service", "a result says it", _exceptions, "raised", _DIVIDED, "raised"),
     Difference("a strategy by its value", "it says as much", _by_value, False, True, True),
 ]

@@ -98,9 +98,9 @@ async def test_a_router_passes_it_the_addresses_of_agents(is_first_configured):
             service.peers[agents[0]] = outdated
         for agent in router.registry.agents:
             agent.endpoint = old.url
-        assert (await router.route_message({"msg_type": "note"}, "multicast", capability="cap")).recipients == agents
-    assert sorted(each["recipient_id"] for each in old.got) == agents
-    assert service.peers == ({agents[0]: old.url} if is_first_configured else {})
+        result = await router.route_message({"msg_type": "note"}, "multicast", capability="cap")
+    assert sorted(each["recipient_id"] for each in old.got) == result.recipients == agents[is_first_configured:]
+    assert service.peers == ({agents[0]: outdated} if is_first_configured else {})
 
 
 async def test_discovered_agents_keep_their_connections_until_they_are_idle(monkeypatch):

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 from node_pairs import identity
 from registry_baseline import baseline
-from router_peers import Peers, router_for
+from router_peers import router_for
 from waiting import until
 
 from benchmarks.servers import reusable_address
@@ -122,13 +122,10 @@ async def test_a_v1_2_node_learns_the_address_of_one_that_restarted_with_an_empt
 
 
 @pytest.mark.parametrize("strategy", ["anycast", "multicast"])
-@pytest.mark.parametrize("configured", [False, True])
-async def test_a_router_reaches_an_agent_at_its_new_link_address(strategy, configured):
+async def test_a_router_reaches_an_agent_at_its_new_link_address(strategy):
     agent = identity(2).peer_id
     async with Node(identity(1)) as node:
         router = router_for(node, agent)
-        if configured:
-            node.add_peer(agent, f"tcp://{NOWHERE}")
         for _ in range(2):
             async with Node(identity(2)) as instance:
                 instance.on("message", lambda _: None)
@@ -146,18 +143,6 @@ async def test_a_router_leaves_an_old_instance_that_still_answers():
             router.registry.agents[0].endpoint = url
             assert (await router.route_message({"to": url}, "anycast", capability="cap")).success
     assert (new_url in str(new), new_url in str(old)) == (True, False)
-
-
-@pytest.mark.parametrize(
-    ("answering", "kept"),
-    [({"http://proxy", "http://a"}, "http://proxy"), ({"http://a"}, "http://a"), (set(), "http://proxy")],
-)
-async def test_a_configured_address_gives_way_only_to_one_that_works(answering, kept):
-    service = Peers()
-    service.peers["a"] = "http://proxy"
-    service.send_message = lambda peer, *_: service.peers[peer] in answering
-    result = await router_for(service, "a").route_message({}, "multicast", capability="cap")
-    assert (result.success, service.peers) == (bool(answering), {"a": kept})
 
 
 def registered(monkeypatch, endpoint):

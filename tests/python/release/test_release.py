@@ -25,6 +25,9 @@ INTENDED_BREAKS = {
     "peercore bench: --gate is gone",
     "peercore.mesh.sync_parts:SyncTasks: the default of serve was None, is required",
     "peercore.mesh.sync_parts:SyncTasks: the default of schedule was None, is required",
+    "peercore.services.connection_pool:WebSocketConnectionPool: the default of max_queued_per_peer was 1000, is 0",
+    "peercore.services.message_router:MessageRouter: the default of use_routing_table was True, is False",
+    "peercore.services.persistent_offline_queue:DeliveryWorker: the default of dead_letter_expired was False, is True",
 }
 
 

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from router_peers import Peers, refuse, router_for
+from router_peers import DecliningPeers, Peers, refuse, router_for
 
 from peercore.services.message_router import MessageRouter, RoutingStrategy
 
@@ -65,7 +65,7 @@ async def test_decision_anycast_choice() -> None:
 
 
 async def test_decision_anycast_choice_tries_three() -> None:
-    service = Peers("a", "b", "c", "d", down=("a", "b", "c"))
+    service = DecliningPeers("a", "b", "c", "d", down=("a", "b", "c"))
     router = router_for(service, "a", "b", "c", "d")
     result = await router.route_message({}, ANYCAST, capability="cap")
     assert (result.success, result.failed_recipients, result.errors[0]) == (False, ["a", "b", "c"], "Send failed")
@@ -114,7 +114,7 @@ async def test_decision_broadcast_errors() -> None:
 
 
 async def test_decision_routing_table() -> None:
-    for options, target in (({}, "b"), ({"use_routing_table": False}, "far"), (V1_2, "far")):
+    for options, target in (({}, "far"), ({"use_routing_table": True}, "b"), (V1_2, "far")):
         service = Peers("b")
         router = router_for(service, **options)  # type: ignore[arg-type]
         router.add_route("far", "b")

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from node_pairs import identity
-from router_peers import Peers, hang, refuse, router_for
+from router_peers import DecliningPeers, DiscoveringPeers, Peers, hang, refuse, router_for
 
 from peercore import Node
 from peercore.services import registry as own_registry
@@ -73,7 +73,7 @@ async def test_messages_without_an_id_are_never_duplicates() -> None:
 
 
 async def test_anycast_tries_the_likeliest_and_then_the_next() -> None:
-    service = Peers("b", "c", down=("b",))
+    service = DecliningPeers("b", "c", down=("b",))
     router = router_for(service, "unknown", "b", "c")
     result = await router.route_message({}, ANYCAST, capability="cap")
     assert (result.success, result.recipients) == (True, ["c"])
@@ -93,36 +93,13 @@ async def test_an_unreachable_target_of_anycast_is_told() -> None:
 
 
 async def test_multicast_leaves_this_node_out_and_reaches_agents_that_are_no_peers() -> None:
-    service: Any = Peers("b")
+    service: Any = DiscoveringPeers("b")
     service.entity_id = "me"
     router = router_for(service, "me", "b", "c")
     result = await router.route_message({}, MULTICAST, capability="cap")
     assert result.recipients == ["b", "c"]
     assert service.targets == ["b", "c"]
-    assert service.peers == {"b": "http://b"}  # c was known while it was sent to
-
-
-@pytest.mark.parametrize("url", ["http://c", "http://new"])
-async def test_a_peer_that_is_registered_while_it_is_sent_to_stays(url: str) -> None:
-    async def register(peer: str) -> None:
-        assert service.peers[peer] == "http://c"
-        service.peers[peer] = url
-
-    service = Peers(act=register)
-    assert (await router_for(service, "c").route_message({}, MULTICAST, capability="cap")).recipients == ["c"]
-    assert service.peers == {"c": url}
-
-
-async def test_an_agent_that_is_no_peer_stays_known_until_the_last_send_to_it_has_ended() -> None:
-    gates = [asyncio.Event() for _ in range(3)]
-    service = Peers(act=lambda _: gates[len(service.sent) - 1].wait())
-    router = router_for(service, "c")
-    sends = [asyncio.create_task(router.route_message({}, MULTICAST, capability="cap")) for _ in gates]
-    await asyncio.sleep(0)
-    for gate, send in zip(gates, sends, strict=True):
-        gate.set()
-        assert (await send).recipients == ["c"]
-    assert service.peers == {}
+    assert service.peers == {"b": "http://b"}
 
 
 @pytest.mark.parametrize(("strategy", "options"), [(MULTICAST, {}), (ANYCAST, {}), (ANYCAST, {"anycast": "first"})])
@@ -134,28 +111,6 @@ async def test_a_node_reaches_agents_that_only_the_registry_knows(strategy: Any,
         router.registry.agents[0].endpoint = agent.addresses[0]
         assert (await router.route_message({"n": 1}, strategy, capability="cap")).recipients == [agent.peer_id]
         assert got == [{"n": 1}]
-
-
-@pytest.mark.parametrize("strategy", [RoutingStrategy.DIRECT, BROADCAST])
-async def test_an_address_from_the_registry_follows_the_registry(strategy: RoutingStrategy) -> None:
-    async def connect(peer: str) -> None:
-        if service.peers[peer] == "http://dead":
-            raise ConnectionError
-
-    service = Peers("configured", act=connect)
-    service.peers["c"] = "http://dead"
-    router = router_for(service, "configured", "c")
-    router.registry.find_by_id = {agent.entity_id: agent for agent in router.registry.agents}.get
-    assert (await router.route_message({}, MULTICAST, capability="cap")).recipients == ["configured", "c"]
-    for agent in router.registry.agents:
-        agent.endpoint = "http://moved"
-    assert (await router.route_message({}, strategy, "c")).success
-    await router.route_message({}, strategy, "configured")
-    assert service.peers == {"configured": "http://configured", "c": "http://moved"}
-    service.peers["c"] = "http://proxy"  # the user's choice from now on
-    router.registry.agents[1].endpoint = "http://moved-again"
-    await router.route_message({}, strategy, "c")
-    assert service.peers["c"] == "http://proxy"
 
 
 @pytest.mark.parametrize("distributed", [False, True])
@@ -175,26 +130,6 @@ async def test_a_node_follows_an_agent_that_has_moved(tmp_path: Any, distributed
             while agent.peer_id in node.links:  # a lost link has no event
                 await asyncio.sleep(0.005)
         assert got == [{"n": 0}, {"n": 1}, {"n": 2}]
-
-
-@pytest.mark.parametrize("strategy", [MULTICAST, ANYCAST])
-async def test_all_concurrent_messages_follow_an_agent_that_has_moved(strategy: RoutingStrategy) -> None:
-    class Service:
-        def __init__(self) -> None:
-            self.peers = {"b": "http://old"}
-
-        async def send_message(self, peer: str, message_type: str, payload: Any) -> bool:
-            address = self.peers[peer]
-            await asyncio.sleep(0)
-            return address == "http://new"
-
-    service = Service()
-    router = MessageRouter(service)
-    router.registry = DistributedRegistry("here")
-    await router.registry.register_local("b", "Agent", "http://new", ["cap"])
-    results = await asyncio.gather(*(router.route_message({"n": n}, strategy, capability="cap") for n in range(3)))
-    assert [result.recipients for result in results] == [["b"]] * 3
-    assert service.peers == {"b": "http://new"}
 
 
 async def test_a_slow_peer_of_a_multicast_delays_nobody() -> None:
@@ -222,9 +157,9 @@ async def test_a_broadcast_names_those_it_did_not_reach() -> None:
     assert result.errors == ["Failed to send to b", "Failed to send to d"]
 
 
-async def test_the_routing_table_is_used() -> None:
+async def test_the_routing_table_is_used_on_request() -> None:
     service = Peers("gateway", "b")
-    router = router_for(service)
+    router = router_for(service, use_routing_table=True)
     router.add_route("far", "gateway")
     router.add_route("b", "gateway")
     result = await router.route_message({"msg_type": "t"}, target="far")

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from manual_clock import ManualClock
 from node_pairs import identity
-from router_peers import Peers, hang, refuse, router_for
+from router_peers import DecliningPeers, DiscoveringPeers, Peers, hang, refuse, router_for
 from v12_servers import v12_server
 from waiting import until
 
@@ -45,14 +45,6 @@ async def cancelled_anycast(router):
 # -- anycast
 
 
-@pytest.mark.parametrize("mode", ["ranked", "round_robin"])
-async def test_anycast_fails_over_when_a_send_raises(mode):
-    router = router_for(Peers("a", "b", act=only_for("a", refuse)), "a", "b", anycast=mode)
-    result = await anycast(router)
-    assert (result.recipients, result.failed_recipients) == (["b"], ["a"])
-    assert result.errors == ["Failed to send to a: ConnectionError: no way to a"]
-
-
 async def test_anycast_avoids_an_agent_at_which_the_caller_timed_out():
     router = router_for(Peers("a", "b", act=only_for("a", hang)), "a", "b")
     await cancelled_anycast(router)
@@ -60,7 +52,7 @@ async def test_anycast_avoids_an_agent_at_which_the_caller_timed_out():
 
 
 async def test_a_round_robin_does_not_retry_at_an_agent_at_which_the_caller_timed_out():
-    service = Peers(*"abc", down=("b",), act=only_for("c", hang))
+    service = DecliningPeers(*"abc", down=("b",), act=only_for("c", hang))
     router = router_for(service, *"acb", anycast="round_robin")
     await anycast(router)
     await cancelled_anycast(router)
@@ -75,14 +67,14 @@ async def test_anycast_avoids_an_agent_whose_error_reached_the_caller():
 
 
 async def test_anycast_prefers_a_registered_agent_to_failing_peers():
-    router = router_for(Peers(*"abc", down=tuple("abc")), *"abcd")
+    router = router_for(DiscoveringPeers(*"abc", down=tuple("abc")), *"abcd")
     await anycast(router)
     result = await anycast(router)
     assert (result.recipients, result.failed_recipients) == (["d"], [])
 
 
 async def test_unreachable_registered_agents_leave_an_attempt_for_a_recovered_peer():
-    service = Peers("a", down=tuple("abcdefgh"))
+    service = DiscoveringPeers("a", down=tuple("abcdefgh"))
     router = router_for(service, *"abcdefgh")
     await anycast(router)
     service.down.remove("a")
@@ -96,7 +88,7 @@ async def test_unreachable_registered_agents_leave_an_attempt_for_a_recovered_pe
 async def caller(tmp_path):
     clock = ManualClock(time.time())
     async with Node(identity(1)) as node:
-        router = MessageRouter(node)
+        router = MessageRouter(node, use_routing_table=True)
         router.registry = ServiceRegistry(tmp_path, auto_save=False, clock=clock)
         yield SimpleNamespace(node=node, router=router, registry=router.registry, clock=clock)
         await node.stop(0)
@@ -265,11 +257,11 @@ async def test_an_unregistered_v1_2_service_gets_broadcasts_until_it_stops(calle
     assert list(caller.node.peers) == []
 
 
-@pytest.mark.parametrize("added", ["before", "at an old address", "afterwards"])
+@pytest.mark.parametrize("added", ["before", "afterwards"])
 async def test_a_peer_that_the_application_added_stays(caller, added):
     async with running_agent(caller) as agent:
-        if added != "afterwards":
-            caller.node.add_peer(AGENT, agent.addresses[0] if added == "before" else NOWHERE)
+        if added == "before":
+            caller.node.add_peer(AGENT, agent.addresses[0])
         assert (await anycast(caller.router)).success
         if added == "afterwards":
             caller.node.add_peer(AGENT, agent.addresses[0])

@@ -13,7 +13,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from router_peers import Agents, Peers, PlainPeers, hang, python_deliveries, refuse, router_for
+from router_peers import Agents, DecliningPeers, Peers, PlainPeers, hang, python_deliveries, refuse, router_for
 
 from peercore.services.message_router import MessageRouter, RoutingStrategy
 from peercore.services.registry import ServiceRegistry
@@ -442,6 +442,14 @@ async def test_a_send_to_known_peers_is_native_with_any_options(strategy: Any, o
     assert called == (["_deliver", "_deliver_broadcast"] if RoutingStrategy(strategy) is BROADCAST else [])
 
 
+async def test_a_route_that_is_only_stored_keeps_a_send_native() -> None:
+    router = router_for(Peers("a", "b"))
+    router.add_route("b", "a")
+    with python_deliveries() as called:
+        assert (await router.route_message({}, target="b")).success
+    assert called == []
+
+
 @pytest.mark.parametrize("strategy", list(RoutingStrategy))
 async def test_with_compat_only_a_message_that_was_routed_has_v1_2s_id(strategy: RoutingStrategy) -> None:
     router = router_for(Peers("a"), "a", compat="v1.2")
@@ -476,7 +484,7 @@ async def test_the_native_start_of_a_delivery_gives_the_results_of_python(
 
     seen = []
     for capability in ("cap", SlowName("cap")):
-        service = Peers(*known, down=tuple(down), act=act)
+        service = (Peers if "compat" in options else DecliningPeers)(*known, down=tuple(down), act=act)
         service.entity_id = "c" if options else "d"
         router = router_for(service, *"abc", **options)
         lookup = router.registry.find_by_capability = Mock(wraps=router.registry.find_by_capability)

@@ -4,11 +4,11 @@ import asyncio
 from collections import Counter
 
 import pytest
-from router_peers import Peers, router_for
+from router_peers import DecliningPeers, router_for
 
 
 def round_robin(agents, **options):
-    service = Peers(*agents, **options)
+    service = DecliningPeers(*agents, **options)
     return service, router_for(service, *agents, anycast="round_robin")
 
 

@@ -48,6 +48,8 @@ class OutgoingLane {
 
   /// The position up to which the current or last link has sent.
   [[nodiscard]] std::uint64_t sent() const noexcept { return end_ - queue_.unread(); }
+  /// The position up to which any link has sent.
+  [[nodiscard]] std::uint64_t furthest() const noexcept { return furthest_ > sent() ? furthest_ : sent(); }
   /// Unsent bytes that the peer's credit covers.
   [[nodiscard]] std::size_t ready() const noexcept {
     const std::uint64_t until = allowed_ < last_ ? allowed_ : last_;

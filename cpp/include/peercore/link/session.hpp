@@ -67,6 +67,10 @@ class Session {
   void withdraw(const Place& place);
   /// Whether the message is acknowledged, or fully written to the current link.
   [[nodiscard]] bool was_transmitted(const Place& place) const noexcept;
+  /// The position up to which any link has written the lane. The peer cannot have a message that ends after it.
+  [[nodiscard]] std::uint64_t written(Lane lane) const noexcept {
+    return outgoing_[static_cast<std::size_t>(lane)].furthest();
+  }
   /// As `SendOptions::awaited`, for the last message of the lane after it was sent.
   void await_last(Lane lane) noexcept { outgoing_[static_cast<std::size_t>(lane)].await_all(); }
   /// Whether `send` would accept this size now. Each priority has its own limit.

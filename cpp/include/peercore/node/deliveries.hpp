@@ -47,16 +47,24 @@ class Deliveries {
     }
   }
 
-  /// Removes and returns the remaining tickets.
-  [[nodiscard]] std::vector<Ticket> take_all() {
-    std::vector<Ticket> all;
-    for (Queue& queue : queues_) {
-      const Queue taken = std::exchange(queue, {});
+  /// A message that is not acknowledged.
+  struct Remaining {
+    Ticket ticket;
+    link::Lane lane;
+    std::uint64_t end;
+  };
+
+  /// Removes and returns the remaining messages.
+  [[nodiscard]] std::vector<Remaining> take_all() {
+    std::vector<Remaining> all;
+    for (std::size_t lane = 0; lane < link::kLanes; ++lane) {
+      const Queue taken = std::exchange(queues_[lane], {});
       for (std::size_t i = taken.first; i < taken.waiting.size(); ++i) {
-        all.push_back(taken.waiting[i].ticket);
+        if (const Item& item = taken.waiting[i]; item.ticket != 0) {
+          all.push_back({item.ticket, static_cast<link::Lane>(lane), item.end});
+        }
       }
     }
-    std::erase(all, 0);
     return all;
   }
 

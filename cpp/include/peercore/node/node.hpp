@@ -59,6 +59,8 @@ class Node final : private Connection::Owner {
     virtual void on_answer(Peer& peer, Ticket ticket, const link::Message& response) = 0;
     /// Errc::link_lost or Errc::link_wrong_peer, as above; after a timeout or deadline Errc::request_timeout.
     virtual void on_failed(Ticket ticket, const Error& error) = 0;
+    /// In place of `on_failed`, for a dropped message that no link has written in full. The peer cannot have it.
+    virtual void on_unsent(Ticket ticket, const Error& error) { on_failed(ticket, error); }
     /// The peer's send queue has shrunk.
     virtual void on_room(Peer& peer) = 0;
     /// A link has opened, or the peer's last connection has closed or it has restarted. May repeat the last value.
