@@ -202,12 +202,13 @@ void HttpOrigin::put_back(HttpConnection& from, bool reusable, Seconds now, Seco
 
 void HttpOrigin::on_broken(HttpConnection& from, Error error, bool response_started) {
   HttpExchange* exchange = from.exchange();
-  const bool harmless = exchange != nullptr && (exchange->request.idempotent || from.undelivered());
+  const bool undelivered = exchange != nullptr && from.undelivered();
   from.detach();
   drop(from.id());
   if (exchange == nullptr) {
     return;
   }
+  const bool harmless = exchange->request.idempotent || undelivered;
   const bool again = exchange->reused_ && !response_started && !exchange->resent_ && harmless &&
                      !exchange->request.upload && error.code == Errc::connection_lost;
   if (again) {
@@ -217,6 +218,7 @@ void HttpOrigin::on_broken(HttpConnection& from, Error error, bool response_star
     }
     exchange->rewind();
     exchange->resent_ = true;
+    exchange->sent_before_resend_ = !undelivered;
     // Others that were kept have most likely died as well: the peer was restarted, or its timeout has passed.
     for (const ConnectionId id : slots_.retire()) {
       drop(id);

@@ -7,6 +7,7 @@ import pytest
 from pool_managers import OK, PEER, manager_for, outcome
 
 from peercore import __version__
+from peercore.pool import unsent
 from tests.servers.scripted import ScriptedServer, answer, forever, hang, json_answer, pause, request, reset, send
 
 pytestmark = pytest.mark.usefixtures("both_paths")
@@ -103,6 +104,23 @@ async def test_bytes_are_sent_again_after_a_reused_connection_broke_only_with_a_
             await pool.post(PEER, "/", data=b"first")
             assert (await outcome(pool.post(PEER, "/", data=b"second", headers=headers)) == OK) == bool(headers)
     assert len(server.requests) == requests
+
+
+async def test_a_request_that_was_received_still_counts_as_sent_if_its_resend_finds_nobody():
+    async def respond_once_and_crash(reader, writer):
+        server.close()
+        await reader.readuntil(b"{}")
+        writer.write(json_answer())
+        await reader.readuntil(b"{}")
+        writer.close()
+
+    server = await asyncio.start_server(respond_once_and_crash, "127.0.0.1")
+    async with manager_for(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}") as pool:
+        await pool.post(PEER, "/", json={})
+        for was_received in True, False:
+            with pytest.raises(aiohttp.ClientConnectorError) as raised:
+                await pool.post(PEER, "/", json={}, headers={"Idempotency-Key": "1"})
+            assert unsent.is_marked(raised.value) != was_received
 
 
 async def test_a_rejection_raises_with_its_body_once_and_leaves_the_breaker_closed():

@@ -117,7 +117,7 @@ class HttpExchange final : private TimerHeap::Handler {
   /// Waiting for a connection, or on one.
   [[nodiscard]] bool pending() const noexcept { return state_ == State::waiting || state_ == State::connected; }
   /// A byte of the request may have been sent, so a retry may execute it twice.
-  [[nodiscard]] bool sent() const noexcept { return sent_; }
+  [[nodiscard]] bool sent() const noexcept { return sent_ || sent_before_resend_; }
   [[nodiscard]] bool head_arrived() const noexcept { return head_arrived_; }
   /// Bytes of the request that are not with the operating system yet.
   [[nodiscard]] std::size_t unsent() const noexcept { return request.bytes.size() + request.body.size() - written_; }
@@ -148,9 +148,10 @@ class HttpExchange final : private TimerHeap::Handler {
   Seconds active_at_{0.0};   // of the last read or write; kept only with a `read_timeout`
   std::size_t written_ = 0;  // of request.bytes and request.body
   State state_ = State::fresh;
-  bool sent_ = false;
-  bool reused_ = false;  // on a connection that had served others
-  bool resent_ = false;  // the one transparent retry was used
+  bool sent_ = false;                // on the present connection
+  bool sent_before_resend_ = false;  // the peer may have received it on the connection that broke
+  bool reused_ = false;              // on a connection that had served others
+  bool resent_ = false;              // the one transparent retry was used
   bool head_arrived_ = false;
   bool upload_ended_ = false;
 };
