@@ -169,17 +169,17 @@ async def test_another_status_is_one_failed_attempt(queue, pool, bob, status):
     assert ((await send_due(queue, pool))["retried"], len(bob.requests)) == (1, 1)
     (error,) = await errors_of(queue, message_id)
     assert str(status) in error
-    assert ("/login" in error) == (status < 400)
+    assert (f"the redirect to {bob.url} was" in error) == (status < 400)
     assert "secret" not in error
 
 
-async def test_the_error_of_a_redirect_omits_the_registered_path(queue, pool, bob):
+async def test_the_error_of_a_redirect_names_only_its_origin(queue, pool, bob):
     pool.register_peer("carol", f"{bob.url}/hooks/secret")
     bob.handler = responding(308, Location="https://carol.example/v2/hooks/secret/")
     message_id = await put(queue, "carol")
     await send_due(queue, pool)
     (error,) = await errors_of(queue, message_id)
-    assert error.endswith("the redirect to https://carol.example/v2/***/***/ was not followed")
+    assert error.endswith("the redirect to https://carol.example was not followed")
 
 
 async def test_a_timeout_is_one_failed_attempt(queue, pool, bob):
