@@ -158,6 +158,16 @@ def test_a_file_of_variables():
     assert read_variables("A\nexport B # c") == ({}, [])
 
 
+@pytest.mark.parametrize("line", ["TOKEN:abc", '$env:TOKEN="abc"', '"TOKEN"=abc', "\ufeffTOKEN=abc", "'A=B'=abc"])
+def test_a_line_without_a_variables_name_is_reported(line):
+    assert read_variables(f"A=1\n{line}\nb.c-d=2") == ({"A": "1", "b.c-d": "2"}, [2])
+
+
+@pytest.mark.parametrize("value", [r"\\host\temp\ ", r"'\\\\host\\temp\\'", r'"\\\\host\\temp\\"'])
+def test_backslashes_arrive_if_they_are_unquoted_or_doubled(value):
+    assert read_variables(f"A={value}\nB='2'") == ({"A": "\\\\host\\temp\\", "B": "2"}, [])
+
+
 @pytest.mark.parametrize(
     "words",
     [

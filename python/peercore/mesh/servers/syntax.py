@@ -17,6 +17,8 @@ _STRING = r'("(?:[^"\\\n]|\\.)*")'
 # Both patterns match strings first, as group 1, so that the contents of a string are left alone.
 _COMMENT = re.compile(_STRING + r"|//.*|/\*[\s\S]*?\*/|[^\S\n ]")  # the last is a no-break space from a web page
 _TRAILING_COMMA = re.compile(_STRING + r"|,(?=\s*[\]}])")
+# python-dotenv takes any word for a name, so it does not object to `TOKEN:abc` or to PowerShell's `$env:TOKEN="abc"`.
+_VARIABLE_NAME = re.compile(r"[\w.-]+")
 
 
 class Document:
@@ -65,7 +67,7 @@ def read_variables(text: str) -> tuple[dict[str, str], list[int]]:
     variables = {}
     skipped = []
     for name, value, (source, line), is_bad in parse_stream(io.StringIO(text)):
-        if is_bad:
+        if is_bad or (name is not None and not _VARIABLE_NAME.fullmatch(name)):
             indentation = len(source) - len(source.lstrip())  # which includes the blank lines before the statement
             skipped.append(line + source.count("\n", 0, indentation))
         elif name is not None and value is not None:
