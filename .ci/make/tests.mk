@@ -24,8 +24,8 @@ test-integration-python: test-package $(STAMPS)/extra-examples,typecheck deps bu
 	$(VENV_PYTHON) -m pytest $(WORKERS) -p tests.plugins.slowest_files \
 	  -m "(integration or slow) and $(ON_EVERY_CHANGE)" $(PYTEST_ARGS)
 
-test-releases: test-package deps released  ## the tests beside earlier releases, which it builds
-	$(call step,Tests beside earlier releases)
+test-releases: test-package deps released  ## the tests beside the last release, which it builds
+	$(call step,Tests beside the last release)
 	$(VENV_PYTHON) -m pytest $(WORKERS) $(call marked,released) -m released $(PYTEST_ARGS)
 
 test-lowest: test-package deps $(STAMPS)/extra-lowest  ## the tests of the extras, on the oldest versions that they allow
