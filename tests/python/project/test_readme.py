@@ -103,6 +103,7 @@ def test_documented_names_are_there_after_a_plain_import(tmp_path: Path) -> None
     names = set(re.findall(r"(?<!from )\bpeercore(?:\.[A-Za-z]\w*)+", text)) | {"peercore.services.rate_limiter"}
     names -= {"peercore.json", "peercore.posix", "peercore.service"}  # files
     names -= {"peercore.notify"}  # a setting of PostgreSQL
+    names -= {"peercore.schedule"}  # the prefix of a job's key
     assert "peercore.cbor" in names
     code = f"""
 import peercore
