@@ -260,9 +260,9 @@ async def test_a_replay_runs_once_although_its_result_cannot_be_saved(team):
 
 
 @pytest.mark.parametrize("limit", ["MAX_COUNT", "MAX_BYTES", "disk"])
-@pytest.mark.parametrize(("options", "kept"), [({}, []), ({"retries": 0}, ["OSError"])])
+@pytest.mark.parametrize("options", [{}, {"retries": 0}], ids=["default", "retries"])
 @simulated
-async def test_without_room_the_sender_keeps_a_message_that_has_retries(team, monkeypatch, limit, options, kept):
+async def test_without_room_the_sender_keeps_a_failed_message(team, monkeypatch, limit, options):
     ann, ben = await pair(team)
     attempts = fail(team, ben, [KeyError, OSError], **options)
     notes = collect(ben)
@@ -274,13 +274,13 @@ async def test_without_room_the_sender_keeps_a_message_that_has_retries(team, mo
     await ann.send("ben", "order")
     await ann.send("ben", "note", 1)
     await asyncio.sleep(70)
-    assert (notes, count(ann), await errors_of(ben)) == ([1], len(kept), ["KeyError"])
+    assert (notes, count(ann), await errors_of(ben)) == ([1], 1, ["KeyError"])
     assert sum("cannot be stored as a dead letter" in line for line in team.logged(ben, logging.ERROR)) == 1
 
     team.disk(ben).is_full = False
     await ben.discard([letter.id for letter in await ben.dead_letters()])
     await until(lambda: not count(ann), within=10)
-    assert (await errors_of(ben), len(attempts)) == (kept, 2)
+    assert (await errors_of(ben), len(attempts)) == (["OSError"], 2)
     expect_failures(team, 2)
 
 

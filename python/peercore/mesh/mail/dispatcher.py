@@ -455,8 +455,7 @@ class Dispatcher:
         self._crashes.take_back({message.id})
         if delay is not None:
             return Retry(delay, _describe(error))
-        # A program that uses no retries may never look at its dead letters, and a full store must not block it.
-        return await self._give_up(delivery, _describe(error), may_drop=is_ordinary and policy.retries is None)
+        return await self._give_up(delivery, _describe(error))
 
     async def _after_abort(self, delivery: Delivery, error: BaseException) -> Unfinished | Retry | None:
         """Deal with a `CancelledError`, or anything else that is no `Exception`, such as a Rust panic."""
@@ -469,14 +468,14 @@ class Dispatcher:
             return Retry(delay, _describe(error))
         return await self._give_up(delivery, _describe(error))
 
-    async def _give_up(self, delivery: Delivery, failure: Failure, *, may_drop: bool = False) -> Unfinished | None:
+    async def _give_up(self, delivery: Delivery, failure: Failure) -> Unfinished | None:
         """Store a message as a dead letter, and only then mark it as handled."""
         message = delivery.message
         self._retries.pop(message.id, None)  # from here on, a discard must delete the dead letter
         if delivery.is_replay:
             await self._finish_replay(message, failure)
         elif not delivery.is_discarded:
-            if not await self.overflow.store(message, delivery.letter.payload, failure, may_drop=may_drop):
+            if not await self.overflow.store(message, delivery.letter.payload, failure):
                 return Unfinished.SKIPPED
             if not self._mark_handled(delivery):
                 await self._store.flush()

@@ -67,8 +67,8 @@ class Overflow:
         error = self._write_error
         return self._dead_letters.is_damaged or (error is not None and not error.is_disk_full)
 
-    async def store(self, message: MailMessage, payload: bytes, failure: Failure, *, may_drop: bool) -> bool:
-        """Store a dead letter, and return whether its message may be acknowledged. With `may_drop`, it always may."""
+    async def store(self, message: MailMessage, payload: bytes, failure: Failure) -> bool:
+        """Store a dead letter, and return whether its message may be acknowledged."""
         size = size_of(message.type, payload)
         was_refused = message.id in self.failures
         if was_refused and not self._may_fit(size):  # room for one message must not cost thousands of transactions
@@ -80,11 +80,11 @@ class Overflow:
         except OSError as cause:
             self._note_refusal(size, cause)
             if not was_refused:
-                outcome = "is dropped" if may_drop else "stays with its sender"
-                logger.error("%.300r %s, because it cannot be stored as a dead letter: %s", message, outcome, cause)
-            if not may_drop and len(self.failures) < _MAX_FAILURES:
+                text = "%.300r stays with its sender, because it cannot be stored as a dead letter: %s"
+                logger.error(text, message, cause)
+            if len(self.failures) < _MAX_FAILURES:
                 self.failures[message.id] = failure
-            return may_drop
+            return False
         self.failures.pop(message.id, None)
         return True
 

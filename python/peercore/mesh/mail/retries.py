@@ -23,9 +23,9 @@ _MAX_POSTPONED_S = 86_400.0
 
 
 class RetryPolicy(NamedTuple):
-    """The options of `Mesh.on`. `retries` is None if the application has not set it."""
+    """The options of `Mesh.on`."""
 
-    retries: int | None
+    retries: int
     delay: float
 
     @classmethod
@@ -33,7 +33,7 @@ class RetryPolicy(NamedTuple):
         """Return the policy for the application's arguments. Raises TypeError or ValueError."""
         if retries is not None:
             check_int("retries", retries, minimum=0)
-        return cls(retries, read_duration("retry_delay", retry_delay, allow_zero=True))
+        return cls(retries or 0, read_duration("retry_delay", retry_delay, allow_zero=True))
 
 
 class RetryState:
@@ -51,7 +51,7 @@ class RetryState:
         if isinstance(error, RetryLater):
             return self._postpone(error.seconds)
         self._failures += 1
-        if self._failures > (policy.retries or 0):
+        if self._failures > policy.retries:
             return None
         return backoff_delay(self._failures - 1, policy.delay, max(policy.delay, _MAX_BACKOFF_S))
 

@@ -20,7 +20,6 @@ from tests.sim.mesh.judge.mail_records import (
     Post,
     is_final,
     may_be_unstored,
-    may_drop_if_unstored,
     retry_delay_after,
 )
 from tests.sim.mesh.judge.mail_sending import judge_catch_up, judge_send
@@ -122,7 +121,7 @@ class MailRules(Rules):
         can_be_delivered = is_sender_up and post.handler_since(app, message) < math.inf
         if not (message.has_succeeded and are_both_persistent and can_be_delivered) or is_restored:
             return
-        if message.is_discarded or any(may_be_unstored(run) and may_drop_if_unstored(run) for run in message.runs):
+        if message.is_discarded:
             return
         is_done = message.is_replayed or any(run.outcome == RETURNED for run in message.runs)
         yield Finding("mail-completes", is_done or message in post.dead_letters.get(app, ()), [message])
@@ -195,7 +194,7 @@ class MailRules(Rules):
         host = run.app.host
         if until is app:
             return False
-        if may_be_unstored(run) and not may_drop_if_unstored(run):
+        if may_be_unstored(run):
             return True
         # Until its mark is written, a handler counts as running. The sender's next one has not begun by then.
         is_last = self._runs[run.operation.app.peer_id, app][-1] is run

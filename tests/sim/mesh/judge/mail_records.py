@@ -75,11 +75,6 @@ def may_be_unstored(run: Run) -> bool:
     return bool(hits(host, [FULL_DISK], run.ended, stored_by))
 
 
-def may_drop_if_unstored(run: Run) -> bool:
-    """Return whether a failed message is acknowledged even if it cannot be stored."""
-    return _is_ordinary_failure(run) and run.operation.type != RETRIED
-
-
 def _counts_as_crash(run: Run) -> bool:
     return run.outcome == KILLED or _has_failed_in_shutdown(run)
 
