@@ -10,7 +10,7 @@
 services:
   hub:
     image: ${IMAGE:-my-agents}
-    # The hub's grace period is longer than the workers', so that it can store their last writes.
+    # Compose signals containers one by one. With --grace, the hub also waits for workers that are signalled after it.
     command: >-
       python -m peercore mesh up --create --name hub --hub --grace 40
       --listen tcp://0.0.0.0:7400 --advertise tcp://hub:7400

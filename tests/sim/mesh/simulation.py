@@ -38,6 +38,7 @@ _REST_S = 150.0
 """Within it, the mesh must have come to rest."""
 _ALL_PERIODS_S, _LEAVING_S = 18.0, 6.0
 """Without `grace`, a stop waits at most the first for handlers. Without a fault, its other steps take the second."""
+_STOPPING_MEMBERS_S = 40.0
 
 
 @dataclass
@@ -150,11 +151,14 @@ class Simulation(logging.Handler):
         last.host.retire()
         await program.until(lambda: not any(host.is_running for host in program.hosts), "all have stopped")
         for app in apps:
-            self._judge.take(self._judge_stop(app))
+            self._judge.take(self._judge_stop(app, apps))
 
-    def _judge_stop(self, app: App) -> Iterator[Finding]:
+    def _judge_stop(self, app: App, team: list[App]) -> Iterator[Finding]:
         runs = [run for each in self.program.operations.values() for run in each.runs if run.app is app]
         due = app.stopping_at + (app.host.seat.grace or _ALL_PERIODS_S)
+        if app.host.folder and app.host.seat.grace is None:  # it may wait for the last writes of ephemeral members
+            ends = [each.ended_at for each in team if not each.host.folder and each.stopping_at < app.ended_at]
+            due = max([due, *(min(end + 1, app.stopping_at + _STOPPING_MEMBERS_S) for end in ends)])
         if hooks := [run.begun for run in runs if run.kind == "hook" and app.stopping_at < run.ended]:
             due = max(due, max(app.stopping_at, *hooks) + HOOK_GRACE_S)
         idle_at = max([app.stopping_at, *(run.ended for run in runs)])

@@ -486,9 +486,9 @@ async def start_fleet(team, size, **options):
     return await Holders.start(team, size, options=lambda number: {"folder": None} if number else options)
 
 
-@pytest.mark.parametrize(("size", "is_hub", "work_s"), [(10, True, 1), (3, False, 1), (3, True, 8)])
+@pytest.mark.parametrize(("size", "is_hub", "work_s"), [(10, True, 1), (3, False, 35), (3, True, 35), (3, True, 45)])
 @simulated
-async def test_a_stopping_hub_waits_five_seconds_for_workers_that_stop_with_it(team, size, is_hub, work_s):
+async def test_a_stopping_hub_waits_forty_seconds_for_workers_that_stop_with_it(team, size, is_hub, work_s):
     async def work(name, change):
         if change.key == "begin":
             await asyncio.sleep(work_s)
@@ -497,10 +497,10 @@ async def test_a_stopping_hub_waits_five_seconds_for_workers_that_stop_with_it(t
     async def stop_hub():
         begun = team.now
         await hub.stop()
-        assert team.now - begun < min(work_s, 5) + 0.5
+        assert team.now - begun < min(work_s, 40) + 0.5
 
     holders = await Holders.start(
-        team, size, options=lambda number: {"folder": None, "grace": 30} if number else {"hub": is_hub}
+        team, size, options=lambda number: {"folder": None, "grace": 60} if number else {"hub": is_hub}
     )
     hub = holders.members.pop("m0")
     holders.spaces["m0"].on_change(lambda change: None)  # with a handler, nothing is merged after the grace period
@@ -510,8 +510,8 @@ async def test_a_stopping_hub_waits_five_seconds_for_workers_that_stop_with_it(t
     await asyncio.gather(stop_hub(), *(worker.stop() for worker in holders.members.values()))
     async with hub:
         holders.spaces = {"m0": await hub.space("plan")}
-        assert all(map(holders.have, holders.members)) == (work_s < 5)
-    assert has_warned(team) == (work_s > 5)
+        assert all(map(holders.have, holders.members)) == (work_s < 40)
+    assert has_warned(team) == (work_s > 40)
 
 
 class Render(Task):
@@ -534,18 +534,21 @@ async def start_rendering(team, seconds, grace, is_open=True):
     return hub, worker, job
 
 
-@pytest.mark.parametrize(("grace", "is_open"), [(40, True), (40, False), (math.inf, True), (10, True)])
+@pytest.mark.parametrize(
+    ("grace", "is_open"), [(None, True), (None, False), (40, True), (40, False), (math.inf, True), (10, True)]
+)
 @simulated
 async def test_a_hub_waits_for_a_stopping_worker_as_long_as_its_grace_allows(team, grace, is_open):
     hub, worker, job = await start_rendering(team, 20, grace, is_open)
     stopping, begun = asyncio.ensure_future(worker.stop()), team.now
     await hub.stop()
-    assert team.now - begun == pytest.approx(min(grace, 20), abs=1.5)
+    limit_s = 40 if grace is None else grace
+    assert team.now - begun == pytest.approx(min(limit_s, 20), abs=1.5)
     await stopping
     await job.result()
     async with hub:
-        assert ("report" in (await hub.space("results")).map("files")) == (grace > 20)
-    assert has_warned(team) == (grace < 20)
+        assert ("report" in (await hub.space("results")).map("files")) == (limit_s > 20)
+    assert has_warned(team) == (limit_s < 20)
 
 
 @simulated

@@ -161,8 +161,8 @@ def up(
         option(
             "SECONDS",
             "The graceful shutdown timeout, in seconds. After Ctrl-C or SIGTERM, the member rejects new calls and "
-            "waits this long for running ones. Default: 2. Give a hub longer than its workers, so that it can store "
-            "their last writes.",
+            "waits this long for running ones. A hub also waits this long for workers that are shutting down, to "
+            "store their last writes. Default: 2 for calls, and 40 for workers.",
             not_negative,
         ),
     ] = None,

@@ -30,6 +30,8 @@ from peercore.mesh.spaces.partners import Partners
 from peercore.mesh.spaces.replica import Replica
 
 _TIMEOUT_S = 5.0
+STOPPING_MEMBERS_S = 40.0
+"""The default wait for ephemeral members that are shutting down. It covers the 30 s that their tasks get by default."""
 _HEAD_START_S = 1.0  # the delay before the next replica is asked in parallel
 _ROUNDS = 2  # a request also fails when its peer has just restarted
 _ANNOUNCEMENT_S = 0.2  # the time to hear from members that have got the same signal
@@ -120,10 +122,11 @@ async def wait_for_handovers(peer_ids: Iterable[str], partners: Partners, grace:
 
     This is the receiving side. `Replicas.begin_stop` starts it on a member whose disk ephemeral members rely on. It
     runs at the beginning of a graceful shutdown, while this member still accepts handovers, and before its own.
-    `grace` is the option of `Mesh`, and can only extend the wait.
+    `grace` is the option of `Mesh`.
     """
-    timeout = max(_TIMEOUT_S, grace or 0.0)
-    announcement_s = _LATE_ANNOUNCEMENT_S if timeout > _TIMEOUT_S else _ANNOUNCEMENT_S
+    timeout = STOPPING_MEMBERS_S if grace is None else max(_TIMEOUT_S, grace)
+    has_long_grace = grace is not None and grace > _TIMEOUT_S
+    announcement_s = _LATE_ANNOUNCEMENT_S if has_long_grace else _ANNOUNCEMENT_S
     await asyncio.sleep(announcement_s)
     with suppress(asyncio.TimeoutError):
         await wait_for(_until_closed(set(peer_ids), partners), timeout - announcement_s)

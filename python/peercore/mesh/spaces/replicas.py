@@ -25,7 +25,7 @@ from peercore.mesh.spaces.authors import Authors
 from peercore.mesh.spaces.channel import Channel, Gone
 from peercore.mesh.spaces.definition import TAG_BYTES, Definition
 from peercore.mesh.spaces.folder_lock import FolderLock
-from peercore.mesh.spaces.handover import Handover, wait_for_handovers
+from peercore.mesh.spaces.handover import STOPPING_MEMBERS_S, Handover, wait_for_handovers
 from peercore.mesh.spaces.partners import Partners
 from peercore.mesh.spaces.replica import TABLES, Replica, Shared
 from peercore.mesh.spaces.store import Store
@@ -37,7 +37,7 @@ from peercore.signed import FromLaterRelease, fields
 
 MAX_SPACES = 4096
 _LOCK_TIMEOUT_S = 10.0
-_GRACE_S = 5.0  # the default time that `on_change` handlers, and handovers to this member, get at a shutdown
+_GRACE_S = 5.0  # the default time that `on_change` handlers get at a shutdown
 
 
 class Replicas(Protocol):
@@ -159,12 +159,14 @@ class Replicas(Protocol):
             return kinds
         if not self._members.own.is_lasting:
             self.partners.announce_shutdown()
-        elif peer_ids := self._expect_handovers(grace):
+        elif peer_ids := self._expect_handovers():
             waiting = self.spawn(wait_for_handovers(peer_ids, self.partners, grace))
-            kinds.append(HandlerKind("stopping ephemeral members", _GRACE_S, has_more=lambda: not waiting.done()))
+            kinds.append(
+                HandlerKind("stopping ephemeral members", STOPPING_MEMBERS_S, has_more=lambda: not waiting.done())
+            )
         return kinds
 
-    def _expect_handovers(self, grace: float | None) -> set[str]:
+    def _expect_handovers(self) -> set[str]:
         """Return the ephemeral peers that rely on this member's disk, and confirm the writes that are on it already."""
         is_hub = self._members.own.is_hub
         peer_ids: set[str] = set()
@@ -173,7 +175,7 @@ class Replicas(Protocol):
             if ephemeral and (is_hub or not self.partners.hubs_of(replica)):
                 replica.exchange.compare_soon(ephemeral)  # equal digests tell them that their writes are stored
                 peer_ids.update(ephemeral)
-        if is_hub and grace is not None:  # a job may open its space only when it has a result
+        if is_hub:  # a job may open its space only when it has a result
             peer_ids.update(each.peer_id for each in self._members.values() if each.is_living and not each.is_lasting)
         return peer_ids
 
