@@ -146,7 +146,8 @@ class Mesh(Participant):
         The seconds that running calls, handlers and hooks get to finish during a graceful shutdown. They all share this
         period, in which the member accepts only callbacks from other members' agents. By default each kind gets a few
         seconds in turn. Tasks have the ``grace`` of `Tasks.serve`. A hub also waits this long for ephemeral members
-        that are shutting down, so that it can store their last writes to spaces.
+        that are shutting down, or 40 s by default, so that it can store their last writes to spaces. Afterwards, a
+        member waits up to this long, or 10 s by default, until a neighbour has the retained messages of topics.
     max_calls
         How many calls, and separately how many streams, one caller may run at this member. Further ones wait. The calls
         that agents make are counted separately from the calls that they serve.
@@ -262,7 +263,7 @@ class Mesh(Participant):
         # Web Push has two sides: the waker sends pushes from a hub, and the sleeper subscribes to them.
         self._waker = Waker(self.node, self.mail, home.path and home.path / "wake.db", origins, hub)
         self._sleeper = Sleeper(self.node, self.mail, wake)
-        self.topics = MeshTopics(self.node, self.members)
+        self.topics = MeshTopics(self.node, self.members, self._grace)
         self.groups = MeshGroups(self.node, home.part("groups"), self.members, self.mail.find)
         self._spaces = Spaces(self.node, self.members, self._roster, home, space_quota)
 

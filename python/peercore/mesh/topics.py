@@ -24,8 +24,10 @@ class MeshTopics(Topics):
     admin who signed it, without keeping that statement (see `roster.py`).
     """
 
-    def __init__(self, node: Node, members: MemberList) -> None:
+    def __init__(self, node: Node, members: MemberList, grace: float | None) -> None:
         super().__init__(node)
+        if grace is not None:
+            self._handover_s = grace
         self._mesh_members = members
         members.watch(self._on_mesh_member)
 

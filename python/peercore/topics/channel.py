@@ -39,6 +39,7 @@ class Channel:
         self.backlog = Backlog()
         self.queue: deque[Entry] = deque()
         self.topics: OrderedDict[str, None] = OrderedDict()  # topics whose retained messages are still to be sent
+        self.has_compared = False  # its digest has come, so `topics` has listed all that it lacks
         self.gaps: dict[bytes, int] = {}  # gaps to report: stream -> the end of what this node cannot send
         self.to_acknowledge = 0  # the latest received frame number that is not yet acknowledged, or 0
         self.is_established = False  # it has acknowledged something, so it has acted on our first frames
@@ -47,6 +48,7 @@ class Channel:
         self._in_flight: deque[tuple[int, int, tuple[bytes, int] | None]] = deque()
         self._in_flight_bytes = 0
         self._waiting_since = 0.0
+        self._last_retained = 0  # the number of the last frame with a retained message
 
     @property
     def has_room(self) -> bool:
@@ -57,6 +59,12 @@ class Channel:
     def has_room_for_urgent(self) -> bool:
         """Whether a frame may overtake those that wait for the window."""
         return self._in_flight_bytes < MAX_QUEUE_BYTES
+
+    @property
+    def has_all_retained(self) -> bool:
+        """Whether the neighbour has acknowledged every retained message that it is known to have lacked."""
+        is_acknowledged = not self._in_flight or self._in_flight[0][0] > self._last_retained
+        return self.has_compared and not self.topics and is_acknowledged
 
     def is_stuck(self, now: float) -> bool:
         """Whether an acknowledgement is overdue."""
@@ -95,6 +103,8 @@ class Channel:
             self._waiting_since = now
         self._in_flight.append((number := next(_numbers), size, position))
         self._in_flight_bytes += size
+        if kind == "retained":
+            self._last_retained = number
         self.send([kind, number, *fields])
 
     def on_acknowledged(self, number: int, now: float) -> dict[bytes, int]:

@@ -118,6 +118,12 @@ class Overlay:
         """Whether any neighbour can be expected to acknowledge a message."""
         return any(not each.is_stuck(now) for each in self.channels.values()) or self.is_joining(now)
 
+    def is_handing_over(self, now: float) -> bool:
+        """Whether no neighbour has acknowledged all retained messages since `probe_neighbours`, but one may yet."""
+        if any(each.has_all_retained for each in self.channels.values()):
+            return False
+        return bool(self.channels) or self.neighbours.expects_response(now)
+
     def has_backpressure(self, now: float) -> bool:
         """Whether this node should not publish now."""
         return now < self.broadcast.paused_until or self.is_joining(now)

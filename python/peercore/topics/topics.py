@@ -21,6 +21,7 @@ from peercore.base import clock, randomness
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.monitored import monitored
 from peercore.base.options import read_flag
+from peercore.base.waiting import poll_until
 from peercore.members import Entry, Members
 from peercore.node.arguments import check_handler
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
 _Self = TypeVar("_Self", bound="Topics")
 
 _GRACE_S = 1.0  # how long a shutdown waits for handlers, and then for the neighbours' "bye"
+_HANDOVER_S = 10.0  # how long a shutdown waits until a neighbour has the retained messages
 _COUNTERS = "published dropped lost duplicates unconfirmed invalid retained_refused handlers_failed"
 
 
@@ -75,6 +77,7 @@ class Topics(Protocol):
         self._retained = Retained(clock.wall, self._counts)
         self._subscriptions = Subscriptions(self.spawn, self._counts, node._runtime.check_loop, node._gate)
         self._overlay: Overlay | None = None
+        self._handover_s = _HANDOVER_S
         self._checked_topic = "checked"  # the last validated topic; any valid name serves as the initial value
         self._batch: list[bytes] = []
         self._room = -1  # free bytes in the batch; negative while publishers have to wait
@@ -227,6 +230,7 @@ class Topics(Protocol):
 
     async def __aexit__(self, *exception: object) -> None:
         try:
+            await self._hand_over_retained()
             if overlay := self._overlay:
                 self._step()
                 if (position := overlay.position + len(self._batch) + len(self._waiting)) > overlay.broadcast.confirmed:
@@ -242,6 +246,23 @@ class Topics(Protocol):
                 await asyncio.wait([self._all_gone], timeout=_GRACE_S)
         finally:
             await super().__aexit__(*exception)
+
+    async def _hand_over_retained(self) -> None:
+        """Wait until a neighbour has all retained messages. One that has just restarted may still be fetching them."""
+
+        def is_waiting() -> bool:
+            return self._overlay is not None and self._overlay.is_handing_over(clock.uptime())
+
+        if self._overlay is None or not self._retained or self.has_outlived_its_loop:
+            return
+        self._overlay.unpacker.probe_neighbours()
+        self._step()
+        await poll_until(lambda: not is_waiting(), self._handover_s)
+        if is_waiting():
+            logger.warning(
+                "No neighbour has acknowledged all retained messages within %g s of the shutdown. Some may be lost.",
+                self._handover_s,
+            )
 
     def _handlers(self) -> HandlerKind:
         """Describe the running handlers to the node, which waits for them during a graceful shutdown."""

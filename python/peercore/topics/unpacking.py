@@ -125,7 +125,19 @@ class Unpacker:
     def on_digest(self, peer_id: str, fields: list[Any], now: float) -> None:
         """Queue the retained messages that differ from a neighbour's digest."""
         check_fields(fields, list)
-        self._channels[peer_id].topics.update(dict.fromkeys(self._retained.differing(fields[0])))
+        channel = self._channels[peer_id]
+        channel.topics.update(dict.fromkeys(self._retained.differing(fields[0])))
+        channel.has_compared = True
+
+    def probe_neighbours(self) -> None:
+        """Queue one retained message for each neighbour again. There must be one.
+
+        A neighbour that has crashed seems fine while nothing is sent to it. The acknowledgement shows that it runs. It
+        also covers the batches that are queued now, which may contain retained messages.
+        """
+        smallest = min(self._retained.records.values(), key=lambda record: len(record.payload))
+        for channel in self._channels.values():
+            channel.topics[smallest.topic] = None
 
     def send_record(self, channel: Channel, topic: str, now: float) -> None:
         """Send a topic's retained message to a neighbour."""

@@ -139,6 +139,9 @@ BREAKS = {
     "topics-repair-nothing": Break(
         "topics/broadcast.py", "if entry.batch.first >= fields[1]:", "if False:", ("topics", "cut")
     ),
+    "a-stop-hands-no-retained-messages-over": Break(
+        "topics/topics.py", "await self._hand_over_retained()", "pass", ("topics", "stop")
+    ),
     "older-retained-messages-win": Break(
         "topics/retained.py", ".signature) > (last", ".signature) < (last", ("topics",)
     ),

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import random
 
 import pytest
 
@@ -143,3 +144,53 @@ async def test_a_retained_message_whose_stamp_is_raised_comes_once(team):
     await newcomer.topics.publish("t", "later", retain=True)  # the two cross
     await asyncio.sleep(200)
     assert got == ["earlier", "later"]
+
+
+async def start_retaining(team, count, **options):
+    """Return two members that have `count` retained messages of 100 KB, which links cannot compress."""
+    ann = await team.start("ann", create=True, **options)
+    ben = await team.join(ann, "ben", **options)
+    for number in range(count):
+        await ann.topics.publish(f"devices/{number}", random.Random(number).randbytes(100_000), qos=1, retain=True)
+    return ann, ben
+
+
+@simulated
+async def test_a_quick_rolling_restart_keeps_all_retained_messages(team):
+    ann, ben = await start_retaining(team, 100)
+    with team.slow(ann, bytes_per_s=3e6):
+        ann, ben = await team.restart(ann), await team.restart(ben)
+        await until(lambda: [each.topics.get_stats()["retained"] for each in (ann, ben)] == [100, 100])
+    assert team.logged(level=logging.WARNING) == []
+
+
+@pytest.mark.parametrize(("grace", "limit_s"), [(None, 10), (3, 3), (0, 0)])
+@simulated
+async def test_the_handover_of_retained_messages_ends_with_the_grace_period(team, grace, limit_s):
+    ann, ben = await start_retaining(team, 200, grace=grace)
+    with team.slow(ann, bytes_per_s=1e6):
+        await team.restart(ann)
+        begun = team.now
+        await ben.stop()
+        assert limit_s <= team.now - begun < limit_s + 6  # the other steps of a stop take a while on this line
+    assert any("Some may be lost" in line for line in team.logged(ben, logging.WARNING))
+
+
+@simulated
+async def test_a_silent_neighbour_does_not_count_as_having_the_retained_messages(team):
+    ann, ben = await start_retaining(team, 100)
+    with team.slow(ann, bytes_per_s=3e6), team.slow("cat", bytes_per_s=3e6):
+        cat = await team.join(ann, "cat")
+        await until(lambda: len(ann.topics.neighbours) == 2)
+        with team.frozen(ben):
+            await ann.stop()
+            assert cat.topics.get_stats()["retained"] == 100
+
+
+@simulated
+async def test_a_member_does_not_wait_if_it_is_alone_or_a_neighbour_has_its_retained_messages(team):
+    for member in await start_retaining(team, 3):
+        begun = team.now
+        await member.stop()
+        assert team.now - begun < 0.2
+    assert team.logged(level=logging.WARNING) == []

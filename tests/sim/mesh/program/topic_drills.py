@@ -1,15 +1,17 @@
-"""Drills for topics: floods, long absences, and retained messages whose clocks mislead."""
+"""Drills for topics: floods, long absences, a rolling restart, and retained messages whose clocks mislead."""
 
 from __future__ import annotations
 
 import asyncio
 import math
 from collections.abc import Callable
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 from peercore.topics import RetainedFull, backlog, broadcast, channel, overlay, retained, subscription
 from tests.sim.mesh.judge.calm import Calm
-from tests.sim.mesh.judge.faults import CUT, STEP, SUSPEND
+from tests.sim.mesh.judge.faults import CUT, STEP, STOP, SUSPEND
 from tests.sim.mesh.judge.records import Operation, now
 from tests.sim.mesh.judge.topics import Listener, Publication
 from tests.sim.mesh.program.app import App, Step
@@ -22,6 +24,7 @@ _SCALE = 16
 """A seed with floods divides the limits on bytes by this, since the real ones would take most of its CPU time."""
 _QUEUE_BYTES, _RETAINED_BYTES = (64 << 20) // _SCALE, (32 << 20) // _SCALE
 _FLOOD_COUNT, _FLOOD_LENGTH, _FLOOD_PAUSE_S, _BUSY_S = 110, 50_000, 0.02, 0.25
+_ROLLING_COUNT = 30
 
 
 class TopicDrills:
@@ -44,6 +47,36 @@ class TopicDrills:
             await program.run_on(one, self._fill_the_store(Step(one)))
             for is_stuck in (False, True):
                 await program.run_on(one, self.flood(Step(one), is_stuck=is_stuck))
+
+    async def restart_in_turn(self) -> None:
+        """Two members are left, and each stops as soon as the other has started. Their retained messages stay."""
+        program = self._program
+        pair = [app for app in cast(self._topics) if app.host.folder and app.host.seat.listens][:2]
+        has_time = all((app.host.seat.grace or math.inf) > 5 for app in pair)
+        if len(program.hosts) > MAX_TEAM or len(pair) < 2 or not has_time:
+            return
+        topics = [f"$rolling/{number}" for number in range(_ROLLING_COUNT)]
+        for topic in topics:
+            await self._publish(pair[0], topic, retain=True)
+        await asyncio.sleep(1)
+
+        with ExitStack() as stack:
+            others = [app for app in program.present() if app not in pair]
+            for app in others:
+                stack.enter_context(app.host.kept_down(STOP))
+            await program.until(lambda: all(app.ended_at < now() for app in others), "the others have stopped")
+            # With one message for each round trip, these few take as long to fetch as thousands.
+            stack.enter_context(patch.object(channel, "_WINDOW_BYTES", 1))
+            for app in pair:
+                await self._restart(app)
+        await asyncio.sleep(5)
+        last = pair[-1].host.app
+        missing = [topic for topic in topics if topic not in last.mesh.topics._retained.records]
+        last.check("retained-handover", not missing, last, missing)
+
+    async def _restart(self, app: App) -> None:
+        app.host.end(STOP)
+        await self._program.until(lambda: app.host.app.is_running, f"{app.host} has started again")
 
     async def _publish(self, app: App, topic: str, *, retain: bool = False) -> Publication:
         await self._program.run_on(app, self._topics.send(publication := Publication(Step(app), topic, retain=retain)))

@@ -39,6 +39,9 @@ class Topics(Subject):
     async def prepare(self) -> None:
         await self._drills.run()
 
+    async def drill(self) -> None:
+        await self._drills.restart_in_turn()
+
     async def after_start(self, app: App) -> None:
         if app.number and app.dice.random() < 0.3:
             await self.retain(Step(app))
