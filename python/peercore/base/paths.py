@@ -51,7 +51,8 @@ def user_path(name: str, value: str | os.PathLike[str]) -> str:
     """Return the path that the option `name` means by `value`: a leading ``~`` or ``$HOME`` is the home folder.
 
     Raises ValueError for the address of a server, which the error leaves out because it may hold a password, and
-    for a path that begins with another variable or with an unknown user, unless a folder of that name exists.
+    for a path that begins with another variable or with an unknown user, unless a folder of that name exists. The
+    same goes for ``~`` if there is no home folder.
     """
     path = os.fsdecode(value)
     if is_address(path):
@@ -69,6 +70,8 @@ def user_path(name: str, value: str | os.PathLike[str]) -> str:
         cause = "there is no such user" if expanded[0] == "~" else "no variable but $HOME is expanded"
         raise ValueError(f"{name} begins with {first[0]!r}, but {cause}; give the full path")
     if expanded.partition("/")[0] == "~" and not os.path.lexists("~"):
-        # This is no error, because programs in such containers work, and find their files again.
-        logger.warning("Using %s, because HOME is not set and this user has no passwd entry", os.path.abspath(expanded))
+        raise ValueError(
+            f"{name} is in the home directory, but HOME is not set and this user has no passwd entry; "
+            "give the full path"
+        )
     return expanded

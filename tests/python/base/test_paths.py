@@ -83,10 +83,12 @@ def test_what_an_earlier_release_stored_there_is_found(text: str, caplog: pytest
 
 
 @pytest.mark.parametrize(("text", "literal"), [("~", "~"), ("~/a", "~/a"), ("$HOME/a", "~/a")])
-def test_without_a_home_a_tilde_is_kept_with_a_warning(
-    text: str, literal: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+def test_without_a_home_a_tilde_is_rejected_unless_that_directory_exists(
+    text: str, literal: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("HOME")
     monkeypatch.setattr(pwd, "getpwuid", {}.__getitem__)
+    with pytest.raises(ValueError, match="HOME is not set"):
+        user_path("the file", text)
+    os.mkdir("~")
     assert user_path("the file", text) == literal
-    assert "HOME is not set" in caplog.text

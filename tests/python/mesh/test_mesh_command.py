@@ -225,13 +225,19 @@ def test_the_folder_is_the_option_or_the_variable_or_in_the_state_folder(tmp_pat
     assert f"{tmp_path}/given belongs to no mesh" in refusal_of("ls --home given", capsys)[1]
 
 
-@pytest.mark.parametrize("line", ["ls", "jobs", "dead-letters"])
-def test_without_a_home_the_default_folder_is_below_a_literal_tilde(line, tmp_path, monkeypatch, capsys, caplog):
+@pytest.mark.parametrize("line", ["ls", "jobs", "dead-letters", "up --create --listen tcp://127.0.0.1:0"])
+def test_without_a_home_there_is_no_default_folder(line, tmp_path, monkeypatch, capsys):
     monkeypatch.delenv("HOME")
     monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
-    errors = refusal_of(line, capsys)[1]
-    assert f"{tmp_path}/~/.local/state/peercore/mesh belongs to no mesh" in errors
-    assert "HOME is not set" in errors + caplog.text
+    assert "--home is in the home directory, but HOME is not set" in refusal_of(line, capsys)[1]
+    assert not (tmp_path / "~").exists()
+
+
+def test_without_a_home_an_existing_tilde_holds_the_default_folder(tmp_path, monkeypatch, capsys):
+    monkeypatch.delenv("HOME")
+    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
+    (tmp_path / "~").mkdir()
+    assert f"{tmp_path}/~/.local/state/peercore/mesh belongs to no mesh" in refusal_of("ls", capsys)[1]
 
 
 async def test_an_ephemeral_member_joins_with_a_pasted_ticket_and_writes_nothing(meshes, monkeypatch, tmp_path):

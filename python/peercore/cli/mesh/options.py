@@ -131,7 +131,8 @@ def default_home() -> str:
     if home := unquoted(os.environ.get("PEERCORE_HOME", "")):
         return user_path("PEERCORE_HOME", home)
     state = os.environ.get("XDG_STATE_HOME", "")  # its specification says to ignore a relative path
-    return os.path.join(state if os.path.isabs(state) else "~/.local/state", "peercore", "mesh")
+    path = os.path.join(state if os.path.isabs(state) else "~/.local/state", "peercore", "mesh")
+    return user_path("the default of --home", path)
 
 
 def run_delegate(mesh: DelegatedMesh, act: Callable[[DelegatedMesh], Awaitable[None]]) -> None:
