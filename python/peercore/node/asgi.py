@@ -2,6 +2,8 @@
 
 v1.2 services cannot open links, so they post JSON to `/message`. The base class parses the request and calls `take`,
 which runs the node's handler. Other nodes can also open a link as a WebSocket at `/link`.
+
+A post proves no identity and no key, so a node with `allow` or `network_key` accepts only links.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ class NodeApplication(MessageApplication):
         handlers: Handlers,
         addresses: Callable[[], list[str]],
         app: Any,
+        takes_posts: bool,
         max_body_bytes: int = DEFAULT_MAX_BODY_BYTES,
     ) -> None:
         super().__init__(app, max_body_bytes)
@@ -45,7 +48,12 @@ class NodeApplication(MessageApplication):
         self._host = host
         self._handlers = handlers
         self._addresses = addresses
+        self._takes_posts = takes_posts
         self._chunks = Chunks(max_body_bytes)
+
+    def serves(self, method: str, path: str) -> bool:
+        """Return whether the request is a post that this node takes."""
+        return self._takes_posts and super().serves(method, path)
 
     async def __call__(self, scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
         if scope["type"] != "websocket":

@@ -716,7 +716,8 @@ class Node(_core.NodeCalls):
         """Return an ASGI application that passes what v1.2 peers post to ``/message`` to this node's handlers.
 
         The sender of such a message is not authenticated, so the message's ``verified`` is False. The handler's result
-        becomes the field ``reply`` of the HTTP response.
+        becomes the field ``reply`` of the HTTP response. A node with ``allow`` or ``network_key`` takes no posts, and
+        leaves them to `app`.
 
         The application also accepts links. A WebSocket at ``/link`` with the subprotocol ``peercore`` becomes a link,
         provided that the node runs on the server's event loop.
@@ -728,8 +729,9 @@ class Node(_core.NodeCalls):
         **limits
             The only limit is ``max_body_bytes``, the largest size of a request's body. Its default is 16 MiB.
         """
+        takes_posts = self._connector.allows_all and self._network_key is None
         return NodeApplication(
-            self._runtime, self.transport_host, self._handlers, lambda: self.addresses, app, **limits
+            self._runtime, self.transport_host, self._handlers, lambda: self.addresses, app, takes_posts, **limits
         )
 
     def speaks_links(self, peer_id: str) -> bool:

@@ -44,7 +44,7 @@ _ANY_PORT = re.compile(r"^(\w+://[^/?#]*):0(?![^/?#])")  # matches port 0, which
 
 
 class WebSocketTransport(Transport):
-    """Listens at any path, since a proxy may rewrite it. Certificates are not verified: the link authenticates."""
+    """Listens at any path, since a proxy may rewrite it."""
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)
@@ -188,12 +188,14 @@ async def open_websocket(make: Callable[[], _WebSocket], address: str, timeout: 
     If a proxy is configured, two attempts race, the loser is aborted, and `timeout` applies.
     """
     url, headers = websocket_client.split_user(address)
+    # The link authenticates the peer, so any certificate will do. But a password is sent before that handshake.
+    tls = None if headers else _unverified_tls()  # None verifies with the system's certificate authorities
     made: list[_WebSocket] = []
 
     async def connect(open_socket: OpenSocket | None) -> _WebSocket:
         made.append(connection := make())
         await websocket_client.connect(
-            connection, url, headers=headers, subprotocols=[SUBPROTOCOL], ssl=_client_tls(), open_socket=open_socket
+            connection, url, headers=headers, subprotocols=[SUBPROTOCOL], ssl=tls, open_socket=open_socket
         )
         if connection.subprotocol != SUBPROTOCOL:
             raise HandshakeError(
@@ -223,7 +225,7 @@ def refusal(subprotocols: Sequence[str], has_origin: bool) -> str:
 
 
 @cache
-def _client_tls() -> ssl.SSLContext:
+def _unverified_tls() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -8,10 +8,12 @@ import ssl
 import subprocess
 import sys
 
+import httpx
 import pytest
 from node_pairs import identity, serving
 from starlette.applications import Starlette
-from starlette.routing import Mount, WebSocketRoute
+from starlette.responses import PlainTextResponse
+from starlette.routing import Mount, Route, WebSocketRoute
 from stream_proxy import Ledger
 from waiting import until
 from web_proxies import behind_nginx
@@ -23,6 +25,7 @@ from benchmarks.servers import free_port
 from peercore import Node
 from peercore.bench.certificates import Authority
 from peercore.transports import websocket
+from peercore.wire import websocket_client
 
 pytestmark = pytest.mark.integration
 
@@ -175,6 +178,39 @@ async def test_the_certificate_of_the_node_is_presented(tmp_path):
     client.transport.close()  # which that library leaves undone, and CPython 3.10 warns of
     with pytest.raises(ValueError, match="tls_certificate"):
         await Node(identity(2), "wss://127.0.0.1:0", tls_certificate=str(made.key_file)).start()
+
+
+@pytest.mark.parametrize("is_trusted", [False, True])
+async def test_a_password_goes_only_to_a_server_with_a_trusted_certificate(left, tmp_path, monkeypatch, is_trusted):
+    authority = Authority(tmp_path)
+    made = authority.issue("node")
+    (tmp_path / "both.pem").write_bytes(made.certificate_file.read_bytes() + made.key_file.read_bytes())
+    if is_trusted:
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.ca_file))
+    monkeypatch.setattr(websocket_client, "_default_context", websocket_client._default_context.__wrapped__)
+    async with Node(identity(2), "wss://127.0.0.1:0/a", tls_certificate=str(tmp_path / "both.pem")) as node:
+        with_password = node.addresses[0].replace("//", "//ann:made-up@")
+        if is_trusted:
+            assert await left.dial(with_password) == node.peer_id
+        else:
+            with pytest.raises(OSError, match="certificate verify failed") as refused:
+                await left.dial(with_password)
+            assert "made-up" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "options", [{"allow": [identity(1).peer_id]}, {"network_key": bytes(32)}], ids=["allow", "key"]
+)
+async def test_a_private_node_in_a_web_server_takes_links_but_no_posts(options):
+    own = Starlette(routes=[Route("/message", lambda _: PlainTextResponse("own"), methods=["POST"])])
+    left = Node(identity(1), None, network_key=options.get("network_key"))
+    async with left, Node(identity(2), None, **options) as right, httpx.AsyncClient(trust_env=False) as http:
+        right.on("echo", lambda message: message.payload)
+        async with serving(right.asgi_app()) as alone, serving(right.asgi_app(own)) as wrapping:
+            message = {"type": "echo", "payload": 1}
+            assert (await http.post(f"{alone}/message", json=message)).status_code == 404
+            assert (await http.post(f"{wrapping}/message", json=message)).text == "own"
+            await echoes(left, right, wrapping.replace("http", "ws", 1) + "/link")
 
 
 @pytest.mark.parametrize(
