@@ -102,7 +102,7 @@ async def _be_members() -> None:
         nodes = [Node(Identity.create(), f"tcp://{FAR}:0") for _ in range(MEMBERS - 1)]
         for node in nodes:
             await stack.enter_async_context(node)
-            (await stack.enter_async_context(Groups(node))).on_message(lambda _: None)
+            (await stack.enter_async_context(Groups(node, None))).on_message(lambda _: None)
         print(json.dumps({node.peer_id: node.addresses[0] for node in nodes}), flush=True)
         await asyncio.to_thread(sys.stdin.read)
 

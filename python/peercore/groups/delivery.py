@@ -89,7 +89,7 @@ class Delivery:
         """Raise NodeClosed unless it is open, and NotPermitted if it has a refusal."""
         if not self.is_open:
             raise NodeClosed(
-                "Groups is not running: start the mesh, or use `async with Groups(node)` on a started node"
+                "Groups is not running: start the mesh, or use `async with Groups(node, directory)` on a started node"
             )
         if self.refusal:
             raise NotPermitted(self.refusal)

@@ -23,6 +23,7 @@ from peercore.signed import id_of
 
 _POLL_S = 1.0  # the longest a response waits for the handler, so a stuck handler cannot block member list changes
 _PARTS_TIMEOUT_S = 150.0  # a partly received batch is freed after this long without a piece
+RETRY_S = 1.0  # the delay before a handler that has failed gets its message again
 _SOURCE_TIMEOUT_S = 5.0  # while one member brings an author's messages, the others' copies are declined
 
 
@@ -31,7 +32,7 @@ class Intake:
     """What the receiving sides of all groups share: the program's handler, the limits on memory, and the counters."""
 
     call_handler: Callable[[bytes, str, bytes], Awaitable[bool]]
-    """Called with the group, the sender and the encoded payload. Returns False if the message must be redelivered."""
+    """Called with the group, the sender and the encoded payload. Returns False if the message must be retried."""
     on_copies_added: Callable[[int], None]  # called with the size of the received messages in bytes
     has_room_for_parts: Callable[[], bool]  # whether partly received batches fit the memory limit
     counts: Counter[str]
@@ -41,7 +42,7 @@ class Intake:
 
 
 class Handling:
-    """The receiving side of one group. A message's position is confirmed only after its handler has run.
+    """The receiving side of one group. A message's position is confirmed only after its handler has succeeded.
 
     An author has at most one task, and its pieces are declined meanwhile. That keeps its messages in order, and leaves
     the backlog of a slow handler with the author.
@@ -123,19 +124,27 @@ class Handling:
     async def _handle(self, author: str, stream: bytes, messages: list[Incoming]) -> None:
         """Call the handler for each message. If this stops early, the rest is unacknowledged and is sent again."""
         intake = self._intake
-        replica = self._replica
-        group = replica.history.id
-        inbox = replica.inbox_of(author)
+        group = self._replica.history.id
+        inbox = self._replica.inbox_of(author)
         await intake.gate.until_started()
         if not intake.has_handler.is_set():
             intake.counts["unhandled"] += len(messages)
             await intake.has_handler.wait()
         await self._catch_up()  # the author may have been removed while this node was not running
         for message in messages:
-            if not (intake.is_accepting and intake.gate.accepts_work and replica.may_speak(author, message.batch)):
-                break
-            if not await intake.call_handler(group, author, message.data):
+            if not await self._handle_one(author, message):
                 break
             inbox.handled(stream, message.number)
             if self._store is not None:
                 self._store.write_position(group, author, stream, message.number)
+
+    async def _handle_one(self, author: str, message: Incoming) -> bool:
+        """Call the handler until it succeeds. Return False if a shutdown or a change of roles comes first."""
+        intake = self._intake
+        while intake.is_accepting and intake.gate.accepts_work and self._replica.may_speak(author, message.batch):
+            if await intake.call_handler(self._replica.history.id, author, message.data):
+                return True
+            if await intake.gate.postpones():  # the shutdown may be the cause, so the retry waits for the next start
+                break
+            await asyncio.sleep(RETRY_S)
+        return False

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore import cbor
 from peercore.base import clock
+from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_int, check_seconds
@@ -26,7 +27,7 @@ from peercore.groups.channel import Channel
 from peercore.groups.delivery import Delivery
 from peercore.groups.errors import GroupError, InvalidToken, NotPermitted
 from peercore.groups.group import Group, GroupMessage, plain_peer_id
-from peercore.groups.handling import Intake
+from peercore.groups.handling import RETRY_S, Intake
 from peercore.groups.history import MAX_MEMBERS, History
 from peercore.groups.invitation import Invitation, read_token
 from peercore.groups.presence import Presence
@@ -39,6 +40,7 @@ from peercore.node import Protocol
 from peercore.node.arguments import check_handler
 from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
 from peercore.node.gate import HandlerKind
+from peercore.outbox.errors import DoNotRetry
 from peercore.outbox.sender import call_hook
 from peercore.roles import ADMIN, MEMBER, RANK
 from peercore.signed import Forged, fields
@@ -67,7 +69,7 @@ class Groups(Protocol):
     ----------
     directory
         The state directory for this node's keys, member lists and undelivered messages. With None, nothing is kept on
-        disk.
+        disk. After a restart, such a node may then send to a member that it had seen removed.
     max_backlog_bytes
         The limit for this node's undelivered messages in each group. They are on disk with a directory, and otherwise
         in memory. The same limit applies to the copies that this node keeps for absent members, in all groups together.
@@ -85,7 +87,7 @@ class Groups(Protocol):
     def __init__(
         self,
         node: Node,
-        directory: str | os.PathLike[str] | None = None,
+        directory: str | os.PathLike[str] | None,
         *,
         max_backlog_bytes: int = 1 << 30,
         max_groups: int = 1000,
@@ -104,6 +106,7 @@ class Groups(Protocol):
         self._joining: list[Invitation] = []  # the invitations of the `join` calls in progress
         self._unchecked_bytes = 0  # received since the copies were measured
         self._counts: Counter[str] = Counter()
+        self._retry_throttle = LogThrottle(5, 60.0)
         self._intake = Intake(
             self._call_handler, self._on_copies_added, self._has_room_for_parts, self._counts, node._gate
         )
@@ -123,8 +126,10 @@ class Groups(Protocol):
     def on_message(self, handler: _Handler) -> _Handler:
         """Set the handler that receives each `GroupMessage` of all groups. This method also works as a decorator.
 
-        The handler may be synchronous or async, and its exceptions are logged. A sender's next message in a group waits
-        until the handler has returned. While there is no handler, messages wait, and their senders see them as pending.
+        The handler may be synchronous or async. A sender's next message in a group waits until the handler has
+        returned. While there is no handler, messages wait, and their senders see them as pending.
+
+        If the handler raises, the message stays pending and is retried after a second. Raise `DoNotRetry` to skip it.
         """
         check_handler(handler)
         self._handler = handler
@@ -572,7 +577,7 @@ class Groups(Protocol):
         return sum(inbox.announced for inbox in inboxes) <= _MAX_PARTS_BYTES
 
     async def _call_handler(self, group: bytes, sender: str, data: bytes) -> bool:
-        """Decode a message and call the handler. Return False if the message must be redelivered."""
+        """Decode a message and call the handler. Return False if the message must be retried."""
         try:
             message = GroupMessage(group.hex(), sender, cbor.decode(data))
         except ValueError:
@@ -580,9 +585,16 @@ class Groups(Protocol):
             return True
         self._counts["received"] += 1
         assert self._handler is not None
-        if (error := await call_hook(self._handler, message)) is not None:
-            self._counts["handlers_failed"] += 1
-            logger.error("The handler of %s failed", message, exc_info=error, extra={"peer_id": sender})
-
-        # A failed message counts as handled, unless a shutdown may have caused the failure.
-        return error is None or not await self.node._gate.postpones()
+        if (error := await call_hook(self._handler, message)) is None:
+            return True
+        self._counts["handlers_failed"] += 1
+        if isinstance(error, DoNotRetry):
+            logger.error("The handler of %s failed, and skips it", message, exc_info=error, extra={"peer_id": sender})
+            return True
+        if self._retry_throttle.admit() is not None:
+            text = (
+                "The handler of %s failed. It is retried every %g s, and its sender's later messages wait. "
+                "To skip a message, raise DoNotRetry or catch the exception"
+            )
+            logger.error(text, message, RETRY_S, exc_info=error, extra={"peer_id": sender})
+        return False

@@ -36,7 +36,7 @@ ROOT = Path(__file__).parents[3]
 async def test_messages_wait_for_a_handler_and_are_pending_until_it_has_run(start):
     ann, got = await start(1), []
     team = await ann.create()
-    async with Node(identity(2)) as node, Groups(node) as groups:
+    async with Node(identity(2)) as node, Groups(node, None) as groups:
         await groups.join(team.invite())
         receipts = [await team.send(number) for number in range(3)]
         await until(lambda: groups.get_stats()["unhandled"])
@@ -400,7 +400,7 @@ async def test_a_member_without_handlers_is_logged_once_and_only_if_that_lasts(s
     ann = await start(1)
     team = await ann.create()
     async with Node(identity(2)) as node:
-        async with Groups(node) as groups:
+        async with Groups(node, None) as groups:
             await groups.join(team.invite())
         await team.send("anybody there?")
         await until(lambda: node.peer_id in team._session.contacts)

@@ -15,6 +15,7 @@ from waiting import SAFETY_S, until
 
 from benchmarks.servers import reusable_address
 from peercore import Node
+from peercore.errors import DoNotRetry
 from peercore.groups import GroupError, Groups, InvalidToken, NotAMember, NotPermitted, records
 from peercore.groups.sending import Batch
 from peercore.node.errors import NodeClosed
@@ -127,12 +128,19 @@ async def test_async_handlers_run_one_after_the_other_and_may_fail_or_send(start
     @ben.groups.on_message
     async def echo(message):
         await asyncio.sleep(0.002 * (message.payload % 2))
+        if not message.payload:
+            raise DoNotRetry
         await ben.team.send(10 // message.payload)
 
     for number in (1, 2, 0, 5):
         await team.send(number)
     await until(lambda: ann.got == [10, 5, 2])
     assert ben.groups.get_stats()["handlers_failed"] == 1
+
+
+def test_the_directory_is_required():
+    with pytest.raises(TypeError, match="directory"):
+        Groups(Node(identity(1)))
 
 
 async def test_a_member_that_was_away_gets_all_it_missed_across_changes_and_restarts(start, tmp_path):
@@ -295,7 +303,7 @@ async def test_messages_wait_for_a_node_that_does_not_run_groups_yet(start):
         receipt = await (await ann.groups.create("team", [node.peer_id])).send("later")
         await until(lambda: got)
         assert await receipt.wait(-1) == {node.peer_id: "pending"}
-        async with Groups(node) as groups:
+        async with Groups(node, None) as groups:
             groups.on_message(got.append)
             assert await delivered(receipt) == {node.peer_id}
     assert "later" in [each.payload for each in got]

@@ -41,7 +41,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
     async with queue, Node(identity(1)) as node, DeliveryWorker(queue, lambda _: True) as worker:
         assert node.onion.card
         discovery = await Discovery(node, "udp://127.0.0.1:0", []).__aenter__()
-        (groups := Groups(node)).attach()
+        (groups := Groups(node, None)).attach()
         await cluster.start()
         await hops.start()
         post = {"topics": Topics(node), "mailbox": Mailbox(node, queue, []), "mail": MailboxClient(node, "0" * 64)}

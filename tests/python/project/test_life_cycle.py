@@ -40,7 +40,7 @@ async def queue(tmp_path):
     [
         lambda node, _: Protocol(node),
         lambda node, _: Topics(node),
-        lambda node, _: Groups(node),
+        lambda node, _: Groups(node, None),
         lambda node, _: Discovery(node, UDP, []),
         lambda node, queue: Mailbox(node, queue, []),
         lambda *_: Dht(UDP),
@@ -130,7 +130,7 @@ async def test_a_client_of_the_nodes_own_mailbox_is_told_so(node):
         await MailboxClient(node, node.peer_id).start()
 
 
-@pytest.mark.parametrize("kind", [Topics, Groups])
+@pytest.mark.parametrize("kind", [Topics, lambda node: Groups(node, None)], ids=["Topics", "Groups"])
 def test_a_protocol_that_is_given_a_p2pnode_names_its_node(kind):
     with pytest.raises(TypeError, match=r"the `\.node` of the P2PNode"):
         kind(P2PNode(identity(1)))

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from peercore.errors import DoNotRetry
 from peercore.groups import BacklogFull, InvalidToken, gossip, protocol
 from peercore.groups.channel import Channel
 from peercore.node.errors import LinkLost
@@ -306,3 +307,70 @@ async def test_a_group_brings_no_forgotten_member_back_into_the_mesh(team):
     bea = await team.restart(bea)
     await asyncio.sleep(5)
     assert set(ann.members) == set(bea.members) == {"ann", "bea"}
+
+
+async def start_failing(team):
+    """Return a group, and a member whose handler raises the last of a list of errors, with that list."""
+
+    def store(message):
+        if errors:
+            raise errors[-1]
+        ben.got.append(message.payload)
+
+    ann, ben, errors = await start(team, 1), await start(team, 2, keeps=True), [OSError("the database is down")]
+    ben.groups.on_message(store)
+    return await ann.create(ben), ben, errors
+
+
+@simulated
+async def test_a_message_whose_handler_fails_stays_pending_and_is_retried_in_order(team):
+    group, ben, errors = await start_failing(team)
+    receipts = [await group.send(number) for number in range(3)]
+    assert await receipts[0].wait(30.5) == {ben.id: "pending"}
+    assert ben.groups.get_stats()["handlers_failed"] == 31
+    assert len(team.errors) == 5
+    assert all("raise DoNotRetry" in each for each in team.errors)
+
+    errors.clear()
+    assert await until(lambda: ben.got == [0, 1, 2]) < 1
+    assert await delivered(receipts[-1]) == {ben.id}
+    team.errors.clear()
+
+
+@simulated
+async def test_do_not_retry_skips_a_message_with_a_line_in_the_log(team):
+    group, ben, errors = await start_failing(team)
+    errors.append(DoNotRetry("malformed"))
+    await (await group.send("bad")).wait(10)
+    errors.clear()
+    await (await group.send("good")).wait(10)
+    assert ben.got == ["good"]
+    assert ["malformed" in each for each in team.errors] == [True]
+    team.errors.clear()
+
+
+@simulated
+async def test_a_failing_message_does_not_hold_up_a_stop_and_comes_again_after_it(team):
+    group, ben, _ = await start_failing(team)
+    receipt = await group.send("order")
+    await asyncio.sleep(2.5)
+    begun = team.now
+    await ben.stop()
+    assert team.now - begun < 1
+    ben = await team.restart(ben)
+    assert await delivered(receipt) == {ben.id}
+    assert ben.got == ["order"]
+    team.errors.clear()
+
+
+@simulated
+async def test_retries_end_when_the_receiver_is_removed(team):
+    group, ben, _ = await start_failing(team)
+    await group.send("order")
+    await asyncio.sleep(2.5)
+    await group.remove(ben.id)
+    await until(lambda: not ben.groups.all())
+    failures = ben.groups.get_stats()["handlers_failed"]
+    await asyncio.sleep(10)
+    assert ben.groups.get_stats()["handlers_failed"] == failures
+    team.errors.clear()

@@ -13,8 +13,8 @@ from tests.sim.mesh.disk import WRITEBACK_S
 from tests.sim.mesh.judge.calm import Calm
 from tests.sim.mesh.judge.faults import FULL_DISK, POWER, RESTORE, hits
 from tests.sim.mesh.judge.group_lists import HINDRANCES, MEMBER, VIEWER, Chat, is_excused, rank
-from tests.sim.mesh.judge.judge import Finding, Rules, has_counts, is_of_a_full_disk, judge_period, was_postponed
-from tests.sim.mesh.judge.records import CANCELLED, RAISED, RETURNED, Operation, Run, Script, now
+from tests.sim.mesh.judge.judge import SLACK_S, Finding, Rules, has_counts, is_of_a_full_disk, judge_period
+from tests.sim.mesh.judge.records import CANCELLED, RAISED, RETURNED, Invalid, Operation, Run, Script, now
 
 if TYPE_CHECKING:
     from tests.sim.mesh.program.app import App, Step
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 _TRAVEL_S = 1.5
 _RETRY_S = 20.0
+_RETRY_DELAY_S = 1.0
 _FLUSH_S = 6.0
 """The time within which a member has its copies on disk."""
 _MIN_BYTES_A_SECOND = 250_000
@@ -48,7 +49,7 @@ class Message(Operation):
         return [run for run in self.runs if run.app.peer_id == peer]
 
     def is_handled_by(self, peer: str) -> bool:
-        return any(run.outcome in (RETURNED, RAISED) and not was_postponed(run) for run in self.runs_at(peer))
+        return any(run.outcome == RETURNED or isinstance(run.error, Invalid) for run in self.runs_at(peer))
 
     def may_fail_for(self, peer: str, until: float) -> bool:
         return (
@@ -174,7 +175,11 @@ class GroupRules(Rules):
         for run in message.runs:
             yield Finding("group-recipients", run.app.peer_id in message.recipients, [run, *chat.changes[-6:]])
             if run.outcome == RAISED and run.ended < run.app.stopping_at:
-                yield Finding("group-error-logged", run.app.has_logged(f"Provoked('{message.id}')", run.ended), [run])
+                if _is_retried(run):  # the log is throttled
+                    is_logged = run.app.has_logged("raise DoNotRetry")
+                else:
+                    is_logged = run.app.has_logged(f"Invalid('{message.id}')", run.ended)
+                yield Finding("group-error-logged", is_logged, [run])
 
     def _judge_delay(self, message: Message, peer: str, earlier: list[Run], calm: Calm) -> Iterator[Finding]:
         """earlier: the runs of the sender's earlier messages at this recipient."""
@@ -200,8 +205,13 @@ class GroupRules(Rules):
         for run in runs:
             yield from judge_period("group-grace", run, 2.0)
             message = run.operation
-            if before := seen.get(message):
-                is_cut_short = was_postponed(before) or (before.app.is_killed and before is last_of_life[before.app])
+            if (before := seen.get(message)) and _is_retried(before):
+                is_on_time = before.app is not run.app or run.begun > before.ended + _RETRY_DELAY_S - SLACK_S
+                yield Finding("group-retry", is_on_time, [before, run])
+            elif before:
+                is_cut_short = before.outcome == CANCELLED or (
+                    before.app.is_killed and before is last_of_life[before.app]
+                )
                 may_repeat = before.app is not run.app and (is_cut_short or _may_be_undone(before))
                 yield Finding("group-once", may_repeat, [before, run])
             elif seen and not hits(message.app.host, [RESTORE], message.begun, run.begun):
@@ -209,6 +219,10 @@ class GroupRules(Rules):
             seen[message] = run
         if len(seen) == len(runs):
             yield Finding("group-once", True)
+
+
+def _is_retried(run: Run) -> bool:
+    return run.outcome == RAISED and not isinstance(run.error, Invalid)
 
 
 def _may_be_undone(run: Run) -> bool:

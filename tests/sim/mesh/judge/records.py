@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from peercore.base import clock
+from peercore.errors import DoNotRetry
 from tests.sim.mesh.world import ORIGIN
 
 if TYPE_CHECKING:
@@ -42,6 +43,10 @@ class Provoked(Exception):
 
 class Killed(Exception):
     """Ends the code of a process that was killed. Such code runs on for a moment, but nothing that it does counts."""
+
+
+class Invalid(Provoked, DoNotRetry):
+    """What a handler raises to fail at once."""
 
 
 @dataclass

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -14,7 +13,7 @@ from tests.sim.mesh.judge.faults import STILL, hits
 from tests.sim.mesh.judge.group_lists import ADMIN, HINDRANCES, MEMBER, OWNER, ROLES, Change, Chat, Token, allows, rank
 from tests.sim.mesh.judge.groups import GroupRules, Message
 from tests.sim.mesh.judge.judge import is_own_doing, meets_own_stop
-from tests.sim.mesh.judge.records import Operation, Provoked, Script, now
+from tests.sim.mesh.judge.records import Invalid, Operation, Provoked, Script, now
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.drills import cast
 from tests.sim.mesh.program.group_drills import GroupDrills
@@ -74,13 +73,14 @@ class Groups(Subject):
 
     def _note(self, app: App, received: GroupMessage) -> None:
         with app.running(message := self._recognize(app, received), "group handler"):
-            if message.script.raises:
-                raise Provoked(message.id)
+            _fail_as_scripted(app, message)
 
     async def _handle(self, app: App, received: GroupMessage) -> None:
         with app.running(message := self._recognize(app, received), "group handler") as run:
             await self.program.until(lambda: app not in self.stalled, f"a drill lets {app} go on")
-            await app.perform(run, None if app is message.actor else replace(message.script, pieces=0))
+            is_actor = app is message.actor and len(message.runs_at(app.peer_id)) == 1
+            await app.perform(run, Script(message.script.seconds, message.script.pieces if is_actor else 0))
+            _fail_as_scripted(app, message)
 
     def _recognize(self, app: App, received: GroupMessage) -> Message:
         message: Message = self.program.operation_of(received.payload)
@@ -237,6 +237,14 @@ class Groups(Subject):
         elif chat := self._pick(step, to_change=True):
             token = await self.make_token(step, chat, dice.choice(ROLES), dice.choice((5.0, 86_400.0, 86_400.0)))
             self._tokens += [token] if token else []
+
+
+def _fail_as_scripted(app: App, message: Message) -> None:
+    """A script that raises fails its first attempt in each life. A later one may fail too, succeed, or give up."""
+    if message.script.raises:
+        is_first = sum(run.app is app for run in message.runs) == 1
+        if error := Provoked if is_first else app.dice.choice((None, None, Provoked, Invalid)):
+            raise error(message.id)
 
 
 def _name_or_id(app: App, peer: str) -> str:

@@ -9,14 +9,14 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from peercore.errors import DoNotRetry, MessageTooLarge, RetryLater, UnknownPeer
+from peercore.errors import MessageTooLarge, RetryLater, UnknownPeer
 from peercore.mailbox.envelope import MailMessage
 from peercore.mesh.mail import route
 from tests.sim.mesh.judge.faults import KILL, POWER, STOP
 from tests.sim.mesh.judge.judge import is_of_a_full_disk, is_own_doing
 from tests.sim.mesh.judge.mail import UNSYNCED_S, MailRules
 from tests.sim.mesh.judge.mail_records import HANDLER, RETRIED, RETRIES, RETRY_DELAY_S, TRAVEL_S, CatchUp, Message
-from tests.sim.mesh.judge.records import Operation, Provoked, Run, Script, now
+from tests.sim.mesh.judge.records import Invalid, Operation, Provoked, Run, Script, now
 from tests.sim.mesh.program.app import App, Step
 from tests.sim.mesh.program.drills import cast
 from tests.sim.mesh.program.subject import Subject, Work
@@ -27,10 +27,6 @@ if TYPE_CHECKING:
 
 _BURST, _DEADLY_S = 30, 40.0
 _LIST_INTERVAL_S = 2.0
-
-
-class Invalid(Provoked, DoNotRetry):
-    """What a handler raises to fail at once."""
 
 
 class Mail(Subject):
