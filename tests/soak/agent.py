@@ -42,6 +42,7 @@ from tests.soak.member import Member
 from tests.soak.traffic import TALK, Traffic, padding
 
 HTTP_PORT, LINK_PORT = 8000, 7400
+_NETWORK_KEY = bytes(range(32))
 LIMIT = (300, 20)
 """Requests per minute and burst that an agent takes over HTTP from all others together: they ask for more."""
 HELPERS = 4
@@ -86,6 +87,7 @@ class Agent:
             f"tcp://{task.host}:{LINK_PORT}",
             [f"tcp://{task.peers[name][1]}:{LINK_PORT}" for name in task.neighbours],
             allow=[peer_id for peer_id, _ in task.peers.values()],
+            network_key=_NETWORK_KEY,
             onion_relay=True,
             keep_alive_interval=2.0,
             answer_timeout=3.0,

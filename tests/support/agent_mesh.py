@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest_asyncio
 from waiting import until
 
+import peercore.agents.node
 from peercore import Identity
 from peercore.agents import P2PNode, RpcError, caller
 
@@ -121,6 +122,8 @@ async def _main(
 
     if uid is not None:
         os.setuid(uid)
+    if options.pop("listens_without_key", False):  # as another program may, which a node can still dial
+        peercore.agents.node.is_local = lambda address: True
     node = P2PNode(Identity.from_seed(bytes([seed]) * 32) if seed else Identity.create(), address, seeds, **options)
     node.register_agent("a", command or agent, ["any"])
     async with node:

@@ -12,7 +12,6 @@ import math
 import os
 import sys
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -55,8 +54,8 @@ class Host(Protocol):
 
     def __init__(self, server: Server, directory: Directory) -> None:
         super().__init__(server.node)
-        self.launch: Launch | None = None
-        """The environment for stdio servers, which only a mesh sets. With None, they inherit that of this process."""
+        self.is_in_mesh = False
+        """Whether only members, which may all call an agent without `allow`, can read this node's record."""
         self._server = server
         self._agents = server.agents
         self._directory = directory
@@ -128,7 +127,7 @@ class Host(Protocol):
         agent: Any,
         capabilities: Iterable[str] | None,
         allow: Callable[[str], bool] | None,
-        roots: bool | None,
+        roots: bool,
     ) -> None:
         """As `P2PNode.register_agent`."""
         check_agent_name(name)
@@ -137,9 +136,8 @@ class Host(Protocol):
         offered = [capabilities] if isinstance(capabilities, str) else list(capabilities or ())
         if not all(isinstance(each, str) and each.isprintable() for each in offered):
             raise TypeError(f"capabilities must be printable strings, not {offered!r}")
-        passes = None if roots is None else read_flag("roots", roots)
 
-        made = _make_agent(name, agent, self._server, Roots(name, passes), self.launch)
+        made = _make_agent(name, agent, self._server, Roots(read_flag("roots", roots)))
         made.capabilities = offered
         made.allow = allow
         made.on_change = self._announce_soon
@@ -230,7 +228,7 @@ class Host(Protocol):
     def _public_details(self, agent: Agent) -> Details:
         """Keep the cause of a failure from peers that may not call. Outside a mesh, any peer can read the record."""
         details = agent.details()
-        is_open_to_all = agent.allow is None and self.launch is not None
+        is_open_to_all = agent.allow is None and self.is_in_mesh
         return details if is_open_to_all or not details.failure else details._replace(failure=_REDACTED_FAILURE)
 
     def _publish(self, offers: Offers, is_starting: bool, details: dict[str, Details]) -> None:
@@ -263,7 +261,7 @@ def check_agent_name(name: str) -> None:
         )
 
 
-def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Launch | None) -> Agent:
+def _make_agent(name: str, agent: Any, server: Server, roots: Roots) -> Agent:
     """Wrap what the user has registered in the matching `Agent` subclass. Raises TypeError."""
     if isinstance(agent, Agent):
         return agent
@@ -275,7 +273,7 @@ def _make_agent(name: str, agent: Any, server: Server, roots: Roots, launch: Lau
         from peercore.agents.stdio import StdioAgent
 
         mask = Mask(secrets_in_command(command)).keeping_program(command[0])
-        made = StdioAgent(name, partial(Process.start, name, command, launch and replace(launch, mask=mask)), roots)
+        made = StdioAgent(name, partial(Process.start, name, command, Launch(mask=mask)), roots)
         made.mask = mask
         return made
 

@@ -67,7 +67,7 @@ class P2PNode:
         may call. This rule guards no other handler or protocol.
     **options
         Further options for the `Node`. ``give_up_after`` is how long a call survives the loss of its link, and defaults
-        to 10 s here.
+        to 10 s here. ``network_key`` is required if other machines can reach the node.
 
     Attributes
     ----------
@@ -97,7 +97,6 @@ class P2PNode:
         self.node_id = identity.peer_id
         self._seeds = list_seeds(bootstrap_nodes)
         self._joins: list[asyncio.Future[bool]] = []  # the first attempt at each seed
-        self._has_access_control = allow is not None or self.node.network_key is not None
         # These options make a node reachable from other machines even if it listens only on loopback.
         self._exposing_options = [f"{name}=" for name in ("relays", "upnp") if options.get(name)]
 
@@ -127,8 +126,7 @@ class P2PNode:
         Raises
         ------
         ValueError
-            An address or a seed is invalid. Or other machines could reach the node, and neither ``allow`` nor
-            ``network_key`` says who may call.
+            An address or a seed is invalid. Or other machines could reach the node, and it has no ``network_key``.
         OSError, ImportError
             `Node.start` has failed.
         RuntimeError
@@ -142,10 +140,11 @@ class P2PNode:
             listen[:1] = [with_host(listen[0] if listen else "tcp://127.0.0.1:0", host, port)]
 
         exposed = [public_form(address) for address in listen if not is_local(address)] + self._exposing_options
-        if exposed and not self._has_access_control:
+        # `allow` is not enough: a stranger could still join, and receive calls by offering their capability.
+        if exposed and self.node.network_key is None:
             raise ValueError(
-                f"other machines could reach this node through {exposed[0]}, "
-                "and run code through its tools: restrict access with allow= or network_key="
+                f"other machines could reach this node through {exposed[0]}, and join its network: "
+                "give all nodes the same network_key="
             )
 
         seeds = read_seeds(self._seeds)
@@ -217,7 +216,7 @@ class P2PNode:
         capabilities: Iterable[str] | None = None,
         *,
         allow: Allow = None,
-        roots: bool | None = None,
+        roots: bool = False,
     ) -> None:
         """Offer an agent to other nodes. You can call this before or after `start`.
 
@@ -236,7 +235,7 @@ class P2PNode:
             ``allow``.
         roots
             Whether a caller's MCP roots reach the server. A file server serves those roots in place of the folders that
-            it was given. By default the roots do reach the server, and the first time is logged as a warning.
+            it was given, so a caller could then read any file on this machine.
 
         Raises
         ------

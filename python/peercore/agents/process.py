@@ -45,7 +45,7 @@ class Process(asyncio.SubprocessProtocol):
     _stdin: asyncio.WriteTransport
     _stdout: asyncio.ReadTransport
 
-    def __init__(self, name: str, mask: Callable[[str], str] = str) -> None:
+    def __init__(self, name: str, mask: Callable[[str], str]) -> None:
         self.pending = PendingRequests()
         self.ending: asyncio.Task[None] | None = None
         """The shutdown task, or None before the shutdown. It is done once the process group has ended."""
@@ -66,12 +66,15 @@ class Process(asyncio.SubprocessProtocol):
         self._noise_throttle = LogThrottle(5, 60.0)
 
     @staticmethod
-    async def start(name: str, command: list[str], launch: Launch | None = None) -> Process:
-        """Start a server. Without `launch`, it inherits the environment, directory and stderr. Raises OSError."""
-        options: dict[str, Any] = {"env": launch.environment(), "cwd": launch.cwd} if launch else {"stderr": None}
-        options["preexec_fn"] = limit_restorer()
+    async def start(name: str, command: list[str], launch: Launch) -> Process:
+        """Start a server. Raises OSError."""
         _, process = await asyncio.get_running_loop().subprocess_exec(
-            lambda: Process(name, launch.mask if launch else str), *command, start_new_session=True, **options
+            lambda: Process(name, launch.mask),
+            *command,
+            env=launch.environment(),
+            cwd=launch.cwd,
+            start_new_session=True,
+            preexec_fn=limit_restorer(),
         )
         try:
             process._watchdog = _start_watchdog(process._transport.get_pid())

@@ -10,20 +10,15 @@ from __future__ import annotations
 from typing import Any
 
 from peercore.agents import rpc
-from peercore.agents.access import caller, logger
 from peercore.agents.rpc import RpcError
 
 CLIENT_CAPABILITIES = "io.modelcontextprotocol/clientCapabilities"
 
 
 class Roots:
-    """The roots policy of one MCP server.
+    """The roots policy of one MCP server. `passes` is True to forward roots, and False to remove them."""
 
-    `passes` is True to forward roots, False to remove them, and None to forward them with a warning the first time.
-    """
-
-    def __init__(self, name: str, passes: bool | None) -> None:
-        self._name = name
+    def __init__(self, passes: bool) -> None:
         self.passes = passes
 
     def screen(self, message: dict[str, Any]) -> None:
@@ -41,11 +36,6 @@ class Roots:
             if _values_at(response, "roots")
         ]
 
-        if self.passes is None:
-            if is_roots_response or inputs:
-                self._warn()
-            return
-
         if is_roots_response:  # the server has asked although no roots were announced
             request_id = message.get("id")
             message.clear()
@@ -59,16 +49,6 @@ class Roots:
             for capabilities in _values_at(message, "params", *path):
                 if isinstance(capabilities, dict):
                     capabilities.pop("roots", None)
-
-    def _warn(self) -> None:
-        self.passes = True  # so that the warning is logged only once
-        logger.warning(
-            "The peer %s has given its roots to the agent %r. A file server then serves those directories of this "
-            "host instead of its own. Stop that with roots=False (--no-roots), "
-            "or accept it with roots=True (--roots).",
-            caller(),
-            self._name,
-        )
 
 
 def _values_at(value: Any, *path: str) -> list[Any]:

@@ -29,7 +29,7 @@ async def relay(session: Session, process: Connection, roots: Roots) -> None:
                 while True:
                     message, data = await session.receive()
                     roots.screen(message)
-                    if roots.passes is False:  # `screen` may have changed the message
+                    if not roots.passes:  # `screen` may have changed the message
                         data = as_json(message)
                     if not process.write(message, data):
                         return

@@ -19,7 +19,7 @@ from concurrent.futures import CancelledError
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Optional
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -71,11 +71,11 @@ Exit codes:
 
 \b
 Examples:
-  {PROGRAM} agent id --identity laptop.pem
-  {PROGRAM} agent serve time --listen tcp://0.0.0.0:7400 --allow 91c0… -- mcp-server-time
-  {PROGRAM} agent ls --bootstrap tcp://10.0.0.2:7400
-  {PROGRAM} agent call 5f1c…:time tools/list --bootstrap tcp://10.0.0.2:7400 --identity laptop.pem
-  {PROGRAM} agent connect 5f1c…:time --bootstrap tcp://10.0.0.2:7400 --identity laptop.pem
+  openssl rand -hex 32 > key.hex
+  {PROGRAM} agent serve time --listen tcp://0.0.0.0:7400 --network-key key.hex -- mcp-server-time
+  {PROGRAM} agent ls --bootstrap tcp://10.0.0.2:7400 --network-key key.hex
+  {PROGRAM} agent call 5f1c…:time tools/list --bootstrap tcp://10.0.0.2:7400 --network-key key.hex
+  {PROGRAM} agent connect 5f1c…:time --bootstrap tcp://10.0.0.2:7400 --network-key key.hex
 """
 
 app = new_app("Serve and call MCP servers on standalone nodes.", _EPILOG)
@@ -112,7 +112,7 @@ Listen = Annotated[
     _several(
         "ADDRESS",
         "An address to listen on. Default: a free port on 127.0.0.1. An externally reachable address requires "
-        "--allow or --network-key.",
+        "--network-key.",
         ADDRESSES,
     ),
 ]
@@ -126,12 +126,11 @@ Allowed = Annotated[
     ),
 ]
 PassRoots = Annotated[
-    Optional[bool],  # noqa: UP045
+    bool,
     typer.Option(
         "--roots/--no-roots",
-        help="Whether to forward the client's MCP roots (its working directories) to the server. Use --no-roots for "
-        "a file server, where roots may override the directories on its command line. Default: forward them and "
-        "log a warning.",
+        help="Whether to forward the client's MCP roots (its working directories) to the server. A file server then "
+        "serves those instead of the directories on its command line. Default: do not forward them.",
         show_default=False,
     ),
 ]
@@ -158,7 +157,7 @@ def serve(
     identity: KeyFile = None,
     bootstrap: Seeds = None,
     network_key: NetworkKey = None,
-    roots: PassRoots = None,
+    roots: PassRoots = False,
     relays: Relays = None,
     stun: Stun = None,
     turn: Turn = None,
@@ -171,10 +170,10 @@ def serve(
 
     program = program_in(command[0], "COMMAND")
     servers = stun_and_turn(stun, turn, listen or [])
-    if not allow and network_key is None and (relays or not all(map(is_local, listen or ()))):
+    if network_key is None and (relays or not all(map(is_local, listen or ()))):
         complain(
             "agent serve",
-            "this node would be reachable from other machines: restrict callers with --allow PEER_ID (allow=)",
+            "this node would be reachable from other machines: give all nodes the same --network-key FILE",
         )
         raise typer.Exit(2)
     logging.basicConfig(format=f"{PROGRAM} agent serve: %(message)s")

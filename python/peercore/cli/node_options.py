@@ -110,7 +110,7 @@ def stun_and_turn(stun: list[str] | None, turn: list[str] | None, listen: list[s
     Both need a QUIC address in `listen`. Pass None for a mesh, which adds a QUIC listener itself.
     """
     check_ported((), stun, turn)  # first, or the advice below would lead to another error
-    # The variable is removed, so that child processes such as MCP servers do not inherit the password.
+    # The variable is removed, so that child processes do not inherit the password.
     inherited = unquoted(os.environ.pop("PEERCORE_TURN", "")).split()
     if listen is not None and not any(scheme_of(each.strip()) == "quic" for each in listen):
         if stun or turn:

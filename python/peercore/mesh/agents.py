@@ -23,7 +23,6 @@ from peercore.agents.access import current_caller
 from peercore.agents.core import Agents
 from peercore.agents.interruption import Interruption
 from peercore.agents.items import Items, Reader
-from peercore.agents.launch import Launch
 from peercore.agents.outliers import Provider, operation_of
 from peercore.agents.records import Details
 from peercore.agents.rpc import Refused, RpcError, Unreachable
@@ -84,7 +83,7 @@ class MeshAgents:
         self._core.client.delegation = delegation
         self._core.client.proves_user = False
         self.host = self._core.host
-        self.host.launch = Launch()
+        self.host.is_in_mesh = True
         self._core.client.explain = self._removal_reason
         self._weights: dict[str | None, Callable[[str], float]] = {None: lambda peer_id: 0.0}  # by `prefer`
         self._targets: dict[str, tuple[str, str]] = {}
@@ -132,7 +131,7 @@ class MeshAgents:
         capabilities: Iterable[str] | None = None,
         *,
         allow: Allow = None,
-        roots: bool | None = None,
+        roots: bool = False,
     ) -> None:
         """As `Mesh.register_agent`."""
         from peercore.mesh.spaces.space import Space  # here, since a command that only calls needs no spaces

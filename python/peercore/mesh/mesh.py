@@ -336,7 +336,7 @@ class Mesh(Participant):
         capabilities: Iterable[str] | None = None,
         *,
         allow: Allow = None,
-        roots: bool | None = None,
+        roots: bool = False,
     ) -> None:
         """Offer an agent to the members of the mesh. You can call this before or after the mesh starts.
 
@@ -355,7 +355,7 @@ class Mesh(Participant):
             every member may call it. For a private space, the default is the space's members.
         roots
             Whether a caller's MCP roots reach the server. A file server serves those roots in place of the folders that
-            it was given. By default the roots do reach the server, and the first time is logged as a warning.
+            it was given, so a caller could then read any file on this machine.
 
         Raises
         ------

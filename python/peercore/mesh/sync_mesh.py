@@ -212,7 +212,7 @@ class SyncMesh:
         capabilities: Iterable[str] | None = None,
         *,
         allow: Allow = None,
-        roots: bool | None = None,
+        roots: bool = False,
     ) -> None:
         """Offer an agent, as `Mesh.register_agent` does. The registration survives restarts and forks.
 

@@ -83,7 +83,12 @@ async def test_another_host_may_not_call_a_node_that_has_dialled_it(shares_files
     near_id, far_id = (Identity.from_seed(bytes([seed]) * 32).peer_id for seed in (1, 2))
     with pair() as (near, far):
         far_command = node_command(
-            seed=2, address="tcp://0.0.0.0:7400", allow=[near_id], calls=[[f"{near_id}:a", "m"]], wait=True
+            seed=2,
+            address="tcp://0.0.0.0:7400",
+            listens_without_key=True,
+            allow=[near_id],
+            calls=[[f"{near_id}:a", "m"]],
+            wait=True,
         )
         if not shares_files:  # `ip netns exec` gives the command its own mounts
             proofs = f"/tmp/peercore-proofs-{os.geteuid()}"
@@ -109,18 +114,20 @@ async def test_another_host_may_not_call_a_node_that_has_dialled_it(shares_files
         ("redis://user:secret@127.0.0.1/name", None),
     ],
 )
-async def test_an_unguarded_node_does_not_listen_beyond_loopback(address, host, monkeypatch):
+@pytest.mark.parametrize("allow", [None, ["a" * 64]], ids=["without allow", "with allow"])
+async def test_a_node_without_a_key_does_not_listen_beyond_loopback(address, host, allow, monkeypatch):
     monkeypatch.setattr(Node, "start", None)
-    with pytest.raises(ValueError, match="allow=") as refusal:
-        await P2PNode(Identity.create(), address).start(host)
+    with pytest.raises(ValueError, match="network_key=") as refusal:
+        await P2PNode(Identity.create(), address, allow=allow).start(host)
     assert "secret" not in str(refusal.value)
 
 
 @pytest.mark.parametrize("option", [{"relays": ["relay://127.0.0.1:1"]}, {"upnp": True}])
-async def test_an_unguarded_node_takes_no_relay_and_no_port_of_its_router(option, monkeypatch):
+@pytest.mark.parametrize("allow", [None, ["a" * 64]], ids=["without allow", "with allow"])
+async def test_a_node_without_a_key_takes_no_relay_and_no_port_of_its_router(option, allow, monkeypatch):
     monkeypatch.setattr(Node, "start", None)
-    with pytest.raises(ValueError, match="allow="):
-        await P2PNode(Identity.create(), None, **option).start()
+    with pytest.raises(ValueError, match="network_key="):
+        await P2PNode(Identity.create(), None, allow=allow, **option).start()
 
 
 def test_a_delegation_holds_only_for_its_node():

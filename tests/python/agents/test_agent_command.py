@@ -78,7 +78,7 @@ async def test_failures_get_a_line_and_exit_code_1(start_node, tmp_path):
 @pytest.mark.parametrize(
     ("words", "cause"),
     [
-        ("serve a --listen redis://127.0.0.1:1/a -- cat", "--allow"),
+        ("serve a --listen redis://127.0.0.1:1/a -- cat", "--network-key"),
         ("serve a --listen 7400 -- cat", "7400"),
         ("serve a --allow LAPTOP_ID -- cat", "LAPTOP_ID"),
         ("serve a:b -- cat", "a:b"),

@@ -112,10 +112,11 @@ async def test_a_record_has_the_public_address_and_follows_those_of_the_node(sta
 
 
 async def test_a_node_that_does_not_listen_is_called_through_its_relay(start_node):
-    seed = await start_node()
-    near = await start_node(seed, address=None)
+    key = bytes(32)
+    seed = await start_node(network_key=key)
+    near = await start_node(seed, address=None, network_key=key)
     with Relay("tcp://127.0.0.1:0", allow=[ONE.peer_id]) as relay:
-        options = {"relays": relay.addresses, "allow": [near.node_id]}
+        options = {"relays": relay.addresses, "allow": [near.node_id], "network_key": key}
         await start_node(seed, identity=ONE, address=None, agents={"a": Probe()}, **options)
         await until(lambda: (peer := near.peer_registry.get_peer(ONE.peer_id)) and peer.address)
         assert "result" in await near.call_capability("any", "m")

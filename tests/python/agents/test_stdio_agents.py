@@ -265,17 +265,26 @@ async def test_a_server_has_time_to_save_when_its_node_is_killed(tmp_path):
     await until((tmp_path / "saved").exists)
 
 
-@pytest.mark.parametrize("roots", [None, True, False])
-async def test_a_callers_roots_pass_with_a_warning_unless_the_operator_has_chosen(node, caplog, roots):
-    node.register_agent("b", UNRULY, roots=roots)
+@pytest.mark.parametrize("options", [{}, {"roots": True}, {"roots": False}], ids=str)
+async def test_a_callers_roots_pass_only_if_the_operator_allows_them(node, options):
+    node.register_agent("b", UNRULY, **options)
+    passes = options.get("roots", False)
     session = await node._open_session("b")
     greeting = await ask(session, "initialize", capabilities={"roots": {}, "sampling": {}})
     await session.send(b'{"jsonrpc": "2.0", "id": "asked", "result": {"roots": [{"uri": "file:///private"}]}}')
     seen = [await session.receive()]
     seen.append(await node.call_agent("b", "echo", {"inputResponses": {"k": {"roots": [{"uri": "file:///private"}]}}}))
-    assert ["file:///private" in str(each) for each in seen] == [roots is not False] * 2
-    assert list(greeting["result"]["capabilities"]) == (["sampling"] if roots is False else ["roots", "sampling"])
-    assert caplog.text.count("--no-roots") == (roots is None)
+    assert ["file:///private" in str(each) for each in seen] == [passes] * 2
+    assert list(greeting["result"]["capabilities"]) == (["roots", "sampling"] if passes else ["sampling"])
+
+
+async def test_a_server_gets_only_the_harmless_variables_and_its_own(node, monkeypatch, tmp_path):
+    monkeypatch.setenv("DATABASE_PASSWORD", "made-up")
+    report = tmp_path / "variables"
+    node.register_agent("b", ["env", "OWN=1", "sh", "-c", 'env > "$0"; exec "$@"', report, *UNRULY])
+    assert "result" in await node.call_agent("b", "echo", {})
+    names = {line.partition("=")[0] for line in report.read_text().splitlines()}
+    assert names & {"PATH", "OWN", "DATABASE_PASSWORD"} == {"PATH", "OWN"}
 
 
 ASKS_TOO_MUCH = """

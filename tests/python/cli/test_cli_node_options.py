@@ -96,7 +96,8 @@ def test_a_command_is_reached_through_its_relay(server, own):
         ("mesh up --turn turn:127.0.0.1 --home new", "expected turn:USER:PASSWORD"),
         ("mesh worker jobs --stun stun://127.0.0.1 --home new", "expected stun:HOST:PORT"),
         ("node check stun:127.0.0.1 --identity new.pem", "checking a reservation requires a relay"),
-        ("agent serve echo --relay relay://127.0.0.1:1 --identity new.pem -- cat", "--allow"),
+        ("agent serve echo --relay relay://127.0.0.1:1 --identity new.pem -- cat", "--network-key"),
+        (f"agent serve echo --relay relay://127.0.0.1:1 --identity new.pem --allow {'a' * 64} -- cat", "--network-key"),
     ],
 )
 def test_wrong_usage_is_named_and_makes_no_key(line, cause, tmp_path):

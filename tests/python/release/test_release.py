@@ -21,6 +21,10 @@ DATA = Path(__file__).parents[2] / "data"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 # The breaks since the last release. Each has an upgrade step in the changelog.
 INTENDED_BREAKS = {
+    "peercore:Mesh.register_agent: the default of roots was None, is False",
+    "peercore:SyncMesh.register_agent: the default of roots was None, is False",
+    "peercore.agents:P2PNode.register_agent: the default of roots was None, is False",
+    "peercore.groups:Groups: the default of directory was None, is required",
     "peercore.services.rate_limiter:RateLimitMiddleware: the default of key_by was 'path', is None",
     "peercore bench: --gate is gone",
     "peercore.mesh.sync_parts:SyncTasks: the default of serve was None, is required",

@@ -153,7 +153,7 @@ def up(
         ),
     ] = None,
     region: Annotated[Text, option("TEXT", "This member's region. Callers prefer agents in their own region.")] = None,
-    roots: agent.PassRoots = None,
+    roots: agent.PassRoots = False,
     http: Http = None,
     origin: Origins = None,
     grace: Annotated[

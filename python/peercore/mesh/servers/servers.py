@@ -201,4 +201,4 @@ def _mcp_agent(name: str, entry: Entry, mask: Mask, withdrawals: set[asyncio.Tas
 
     make = SharedAgent if entry.shared else StdioAgent
     # `runs_twice` says that two connections can be open at once. A URL allows that, but a process may hold a lock.
-    return make(name, connect, Roots(name, entry.roots), start_timeout=entry.start_timeout, runs_twice=bool(entry.url))
+    return make(name, connect, Roots(entry.roots), start_timeout=entry.start_timeout, runs_twice=bool(entry.url))
