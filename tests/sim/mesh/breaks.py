@@ -107,7 +107,7 @@ BREAKS = {
     "failed-mail-is-not-kept": Break(
         "mesh/mail/dead_letters.py", "await self._transact(insert)", "self.usage, True", ("mail",)
     ),
-    "failed-mail-is-not-retried": Break("mesh/mail/retries.py", "(policy.retries or 0)", "0", ("mail",)),
+    "failed-mail-is-not-retried": Break("mesh/mail/retries.py", "> policy.retries", "> 0", ("mail",)),
     "skipped-mail-blocks-the-quota": Break(
         "mesh/mail/route.py", "await self._offer_past_skipped(*letters[0])", "False", ("mail",)
     ),
