@@ -2,6 +2,8 @@
 
 import json
 import math
+from contextlib import suppress
+from urllib.parse import urlsplit
 
 import pytest
 from browsers import browser_tab
@@ -10,11 +12,15 @@ from mcp.server import MCPServer
 from waiting import until
 
 import peercore
+from peercore.errors import TaskFailed
 from peercore.members import Members
+from peercore.mesh.gateway import server as http_server
 from peercore.mesh.gateway import stuck_work
-from peercore.mesh.gateway.overview import _parse_tables
+from peercore.mesh.gateway.overview import _merge_jobs, _parse_report
 from peercore.mesh.mail import mail
+from peercore.mesh.tasks import store_summary
 from peercore.tasks import Task
+from tests.python.tasks.test_failed_jobs import pass_days
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -31,6 +37,71 @@ class Failing(Task):
 
 class Unserved(Shown):
     pass
+
+
+@pytest.fixture(autouse=True)
+def count_jobs_often(monkeypatch):
+    monkeypatch.setattr(store_summary, "_MIN_PAUSE_S", 0.05)
+    monkeypatch.setattr(store_summary, "_PAUSE_FACTOR", 0)
+
+
+async def run_all(mesh, *tasks):
+    """Run tasks one after the other, and return the ids of their jobs."""
+    for kind in (Shown, Failing):
+        mesh.tasks.serve(kind)
+    ids = []
+    for task in tasks:
+        job = await mesh.tasks.submit(task, where=mesh.name)
+        with suppress(TaskFailed):
+            await job.result()
+        ids.append(job.id)
+    return ids
+
+
+async def jobs_once_counted(mesh, total, failed):
+    await until(lambda: mesh._overview.read()["job_totals"] == {"total": total, "failed": failed, "is_complete": True})
+    return mesh._overview.read()["jobs"]
+
+
+async def test_a_failure_stays_first_after_other_jobs_a_restart_and_its_archiving(meshes):
+    server = await meshes.found()
+    laptop = await meshes.join(server, "laptop")
+    failed_id, *_ = await run_all(laptop, Failing(), *[Shown()] * 20)
+    first, *others = await jobs_once_counted(server, total=21, failed=1)
+    assert (first["id"], first["cause"], first["member"], len(others)) == (failed_id, "KeyError", "laptop", 15)
+    assert "private" not in str(first)
+
+    await pass_days(laptop.tasks._store, 2)
+    await laptop.stop()
+    await until(lambda: server.members["laptop"].status == "left")
+    assert server._overview.read()["jobs"] == []
+
+    laptop = await meshes.start(laptop.tasks._store.folder)
+    [job] = await jobs_once_counted(server, total=1, failed=1)
+    assert (job["id"], job["cause"], job["member"]) == (failed_id, "KeyError", "laptop")
+    assert not laptop.tasks._submitter.dispatcher._unwatch
+
+
+@pytest.mark.integration
+async def test_a_shared_store_counts_once(meshes, queue_url):
+    server = await meshes.found()
+    sharers = [await meshes.join(server, name, tasks_url=queue_url) for name in ("one", "two")]
+    for member in (server, *sharers):
+        await run_all(member, Failing(), Shown())
+    assert len(await jobs_once_counted(server, total=6, failed=3)) == 6
+    await sharers[0].stop()
+    await until(lambda: len(server._overview.read()["jobs"]) == 5)
+    jobs = await jobs_once_counted(server, total=6, failed=3)
+    assert sorted(job["member"] for job in jobs[:3]) == ["one", "server", "two"]
+
+
+def test_a_job_that_runs_again_has_one_row_and_a_member_without_totals_counts_its_rows():
+    failed = ["a", "Shown", "failed", "", 0, 1.0, None, 2.0, "KeyError"]
+    running = ["a", "Shown", "running", "", 0, 1.0, 3.0, None, ""]
+    new = _parse_report([[failed, running], [], [], ["", 9, 0, [[*failed, "new"]]]], "new")
+    jobs, totals = _merge_jobs({"new": new, "old": _parse_report([[failed], [], []], "old")})
+    assert [(job["member"], job["status"]) for job in jobs] == [("old", "failed"), ("new", "running")]
+    assert totals == {"total": 10, "failed": 1}
 
 
 async def test_it_has_the_jobs_and_spaces_of_others_but_no_foreign_private_space(meshes):
@@ -80,11 +151,11 @@ async def test_it_has_the_last_and_next_run_of_another_members_schedule(meshes):
 def test_a_row_may_have_impossible_times_or_later_columns_but_must_be_complete():
     row = ["id", "Shown", "done", "laptop", 0]
     rows = [[*row, None, None, None, None], [*row, math.nan, -1.0, 1e300, None, "later"]]
-    plain, odd = _parse_tables([rows, [], []], "laptop")["jobs"]
+    plain, odd = _parse_report([rows, [], []], "laptop").tables["jobs"]
     assert plain == odd
     assert (plain["submitted_at"], plain["cause"]) == (None, None)
     with pytest.raises(ValueError, match="9 fields"):
-        _parse_tables([[row], [], []], "laptop")
+        _parse_report([[row], [], []], "laptop")
 
 
 async def test_a_member_has_its_release_addresses_and_last_sighting(meshes):
@@ -144,7 +215,7 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             await tab.command("Page.navigate", url=http.url)
             await tab.shows("#sign-in", "Token")
             await tab.run("$('#token').value = 'other'; $('#sign-in button').click()")
-            await tab.shows("#connection", "Wrong token")
+            await tab.shows("#sign-in", "Wrong token")
             await tab.command("Page.navigate", url=f"{http.url}/#{TOKEN}")
             await tab.shows("#members", "server")
             assert await tab.run("location.hash") == ""
@@ -214,7 +285,7 @@ async def test_a_browser_shows_another_members_stuck_work_until_it_ends(meshes, 
         await worker.tasks.submit(Unserved())
     async with browser_tab(tmp_path / "profile") as tab, serving(server) as http:
         await tab.command("Page.navigate", url=f"{http.url}/#{TOKEN}")
-        await tab.shows("#jobs-count", "8 listed, scroll to see all")
+        await tab.shows("#jobs-count", "8 of 8, scroll for more")
         worker.tasks.schedule(Unserved(), id="backup", every=0.2)
         await tab.shows("#members > :first-child", "workerdegradedaliveschedules skipping runs: 1")
         await tab.shows("#schedules", "backupskipping runs")
@@ -222,4 +293,59 @@ async def test_a_browser_shows_another_members_stuck_work_until_it_ends(meshes, 
         await worker.stop()
         await tab.shows("#members", "workerleft")
         assert await tab.run("$$('#members .degraded').length") == 0
+    assert not tab.seen("Runtime.exceptionThrown")
+
+
+def is_in_view(selector):
+    box = f"$({selector!r}).getBoundingClientRect()"
+    return f"{box}.height > 0 && {box}.top >= 0 && {box}.bottom <= innerHeight"
+
+
+@pytest.mark.outside
+async def test_a_browser_on_a_phone_keeps_results_failures_and_outages_in_view(meshes, tmp_path):
+    server, tools = await meshes.found("a" * 60), MCPServer("tools")
+    tools.tool(name="first")(lambda: "one\n" * 10)
+    tools.tool(name="second")(lambda: "two")
+    server.register_agent("tools", tools)
+    await run_all(server, Failing(), *[Shown()] * 20)
+    async with browser_tab(tmp_path / "profile") as tab:
+        await tab.command("Emulation.setDeviceMetricsOverride", width=390, height=600, deviceScaleFactor=1, mobile=True)
+        async with serving(server) as http:
+            await tab.command("Page.navigate", url=f"{http.url}/#{TOKEN}")
+            await tab.shows("#jobs-count", "16 of 21, 1 failed")
+            await tab.shows("#jobs > :first-child", "Failingfailed")
+            assert await tab.run("document.documentElement.scrollWidth") == 390
+
+            await tab.run("$('.chip').click()")
+            await tab.shows("#tool-field", "first")
+            await tab.run("$('#send').focus(); $('#send').click()")
+            await tab.shows("#result", "one")
+            assert await tab.run(is_in_view("#result"))
+            assert await tab.run("document.activeElement.id") == "send"
+            await tab.run("$('#tool').value = 'second'; $('#tool').dispatchEvent(new Event('change'))")
+            assert await tab.run("$('#result').textContent") == ""
+
+            for fragment in ("jobs", "no-such-card"):
+                await tab.run(f"$('#connection').textContent = ''; location.hash = {fragment!r}")
+                await tab.shows("#connection", "Live")
+                assert await tab.run("sessionStorage.getItem('token')") == TOKEN
+            await tab.run("$('#jobs').scrollIntoView()")
+        await tab.shows("#outage", "The gateway has been unreachable since")
+        assert await tab.run(is_in_view("#outage"))
+    assert not tab.seen("Runtime.exceptionThrown")
+
+
+@pytest.mark.outside
+async def test_a_browser_signs_in_with_the_printed_url_once_the_gateway_is_back(meshes, tmp_path):
+    app = (await meshes.found()).asgi_app
+    token = "a#b%/c"
+    async with browser_tab(tmp_path / "profile") as tab:
+        async with http_server.serving(app(token=token), "127.0.0.1", 0) as link:
+            await tab.command("Page.navigate", url=link.partition("#")[0])
+            await tab.shows("#sign-in", "Token")
+        await tab.run(f"$('#token').value = {link!r}; $('#sign-in button').click()")
+        await tab.shows("#outage", "unreachable")
+        async with http_server.serving(app(token=token), "127.0.0.1", urlsplit(link).port):
+            await tab.shows("#members", "server")
+            assert await tab.run("$('#outage').textContent") == ""
     assert not tab.seen("Runtime.exceptionThrown")

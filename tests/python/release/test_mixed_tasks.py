@@ -78,3 +78,13 @@ async def test_a_job_that_was_stored_with_a_where_function_keeps_to_the_members_
     await member.until("'where=' in str(mesh.tasks.overview(1))")
     await team.join(NEW, "chosen", member)
     assert await member.ask(RESULT.format("a")) == 8
+
+
+async def test_the_dashboards_of_both_releases_list_each_others_jobs(team):
+    old = await team.start(LAST, "old", create=True)
+    new = await team.join(NEW, "new", old)
+    for member in (old, new):
+        await member.ask("mesh.tasks.submit(Double(4), id='a', where='nobody')")
+    for member in (old, new):
+        await member.until("sorted(job['member'] for job in mesh._overview.read()['jobs'])", ["new", "old"])
+    assert await new.ask("mesh._overview.read()['job_totals']") == {"total": 2, "failed": 0, "is_complete": False}

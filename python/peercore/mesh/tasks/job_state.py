@@ -18,7 +18,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -32,7 +31,7 @@ from peercore.mesh.tasks.room import Demand, read_needs
 from peercore.mesh.tasks.store import Record
 from peercore.mesh.tasks.store.table import KEYED, TYPED, class_name
 from peercore.mesh.tasks.values import Shape, decode_result, encode_items, plain_fields, shape_of
-from peercore.mesh.tasks.wire import Key, read_error
+from peercore.mesh.tasks.wire import Key, read_error, read_error_type
 
 FINAL = ("done", "failed", "cancelled")
 DEATHS_UNTIL_ALONE = 3
@@ -274,10 +273,7 @@ class JobState:
         worker = self.worker or ""
         percent = round(100 * (self.progress or 0))
         ended_at = clock.wall() if self.is_final else None
-        cause = why_waiting
-        if self.status == "failed":
-            with suppress(ValueError):  # an input's outcome comes from the store unchecked
-                cause = read_error(self.outcome or b"")[0]
+        cause = read_error_type(self.outcome) if self.status == "failed" else why_waiting
         return [self.id, self.kind, self.status, worker, percent, self.submitted_at, self.started_at, ended_at, cause]
 
     @property

@@ -46,6 +46,7 @@ from peercore.mesh.tasks.schedules.timing import read_timing
 from peercore.mesh.tasks.spans import job_span
 from peercore.mesh.tasks.store import JobStore, Record
 from peercore.mesh.tasks.store.table import class_name
+from peercore.mesh.tasks.store_summary import StoreSummary
 from peercore.mesh.tasks.submitter import Submitter
 from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
 from peercore.mesh.tasks.values import encode_fields
@@ -273,6 +274,7 @@ class Tasks:
         self._worker: Worker | None = None
         self._schedules: dict[str, Schedule] = {}
         self._scheduler: Scheduler | None = None
+        self._summary: StoreSummary | None = None
         self._repeating: set[str] = set()
         self._has_warned_of_keys = False
         self._exit = AsyncExitStack()
@@ -292,8 +294,13 @@ class Tasks:
             stack.push_async_callback(submitter.stop)
             await self._store.open(self._host.members.mesh_id, self._host.node.peer_id, recovery)
             submitter.dispatcher.start()
+            with suppress(OSError):  # the store reports an outage itself
+                if await self._store.archive.has_any_job():
+                    submitter.dispatcher.announce_stored_jobs()
             if self._store.is_shared:
                 self._wire.spawn(OrphanedJobs(submitter, self._host, recovery.knows).run())
+            self._summary = StoreSummary(self._host, self._wire, self._store)
+            stack.push_async_callback(self._stop_summary)
             stack.push_async_callback(self._stop_worker)
             stack.push_async_callback(self._stop_scheduler)
             self._scheduler = Scheduler(submitter, recovery, self._host, self._wire)
@@ -321,6 +328,11 @@ class Tasks:
         if scheduler := self._scheduler:
             self._scheduler = None
             await scheduler.stop()
+
+    async def _stop_summary(self) -> None:
+        if summary := self._summary:
+            self._summary = None
+            await summary.stop()
 
     async def _stop_worker(self) -> None:
         """Finish or hand back the running tasks. Jobs can still be submitted."""
@@ -658,6 +670,9 @@ class Tasks:
             each.summary(submitter.dispatcher.why_waiting(each)) for each in chain(*submitter.placed.values(), waiting)
         )
         return list(islice(chain(submitter.last_ended, unfinished), limit))
+
+    def _store_overview(self, limit: int) -> list[Any] | None:
+        return self._summary.read(limit) if self._summary else None
 
     def _schedule_overview(self) -> list[list[Any]]:
         return self._scheduler.overview() if self._scheduler else []

@@ -30,7 +30,7 @@ from peercore.node.protocol import Protocol
 SECTION = MESSAGE_TYPE = "peercore.tasks.1"
 """Names both the section of the membership record in which a worker announces itself, and the stream of frames."""
 SUBMITTER_SECTION = "jobs"
-"""The section that marks a member as a submitter, so that the dashboard asks it for its jobs."""
+"""The section that makes the dashboard ask a member for its jobs. It is False if the member only has stored ones."""
 TO_WORKER = 0
 TO_SUBMITTER = 1
 RESET = -1
@@ -263,3 +263,11 @@ def read_error(outcome: bytes) -> tuple[str, str, str]:
         case [str(kind), str(text), str(traceback_text), *_]:
             return kind, text, traceback_text
     raise ValueError("expected an error's type, text and traceback")
+
+
+def read_error_type(outcome: bytes | None) -> str:
+    """Return the type of a failure, or "" if its outcome cannot be read. Unlike the text, every member may see it."""
+    try:
+        return read_error(outcome or b"")[0]
+    except ValueError:
+        return ""

@@ -6,6 +6,7 @@ import { byId, duration, html, show } from "./dom.js";
 const MAX_CHIPS = 12, MAX_PAGES = 100, MAX_RESULT_CHARS = 200_000;
 const EXAMPLES = { string: "", integer: 0, number: 0, boolean: false, array: [], object: {} };
 let chosen = { target: "", tools: [], requests: new AbortController() };
+let pending = null; // aborts the call whose result is awaited
 
 export function showAgents(agents) {
   byId("agent-count").textContent = agents.length;
@@ -32,7 +33,7 @@ async function choose({ target, kind }, toolName) {
   byId("target").textContent = target;
   byId("description").textContent = "Loading tools…";
   byId("call").hidden = true;
-  showResult("");
+  clearResult();
   try {
     if (kind === "mcp" || !kind) await readTools(choice);
   } catch (error) {
@@ -71,12 +72,12 @@ function parameter([name, schema]) {
   return html("li", {}, html("code", {}, name), " ", [schema?.type, schema?.description].filter(Boolean).join(" · "));
 }
 
-function send({ target, tools, requests }) {
+function send({ target, tools }, signal) {
   const text = byId("arguments").value.trim() || "{}";
   JSON.parse(text); // its error says where the mistake is
-  if (!tools.length) return call(target, byId("method").value, text, requests.signal);
+  if (!tools.length) return call(target, byId("method").value, text, signal);
   const params = `{"name": ${JSON.stringify(byId("tool").value)}, "arguments": ${text}}`;
-  return call(target, "tools/call", params, requests.signal);
+  return call(target, "tools/call", params, signal);
 }
 
 function textOf(result) {
@@ -89,24 +90,41 @@ function showResult(text, hasFailed = false, took = "") {
   byId("result").textContent = text.length > MAX_RESULT_CHARS ? `${text.slice(0, MAX_RESULT_CHARS)}… (truncated)` : text;
   byId("result").classList.toggle("failed", hasFailed);
   byId("took").textContent = took;
-  byId("send").disabled = false;
+  if (text) byId("result").scrollIntoView({ block: "nearest" });
+}
+
+/** A disabled button would lose the focus, so this one only looks disabled. */
+function setPending(attempt) {
+  pending = attempt;
+  byId("send").setAttribute("aria-disabled", Boolean(attempt));
+}
+
+function clearResult() {
+  pending?.abort();
+  setPending(null);
+  showResult("");
 }
 
 byId("agents").addEventListener("click", (event) => {
   const button = event.target.closest("button");
   if (button) choose(button.closest("article").dataset, button.value);
 });
-byId("tool").addEventListener("change", showForm);
+byId("tool").addEventListener("change", () => {
+  clearResult();
+  showForm();
+});
 byId("call").addEventListener("submit", async (event) => {
   event.preventDefault();
-  const choice = chosen, began = performance.now();
+  if (pending) return;
+  const attempt = new AbortController(), began = performance.now();
+  setPending(attempt);
   showResult("", false, "Waiting…");
-  byId("send").disabled = true;
   try {
-    const result = await send(choice);
+    const result = await send(chosen, attempt.signal);
     const took = duration((performance.now() - began) / 1000);
-    if (choice === chosen) showResult(textOf(result), result?.isError === true, took);
+    if (attempt === pending) showResult(textOf(result), result?.isError === true, took);
   } catch (error) {
-    if (choice === chosen) showResult(error.message, true);
+    if (attempt === pending) showResult(error.message, true);
   }
+  if (attempt === pending) setPending(null);
 });

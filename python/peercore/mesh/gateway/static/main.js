@@ -1,8 +1,8 @@
 // Reads the mesh's state every second while the tab is visible, and shows it.
 
 import { showAgents } from "./agents.js";
-import { SignedOut, readState, signIn, takeTokenFromLink } from "./api.js";
-import { byId } from "./dom.js";
+import { SignedOut, Unreachable, isSigningIn, readState, signIn, takeTokenFromLink } from "./api.js";
+import { byId, moment } from "./dom.js";
 import { showHostEntry } from "./host.js";
 import { showMembers } from "./members.js";
 import { addSample } from "./plots.js";
@@ -11,6 +11,7 @@ import { showJobs, showSchedules, showSpaces } from "./work.js";
 const INTERVAL_MS = 1000;
 const main = document.querySelector("main");
 let state = null;
+let failingSince = null; // in Unix time
 
 function render() {
   if (!state) return;
@@ -24,26 +25,41 @@ function render() {
   byId("own").textContent = state.name;
   showMembers(state, names);
   showAgents(agents);
-  showJobs(state.jobs.filter((job) => matches(job.id, job.task, job.status, job.member, job.worker, job.cause)));
+  const jobs = state.jobs.filter((job) => matches(job.id, job.task, job.status, job.member, job.worker, job.cause));
+  showJobs(jobs, state.job_totals);
   showSchedules(state.schedules.filter((schedule) => matches(schedule.id, schedule.task, schedule.member)));
   showSpaces(state.spaces.filter((space) => matches(space.name, space.member)));
 }
 
-function showConnection(status, text) {
+/** Leaves an equal text alone, because a screen reader would announce it again. */
+function say(id, text) {
+  if (byId(id).textContent !== text) byId(id).textContent = text;
+}
+
+function showConnection(status, text, outage = "") {
+  if (!outage) failingSince = null;
   byId("connection").className = `status ${status}`;
-  if (byId("connection").textContent !== text) byId("connection").textContent = text;
+  say("connection", text);
+  say("outage", outage);
   main.classList.toggle("faded", status !== "alive");
   main.hidden = byId("filter").hidden = !state;
+}
+
+function showOutage(error) {
+  failingSince ??= Date.now() / 1000;
+  const what = error instanceof Unreachable ? "has been unreachable" : `has been failing (${error.message})`;
+  showConnection("dead", "Reconnecting", `The gateway ${what} since ${moment(failingSince)}. Retrying…`);
 }
 
 async function refresh() {
   try {
     state = await readState();
   } catch (error) {
-    if (!(error instanceof SignedOut)) return showConnection("dead", `Reconnecting: ${error.message}`);
+    if (!(error instanceof SignedOut)) return showOutage(error);
     state = null;
     byId("sign-in").hidden = false;
-    return showConnection("left", error.message);
+    say("rejection", error.message);
+    return showConnection("left", "Signed out");
   }
   byId("sign-in").hidden = true;
   showConnection("alive", "Live");
@@ -53,7 +69,7 @@ async function refresh() {
 
 async function keepRefreshing() {
   try {
-    if (!document.hidden && byId("sign-in").hidden) await refresh();
+    if (!document.hidden && (byId("sign-in").hidden || isSigningIn())) await refresh();
   } finally {
     setTimeout(keepRefreshing, INTERVAL_MS);
   }
@@ -68,6 +84,7 @@ byId("sign-in").addEventListener("submit", (event) => {
   event.preventDefault();
   signIn(byId("token").value.trim());
   event.target.reset();
+  say("rejection", "");
   refresh();
 });
 addEventListener("hashchange", () => {

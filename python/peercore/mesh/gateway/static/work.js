@@ -2,9 +2,9 @@
 
 import { byId, html, item, moment, show } from "./dom.js";
 
-const STATUSES = ["running", "failed", "waiting", "cancelled", "done"];
+const STATUSES = ["failed", "running", "waiting", "cancelled", "done"];
 
-export function showJobs(jobs) {
+export function showJobs(jobs, totals) {
   const sorted = STATUSES.flatMap((status) => jobs.filter((job) => job.status === status));
   showRows("jobs", sorted.map((job) => item(
     [
@@ -12,10 +12,17 @@ export function showJobs(jobs) {
       job.status === "running" ? html("progress", { max: 100, value: job.percent }) : "",
       html("span", { class: `status ${job.status}` }, job.status),
     ],
-    [html("code", {}, job.id), job.worker ? `${job.member} → ${job.worker}` : job.member],
+    [html("code", {}, job.id), [job.member, job.worker].filter(Boolean).join(" → ")],
     ["submitted", "started", "ended"].map((step) => job[`${step}_at`] && `${step} ${moment(job[`${step}_at`])}`),
     [job.cause && html("span", { class: job.status }, job.status === "waiting" ? `Waiting: ${job.cause}` : job.cause)],
-  )));
+  )), jobCount(jobs.length, totals));
+}
+
+/** The totals are lower bounds while a member that has jobs has not reported its own. */
+function jobCount(listed, { total, failed, is_complete }) {
+  if (!total && is_complete) return "none";
+  const bound = is_complete ? "" : "at least ";
+  return `${listed} of ${bound}${total}` + (failed ? `, ${bound}${failed} failed` : "");
 }
 
 /** Members that declare the same schedule share one item. */
@@ -60,11 +67,11 @@ export function showSpaces(spaces) {
 const row = (cells) => html("tr", {}, ...cells.map((cell) => html("td", {}, cell)));
 
 /** Many browsers hide the scroll bar, so the count says when some of the rows are out of view. */
-function showRows(id, rows) {
+function showRows(id, rows, count = rows.length ? `${rows.length} listed` : "none") {
   show(byId(id), rows);
   const box = byId(id).closest(".scroll");
-  const hint = box.scrollHeight > box.clientHeight ? ", scroll to see all" : "";
-  byId(`${id}-count`).textContent = rows.length ? `${rows.length} listed${hint}` : "none";
+  const hint = box.scrollHeight > box.clientHeight ? ", scroll for more" : "";
+  byId(`${id}-count`).textContent = count + hint;
 }
 
 function size(bytes) {

@@ -49,6 +49,7 @@ _SAME_JOB = f"{_SAME_ID} AND live.submitted_at = kept.submitted_at"
 _IS_HIDDEN = f"EXISTS (SELECT 1 FROM peercore_jobs AS live WHERE {_SAME_ID})"
 _IS_LIVE = f"EXISTS (SELECT 1 FROM peercore_jobs AS live WHERE {_SAME_JOB})"
 _IS_FAILURE = "status = 'failed' AND NOT is_restored"
+_NEWEST_FAILURES = f"{_IS_FAILURE} AND NOT {_IS_HIDDEN} ORDER BY submitted_at DESC, number DESC LIMIT ?"
 _ANY_FAILURE = "SELECT 1 FROM peercore_jobs WHERE status = 'failed' LIMIT 1"
 _MARK_REUSED = f"UPDATE {ARCHIVE} AS kept SET is_reused = true WHERE NOT is_reused AND {_IS_HIDDEN} AND NOT {_IS_LIVE}"
 _MARK_RESTORED = f"UPDATE {ARCHIVE} SET is_restored = true WHERE id = ? AND mesh = ?"
@@ -92,6 +93,19 @@ class Failure(NamedTuple):
     kind: str
     settled_at: float | None
     is_reused: bool
+
+
+class FailureSummary(NamedTuple):
+    """The columns of a failed job that the dashboard needs."""
+
+    id: str
+    kind: str
+    owner: str
+    worker: str | None
+    progress: float | None
+    submitted_at: float
+    settled_at: float | None
+    outcome: bytes | None
 
 
 class _Input(NamedTuple):
@@ -219,14 +233,32 @@ class Archive:
     async def summaries(self, limit: int) -> list[dict[str, Any]]:
         """Return the failed jobs that no live row hides, as `JobTable.summaries` does."""
         columns = ", ".join("NULL" if each == "request" else each for each in SUMMARY)
-        condition = f"{_IS_FAILURE} AND NOT {_IS_HIDDEN} ORDER BY submitted_at DESC, number DESC LIMIT ?"
-        rows = await self._select(columns, condition, limit)
+        rows = await self._select(columns, _NEWEST_FAILURES, limit)
         return [dict(zip(SUMMARY, row, strict=True), kind=class_name(row[1])) for row in rows]
 
     async def count(self) -> int:
         """Return the number of failed jobs that no live row hides."""
         rows = await self._select("count(*)", f"{_IS_FAILURE} AND NOT {_IS_HIDDEN}")
         return int(rows[0][0]) if rows else 0
+
+    async def has_any_job(self) -> bool:
+        """Return whether there is a live job or an archived failure."""
+        return await self._jobs.has_any() or bool(await self._select("1", f"{_IS_FAILURE} LIMIT 1"))
+
+    async def totals(self) -> tuple[int, int]:
+        """Return the number of all jobs and of the failed ones, both live and archived."""
+        live = await self._jobs.counts()
+        archived = await self.count()
+        return sum(live.values()) + archived, live.get("failed", 0) + archived
+
+    async def latest_failures(self, limit: int) -> list[FailureSummary]:
+        """Return failed jobs, the live ones before the archived ones, and the newest first within each."""
+        columns = ", ".join(FailureSummary._fields)
+        live = f"SELECT {columns} FROM peercore_jobs WHERE mesh = ? AND status = 'failed' ORDER BY number DESC LIMIT ?"
+        rows = await self._backend.read((live, (self._mesh, limit)))
+        if len(rows) < limit:
+            rows += await self._select(columns, _NEWEST_FAILURES, limit - len(rows))
+        return [FailureSummary(*row) for row in rows]
 
     async def failures_within(self, seconds: float) -> list[Failure]:
         """Return the live and the archived jobs that have failed in the last `seconds`, in order of submission."""

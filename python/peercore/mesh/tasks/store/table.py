@@ -236,7 +236,11 @@ class JobTable:
 
     async def counts(self) -> dict[str, int]:
         """Return the number of jobs of each status that occurs."""
-        return dict(await self._select("status, count(*)", "true GROUP BY status"))
+        return dict(await self._select("status, count(*)", "true GROUP BY status", may_overtake=True))
+
+    async def has_any(self) -> bool:
+        """Return whether there is a job, whoever owns it."""
+        return bool(await self._select("1", "true LIMIT 1"))
 
     async def request(self, job_id: str, request: str, key: str | None = None, *, is_restored: bool = False) -> bool:
         """Leave one of `REQUESTS` for the job's owner. Return False unless the job has a status that suits it.
