@@ -86,7 +86,7 @@ def check_balance(team):
         if outcomes[0][0] != "failed":
             assert int(outcomes[0][0]) == (2 * number - 1 if number % 5 == 4 else number)
         elif number % 5 != 4 or ended[f"{submitter}-{number - 1}"][0][0] != "failed":
-            assert len(team.harmed) >= 3, f"{job_id} has failed before three of its workers died"
+            assert len(team.harmed) >= 5, f"{job_id} has failed before five of its workers died"
             assert outcomes[0][1] == "WorkerDied"
 
 
