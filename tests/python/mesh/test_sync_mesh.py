@@ -205,9 +205,12 @@ def test_a_handler_that_exits_gets_the_next_message(server, client, is_async):
         seen.append(value)
         return (exits_later if is_async else exits_at_once)("go", None)
 
+    def handle_in_group(message):
+        return None if message.payload in seen else handle(message.payload)  # a group retries until it succeeds
+
     async def listen(inner):
         inner.on("note", lambda message: handle(message.payload))
-        inner.groups.on_message(lambda message: handle(message.payload))
+        inner.groups.on_message(handle_in_group)
         await inner.topics.subscribe("news", lambda message: handle(message.payload))
         (space := await inner.space("plan")).on_change(lambda change: handle(change.key))
         for number in "12":
