@@ -52,6 +52,7 @@ HopResponse response_of(std::string_view name) {
          : name == "accepted_ex" ? HopResponse::accepted_ex
          : name == "declined"    ? HopResponse::declined
          : name == "refused"     ? HopResponse::refused
+         : name == "error"       ? HopResponse::error
          : name == "unsent"      ? HopResponse::unsent
                                  : HopResponse::unreachable;
 }
@@ -426,7 +427,8 @@ HopForwarding* forwarding_of(PyObject* object) {
       .def("take_one", &take_one, "Return (next hop, JSON text in bytes) of one message, out of order, or None.")
       .def("settle", &record_responses,
            R"(Record a hop's response to each message: "accepted", "accepted_ex" (by a native node), "declined" )"
-           R"((for now), "refused", "unreachable", or "unsent" if it was cancelled, which is not an attempt.)")
+           R"((for now), "refused", "unreachable", "error", or "unsent" if it was cancelled, which is not an )"
+           "attempt.")
       .def("release", timed([](Forwarding& self, std::string_view hop, Moment now) { self.release(hop, now); }),
            "Release a hop whose response will not come: its messages are sent again.")
       .def(

@@ -23,6 +23,8 @@ std::string_view previous_hop(const HopMessage& message, std::string_view own_id
   return leads_on ? std::string_view(*next) : std::string_view();
 }
 
+constexpr std::int32_t kSendsAtFront = 3;  // so that a short outage keeps the order of the messages
+
 bool has_sends_left(const Held& held) noexcept { return held.message.retry_count < held.message.max_retries; }
 
 }  // namespace
@@ -219,7 +221,7 @@ void Forwarding::settle(std::string_view hop, std::string_view id, HopResponse r
     return;
   }
   HopLane& lane = this->lane(hop);
-  if (response != HopResponse::unreachable) {
+  if (response != HopResponse::unreachable && response != HopResponse::error) {
     lane.responded();
   } else if (!lane.resting(now.steady)) {  // once for all that were sent together
     lane.rest(now.steady, config_.first_delay, config_.max_delay);
@@ -273,6 +275,11 @@ void Forwarding::failed(Held& held, HopResponse response, Moment now) {
   ++version_;
   if (response == HopResponse::declined) {
     held.due = now.steady + backoff_delay(message.retry_count - 1, config_.first_delay, config_.max_delay);
+  }
+  // A lane resumes with its first message, so one that always fails would block the others until they all expire.
+  if (response == HopResponse::error && message.retry_count >= kSendsAtFront) {
+    HopLane::leave(held);
+    held.sequence = ++sequence_;
   }
   place(held, now);
 }

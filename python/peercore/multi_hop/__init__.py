@@ -20,6 +20,7 @@ Terms:
 - A *lane* is the queued messages for one next hop. One task at a time claims it.
 - An *outcome* is what a receiver did with a message, such as "queued", "local" (it was for that node) or "no_route".
 - A *response* is what that means to the sender: "accepted" by a v1.2 node, "accepted_ex" by a native one, "declined"
-  for now, "refused" for good, "unreachable", or "unsent" if the send was cancelled.
+  for now, "refused" for good, "unreachable", "error" if the send failed and the message itself may be the cause, or
+  "unsent" if the send was cancelled.
 - The *fast path* (`forwarding.direct`) handles messages in C++ when no option needs Python to see them.
 """

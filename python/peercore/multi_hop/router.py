@@ -40,7 +40,7 @@ from peercore.multi_hop.sender import ACCEPTED, HopSender
 from peercore.multi_hop.signatures import Signatures
 from peercore.multi_hop.submitter import HopSubmitter
 from peercore.multi_hop.trace import HopTrace
-from peercore.multi_hop.transport import Endpoints, HopTransport
+from peercore.multi_hop.transport import NO_RESPONSE, Endpoints, HopTransport
 from peercore.multi_hop.types import DeliveryConfirmation, QueuedMessage, RoutingEntry, SendOutcome, message_of
 from peercore.originals import Originals
 
@@ -539,7 +539,7 @@ class MultiHopRouter(_core.HopRouter):
     async def _send_advertisement(self, neighbour: str, message: dict[str, Any]) -> bool:
         if _METHODS.overridden(self, "_send_to_peer"):
             return await self._send_to_peer(neighbour, message)
-        return await self._sender.transmit(neighbour, _core.json_body(message)) != "unreachable"
+        return await self._sender.transmit(neighbour, _core.json_body(message)) not in NO_RESPONSE
 
     # -- internals
 

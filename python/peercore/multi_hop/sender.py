@@ -60,7 +60,7 @@ class HopSender:
             accepted = await forward(message_id)
             # If `forward` bypassed `send_one`, the message still waits, and its result must be recorded here.
             if forwarding.first_waiting(hop) == message_id and forwarding.take_one(message_id) is not None:
-                self._record_responses(hop, [message_id], ["accepted" if accepted else "unreachable"])
+                self._record_responses(hop, [message_id], ["accepted" if accepted else "error"])
 
     async def send_one(self, message_id: str, override: Callable[[str, Any], Awaitable[bool]] | None) -> bool:
         """Send a message through `override`, or else the transport. Return whether the next hop accepted it."""
@@ -71,11 +71,11 @@ class HopSender:
         hop, text = claimed
         try:
             if override is not None:
-                response = "accepted" if await override(hop, json.loads(text)) else "unreachable"
+                response = "accepted" if await override(hop, json.loads(text)) else "error"
             else:
                 response = await self.transmit(hop, text)
         except (Exception, asyncio.CancelledError) as error:
-            self._record_responses(hop, [message_id], ["unreachable" if isinstance(error, Exception) else "unsent"])
+            self._record_responses(hop, [message_id], ["error" if isinstance(error, Exception) else "unsent"])
             raise
         self._record_responses(hop, [message_id], [response])
         return response in ACCEPTED

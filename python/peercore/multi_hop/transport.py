@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from peercore.asgi import PATH
 from peercore.base.logs import get_logger
 from peercore.multi_hop.options import HopOptions, Resolver
+from peercore.pool import unsent
 from peercore.registry import moves
 from peercore.routing.stack import find_peer_service, find_registry
 
@@ -27,6 +28,8 @@ MAX_BATCH_SIZE = 64
 """Maximum number of messages in one request to a native node."""
 MAX_BATCH_BYTES = 2**20
 """Maximum size of a request with several messages."""
+NO_RESPONSE = frozenset({"unreachable", "error"})
+"""The responses after which the router backs off from a hop."""
 
 _SETTINGS: PeerKeywords = {
     "max_connections": 100,  # a hop has one request at a time, but all of them may have the same URL
@@ -117,20 +120,23 @@ class HopTransport:
         They go in one request, and then one by one if the response has no result for each.
         """
         body = messages[0] if len(messages) == 1 else b'{"bundle": [' + b", ".join(messages) + b"]}"
+        failure = "unreachable"
         try:
             response = await self._post(hop, body)
         except Exception as error:  # the network or HTTP has failed, or the URL is invalid
             warn_send_failed(hop, len(messages), error)
             response = None
+            if len(messages) == 1 and not unsent.is_marked(error):  # such as a 500 or a timeout
+                failure = "error"
         if response is None:
             self._batch_sizes.pop(self._pool_key(hop), None)  # the next node at that address may accept fewer
             self.endpoints.on_unreachable(hop)
-            return ["unreachable"] * len(messages)
+            return [failure] * len(messages)
         return self._read(hop, response, len(messages)) or await self._send_one_by_one(hop, messages)
 
     async def _send_one_by_one(self, hop: str, messages: Sequence[bytes]) -> list[str]:
         responses: list[str] = []
-        while len(responses) < len(messages) and "unreachable" not in responses:
+        while len(responses) < len(messages) and NO_RESPONSE.isdisjoint(responses):
             responses += await self.send(hop, [messages[len(responses)]])
         return responses + ["unreachable"] * (len(messages) - len(responses))
 

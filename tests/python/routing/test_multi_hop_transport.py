@@ -8,10 +8,12 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import virtual_time
 from hop_nodes import forwarded
 
 from peercore.multi_hop.options import HopOptions
 from peercore.multi_hop.transport import Endpoints, HopTransport
+from peercore.pool import unsent
 from peercore.services.multi_hop_router import MultiHopRouter
 
 MESSAGES = [json.dumps(forwarded(f"m{number}")).encode() for number in range(5)]
@@ -64,7 +66,7 @@ async def test_what_a_hop_does_not_take_together_goes_one_by_one(hop: Hop, answe
 async def test_a_hop_that_is_lost_meanwhile_is_not_asked_for_the_rest() -> None:
     hop = Hop(native=False)
     hop.fails_after = 2
-    assert await transport_to(hop).send("b", MESSAGES) == ["accepted"] * 2 + ["unreachable"] * 3
+    assert await transport_to(hop).send("b", MESSAGES) == ["accepted"] * 2 + ["error"] + ["unreachable"] * 2
 
 
 async def test_hops_that_have_one_url_share_its_connections() -> None:
@@ -91,3 +93,48 @@ def test_a_method_that_is_patched_in_the_class_is_used(monkeypatch: pytest.Monke
     monkeypatch.setattr(MultiHopRouter, "_send_to_peer", send)
     asyncio.run(main())
     assert sent == [("a", "b")]
+
+
+async def test_a_failed_connection_is_not_blamed_on_the_message() -> None:
+    class Down(Hop):
+        async def request_full(self, *_: Any, **__: Any) -> Any:
+            raise unsent.mark(ConnectionError())
+
+    assert await transport_to(Down()).send("b", MESSAGES[:1]) == ["unreachable"]
+
+
+@pytest.mark.parametrize("how", ["http", "false", "exception"])
+def test_messages_that_always_fail_do_not_block_the_others(how: str) -> None:
+    got: list[int] = []
+
+    def accepts(message: dict[str, Any]) -> bool:
+        number = message["payload"]["n"]
+        if number >= 2:
+            got.append(number)
+        elif how != "false":
+            raise asyncio.TimeoutError
+        return number >= 2
+
+    class Picky(Hop):
+        async def request_full(self, *_: Any, data: bytes, **__: Any) -> Any:
+            accepts(json.loads(data))
+            return SimpleNamespace(status=200, content=b"{}")
+
+        async def stop(self) -> None:
+            pass
+
+    class Custom(MultiHopRouter):
+        async def _send_to_peer(self, peer_id: str, message: dict[str, Any]) -> bool:
+            return accepts(message)
+
+    async def main(clock: Any) -> None:
+        kind = MultiHopRouter if how == "http" else Custom
+        async with kind("a", clock=clock) as router:
+            router._sender.transport = transport_to(Picky())
+            router.add_route("b", "b", 1, ["b"], is_direct=True)
+            for number in range(5):
+                await router.send_message("b", {"n": number})
+            await asyncio.sleep(70)
+            assert (got, router.get_stats()["queue_size"]) == ([2, 3, 4], 2)
+
+    virtual_time.run(main)

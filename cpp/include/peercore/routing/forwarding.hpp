@@ -70,6 +70,7 @@ enum class HopResponse : std::uint8_t {
   declined,     ///< not now: no route there, or its queue is full
   refused,      ///< never
   unreachable,  ///< no response
+  error,        ///< as `unreachable`, but the message itself may be the cause
   unsent,       ///< the send was cancelled, which does not count as an attempt
 };
 
