@@ -8,7 +8,7 @@ service is called without it.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 
@@ -38,12 +38,21 @@ class AddressParameter:
 
     def exists_in(self, service: Any) -> bool:
         """Return whether the service's ``send_message`` has the parameter."""
-        method = getattr(service, "send_message", None)
+        method: Any = getattr(service, "send_message", None)
         if method != self._inspected:  # `peer_messaging` or a test may replace it at any time
             self._inspected = method
             try:
-                parameters = inspect.signature(self._inspected, follow_wrapped=False).parameters
-                self._exists = "registry_address" in parameters
+                self._exists = _takes_address(inspect.unwrap(method, stop=_ends_search))
             except (TypeError, ValueError):
                 self._exists = False
         return self._exists
+
+
+def _takes_address(function: Callable[..., Any]) -> bool:
+    return "registry_address" in inspect.signature(function, follow_wrapped=False).parameters
+
+
+def _ends_search(wrapper: Callable[..., Any]) -> bool:
+    """Return whether a decorator's own signature decides. One with ``**kwargs`` passes the address on."""
+    parameters = inspect.signature(wrapper, follow_wrapped=False).parameters.values()
+    return _takes_address(wrapper) or not any(each.kind is each.VAR_KEYWORD for each in parameters)

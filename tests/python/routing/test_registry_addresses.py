@@ -1,6 +1,7 @@
 """Which address a send uses: the configured one always wins, and the router sends once."""
 
 import asyncio
+import functools
 from types import MappingProxyType, SimpleNamespace
 from unittest.mock import Mock
 
@@ -55,6 +56,24 @@ async def test_a_send_method_that_is_replaced_is_inspected_again(strategy):
     assert not (await route(router, strategy)).success
     service.send_message = lambda peer, message_type, payload, registry_address=None: registry_address == "http://a"
     assert (await route(router, strategy)).success
+
+
+@pytest.mark.parametrize("passes_keywords", [True, False])
+async def test_a_decorated_send_method_gets_the_address_if_the_decorator_passes_it_on(strategy, passes_keywords):
+    def with_keywords(*args, **kwargs):
+        return DiscoveringPeers.send_message(*args, **kwargs)
+
+    def without_keywords(self, peer, message_type, payload):
+        return DiscoveringPeers.send_message(self, peer, message_type, payload)
+
+    class Decorated(DiscoveringPeers):
+        send_message = functools.wraps(DiscoveringPeers.send_message)(
+            with_keywords if passes_keywords else without_keywords
+        )
+
+    service = Decorated()
+    await route(router_for(service, "a"), strategy)
+    assert service.addresses == ["http://a" if passes_keywords else None]
 
 
 async def test_a_node_keeps_a_configured_link_address(strategy):
