@@ -47,6 +47,8 @@ def route_template(router: Any, scope: Mapping[str, Any]) -> str:
     """
     if router is None:
         return UNMATCHED
+    if root_path := getattr(router, "root_path", None):  # FastAPI applies it only inside a middleware that wraps it
+        scope = {**scope, "root_path": root_path}
     index = index_of(router)
     return (index and _template(index, dict(scope))) or _frontend_template(router, scope) or UNMATCHED
 

@@ -326,6 +326,13 @@ async def test_limits_and_exclusions_hold_under_a_root_path(written):
     assert [await admitted(app, path, root_path="/api") for path in ("/api/free", "/api/static/a")] == [8, 8]
 
 
+async def test_routes_are_found_under_the_root_path_of_a_wrapped_application():
+    app = application("/users/{id}", "/login")
+    app.root_path = "/api"
+    limited = RateLimitMiddleware(app, bursts_of(2))
+    assert [await admitted(limited, path) for path in ("/api/users/1", "/api/users/2", "/api/login")] == [2, 0, 2]
+
+
 @pytest.mark.parametrize("key_by", ["path", "route"])
 async def test_mounted_applications_are_limited_apart(key_by):
     app, limiter = FastAPI(), limits({"/users/{id}": 2, "/b/login": 1})
