@@ -13,6 +13,7 @@ import math
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
+from peercore.mesh.tasks import blame
 from peercore.mesh.tasks.job_state import JobState
 from peercore.mesh.tasks.room import Claim, Demand, Room
 from peercore.mesh.tasks.values import Shape
@@ -112,10 +113,13 @@ class Backlog:
             number = abs(position)
             job = self._jobs[number][0]
             demand = lane.demand
+            if demand.is_alone and not room.is_idle and _has_waited_too_long(job, now):
+                demand = demand._replace(is_alone=False)
             if room.fits(demand):
                 room.take(demand)
                 jobs.append(self._jobs.pop(number)[0])
                 job.blocked_since = None
+                job.starts_alone = demand.is_alone
                 size += job.size()
                 if head := self._head(lane):
                     heapq.heappush(heads, (head, lane))
@@ -142,6 +146,11 @@ class Backlog:
             heapq.heappop(heap)
         self.lanes.pop(lane, None)
         return None
+
+
+def _has_waited_too_long(job: JobState, now: float) -> bool:
+    """Return whether a suspect should give up waiting for an idle worker, whose job may be waiting for the suspect."""
+    return job.blocked_since is not None and now - job.blocked_since >= blame.APART_S
 
 
 def _may_claim(job: JobState, now: float) -> bool:

@@ -15,7 +15,8 @@ starts only on an idle worker, which it then *isolates*, so that the jobs that h
 
 An isolation must not keep out a job that the suspect waits for. It ends when the attempt waits for a job (see
 job_waits.py). Other kinds of waiting cannot be seen, so it also admits ordinary jobs after `ALONE_S`, and other
-suspects after `APART_S`.
+suspects after `APART_S`. Likewise, an ordinary job may be waiting for a suspect, so a suspect that has found no idle
+worker for `APART_S` starts on a busy one.
 
 A poison job may therefore still take with it a suspect that starts after it. So suspects start newest first after three
 deaths, and oldest first after four, whatever their priorities. Of any two, each goes first once, and can finish.

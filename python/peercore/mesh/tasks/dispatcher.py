@@ -470,7 +470,7 @@ def _run_request(job: JobState) -> RunRequest:
         key=job.key(),
         route=demand.route,
         needs=spec.needs or {},
-        is_alone=demand.is_alone,
+        is_alone=job.starts_alone,
         timeout=spec.timeout,
         fields=spec.fields,
         inputs=[dependency.outcome or b"" for dependency in job.inputs],

@@ -161,6 +161,7 @@ class JobState:
     timer: asyncio.TimerHandle | None = None  # queues the job when its delay ends
     since = 0.0  # when it began to wait or to run, by the loop's clock
     blocked_since: float | None = None  # when it first needed a claim (see backlog.py)
+    starts_alone = False  # whether the attempt that the backlog has last chosen isolates its worker
     started_at: float | None = None  # when the latest attempt was placed, in Unix time
 
     def __init__(self, job_id: str, kind: str, spec: Spec) -> None:

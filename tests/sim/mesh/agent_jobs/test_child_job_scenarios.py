@@ -115,8 +115,9 @@ async def test_a_parent_isolates_its_worker_until_it_waits_and_then_keeps_only_i
     assert await parent.result() == await second_parent.result()
 
 
-@simulated
-async def test_a_parent_that_has_never_crashed_lets_its_isolated_child_start(team):
+@pytest.mark.parametrize(("how", "delay"), [("result", 0), ("status", 3600)])
+@simulated(limit_s=7200)
+async def test_a_parent_that_has_never_crashed_lets_its_isolated_child_start(team, how, delay):
     steps = await steps_of(team)
     steps.gates["parent"].set()
     database = Database(team, steps)
@@ -128,11 +129,14 @@ async def test_a_parent_that_has_never_crashed_lets_its_isolated_child_start(tea
         await team.kill(worker)
         worker = await team.restart(worker)
     serve(worker, steps_too=False)
-    parent = await web.tasks.submit(Parent())
+    parent = await web.tasks.submit(Parent(how))
     await until(lambda: "parent" in steps.starts)
     serve(worker)
     steps.gates["child"].set()
-    assert await parent.result() == await child.result() == ["child", "worker", 4]
+    if delay:
+        await asyncio.sleep(delay - 10)
+        assert child.status == "waiting"
+    assert await parent.result(timeout=60) == await child.result() == ["child", "worker", 4]
 
 
 @simulated
