@@ -439,6 +439,26 @@ async def test_a_waiting_rerun_is_cancelled_only_if_it_needs_other_workers(team,
     assert times_run()[2:] == ["08:00:30" if is_outdated else "08:00:10", "08:00:40"]
 
 
+def report_with(**fields):
+    """Return a task of one release of the class `Report`. Each of its fields has a default."""
+    return type("Report", (Tick,), {"__module__": __name__, "__annotations__": dict.fromkeys(fields, str), **fields})()
+
+
+@both_stores
+@pytest.mark.parametrize(("fields", "status"), [({"iban": "a"}, "cancelled"), ({"account": "a", "iban": "a"}, "done")])
+@simulated
+async def test_a_rerun_whose_fields_the_class_no_longer_takes_does_not_stop_its_schedule(team, url, fields, status):
+    ann = await start(team, url)
+    for until_s, task in ((15, report_with(account="a")), (25, report_with(**fields))):
+        ann.tasks.serve(type(task))
+        ann.tasks.schedule(task, id="tick", every=10)
+        await at(team, until_s)
+    await (await ann.tasks.get("tick@2027-01-15T08:00:10Z")).repeat()
+    await at(team, 45)
+    assert await status_of(ann, "08:00:10") == status
+    assert times_run()[-2:] == ["08:00:30", "08:00:40"]
+
+
 @pytest.mark.parametrize(("days", "rows", "status"), [(29, 1, "waiting"), (31, 0, "cancelled")])
 @simulated(limit_s=40 * DAY)
 async def test_a_removed_schedule_stops_at_once_and_is_deleted_after_a_month(team, days, rows, status):

@@ -14,7 +14,7 @@ from peercore.base.options import check_text
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.job_state import JobState
 from peercore.mesh.tasks.schedules.timing import Timing, format_time, read_time
-from peercore.mesh.tasks.values import plain_fields
+from peercore.mesh.tasks.values import Unfit, build_task, plain_fields
 
 _MAX_ID_LENGTH = 175
 """A job's id has at most 200 characters, of which the due time takes up to 25."""
@@ -48,9 +48,19 @@ class Schedule:
             )
 
     def needs_same_workers(self, job: JobState) -> bool:
-        """Return whether a stored job has the class, `needs` and `where` of this declaration."""
+        """Return whether a stored job has the class, `needs` and `where` of this declaration.
+
+        A class that no longer takes the job's fields counts as another class, since its workers would refuse the job.
+        """
         template = self.template
-        return (job.kind, job.spec.needs, job.allowed) == (template.kind, template.spec.needs, template.allowed)
+        assert template.cls is not None
+        if (job.kind, job.spec.needs, job.allowed) != (template.kind, template.spec.needs, template.allowed):
+            return False
+        try:
+            build_task(template.cls, job.spec.fields)
+        except Exception as error:  # any other error fails the attempt, which frees the key
+            return not isinstance(error, Unfit)
+        return True
 
     def job_at(self, due_ms: int, *, has_key: bool) -> JobState:
         """Return a new job for one occurrence."""

@@ -249,7 +249,8 @@ class Scheduler:
                         await self._cancel(entry, job)
                         cancelled.append(job.id)
         if cancelled:
-            entry.warn("has another class, needs= or where= now, so its waiting reruns %s are cancelled", cancelled)
+            message = "has changed its class, fields, needs= or where=, so its waiting reruns %s are cancelled"
+            entry.warn(message, cancelled)
 
     async def _cancel(self, entry: _Entry, job: Record) -> None:
         entry.is_cancelling = True
