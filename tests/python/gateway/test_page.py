@@ -336,14 +336,15 @@ async def test_a_browser_on_a_phone_keeps_results_failures_and_outages_in_view(m
 
 
 @pytest.mark.outside
-async def test_a_browser_signs_in_with_the_printed_url_once_the_gateway_is_back(meshes, tmp_path):
+@pytest.mark.parametrize("pasted", ["%s", '{"name": "server", "url": "%s"}'])
+async def test_a_browser_signs_in_with_the_printed_url_once_the_gateway_is_back(meshes, tmp_path, pasted):
     app = (await meshes.found()).asgi_app
     token = "a#b%/c"
     async with browser_tab(tmp_path / "profile") as tab:
         async with http_server.serving(app(token=token), "127.0.0.1", 0) as link:
             await tab.command("Page.navigate", url=link.partition("#")[0])
             await tab.shows("#sign-in", "Token")
-        await tab.run(f"$('#token').value = {link!r}; $('#sign-in button').click()")
+        await tab.run(f"$('#token').value = {pasted % link!r}; $('#sign-in button').click()")
         await tab.shows("#outage", "unreachable")
         async with http_server.serving(app(token=token), "127.0.0.1", urlsplit(link).port):
             await tab.shows("#members", "server")

@@ -8,9 +8,9 @@ export class Unreachable extends Error {}
 let offered = null;
 const stored = () => sessionStorage.getItem("token") ?? "";
 
-/** Offers a token, or the one in the URL that the gateway has printed. */
+/** Offers a token, or the one in the URL that the gateway has printed, which may still be in its JSON quotes. */
 export function signIn(text) {
-  offered = text.match(/https?:\/\/\S*?#(\S+)/)?.[1] ?? encodeURIComponent(text);
+  offered = text.match(/https?:\/\/\S*?#([^\s"]+)/)?.[1] ?? encodeURIComponent(text);
 }
 
 /** Moves a token out of the address, where a screen or a bookmark would show it. A link to a card is left alone. */
