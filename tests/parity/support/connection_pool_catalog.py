@@ -114,7 +114,8 @@ def _is_override(result: Any) -> bool:
 
 
 _GET = Method("get", "(self, peer_id, path)", (_PEER, "/json"), {"peer_id": _PEER, "path": "/json"}, any_keyword=True)
-_POST = Method("post", "(self, peer_id, path)", (_PEER, "/json"), {"peer_id": _PEER, "path": "/json"}, any_keyword=True)
+_SINK = "/status/200"
+_POST = Method("post", "(self, peer_id, path)", (_PEER, _SINK), {"peer_id": _PEER, "path": _SINK}, any_keyword=True)
 _REQUEST = (_PEER, "GET", "/json"), {"peer_id": _PEER, "method": "GET", "path": "/json", "read_response": True}
 _REGISTERED = (_PEER, "http://x"), {"peer_id": _PEER, "base_url": "http://x"}
 _ENDPOINT = (_PEER, "ws://x"), {"peer_id": _PEER, "endpoint_url": "ws://x", "message_handler": None}
