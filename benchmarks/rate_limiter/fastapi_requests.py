@@ -6,17 +6,16 @@ import asyncio
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, MutableMapping
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
 from fastapi import APIRouter, Depends, FastAPI, HTTPException, Request
 
-from benchmarks.run_scale import run_scale
+from benchmarks.floors import run_with_floors
 from peercore.bench.harness import PEERCORE
 from peercore.bench.rate_limiter import AMPLE
 from peercore.bench.report import Row, compared
-from peercore.bench.report_page import rows_table
 from peercore.bench.rounds import ResultsDiffer, Side, divided, interleave
 from peercore.bench.scale import Scale
 from peercore.services.rate_limiter import (
@@ -133,9 +132,9 @@ def guarded_sides(scale: Scale, loop: asyncio.AbstractEventLoop) -> Iterator[dic
         yield {name: Side(name, ours.sample) for name, (ours, _) in rows.items()}
 
 
-def measure(scale: Scale) -> list[Row]:
+def measure(scale: Scale, loop: asyncio.AbstractEventLoop) -> list[Row]:
     """Return the rows; a ratio is how many times as long the other side took."""
-    with closing(asyncio.new_event_loop()) as loop, _sides(scale, loop) as rows:
+    with _sides(scale, loop) as rows:
         return [
             compared(name, sides[1].name, divided(interleave(sides, scale.wall_rounds), 1000), unit="µs CPU")
             for name, sides in rows.items()
@@ -143,12 +142,8 @@ def measure(scale: Scale) -> list[Row]:
 
 
 def main(words: list[str]) -> str | None:
-    """Print the rows, and return what is wrong. A quick run is not judged."""
-    if words not in ([], ["--quick"]):
-        return "usage: python -m benchmarks.rate_limiter.fastapi_requests [--quick]"
-    print(rows_table(rows := measure(run_scale(is_quick=bool(words)))))
-    slow = [row.name for row in rows if row.ratio and row.ratio.median < FLOORS[row.name]]
-    return f"below the floor: {', '.join(slow)}" if slow and not words else None
+    """Print the rows, and return what is wrong."""
+    return run_with_floors("benchmarks.rate_limiter.fastapi_requests", measure, FLOORS, words)
 
 
 if __name__ == "__main__":
