@@ -39,7 +39,8 @@ def server_rows(bench: Bench) -> list[Row]:
         after = stack.enter_context(_serving(folder, "-m", "peercore", "run"))
         if [b"peercore" in _get(port, "/health")[1] for port in (before, after)] != [False, True]:
             raise ResultsDiffer("server: only the side that `peercore run` starts is to have the native limiter")
-        for path in (_PATH, "/agent/unknown"):
+        # Each has another route, because peercore's buckets are per route and the baseline's per path.
+        for path in (_PATH, "/unknown"):
             if (ours := _get(after, path)) != (theirs := _get(before, path)):
                 raise ResultsDiffer(f"server, {path}: {ours} here, {theirs} there")
         sides = [Side("peercore", partial(_load, after)), Side(opponent.name, partial(_load, before))]
