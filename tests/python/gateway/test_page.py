@@ -12,8 +12,8 @@ from mcp.server import MCPServer
 from waiting import until
 
 import peercore
-from peercore.errors import TaskFailed
 from peercore.members import Members
+from peercore.mesh.errors import TaskFailed
 from peercore.mesh.gateway import server as http_server
 from peercore.mesh.gateway import stuck_work
 from peercore.mesh.gateway.overview import _merge_jobs, _parse_report
