@@ -26,20 +26,20 @@ def blocking(work):
 async def http_pool(url, **options):
     pool = PooledConnectionManager(**options)
     pool.register_peer("p", url)
-    expected = await pool.get("p", "/small")
-    assert blocking(pool.get("p", "/small")) == expected
-    await pool.get("p", "/small")
-    assert blocking(pool.submit("p", "GET", "/small")) == expected  # held back until the batch ends
+    expected = await pool.get("p", "/json")
+    assert blocking(pool.get("p", "/json")) == expected
+    await pool.get("p", "/json")
+    assert blocking(pool.submit("p", "GET", "/json")) == expected  # held back until the batch ends
 
     async def deeper(levels):
-        await pool.get("p", "/small")
+        await pool.get("p", "/json")
         return blocking(deeper(levels - 1)) if levels else expected
 
     assert await deeper(3) == expected
 
-    await pool.get("p", "/small")
+    await pool.get("p", "/json")
     other_loop = asyncio.new_event_loop()
-    assert other_loop.run_until_complete(pool.get("p", "/small")) == expected
+    assert other_loop.run_until_complete(pool.get("p", "/json")) == expected
     other_loop.close()
     await pool.stop()
 
@@ -47,7 +47,7 @@ async def http_pool(url, **options):
 async def tasks_woken_together(url):
     pool = PooledConnectionManager()
     pool.register_peer("p", url)
-    response = pool.submit("p", "GET", "/small")
+    response = pool.submit("p", "GET", "/json")
 
     async def wait(then):
         await response

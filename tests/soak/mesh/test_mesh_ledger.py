@@ -95,11 +95,14 @@ STORIES = {
     "a task that ends": (TASK + "ann 1 # task ann.0.1 102 done", ""),
     "a task that never ends": (TASK, "lost"),
     "a task that fails": (TASK + "ann 0 # task ann.0.1 102 ValueError stumbled", "failed with ValueError"),
-    "a task that is blamed after two kills": (
-        BLAMED + "crash bea 0 99; crash bea 1 101; crash cal 0 101",
-        "after 2 kills",
+    "a task that is blamed after four kills": (
+        BLAMED + "crash bea 0 99; crash bea 1 101; crash bea 2 101; crash cal 0 101; crash cal 1 101",
+        "after 4 kills",
     ),
-    "a task that is blamed after three": (BLAMED + "crash bea 0 101; crash bea 1 101; crash cal 0 101", ""),
+    "a task that is blamed after five": (
+        BLAMED + "crash bea 0 101; crash bea 1 101; crash bea 2 101; crash cal 0 101; crash cal 1 101",
+        "",
+    ),
     "a task that is blamed for its children": (BLAMED + CRASH * 5, "failed with WorkerDied"),
     "a task whose children all crash": (DIED + CRASH * 2, ""),
     "a task that is not retried after a crash": (DIED + CRASH, "1 crashes of its own"),
