@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import functools
 import io
 import os
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
@@ -231,7 +232,14 @@ async def _each(pieces: Iterable[Any]) -> AsyncIterator[bytes]:
 
 def _is_aiohttps(data: Any, name: str) -> bool:
     """Whether `data` is an instance of aiohttp's class `name`, without importing aiohttp."""
-    return any(kind.__name__ == name and kind.__module__.startswith("aiohttp.") for kind in type(data).__mro__)
+    kind: type = type(data)
+    return name in _aiohttp_classes(kind)
+
+
+@functools.lru_cache(maxsize=128)  # a small form asks some twenty times
+def _aiohttp_classes(kind: type) -> frozenset[str]:
+    """Return the names of aiohttp's classes among `kind` and its bases."""
+    return frozenset(each.__name__ for each in kind.__mro__ if each.__module__.startswith("aiohttp."))
 
 
 def _payload(payload: Any) -> Body:
