@@ -16,6 +16,7 @@ replace those of v1.2, the original Python services, and stay compatible with it
 
 1. `distributed` stores an `entry` in a table in the C++ core. If signatures are enabled, `signing` signs it.
 2. `upkeep` runs rounds of gossip, which `links` sends over a `peercore.Node`, or `callbacks` hands to the application.
+   `announcements` sends the new entry ahead of the next round.
 3. On the receiving node, `validation` and `ownership` check the signature, if required. The table merges the entry,
    and `refusals` logs what was rejected.
 

@@ -19,6 +19,8 @@ logger = get_logger("services.distributed_registry")
 GossipCallback = Callable[[str, dict[str, Any]], Any]
 """Takes the destination's node id and a message. What it returns may be awaitable."""
 
+ENTRIES_PER_MESSAGE = 1000
+"""How many entries a message carries at most. The core's messages have the same limit."""
 MAX_CALLS = 1000
 """The limit on concurrent async calls, enough for a million entries. A later round makes up for dropped messages."""
 

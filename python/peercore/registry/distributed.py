@@ -22,6 +22,7 @@ from peercore.base import life_cycle
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.originals import Originals
+from peercore.registry.announcements import Announcements
 from peercore.registry.bounded_tasks import BoundedTaskSet
 from peercore.registry.callbacks import GossipCallback, GossipCallbacks, logger
 from peercore.registry.entry import EXPIRY, RegistryEntry
@@ -46,6 +47,8 @@ if TYPE_CHECKING:
 
 _VERIFY_BATCH = 200
 """Signed entries that are merged between two loop iterations: about a millisecond's work."""
+_LAST_BATCH_S = 1.0
+"""How long `stop` lets announcements wait for a link. A node that is down must not hold up a shutdown."""
 
 
 def _seed() -> int:
@@ -105,7 +108,8 @@ class DistributedRegistry(_core.DistributedRegistry):
         A function that returns the seconds since the epoch. An entry's ``is_alive`` and ``is_expired`` still use the
         system clock.
     compat
-        ``"v1.2"`` selects v1.2's behaviour for the options that are left at None.
+        ``"v1.2"`` selects v1.2's behaviour for the options that are left at None. The registry then also gossips only
+        in its rounds, the first of which comes one `gossip_interval` after `start`.
 
     Examples
     --------
@@ -191,7 +195,8 @@ class DistributedRegistry(_core.DistributedRegistry):
         # was written for `bootstrap` may be unable to broadcast, and the seeds stand in for the nodes that it reaches.
         seeks_nodes = transport is None and not self._to_self
         self._anti_entropy_seeds = [each for each in options["bootstrap"] if seeks_nodes and each not in ("", node_id)]
-        self._table = _core.EntryTable({**options, "can_broadcast": seeks_nodes and not peers})
+        self._can_broadcast = seeks_nodes and not peers
+        self._table = _core.EntryTable({**options, "can_broadcast": self._can_broadcast})
         self._table_heartbeat = self._table.heartbeat  # binding the method at each call costs a tenth of a heartbeat
         self._scanning = ScanningQueries(self._table, node_id, options["keep_own_expired"], options["show_tombstones"])
         self._peers: Dict[str, Any] = {}  # noqa: UP006
@@ -204,7 +209,11 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._checks = BoundedTaskSet(2 * max_message_entries)
         self._signatures = OwnSignatures(self._table, node_id, identity, validator)
         self._own_agents = OwnAgents(self._table, node_id, self._signatures)
+        self._announcements = Announcements(
+            self._table, self._signatures, self._gossip_callbacks, self._nodes_to_tell, options["emit_public_key"]
+        )
         self._copy_on_read = copy_on_read
+        self._v1_2 = options["v1_2"]
         self._v1_2_merge = options["v1_2_merge"]
         self._refusals = RefusalLog(self._table, node_id)
         self._lock = asyncio.Lock()
@@ -224,7 +233,8 @@ class DistributedRegistry(_core.DistributedRegistry):
     ) -> RegistryEntry:
         """Register an agent of this node, and return its stored entry.
 
-        The entry replaces any earlier entry with that id. Gossip carries the replacement to the other nodes.
+        The entry replaces any earlier entry with that id. A started registry sends it to the known nodes within a
+        second.
 
         Raises
         ------
@@ -247,6 +257,7 @@ class DistributedRegistry(_core.DistributedRegistry):
             own = RegistryEntry(*fields, entry.registered_at, entry.last_heartbeat, node_id=self.node_id)
             self._own_agents.heard[entity_id] = self._clock()
         self._own_agents.entries[entity_id] = own
+        self._announcements.add(entity_id)
         if self.local_registry is not None:
             self.local_registry.register(*fields)
         return entry
@@ -254,22 +265,24 @@ class DistributedRegistry(_core.DistributedRegistry):
     def unregister_local(self, entity_id: str) -> bool:
         """Remove an agent of this node, and return whether this node had such an agent.
 
-        The entry becomes a tombstone, which gossip carries to the other nodes. Queries do not show a tombstone. It
-        keeps older copies of the entry from coming back, and is deleted after `tombstone_ttl` seconds. It does not
-        remove a newer registration of the agent at another node. After this call, `update_heartbeat` does not restore
-        the agent, even if the result was False.
+        The entry becomes a tombstone, which a started registry sends to the known nodes within a second, or in `stop`.
+        Queries do not show a tombstone. It keeps older copies of the entry from coming back, and is deleted after
+        `tombstone_ttl` seconds. It does not remove a newer registration of the agent at another node. After this call,
+        `update_heartbeat` does not restore the agent, even if the result was False.
 
         If the registry has an `identity`, it signs the tombstone. If your application signs its entries itself, sign
         the entry that `register_local` returned once more after this call. A v2 signature covers the removal, so nodes
         that check it would otherwise keep the agent until it expires.
         """
         self._own_agents.forget(entity_id)
-        gone = self._table.unregister(entity_id, self._clock())
-        if gone and self._signatures.enabled:
+        if not self._table.unregister(entity_id, self._clock()):
+            return False
+        if self._signatures.enabled:
             self._signatures.sign(self._table.stored(entity_id))
-        if gone and self.local_registry is not None:
+        self._announcements.add(entity_id)
+        if self.local_registry is not None:
             self.local_registry.unregister(entity_id)
-        return bool(gone)
+        return True
 
     def update_heartbeat(self, entity_id: str) -> bool:
         """Record that an agent of this node is alive. Return False if it is unknown or belongs to another node.
@@ -309,6 +322,7 @@ class DistributedRegistry(_core.DistributedRegistry):
             restored.hlc = self._update_hlc()
         self._signatures.carry_over(last, restored)
         self._own_agents.entries[entity_id] = restored
+        self._announcements.add(entity_id)
         if self.local_registry is not None and not self.local_registry.heartbeat(entity_id):
             self.local_registry.register(*fields)
         self._own_agents.warn(entity_id, "restored its entry, which had expired or been replaced")
@@ -364,7 +378,7 @@ class DistributedRegistry(_core.DistributedRegistry):
             "known_nodes": len(self._table.nodes()),
             "tombstones": tombstones,
             "rejected": self._table.rejected(),
-            "dropped_messages": self._callbacks.dropped,
+            "dropped_messages": self._callbacks.dropped + self._announcements.callbacks.dropped,
         }
 
     def wire_entries(self) -> List[Dict[str, Any]]:  # noqa: UP006
@@ -442,25 +456,39 @@ class DistributedRegistry(_core.DistributedRegistry):
     # -- lifecycle
 
     async def start(self) -> None:
-        """Start the gossip, anti-entropy and cleanup tasks on the running event loop. A second call does nothing."""
+        """Start the background tasks on the running event loop. A second call does nothing.
+
+        The first round of gossip begins at once, but the method does not wait for its responses.
+        """
+        if self._upkeep.running:
+            return
+        first_delay = iter(() if self._v1_2 else (0,))
         # The lambdas see attributes that are assigned or patched later.
         cleanup = unless_clock_jumped(lambda: self.cleanup_expired(), lambda: self.cleanup_interval, self._clock)
         schedule = {
-            "gossip": (lambda: self.gossip_interval, self._do_gossip_round),
+            "gossip": (lambda: next(first_delay, self.gossip_interval), self._do_gossip_round),
             "anti-entropy": (lambda: self.anti_entropy_interval, self._do_anti_entropy),
             "cleanup": (lambda: self.cleanup_interval, cleanup),
         }
+        if not self._v1_2:
+            self._announcements.start(list(self._own_agents.entries))
+            schedule["announcements"] = (lambda: 0, self._announcements.send_next_batch)
         self._upkeep.start(self.node_id, schedule)
 
     async def stop(self, *, timeout: float = 5.0) -> None:
         """Stop the background tasks, and wait until they have ended. You can start the registry again afterwards.
 
+        Registrations and removals that have not been sent yet are sent now, so stop the registry before its transport.
         Callbacks and signature checks in progress get `timeout` seconds to finish, and are then cancelled.
         """
         await self._upkeep.stop()
+        self._announcements.stop()
+        now = asyncio.get_running_loop().time()
+        deadline = now + timeout
         if self._links is not None:
+            await self._announcements.callbacks.end(min(deadline, now + _LAST_BATCH_S))
             self._links.stop()
-        deadline = asyncio.get_running_loop().time() + timeout
+        await self._announcements.callbacks.end(deadline)
         await self._checks.end(deadline)
         await self._callbacks.end(deadline)
 
@@ -592,6 +620,12 @@ class DistributedRegistry(_core.DistributedRegistry):
         self.add_gossip_callback(links.send)
         node.on(TYPE, lambda message: self.on_gossip(message.sender, message.payload))
         return links
+
+    def _nodes_to_tell(self) -> list[str]:
+        """Return the recipients of an announcement: the known nodes, or else this node's id for a broadcast."""
+        if self._links is not None:
+            self._links.note_new_peers()
+        return self._table.nodes() or ([self.node_id] if self._can_broadcast else [])
 
     def _queries(self) -> _core.EntryTable | ScanningQueries:
         """Return the native table, or its slower substitute if the application overrides `is_expired`."""

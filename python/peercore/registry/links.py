@@ -21,6 +21,7 @@ from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import without_credentials
 from peercore.registry import moves
+from peercore.registry.callbacks import ENTRIES_PER_MESSAGE
 from peercore.registry.entry import RegistryEntry
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ TYPE = "gossip"
 
 _MAX_WAITING = 16
 """How many messages may wait for one node, beyond a full copy of the registry. Later rounds make up for drops."""
-_ENTRIES_PER_MESSAGE = 1000
+_START_POLL_S = 0.05
 _MAX_DEPARTED = 16
 """Removed peers that are still probed, one each round, so that a partitioned cluster joins again."""
 
@@ -66,14 +67,17 @@ class LinkGossip:
 
     def note_peers(self, get_entry: _GetEntry, get_all_entries: _GetAllEntries) -> None:
         """Tell the registry the node's peers, and the node their current addresses."""
-        peers = set(self._node.peers)
-        for peer in peers.difference(self._table.nodes()):
-            # The time at which it was last heard is 0.0, meaning never. Rounds go mostly to peers that were heard.
-            self._table.note_node(peer, 0.0)
+        self.note_new_peers()
         self._addresses = self._listed_addresses(get_entry, get_all_entries)
-        for peer in peers & self._addresses.keys():
+        for peer in self._addresses.keys() & self._node.peers:
             self._follow(peer, self._addresses[peer])
         self._remove_departed()
+
+    def note_new_peers(self) -> None:
+        """Make the node's peers known to the registry."""
+        for peer in set(self._node.peers).difference(self._table.nodes()):
+            # The time at which it was last heard is 0.0, meaning never. Rounds go mostly to peers that were heard.
+            self._table.note_node(peer, 0.0)
 
     def _follow(self, peer: str, address: str) -> None:
         """Give the node a peer's address from the registry, and record whether that introduced the peer."""
@@ -136,13 +140,14 @@ class LinkGossip:
         This is a gossip callback, and the registry runs each call in a task of its own. `stop` can therefore cancel
         the current task without affecting other work.
         """
-        if self._waiting[node_id] >= _MAX_WAITING + self._table.size() // _ENTRIES_PER_MESSAGE:
+        if self._waiting[node_id] >= _MAX_WAITING + self._table.size() // ENTRIES_PER_MESSAGE:
             return
         task = asyncio.current_task()
         assert task is not None
         self._sending.add(task)
         self._waiting[node_id] += 1
         try:
+            await self._wait_for_first_start()
             address = self._addresses.get(node_id)
             if address is not None and node_id not in self._node.links and self._lacks_links():
                 self._follow(node_id, address)
@@ -157,3 +162,9 @@ class LinkGossip:
             self._waiting[node_id] -= 1
             if not self._waiting[node_id]:
                 del self._waiting[node_id]
+
+    async def _wait_for_first_start(self) -> None:
+        """Wait until the node has been started once. A registry that is started before its node gossips at once."""
+        node = self._node
+        while node._runtime.loop is None or node._starting is not None:  # noqa: ASYNC110  # it has no event for that
+            await asyncio.sleep(_START_POLL_S)

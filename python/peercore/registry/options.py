@@ -41,7 +41,7 @@ def resolve_options(compat: str | None, **options: Any) -> dict[str, Any]:
     for name in ("max_entries", "max_bytes", "max_message_entries"):
         if options[name] < 1:
             raise ValueError(f"{name} must be at least 1, got {options[name]!r}")
-    return {**options, "v1_2_merge": options["merge_policy"] == V1_2}
+    return {**options, "v1_2": v1_2, "v1_2_merge": options["merge_policy"] == V1_2}
 
 
 def check_bootstrap(bootstrap: Iterable[Any]) -> tuple[Any, ...]:

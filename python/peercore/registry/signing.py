@@ -73,11 +73,15 @@ class OwnSignatures:
         new.signature = old.signature
         new.public_key = old.public_key
 
-    def renew(self) -> None:
-        """Sign all entries anew that were changed since they were signed: by assignment, or with later stamps."""
+    def renew(self, entity_ids: list[str] | None = None) -> None:
+        """Sign the entries anew that were changed since they were signed: by assignment, or with later stamps.
+
+        Without `entity_ids`, all of this node's entries are checked.
+        """
         if self._signed:
             self._table.sync()  # lists that were changed in place give their entries new stamps
-        for entity_id, (entry, state) in list(self._signed.items()):
+        for entity_id in list(self._signed) if entity_ids is None else filter(self._signed.__contains__, entity_ids):
+            entry, state = self._signed[entity_id]
             if not self._table.contains(entity_id) or self._table.live(entity_id) is not entry:
                 del self._signed[entity_id]  # this node must not sign a replacement from another node
             elif self._signed_state(entry) != state:

@@ -1,4 +1,4 @@
-"""Runs the periodic tasks of a `DistributedRegistry`: gossip, anti-entropy and cleanup.
+"""Runs the periodic tasks of a `DistributedRegistry`: gossip, announcements, anti-entropy and cleanup.
 
 The registry supplies the work and the intervals. The tasks survive errors, and can be stopped from another event loop
 or from their own work.
@@ -60,8 +60,7 @@ class Upkeep:
         return self._tasks.get(name)
 
     def start(self, node_id: str, schedule: Mapping[str, tuple[Interval, Work]]) -> None:
-        if self.running:
-            return
+        """Start a task for each item of `schedule`. The caller has checked that they are not `running`."""
         self._end_later(list(self._tasks.values()))
 
         self._loop = loop = asyncio.get_running_loop()

@@ -274,7 +274,7 @@ async def test_start_twice_and_stop_leave_nothing_behind():
     tasks = asyncio.all_tasks() - before
     await registry.start()
     assert asyncio.all_tasks() - before == tasks
-    assert len(tasks) == 3
+    assert len(tasks) == 4
     await registry.stop()
     assert all(task.done() for task in tasks)
     assert asyncio.all_tasks() == before
@@ -282,7 +282,7 @@ async def test_start_twice_and_stop_leave_nothing_behind():
     await registry.stop()
     await registry.start()
     assert registry._running
-    assert len(asyncio.all_tasks() - before) == 3
+    assert len(asyncio.all_tasks() - before) == 4
     await registry.stop()
 
 

@@ -56,8 +56,8 @@ def test_own_agents_outlive_a_sleep_of_the_computer(interval):
     virtual_time.run(main)
 
 
-async def test_nothing_runs_before_its_interval():
-    registry = make(gossip_interval=3600)
+async def test_with_compat_nothing_runs_before_its_interval():
+    registry = make(gossip_interval=3600, compat="v1.2")
     sent = Recorder(registry)
     await registry.start()
     await asyncio.sleep(0.01)
@@ -108,7 +108,7 @@ async def test_it_can_be_started_again_after_its_tasks_were_cancelled(number):
     await registry.start()
     sent.take()
     await until(lambda: any("round" in message for _, message in sent.sent))
-    await until(lambda: len(asyncio.all_tasks() - before) == 3)
+    await until(lambda: len(asyncio.all_tasks() - before) == 4)
     await registry.stop()
     assert asyncio.all_tasks() == before
 
