@@ -14,7 +14,7 @@ import inspect
 import os
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from peercore.base.loop_thread import user_errors
@@ -178,9 +178,7 @@ class Sender:
         except BaseException as error:
             if ends_task(error):
                 raise
-            text = _describe(str, error)
-            text = _storable(f"{type(error).__name__}: {text}" if text else type(error).__name__)
-            return SendResult(text, error, isinstance(error, DoNotRetry), cancelled)
+            return SendResult(_storable(_error_text(error)), error, isinstance(error, DoNotRetry), cancelled)
 
     async def _run_in_thread(
         self, arguments: tuple[Any, ...], on_start: Callable[[], None] | None, is_recalled: Callable[[], bool] | None
@@ -244,6 +242,35 @@ def _raised_by_asyncio(error: BaseException) -> bool:
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
     return trace is not None and trace.tb_frame.f_code.co_filename.startswith(_ASYNCIO_FOLDER)
+
+
+def _error_text(error: BaseException) -> str:
+    """Return the type and the text of an error. An exception group's text only counts its errors, so add those."""
+    text = _type_and_text(error)
+    if not _is_group(error):
+        return text
+    distinct = dict.fromkeys(map(_type_and_text, _leaves(error)))
+    return f"{text}: {'; '.join(distinct)}"
+
+
+def _type_and_text(error: BaseException) -> str:
+    text = _describe(str, error)
+    return f"{type(error).__name__}: {text}" if text else type(error).__name__
+
+
+def _is_group(error: BaseException) -> bool:
+    # By name, because on Python 3.10 the class comes from the `exceptiongroup` package.
+    return any(base.__name__ == "BaseExceptionGroup" for base in type(error).__mro__)
+
+
+def _leaves(group: BaseException) -> Iterator[BaseException]:
+    """Yield the errors in a group and in its nested groups, in order."""
+    unvisited: list[Any] = [group]
+    while unvisited:
+        if _is_group(error := unvisited.pop()):
+            unvisited.extend(reversed(error.exceptions))
+        else:
+            yield error
 
 
 def _storable(text: str) -> str:

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timezone
 from unittest.mock import AsyncMock
 
+import anyio
 import pytest
 from delivery_waiting import TIMEOUT_S, Gate
 from fake_delivery_queue import FakeDeliveryQueue
@@ -177,6 +178,23 @@ async def test_truthy_is_delivered_all_else_is_a_failure_with_its_reason(queue, 
     await deliver_all(queue, sender([], {key: [result]}))
     assert queue.rows[key].errors == ([] if error is None else [error])
     assert queue.statuses()[key] == ("delivered" if error is None else "pending")
+
+
+async def test_the_error_of_a_task_group_names_the_errors_inside(queue):
+    async def fail_in_group(*errors):
+        async def fail(error):
+            if isinstance(error, tuple):
+                await fail_in_group(*error)
+            raise error
+
+        async with anyio.create_task_group() as group:
+            for error in errors:
+                group.start_soon(fail, error)
+
+    key = queue.put("a")
+    await deliver_all(queue, lambda message: fail_in_group((KeyError("k"), TimeoutError(), KeyError("k"))))
+    (error,) = queue.rows[key].errors
+    assert error.endswith("(1 sub-exception): KeyError: 'k'; TimeoutError")
 
 
 async def test_a_plain_send_runs_in_a_thread_with_the_callers_context(queue):
