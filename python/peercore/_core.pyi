@@ -613,6 +613,8 @@ class IdleConnection:
     def __init__(self, close: Callable[[], object]) -> None: ...
     def end(self) -> None: ...
 
+def decode_body_prefix(content_encoding: bytes, body: bytes, max_bytes: int) -> bytes: ...
+
 class HttpLease:
     def __init__(self) -> None: ...
     def end(self) -> None: ...
@@ -656,6 +658,7 @@ class HttpPeer:
         upload: bool,
         streaming: bool,
         idempotent: bool,
+        reuse_idle: bool,
         decode: bool,
         lease: HttpLease | None,
         timeouts: list[float],

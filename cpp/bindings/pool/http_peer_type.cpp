@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "base/bindings.hpp"
+#include "peercore/wire/http/content_decoder.hpp"
 #include "peercore/wire/http/request_writer.hpp"
 #include "peercore/wire/http/target.hpp"
 #include "pool/context_codec.hpp"
@@ -150,8 +151,8 @@ void set_peer_defaults(const PeerHandle& self, std::vector<std::pair<std::string
 
 py::object prepare_exchange(const PeerHandle& self, const py::str& method, const py::str& path, py::handle params,
                             py::handle headers, const py::bytes& body, std::optional<std::int64_t> length, bool upload,
-                            bool streaming, bool idempotent, bool decode, bool redirected, py::handle lease,
-                            const std::array<double, 4>& timeouts) {
+                            bool streaming, bool idempotent, bool reuse_idle, bool decode, bool redirected,
+                            py::handle lease, const std::array<double, 4>& timeouts) {
   const auto [total_s, connect_s, dial_s, read_s] = timeouts;
   const RequestArguments arguments{.params = params.ptr(),
                                    .headers = headers.ptr(),
@@ -162,6 +163,7 @@ py::object prepare_exchange(const PeerHandle& self, const py::str& method, const
   net::HttpRequest request;
   request.streaming = streaming;
   request.idempotent = idempotent;
+  request.reuse_idle = reuse_idle;
   request.decode = decode;
   std::string target;
   const Built built = build_request(*self.peer, std::string(method), path.ptr(), arguments, request, target);
@@ -249,6 +251,10 @@ std::size_t open_connections(const PeerHandle& self) {
   return sum;
 }
 
+py::bytes decode_body_prefix(const py::bytes& content_encoding, const py::bytes& body, std::size_t max_bytes) {
+  return wire::http::decode_prefix(std::string_view(content_encoding), std::string_view(body), max_bytes);
+}
+
 }  // namespace
 
 const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(object).cast<PeerHandle&>().peer; }
@@ -260,6 +266,8 @@ const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(o
   def_method<ExchangeObject>("raise_for_failure", &raise_for_failure, "Raise the exchange's error, if it has one.");
   def_method<ExchangeObject>("_wake", [](py::handle self) { checked_exchange(self).wake(); });
   register_idle_connection(module);
+  module.def("decode_body_prefix", &decode_body_prefix, "content_encoding"_a, "body"_a, "max_bytes"_a,
+             "Return the first bytes that a body decodes to, or none if it cannot be decoded.");
   using Self = const PeerHandle&;
   py::class_<net::HttpLease>(module, "HttpLease", "One connection for several requests, one after the other.")
       .def(py::init<>())
@@ -267,8 +275,8 @@ const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(o
   py::class_<PeerHandle>(module, "HttpPeer", "The connections to one origin. Timeouts are seconds; 0 is none.")
       .def(py::init<const py::str&, const py::kwargs&>(), "url"_a)
       .def("exchange", &prepare_exchange, "method"_a, "path"_a, py::kw_only(), "params"_a, "headers"_a, "body"_a,
-           "length"_a, "upload"_a, "streaming"_a, "idempotent"_a, "decode"_a, "redirected"_a, "lease"_a, "timeouts"_a,
-           "Return a request that is not sent yet.")
+           "length"_a, "upload"_a, "streaming"_a, "idempotent"_a, "reuse_idle"_a, "decode"_a, "redirected"_a, "lease"_a,
+           "timeouts"_a, "Return a request that is not sent yet.")
       .def("connect", &connect_lease, "lease"_a, "connect_timeout"_a,
            "Return an exchange that is done as soon as the lease has a connection.")
       .def("reserve", &reserve_slot, "connect_timeout"_a, "total_timeout"_a,

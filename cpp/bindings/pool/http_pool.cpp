@@ -56,6 +56,7 @@ struct RequestCall {
   PyObject* path;
   PyObject* keywords;  // those that `options` was read from, or null
   RequestOptions options;
+  bool reuse_idle = false;  // see net::HttpRequest
 };
 
 /// False for a method that Python has to check.
@@ -148,8 +149,9 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   pool::CircuitBreaker* breaker = pristine_breaker_of(published->breaker);
   const std::optional<AttemptTimeouts> timeouts = read_timeouts(options, published->config);
   net::HttpRequest request;
-  request.streaming = single_post;  // the response's body is not needed, and may never end
+  request.streaming = single_post;  // the response's body may never end
   request.decode = !single_post;
+  request.reuse_idle = call.reuse_idle;
   RequestArguments arguments{.params = options.params,
                              .headers = options.headers,
                              .key_allows_resend = !single_post,
@@ -269,13 +271,17 @@ Step run_get(NativeCall& call, PyObject** result) { return run_by_method(get_, c
 Step run_post(NativeCall& call, PyObject** result) { return run_by_method(post_, call, result); }
 
 Step run_post_once(NativeCall& call, PyObject** result) {
-  const auto [peer_id, body, headers, path] = call.first<4>();
+  const auto [peer_id, body, headers, path, reuse_idle] = call.first<5>();
+  if (reuse_idle != nullptr && !PyBool_Check(reuse_idle)) {
+    return Step::delegate;
+  }
   const RequestCall post{.kind = CallKind::single_post,
                          .peer_id = peer_id,
                          .method = post_,
                          .path = path != nullptr ? path : no_path_,
                          .keywords = nullptr,
-                         .options = {.data = body, .headers = headers}};
+                         .options = {.data = body, .headers = headers},
+                         .reuse_idle = reuse_idle == Py_True};
   return begin(call.self, post, result);
 }
 
@@ -323,7 +329,7 @@ constexpr NativeOperation kPost{
 constexpr NativeOperation kPostOnce{
     .name = "http_pool.post_once",
     .run = Guarded<run_post_once, Step::raised>::call,
-    .parameters = {"peer_id", "body", "headers", "path"},
+    .parameters = {"peer_id", "body", "headers", "path", "reuse_idle"},
     .required = 2,
     .positional = 3,
 };

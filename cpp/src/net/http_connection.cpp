@@ -240,6 +240,8 @@ bool HttpConnection::stale(Seconds now, bool repeatable) {
   return stream_->peek().kind != Kind::would_block;
 }
 
+bool HttpConnection::is_long_idle(Seconds now) const noexcept { return now - idle_since_ >= kAssumedKeepAlive; }
+
 bool HttpConnection::waits_for_peer() const noexcept {
   if (reading_paused_ || !exchange_->sent_) {
     return false;

@@ -37,6 +37,7 @@ void HttpExchange::rewind() noexcept {
   written_ = 0;
   sent_ = false;
   reused_ = false;
+  resendable_ = false;
 }
 
 HttpOrigin::HttpOrigin(HttpLoop& loop, HttpOriginSettings settings)
@@ -141,14 +142,18 @@ void HttpOrigin::open(HttpExchange& exchange, ConnectionId id) {
 // Validate, use.
 void HttpOrigin::reuse(HttpExchange& exchange, ConnectionId id, Seconds now) {
   connection(id).leave_idle_limit();
-  if (exchange.request.placeholder || connection(id).version() != settings_of(exchange).version ||
-      connection(id).stale(now, exchange.request.idempotent && !exchange.request.upload)) {
+  const HttpRequest& request = exchange.request;
+  const bool resendable =
+      !request.upload && (request.idempotent || (request.reuse_idle && connection(id).is_long_idle(now)));
+  if (request.placeholder || connection(id).version() != settings_of(exchange).version ||
+      connection(id).stale(now, resendable)) {
     destroy(id);
     open(exchange, slots_.replace(id));
     return;
   }
   exchange.state_ = HttpExchange::State::connected;
   exchange.reused_ = true;
+  exchange.resendable_ = resendable;
   exchange.connection_ = &connection(id);
   start_read_timer(exchange, now);
   connection(id).start(exchange);
@@ -208,7 +213,7 @@ void HttpOrigin::on_broken(HttpConnection& from, Error error, bool response_star
   if (exchange == nullptr) {
     return;
   }
-  const bool harmless = exchange->request.idempotent || undelivered;
+  const bool harmless = exchange->resendable_ || undelivered;
   const bool again = exchange->reused_ && !response_started && !exchange->resent_ && harmless &&
                      !exchange->request.upload && error.code == Errc::connection_lost;
   if (again) {

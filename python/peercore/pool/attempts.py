@@ -41,6 +41,7 @@ from peercore.pool.response import (
     body_value,
     discard_body,
     full_response,
+    read_error_body,
 )
 from peercore.pool.retry import is_retryable, retry_delay
 from peercore.pool.span import span_attributes
@@ -410,6 +411,7 @@ class _Hop:
             upload=body.pieces is not None,
             streaming=not call.read_response,
             idempotent=(call.idempotent or self.method == "GET") and self.body.pieces is None,
+            reuse_idle=call.reuse_idle,
             decode=call.decode,
             lease=call.lease if self.target is self.own else None,
             timeouts=[float(seconds or 0.0) for seconds in (_left(ends), *call.timeouts[1:])],
@@ -498,7 +500,7 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
     TooManyRequests for a limiter's rejection that may be retried.
     """
     if call.single_post and exchange.status:  # the status counts even if the body is broken
-        return await _result_without_body(exchange, info)
+        return await _single_post_result(exchange, info)
     if exchange.failed:
         raise (await import_errors()).failure_of(exchange, info)
     status = exchange.status
@@ -550,10 +552,13 @@ async def _refuse_by_default(call: Call, response: FullResponse) -> _Refusal:
     return _Refusal(error)
 
 
-async def _result_without_body(exchange: Exchange, info: RequestInfo) -> FullResponse:
-    """Return a response with an empty `content`. Raises ServerError, so that the breaker counts a 5xx as a failure."""
-    await discard_body(exchange)
-    response = full_response(exchange, b"", info)
+async def _single_post_result(exchange: Exchange, info: RequestInfo) -> FullResponse:
+    """Return the response, without the body of a 2xx. A 5xx raises ServerError, so that the breaker counts it."""
+    if 200 <= exchange.status < 300:
+        await discard_body(exchange)
+        return full_response(exchange, b"", info)
+    body = await read_error_body(exchange)
+    response = full_response(exchange, body, info)
     if response.status >= SERVER_ERROR:
-        raise (await import_errors()).ServerError(response.status, response.headers, b"", response.reason, info)
+        raise (await import_errors()).ServerError(response.status, response.headers, body, response.reason, info)
     return response

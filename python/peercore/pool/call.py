@@ -84,7 +84,9 @@ class Call:
         The caller streams the response from a peer that has a ``read_timeout``.
     single_post
         The call comes from `post_once`. Its `path` is the whole request target, which is sent as it is. It gets one
-        attempt, and the response's body is discarded.
+        attempt, and only the beginning of the body of a response that is not 2xx is kept.
+    reuse_idle
+        The argument of `_post_once`.
     cut_after
         The peer's ``total_timeout``, if that is the limit that would end the latest attempt.
     uploading
@@ -110,6 +112,7 @@ class Call:
     own_header_names: set[str]
     long_lived: bool
     single_post: bool = False
+    reuse_idle: bool = False
     cut_after: float | None = None
     whole: bool = False  # return a `FullResponse` instead of only the body
     lease: _core.HttpLease | None = None  # the connection that `acquire` has reserved

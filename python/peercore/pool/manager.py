@@ -502,13 +502,20 @@ class PooledConnectionManager(_core.HttpPool):
 
     @native("http_pool.post_once")
     async def _post_once(
-        self, peer_id: str, body: bytes, headers: Mapping[str, str] | None = None, *, path: str = ""
+        self,
+        peer_id: str,
+        body: bytes,
+        headers: Mapping[str, str] | None = None,
+        *,
+        path: str = "",
+        reuse_idle: bool = False,
     ) -> PostResponse | None:
-        """Send exactly one POST. Return None after a 2xx, or else the response's head. For `HttpDeliveryWorker`.
+        """Send one POST. Return None after a 2xx, or else the response. For `HttpDeliveryWorker`.
 
         The request is neither retried nor redirected, and no status raises an error, whatever the pool's options are.
-        The response's body is discarded, so it may be malformed, truncated or endless. The peer's circuit breaker,
-        limits, timeouts, metrics, default headers and tracing apply as for `request`, where a 5xx is a failure.
+        The response's body may be malformed, truncated or endless: at most its beginning is read. The peer's circuit
+        breaker, limits, timeouts, metrics, default headers and tracing apply as for `request`, where a 5xx is a
+        failure.
 
         Parameters
         ----------
@@ -519,6 +526,10 @@ class PooledConnectionManager(_core.HttpPool):
         path
             If it is empty, the request goes to exactly the registered URL, with its trailing slash and its query.
             Otherwise it is appended to that URL's path, and the query is kept.
+        reuse_idle
+            Also use a connection that has been idle for 4 s or more, which the peer may be about to close. If such a
+            connection closes before any response, send the request once more, so the peer may get it twice. This has no
+            effect on a request that needs aiohttp.
 
         Raises
         ------
@@ -541,6 +552,7 @@ class PooledConnectionManager(_core.HttpPool):
         peer = self._peer(peer_id)
         registration = peer.registration
         call = read_single_post(peer, registration, registration.post_targets[path], body, headers)
+        call.reuse_idle = reuse_idle
         return await finish_single_post(peer, call, perform_maybe_traced(peer, call))
 
     @asynccontextmanager

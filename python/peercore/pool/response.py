@@ -415,17 +415,34 @@ class _Source:
 
 async def discard_body(exchange: Any) -> None:
     """End an exchange whose body is not needed. Its connection is kept if the body is short and arrives promptly."""
+    await _drain(exchange, _DISCARDED_BODY_TIMEOUT_S)
+
+
+async def read_error_body(exchange: Any) -> bytes:
+    """End an exchange that does not decompress, and return the beginning of its body, decompressed.
+
+    The body is bounded like that of a stream's error, and is empty if it cannot be decompressed. A stream's own
+    decoder is not used, because it lets a hostile peer turn each response into 65 MiB.
+    """
+    body = await _drain(exchange, _ERROR_BODY_TIMEOUT_S)
+    encoding = Headers(exchange.headers).get("content-encoding", "")
+    return _core.decode_body_prefix(encoding.encode(errors="replace"), body, _ERROR_BODY_BYTES)
+
+
+async def _drain(exchange: Any, timeout_s: float) -> bytes:
+    """End an exchange, and return as much of its body as arrives in time, until that exceeds the limit."""
+    body = bytearray(exchange.take())
 
     async def read_to_end() -> None:
-        size = 0
-        while not exchange.complete and size <= _DISCARDED_BODY_BYTES:
+        while not exchange.complete and len(body) <= _DISCARDED_BODY_BYTES:
             await exchange.progress()
-            size += len(exchange.take())
+            body.extend(exchange.take())
 
     try:
         if not exchange.complete:
             with suppress(Exception):  # a stalled or broken body must not hide the status
-                await wait_for(read_to_end(), _DISCARDED_BODY_TIMEOUT_S)
+                await wait_for(read_to_end(), timeout_s)
+        return bytes(body + exchange.take())
     finally:
         exchange.cancel()
 

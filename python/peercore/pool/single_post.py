@@ -25,11 +25,12 @@ from peercore.pool.response import FullResponse
 
 
 class PostResponse(NamedTuple):
-    """The head of a response. `headers` ignores the case of names."""
+    """A response that is not 2xx. `headers` ignores the case of names."""
 
     status: int
     reason: str
     headers: Headers
+    body: bytes  # the decompressed beginning, or empty if it is unreadable
     redirect_origin: str  # the origin that the Location header leads to, or empty
 
 
@@ -66,7 +67,7 @@ async def finish_single_post(peer: Peer, call: Call, performing: Awaitable[FullR
     except Exception as error:
         errors = await import_errors()
         if isinstance(error, errors.ServerError):
-            return _post_response(call, error.status, error.message, error.headers)
+            return _post_response(call, error.status, error.message, error.headers, error.body)
         is_network_error = isinstance(error, (errors.ClientError, asyncio.TimeoutError))
         if not is_network_error or isinstance(error, (errors.PoolSaturated, errors.InvalidAddress)):
             raise
@@ -80,12 +81,12 @@ async def finish_single_post(peer: Peer, call: Call, performing: Awaitable[FullR
         raise
     if 200 <= response.status < 300:
         return None
-    return _post_response(call, response.status, response.reason, response.headers)
+    return _post_response(call, response.status, response.reason, response.headers, response.content)
 
 
-def _post_response(call: Call, status: int, reason: str, headers: Headers) -> PostResponse:
+def _post_response(call: Call, status: int, reason: str, headers: Headers, body: bytes) -> PostResponse:
     location = headers.get("Location", "")
-    return PostResponse(status, reason, headers, location and _origin_of_redirect(call, location))
+    return PostResponse(status, reason, headers, body, location and _origin_of_redirect(call, location))
 
 
 def _origin_of_redirect(call: Call, location: str) -> str:

@@ -15,6 +15,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
+from peercore import _core
 from peercore.base.options import check_text, read_flag
 from peercore.outbox.errors import DoNotRetry, RetryLater
 from peercore.outbox.holds import Health
@@ -28,8 +29,8 @@ from peercore.queue.postponement import PeerUnavailable, is_instance, retry_afte
 if TYPE_CHECKING:
     from peercore.queue.offline_queue import PersistentOfflineQueue
 
-_UNAVAILABLE = frozenset({429, 502, 503, 504, 521, 522, 523, 524})
-"""Cloudflare reports with the last four that it cannot reach the server behind it."""
+_UNAVAILABLE = frozenset({429, 502, 503, 504, 520, 521, 522, 523, 524, 530})
+"""Cloudflare reports with the last six that the server or the tunnel behind it is down."""
 _TOO_MANY_REQUESTS = 429
 _PAUSE_S = 1.0
 """The pause without a Retry-After. If it grew with the message's delay, a few old messages that always fail would keep
@@ -53,6 +54,10 @@ class Response(Protocol):
     def headers(self) -> Mapping[str, str]:
         """The header fields. The case of their names is ignored."""
 
+    @property
+    def body(self) -> bytes:
+        """The decompressed body: at most its first 64 KiB, as far as they arrive within 1 s. Empty if unreadable."""
+
 
 class _PoolResponse(Response, Protocol):
     @property
@@ -64,7 +69,7 @@ class Pool(Protocol):
     """The part of `PooledConnectionManager` that the worker uses."""
 
     async def _post_once(
-        self, peer_id: str, body: bytes, headers: Mapping[str, str], *, path: str
+        self, peer_id: str, body: bytes, headers: Mapping[str, str], *, path: str, reuse_idle: bool
     ) -> _PoolResponse | None: ...
 
 
@@ -76,12 +81,14 @@ class HttpDeliveryWorker(DeliveryWorker):
     """A `DeliveryWorker` that POSTs each payload as JSON to the pool's peer that ``recipient_id`` names.
 
     The message's id is sent as ``Idempotency-Key``. It is percent-encoded unless it is printable ASCII without a space
-    at either end. An attempt is one request, whatever the pool's settings for retries and redirects are.
+    at either end. An attempt is one request, whatever the pool's settings for retries and redirects are. The exception
+    is a connection that has been idle for 4 s or more, which only a message with a further attempt left uses. If it
+    closes before any response, the request is sent once more within the attempt.
 
     - A 2xx response is a delivery, whatever its body.
-    - 429, 502 to 504, 521 to 524 and a failure to connect postpone the message, under `DeliveryWorker`'s rule for an
-      open circuit breaker. A ``Retry-After`` in such a response pauses this worker's sends to the whole recipient, for
-      1 to 300 s. With ``order="none"``, a postponement after a failure to connect or an open circuit breaker also
+    - 429, 502 to 504, 520 to 524, 530 and a failure to connect postpone the message, under `DeliveryWorker`'s rule for
+      an open circuit breaker. A ``Retry-After`` in such a response pauses this worker's sends to the whole recipient,
+      for 1 to 300 s. With ``order="none"``, a postponement after a failure to connect or an open circuit breaker also
       pauses the recipient, for 1 s, except during `idle`. ``queue.mark_peer_online`` ends a pause.
     - Everything else is a failed attempt. That includes an unregistered recipient, and a redirect.
 
@@ -106,10 +113,10 @@ class HttpDeliveryWorker(DeliveryWorker):
         as its last step, and the attempt then goes to that URL.
     on_response
         A sync or async function ``on_response(message, response)``. It is called on the event loop for each response
-        that is not 2xx, before the rules above apply. The response has ``status``, ``reason`` and ``headers``. Raise
-        `peercore.errors.DoNotRetry` or `peercore.errors.RetryLater` to decide about this message. A ``Retry-After``
-        still pauses the recipient. Any other exception is logged, and changes nothing. The call counts toward
-        ``send_timeout``.
+        that is not 2xx, before the rules above apply. The response has ``status``, ``reason``, ``headers`` and
+        ``body``, which is the first 64 KiB after decompression, and is not stored. Raise `peercore.errors.DoNotRetry`
+        or `peercore.errors.RetryLater` to decide about this message. A ``Retry-After`` still pauses the recipient. Any
+        other exception is logged, and changes nothing. The call counts toward ``send_timeout``.
     pause_after_429
         With ``order="none"``, whether a 429 without ``Retry-After`` causes that pause of 1 s too. That spares a
         throttled endpoint its whole backlog. But if it throttles only some messages, they then delay its others.
@@ -175,7 +182,9 @@ class HttpDeliveryWorker(DeliveryWorker):
             # No await may come between here and the request, since `headers` may have registered the peer.
             _add_headers(headers, added)
         try:
-            response = await self._pool._post_once(message.recipient_id, body, headers, path=self._path)
+            response = await self._pool._post_once(
+                message.recipient_id, body, headers, path=self._path, reuse_idle=_has_attempt_left(message)
+            )
         except Exception as error:
             if is_instance(error, "peercore.pool.single_post", "ConnectFailedError"):
                 raise PeerUnavailable(str(error)) from error
@@ -221,6 +230,16 @@ class HttpDeliveryWorker(DeliveryWorker):
             # A Retry-After has paused the recipient already.
             return (error.status is None or is_throttled) and error.retry_after is None
         return error is not None and is_instance(error, "peercore.pool.refusals", "CircuitBreakerOpenError")
+
+
+def _has_attempt_left(message: QueuedMessage) -> bool:
+    """Return whether a failure of this attempt would be retried.
+
+    Only then is a long-idle connection worth its risks. A resend must not repeat a message that is meant to be sent
+    once, and a connection that a firewall has silently dropped must not make a dead letter.
+    """
+    limit = message.max_retries  # another program's row may hold anything
+    return isinstance(limit, int | float) and not _core.is_last_attempt(message.retry_count, limit)
 
 
 def _add_headers(headers: dict[str, str], added: Any) -> None:

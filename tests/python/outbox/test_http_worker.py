@@ -1,6 +1,7 @@
 """HttpDeliveryWorker against real HTTP servers, on a queue whose clock the test moves."""
 
 import asyncio
+import gzip
 import hmac
 import json
 from http import HTTPStatus
@@ -14,6 +15,8 @@ from webhook_receivers import Receiver, accept, responding, stall
 from peercore.errors import DoNotRetry, RetryLater
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.persistent_offline_queue import HttpDeliveryWorker
+from tests.servers.scripted import ScriptedServer, answer, send
+from tests.servers.scripted import request as read_request
 
 both_orders = pytest.mark.parametrize("order", ["recipient", "none"])
 both_engines = pytest.mark.parametrize(
@@ -142,6 +145,22 @@ async def test_a_wrong_argument_is_named(queue, pool, wrong):
         HttpDeliveryWorker(queue, **{"pool": pool} | wrong)
 
 
+@pytest.mark.slow
+async def test_only_a_message_with_another_attempt_left_uses_a_long_idle_connection(queue, pool, wall_clock):
+    """Each connection serves one request, and closes when the next arrives. Only a reuse causes a duplicate."""
+    with ScriptedServer([read_request(), send(answer(status=400)), read_request()]) as server:
+        for attempts in (1, 2, 3):
+            pool.register_peer(f"{attempts} attempts", server.url)
+            await put(queue, f"{attempts} attempts", {"attempts": attempts}, max_retries=attempts)
+        await send_due(queue, pool)
+        await asyncio.sleep(4.1)
+        wall_clock.advance(60)
+        await put(queue, "1 attempts", {"attempts": 1}, max_retries=1)
+        counters = await send_due(queue, pool)
+    assert (counters["dead"], counters["retried"]) == (2, 1)
+    assert sorted(json.loads(each.body)["attempts"] for each in server.requests) == [1, 1, 2, 2, 3, 3, 3]
+
+
 # -- the response
 
 
@@ -192,7 +211,7 @@ async def test_a_timeout_is_one_failed_attempt(queue, pool, bob):
 
 
 @both_pools
-@pytest.mark.parametrize("status", [429, 502, 503, 504, 521, 522, 523, 524, "refused"])
+@pytest.mark.parametrize("status", [429, 502, 503, 504, 520, 521, 522, 523, 524, 530, "refused"])
 async def test_an_outage_uses_no_attempt_in_the_first_half_of_the_lifetime(queue, pool, bob, wall_clock, status):
     if status == "refused":
         await bob.stop()
@@ -245,6 +264,17 @@ async def test_on_response_comes_before_the_rules(queue, pool, bob, caplog, stat
     assert seen == [(message_id, status, HTTPStatus(status).phrase, "closed")]
     is_bug = isinstance(raised, KeyError)
     assert (counters[counter], counters["hook_errors"], "a hook failed" in caplog.text) == (1, is_bug, is_bug)
+
+
+@pytest.mark.parametrize("status", [400, 500, 503])
+async def test_on_response_gets_the_explanation_which_is_not_stored(queue, pool, bob, caplog, status):
+    seen = []
+    bob.handler = responding(status, gzip.compress(b"wrong signature"), Content_Encoding="gzip")
+    message_id = await put(queue)
+    await send_due(queue, pool, on_response=lambda message, response: seen.append(response.body))
+    assert seen == [b"wrong signature"]
+    stored = [await queue.records(message_ids=[message_id]), await queue.attempts(message_id)]
+    assert "signature" not in f"{stored} {caplog.text}"
 
 
 async def test_on_response_sees_neither_a_delivery_nor_a_failure_to_connect(queue, pool, bob):

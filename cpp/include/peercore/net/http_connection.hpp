@@ -51,6 +51,8 @@ class HttpConnection final : public IdleLimit::Connection, private Poller::Handl
   /// that can be resent is not worth the system call. For any other request, a connection that the peer may be about to
   /// close is stale too.
   [[nodiscard]] bool stale(Seconds now, bool repeatable);
+  /// Whether it has been idle for longer than a peer that announces no timeout is trusted to keep it.
+  [[nodiscard]] bool is_long_idle(Seconds now) const noexcept;
   /// Whether silence counts toward the read timeout: the response is being read, and the request is either sent
   /// completely or blocked by a peer that has begun to stream its response.
   [[nodiscard]] bool waits_for_peer() const noexcept;

@@ -35,6 +35,9 @@ struct HttpRequest {
   /// Nothing is sent and nothing connects: it holds one of `max_connections` for another client until it is cancelled.
   /// `head_arrived` says that it has its slot.
   bool placeholder = false;
+  /// A request that is not `idempotent` may take a connection that has been idle for long, which the peer may be about
+  /// to close. It counts as `idempotent` only on such a connection.
+  bool reuse_idle = false;
 };
 
 /// A response that owns its data: it outlives its connection.
@@ -151,6 +154,7 @@ class HttpExchange final : private TimerHeap::Handler {
   bool sent_ = false;                // on the present connection
   bool sent_before_resend_ = false;  // the peer may have received it on the connection that broke
   bool reused_ = false;              // on a connection that had served others
+  bool resendable_ = false;          // may be sent again if that connection breaks, even if the peer has received it
   bool resent_ = false;              // the one transparent retry was used
   bool head_arrived_ = false;
   bool upload_ended_ = false;

@@ -314,4 +314,18 @@ Result<void> ContentDecoder::finish() const {
   return {};
 }
 
+std::string decode_prefix(std::string_view content_encoding, std::string_view body, std::size_t max_bytes) {
+  // The decoder drops the whole piece that exceeds its limit, so allow for one more. An uncompressed body is one piece.
+  auto decoder = ContentDecoder::create(content_encoding, {.output_bytes = std::max(max_bytes + kPiece, body.size())});
+  if (!decoder) {
+    return {};
+  }
+  std::string decoded;
+  if (const auto fed = decoder.value()->feed(body, decoded); !fed && fed.error().code != Errc::http_too_large) {
+    return {};
+  }
+  decoded.resize(std::min(decoded.size(), max_bytes));
+  return decoded;
+}
+
 }  // namespace peercore::wire::http

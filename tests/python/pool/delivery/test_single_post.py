@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import socket
+import zlib
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -156,6 +158,36 @@ async def test_a_2xx_counts_whatever_its_body(pool: PooledConnectionManager, bod
     assert (counters["successful_requests"], counters["connections"]["in_use"]) == (1, 0)
 
 
+def rejection(body: bytes, encoding: str = "identity", **options: Any) -> list[Any]:
+    return [send(answer(body, status=400, headers={"Content-Encoding": encoding}, **options))]
+
+
+LIMIT = 64 << 10
+ERROR_BODIES = {
+    "plain": (rejection(b"why"), b"why"),
+    "after its head": ([*rejection(b"", content_length=3), pause(0.01), send(b"why")], b"why"),
+    "gzip": (rejection(gzip.compress(b"why"), "gzip"), b"why"),
+    "two codings": (rejection(gzip.compress(zlib.compress(b"why")), "deflate, gzip"), b"why"),
+    "invalid gzip": (rejection(b"plain", "gzip"), b""),
+    "wrong checksum": (rejection(gzip.compress(b"why")[:-8] + bytes(8), "gzip"), b""),
+    "unknown encoding": (rejection(b"plain", "compress"), b""),
+    "invalid chunk": ([send(CHUNKED_HEAD.replace(b"200", b"400") + b"not a size\r\n")], b""),
+    "bomb": (rejection(gzip.compress(bytes(1 << 20)) * 100, "gzip"), bytes(LIMIT)),
+    "huge": ([*rejection(b"", content_length=1 << 40), forever(send(bytes(LIMIT)))], bytes(LIMIT)),
+    "stalled": ([*rejection(b"half", content_length=8), hang()], b"half"),
+}
+
+
+@pytest.mark.parametrize("body", ERROR_BODIES)
+async def test_a_rejection_has_the_beginning_of_its_body(pool: PooledConnectionManager, body: str) -> None:
+    script, expected = ERROR_BODIES[body]
+    with ScriptedServer([request(), *script]) as server:
+        pool.register_peer(PEER, server.url, total_timeout=None)
+        response = await pool._post_once(PEER, b"{}", KEY)
+    assert (response.status, response.body) == (400, expected)
+    assert pool.snapshot()[PEER]["connections"]["in_use"] == 0
+
+
 async def test_a_body_that_follows_its_head_does_not_cost_the_connection(pool: PooledConnectionManager) -> None:
     with ScriptedServer([forever(request(), send(answer(content_length=2)), pause(0.005), send(b"ok"))]) as server:
         pool.register_peer(PEER, server.url)
@@ -169,8 +201,43 @@ async def test_a_request_on_a_reused_connection_that_breaks_is_not_resent(pool: 
         pool.register_peer(PEER, server.url)
         await pool._post_once(PEER, b"{}", KEY)
         with pytest.raises(aiohttp.ClientConnectionError):
-            await pool._post_once(PEER, b"{}", KEY)
+            await pool._post_once(PEER, b"{}", KEY, reuse_idle=True)
     assert len(server.requests) == 2
+
+
+@pytest.mark.slow
+async def test_reuse_idle_takes_a_long_idle_connection_and_resends_once() -> None:
+    """The cases run together, because each has to wait."""
+    served = [request(), send(answer())]
+    # The scripts, `reuse_idle`, and the expected outcome with the number of requests on each connection.
+    cases = {
+        "not asked for": ([ACCEPTING], False, ("delivered", [1, 1])),
+        "still open": ([ACCEPTING], True, ("delivered", [2])),
+        "closed while idle": ([[*served, pause(1)], ACCEPTING], True, ("delivered", [1, 1])),
+        "closed under the request": ([[*served, request()], ACCEPTING], True, ("delivered", [2, 1])),
+        "reset under the request": ([[*served, request(), reset()], ACCEPTING], True, ("delivered", [2, 1])),
+        "closed twice": ([[*served, request()], [request()], ACCEPTING], True, ("failed", [2, 1])),
+        "closed in the response": ([[*served, request(), send(OK_HEAD)], ACCEPTING], True, ("failed", [2])),
+    }
+
+    async def run(scripts: list[Any], reuse_idle: bool, is_fast_path: bool) -> tuple[str, list[int]]:
+        with ScriptedServer(*scripts) as server:
+            async with make_manager() as pool:
+                if not is_fast_path:
+                    pool._publish = lambda peer: None
+                pool.register_peer(PEER, server.url)
+                await pool._post_once(PEER, b"{}", KEY)
+                await asyncio.sleep(4.1)
+                outcome = "delivered"
+                try:
+                    assert await pool._post_once(PEER, b"{}", KEY, reuse_idle=reuse_idle) is None
+                except aiohttp.ClientError:
+                    outcome = "failed"
+        return outcome, [len(connection.requests) for connection in server.connections]
+
+    keys = [(name, is_fast_path) for name in cases for is_fast_path in (True, False)]
+    seen = await asyncio.gather(*(run(*cases[name][:2], is_fast_path) for name, is_fast_path in keys))
+    assert dict(zip(keys, seen, strict=True)) == {key: cases[key[0]][2] for key in keys}
 
 
 async def test_a_response_that_is_not_http(pool: PooledConnectionManager) -> None:

@@ -83,4 +83,9 @@ class ContentDecoder {
   bool fed_ = false;          // whether any input has arrived; `finish` accepts an empty body
 };
 
+/// The first `max_bytes` that `body` decodes to. The body may be cut off. The result is empty if a coding is unknown,
+/// or if the bytes are not of that coding. The rest is not decoded, however large it would become.
+[[nodiscard]] std::string decode_prefix(std::string_view content_encoding, std::string_view body,
+                                        std::size_t max_bytes);
+
 }  // namespace peercore::wire::http
