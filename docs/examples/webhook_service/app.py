@@ -8,11 +8,12 @@ import time
 from base64 import b64encode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from typing import Annotated, Any, TypeVar
 
 from fastapi import Body, FastAPI, HTTPException
 from pydantic import HttpUrl
-from sqlalchemy import text
+from sqlalchemy import text, update
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 
@@ -26,6 +27,7 @@ REMINDER_DELAY = float(os.environ.get("REMINDER_DELAY", "3600"))
 # The default of 5 attempts lasts for 15 s, and 300 last for about a day.
 ENQUEUE = text("""SELECT webhooks.peercore_enqueue('shop', :customer, :type, CAST(:payload AS json),
     max_retries => 300, message_id => :id, delay => :delay)""")
+GONE = "the customer's endpoint has responded with 410 Gone"
 Endpoint = Annotated[HttpUrl, Body(embed=True)]
 Row = TypeVar("Row")
 
@@ -34,6 +36,7 @@ sessions = async_sessionmaker(engine, expire_on_commit=False)
 queue_url = DATABASE_URL.set(drivername="postgresql").update_query_dict({"search_path": "webhooks"})
 queue = PersistentOfflineQueue(queue_url.render_as_string(hide_password=False))
 pool = PooledConnectionManager()
+attempt_url: ContextVar[str] = ContextVar("attempt_url")
 
 
 async def prepare(message: QueuedMessage, body: bytes) -> dict[str, str]:
@@ -45,6 +48,9 @@ async def prepare(message: QueuedMessage, body: bytes) -> dict[str, str]:
         raise RetryLater(5) from error  # our own outage must not use up an attempt
     if customer is None:
         raise DoNotRetry("the customer was deleted")
+    if customer.is_gone:
+        raise DoNotRetry(GONE)
+    attempt_url.set(customer.url)
     now = str(int(time.time()))
     signature = b64encode(hmac.digest(customer.key, f"{message.message_id}.{now}.".encode() + body, "sha256")).decode()
     # Registering is the last step. The circuit breaker is off, or a payload that always fails would keep it open.
@@ -52,10 +58,29 @@ async def prepare(message: QueuedMessage, body: bytes) -> dict[str, str]:
     return {"webhook-id": message.message_id, "webhook-timestamp": now, "webhook-signature": f"v1,{signature}"}
 
 
+async def stop_if_gone(message: QueuedMessage, response: Any) -> None:
+    """Disable an endpoint that responds with 410, as Standard Webhooks specifies."""
+    if response.status != 410:
+        return
+    # The customer may have changed its URL during the request. The message is then retried at the new one.
+    unchanged = update(Customer).filter_by(id=int(message.recipient_id), url=attempt_url.get())
+    async with sessions.begin() as session:
+        disabled = await session.scalar(unchanged.values(is_gone=True).returning(Customer.id))
+    if disabled is not None:
+        raise DoNotRetry(GONE)
+
+
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    # Without order, a payload that always fails does not block its customer's other webhooks.
-    worker = HttpDeliveryWorker(queue, pool, headers=prepare, order="none", pause_after_429=True, cleanup_interval=3600)
+    worker = HttpDeliveryWorker(
+        queue,
+        pool,
+        headers=prepare,
+        on_response=stop_if_gone,
+        order="none",  # so that a payload that always fails does not block its customer's other webhooks
+        pause_after_429=True,
+        cleanup_interval=3600,
+    )
     async with pool, queue, worker:
         yield
     await engine.dispose()
@@ -84,10 +109,19 @@ async def add_customer(url: Endpoint) -> dict[str, Any]:
     return {"id": customer.id, "secret": f"whsec_{b64encode(customer.key).decode()}"}
 
 
+@app.get("/customers/{customer_id}")
+async def show_customer(customer_id: int) -> dict[str, str]:
+    async with sessions() as session:
+        customer = await get_or_404(session, Customer, customer_id)
+    return {"status": "gone" if customer.is_gone else "active"}
+
+
 @app.put("/customers/{customer_id}")
 async def change_endpoint(customer_id: int, url: Endpoint) -> None:
     async with sessions.begin() as session:
-        (await get_or_404(session, Customer, customer_id)).url = str(url)
+        customer = await get_or_404(session, Customer, customer_id)
+        customer.url = str(url)
+        customer.is_gone = False
     await queue.mark_peer_online(str(customer_id))  # ends the backoff that the old URL has caused
 
 

@@ -2,7 +2,7 @@
 
 import os
 
-from sqlalchemy import make_url
+from sqlalchemy import false, make_url
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 DATABASE_URL = make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql+psycopg")
@@ -17,6 +17,7 @@ class Customer(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     url: Mapped[str]
     key: Mapped[bytes]  # signs this customer's webhooks
+    is_gone: Mapped[bool] = mapped_column(server_default=false())  # `url` has responded with 410
 
 
 class Order(Base):

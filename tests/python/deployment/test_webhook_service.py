@@ -168,6 +168,34 @@ def test_a_deleted_customers_webhooks_become_dead_letters(shop):
     assert shop.explain(message_id)["error"] == expected
 
 
+def test_a_410_stops_a_customers_webhooks_until_it_sets_its_url_again(shop):
+    customer = shop.add_customer()
+    customer.respond = lambda message_id: (410, {})
+    ids = []
+    for _ in range(2):
+        ids.append(shop.order(customer))
+        shop.until(lambda: shop.explain(ids[-1])["status"] == "failed")
+        assert "410 Gone" in shop.explain(ids[-1])["error"]
+    assert (customer.requests, shop.call("GET", customer.path)) == (ids[:1], {"status": "gone"})
+    customer.respond = accept
+    shop.call("PUT", customer.path, url=customer.url)
+    assert shop.call("GET", customer.path) == {"status": "active"}
+    shop.until_accepted(customer, shop.order(customer))
+
+
+def test_a_late_410_from_the_old_url_does_not_disable_the_new_one(shop):
+    old, is_released = shop.add_customer(), threading.Event()
+    old.respond = lambda message_id: (410 if is_released.wait(SAFETY_S) else 500, {})
+    message_id = shop.order(old)
+    shop.until(lambda: old.requests)
+    with endpoint() as new:
+        new.secret = old.secret
+        shop.call("PUT", old.path, url=new.url)
+        is_released.set()
+        shop.until_accepted(new, message_id)
+    assert shop.call("GET", old.path) == {"status": "active"}
+
+
 def test_payloads_that_always_fail_do_not_block_their_customer(shop):
     customer = shop.add_customer()
     customer.respond = lambda message_id: (502, {})
