@@ -161,8 +161,8 @@ async def queue(tmp_path):
 
 
 @pytest.mark.integration
-async def test_the_guides_recipe_loses_nothing_and_repeats_only_what_was_not_acknowledged(queue):
-    page = (Path(__file__).parents[3] / "docs/services/connection_pool.md").read_text()
+async def test_the_manuals_recipe_loses_nothing_and_repeats_only_what_was_not_acknowledged(queue):
+    page = (Path(__file__).parents[3] / "docs/reference/services.md").read_text()
     (source,) = [block.partition("```")[0] for block in page.split("```py\n") if '"ack"' in block]
     source = source.replace("await worker.idle()", "await finished.wait()").replace("send_timeout=30", "send_timeout=1")
     faults = {3: "crash", 6: "stall", 9: "restart"}
