@@ -338,8 +338,8 @@ using Class = py::class_<Engine>;
            });
   type.def("mark_delivered", [](Engine& engine, LoopIo& io, const std::string& id, const MaybeTime& at,
                                 const MaybeGeneration& generation) {
-    return engine.write(
-        io, [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now, {}, generation); });
+    return engine.write(io,
+                        [=, now = instant_of(at)](Queue& queue) { return queue.mark_delivered(id, now, generation); });
   });
   type.def("mark_failed", [](Engine& engine, LoopIo& io, const std::string& id, const std::string& error,
                              const std::string& owner, const MaybeTime& at, double chance, bool as_text, bool give_up,
@@ -416,7 +416,13 @@ using Class = py::class_<Engine>;
       return queue.renew(owner, ids, duration_of(lease_s), now, mark);
     });
   });
-  type.def("complete", [](Engine& engine, LoopIo& io, std::vector<Queue::Delivery> deliveries, const MaybeTime& at) {
+  type.def("complete", [](Engine& engine, LoopIo& io, std::vector<std::pair<std::string, std::string>> leases,
+                          const MaybeTime& at) {
+    std::vector<queue::Delivery> deliveries;
+    deliveries.reserve(leases.size());
+    for (auto& [message_id, owner] : leases) {
+      deliveries.push_back({std::move(message_id), std::move(owner)});
+    }
     return engine.write(io, [deliveries = std::move(deliveries), now = instant_of(at)](Queue& queue) {
       return queue.complete(deliveries, now);
     });

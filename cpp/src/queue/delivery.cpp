@@ -33,28 +33,27 @@ Result<void> Queue::lease_all(const std::vector<Message>& messages, const Lease&
 Result<Claim> Queue::claim(const ClaimRequest& request, Instant now) {
   // Even for a queue that is empty: once it has filled the disk, only a worker can empty it.
   PEERCORE_RETURN_IF_ERROR(store_.need_leases());
-  const std::string text = to_text(now);
-  const Lease lease{request.owner, to_text(now + request.lease)};
+  const ClaimTerms terms{now, to_text(now), {request.owner, to_text(now + request.lease)}};
   const auto first_scheduled = store_.first_scheduled();
   if (!first_scheduled) {
     return first_scheduled.error();
   }
   const std::optional<std::string>& scheduled_at = first_scheduled.value();
-  if (scheduled_at && *scheduled_at <= text) {
+  if (scheduled_at && *scheduled_at <= terms.now_text) {
     PEERCORE_RETURN_IF_ERROR(promote(now));
   }
   Claim claim;
   for (const auto& [recipient, at_once] : request.named) {
-    PEERCORE_RETURN_IF_ERROR(claim_recipient(recipient, at_once, request, lease, now, claim));
+    PEERCORE_RETURN_IF_ERROR(claim_recipient(recipient, at_once, request, terms, claim));
   }
   if (request.named.empty()) {
-    PEERCORE_RETURN_IF_ERROR(claim_next(request, lease, now, claim));
+    PEERCORE_RETURN_IF_ERROR(claim_next(request, terms, claim));
   }
   // A repeat suspect keeps a mark, in case another message crashes the worker before this one is sent.
   if (!claim.repeat_suspects.empty()) {
     PEERCORE_RETURN_IF_ERROR(renew(request.owner, claim.repeat_suspects, request.lease, now, Lease::kSuspect));
   }
-  auto next_due = store_.next_due(text);
+  auto next_due = store_.next_due(terms.now_text);
   if (!next_due) {
     return next_due.error();
   }
@@ -65,11 +64,11 @@ Result<Claim> Queue::claim(const ClaimRequest& request, Instant now) {
   return claim;
 }
 
-Result<void> Queue::claim_next(const ClaimRequest& request, const Lease& lease, Instant now, Claim& claim) {
+Result<void> Queue::claim_next(const ClaimRequest& request, const ClaimTerms& terms, Claim& claim) {
   std::optional<std::string> recipient;
   if (!request.after.empty()) {
     recipient = request.after.substr(1);
-  } else if (auto pulled = store_.pull_retries(to_text(now + kBeyondRetries), to_text(now)); !pulled) {
+  } else if (auto pulled = store_.pull_retries(to_text(terms.now + kBeyondRetries), terms.now_text); !pulled) {
     return pulled;
   }
   std::size_t served = 0;
@@ -85,7 +84,7 @@ Result<void> Queue::claim_next(const ClaimRequest& request, const Lease& lease, 
     if (request.excluded.contains(*recipient)) {
       continue;
     }
-    const auto got = claim_recipient(*recipient, false, request, lease, now, claim);
+    const auto got = claim_recipient(*recipient, false, request, terms, claim);
     if (!got) {
       return got.error();
     }
@@ -98,9 +97,9 @@ Result<void> Queue::claim_next(const ClaimRequest& request, const Lease& lease, 
 }
 
 Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, const ClaimRequest& request,
-                                    const Lease& lease, Instant now, Claim& claim) {
-  const std::string text = to_text(now);
-  const auto state = store_.recipient_state(recipient, text);
+                                    const ClaimTerms& terms, Claim& claim) {
+  const auto& [now, now_text, lease] = terms;
+  const auto state = store_.recipient_state(recipient, now_text);
   if (!state) {
     return state.error();
   }
@@ -108,12 +107,13 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
     return false;
   }
   const bool has_lease_rows = state.value().has_lease_rows;  // without any, no message's lease has to be looked up
-  Selection selected = selection(recipient, request.per_recipient, text, /*with_leased=*/!has_lease_rows);
+  Selection selected = selection(recipient, request.per_recipient, now_text, /*with_leased=*/!has_lease_rows);
   selected.with_unreadable = true;
   selected.is_claim = true;
-  const auto due_by = request.due_by.find(recipient);
-  const std::string due_at = due_by != request.due_by.end() ? to_text(std::min(due_by->second, now)) : text;
+  std::string due_at;
   if (!request.in_order && !at_once) {
+    const auto due_by = request.due_by.find(recipient);
+    due_at = due_by != request.due_by.end() ? to_text(std::min(due_by->second, now)) : now_text;
     selected.due_at = due_at;
   }
   auto messages = store_.pending(selected);
@@ -124,12 +124,11 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
   const std::size_t suspects = claim.suspects.size();
   for (Message& message : messages.value()) {
     if (!message.readable) {
-      const MessageState broken{message.row, message.status, message.recipient_id, 0, {}, message.payload.size()};
-      PEERCORE_RETURN_IF_ERROR(fail(broken, message.message_id, kUnreadable, now));
+      PEERCORE_RETURN_IF_ERROR(fail(to_state(message), message.message_id, kUnreadable, now));
       claim.unreadable.push_back(message.message_id);
       continue;
     }
-    if (!at_once && !is_due(message, text)) {
+    if (!at_once && !is_due(message, now_text)) {
       break;
     }
     // In order, those behind a suspect are recorded one by one, so a fatal one comes first next time.
@@ -194,17 +193,40 @@ Result<std::vector<std::string>> Queue::renew(const std::string& owner, const st
 }
 
 Result<std::vector<std::string>> Queue::complete(const std::vector<Delivery>& deliveries, Instant now) {
+  const std::string text = to_text(now);
   std::vector<std::string> unleased;
-  for (const auto& [message_id, owner] : deliveries) {
-    const auto had_lease = mark_delivered(message_id, now, owner);
-    if (!had_lease) {
-      return had_lease.error();
+  for (const Delivery& delivery : deliveries) {
+    const auto completed = complete_one(delivery, text);
+    if (!completed) {
+      return completed.error();
     }
-    if (!had_lease.value()) {
-      unleased.push_back(message_id);
+    if (!completed.value()) {
+      unleased.push_back(delivery.message_id);
     }
   }
   return unleased;
+}
+
+Result<bool> Queue::complete_one(const Delivery& delivery, std::string_view now) {
+  std::optional<MessageState> looked_up;
+  if (!delivery.claimed) {
+    auto found = store_.state(delivery.message_id, config_.quota.counts_bytes());
+    if (!found || !found.value()) {
+      return found ? Result<bool>(false) : found.error();
+    }
+    looked_up = std::move(found).value();
+  }
+  const MessageState& state = delivery.claimed ? *delivery.claimed : *looked_up;
+  if (auto had_lease = store_.drop_lease_of(state.row, delivery.owner); !had_lease || !had_lease.value()) {
+    return had_lease;
+  }
+  // A lease can outlive its message: a purge may leave it behind, and v1.2 knows nothing of leases.
+  auto was_pending = store_.set_delivered_if_pending(state.row, delivery.message_id, now);
+  if (was_pending && was_pending.value()) {
+    usage_.removed(state.recipient_id, state.payload_bytes);
+    ++unsettled_.delivered;
+  }
+  return was_pending;
 }
 
 Result<std::int64_t> Queue::release(const std::string& owner, const std::vector<std::string>& ids) {

@@ -277,7 +277,7 @@ Result<std::optional<MessageState>> Queue::state_of(const std::string& message_i
   return store_.state(message_id, with_bytes);
 }
 
-Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now, const std::string& owner,
+Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now,
                                    const std::optional<Generation>& generation) {
   const auto found = state_of(message_id, generation, config_.quota.counts_bytes());
   if (!found) {
@@ -288,13 +288,9 @@ Result<bool> Queue::mark_delivered(const std::string& message_id, Instant now, c
   }
   const MessageState& state = *found.value();
   if (state.status == Status::delivered && !config_.reopen_final) {
-    return owner.empty();  // a delivered message has no lease
+    return true;
   }
-  if (owner.empty()) {
-    PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.row));
-  } else if (auto had_lease = store_.drop_lease_of(state.row, owner); !had_lease || !had_lease.value()) {
-    return had_lease;
-  }
+  PEERCORE_RETURN_IF_ERROR(store_.drop_lease(state.row));
   PEERCORE_RETURN_IF_ERROR(store_.set_delivered(state.row, to_text(now)));
   if (state.status == Status::pending) {
     usage_.removed(state.recipient_id, state.payload_bytes);

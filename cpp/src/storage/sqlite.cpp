@@ -362,6 +362,7 @@ Result<std::int64_t> Statement::run_record(const queue::Record& values) {
 }
 
 bool Statement::is_null(int column) const noexcept { return sqlite3_column_type(handle_, column) == SQLITE_NULL; }
+bool Statement::is_integer(int column) const noexcept { return sqlite3_column_type(handle_, column) == SQLITE_INTEGER; }
 bool Statement::is_text(int column) const noexcept { return sqlite3_column_type(handle_, column) == SQLITE_TEXT; }
 std::int64_t Statement::integer(int column) const noexcept { return sqlite3_column_int64(handle_, column); }
 

@@ -113,6 +113,10 @@ Result<void> SqliteQueueStore::add_index(LazyIndex index) {
   return added;
 }
 
+void SqliteQueueStore::want_index_if_many_steps(Statement& query, int many_steps) noexcept {
+  wants_pending_index_ = wants_pending_index_ || query.take_steps() > many_steps;
+}
+
 Result<void> SqliteQueueStore::want_index_if_many_attempts() {
   if (extras_.attempts_index || wants_attempts_index_) {
     return {};
@@ -129,13 +133,20 @@ void SqliteQueueStore::note_unreadable(const Message& message) {
   }
 }
 
-Statement& SqliteQueueStore::statement(std::string_view sql) {
-  const auto known = statements_.find(sql);
-  if (known != statements_.end()) {
-    return *known->second;
+Statement& SqliteQueueStore::statement(const std::string& sql) {
+  std::unique_ptr<Statement>& known = statements_[sql];
+  if (known == nullptr) {
+    known = std::make_unique<Statement>(*database_, sql);
   }
-  auto made = std::make_unique<Statement>(*database_, std::string(sql));
-  return *statements_.emplace(sql, std::move(made)).first->second;
+  return *known;
+}
+
+Statement& SqliteQueueStore::statement(const char* literal) {
+  Statement*& known = literals_[literal];
+  if (known == nullptr) {
+    known = &statement(std::string(literal));
+  }
+  return *known;
 }
 
 // ---- single messages
@@ -145,7 +156,7 @@ Result<bool> SqliteQueueStore::insert(const queue::NewMessage& message, std::str
   if (const auto taken = is_scheduled(message.message_id); !taken || taken.value()) {
     return taken ? Result<bool>(false) : taken;
   }
-  static const std::string sql =
+  const char* const sql =
       "INSERT INTO messages (message_id, sender_id, recipient_id, message_type, payload, priority, created_at, "
       "expires_at, max_retries) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (message_id) DO NOTHING";
   const auto ran = statement(sql).run(message.message_id, message.sender_id, message.recipient_id, message.message_type,
@@ -178,16 +189,17 @@ Result<std::optional<Message>> SqliteQueueStore::find(std::string_view message_i
 
 Result<std::optional<MessageState>> SqliteQueueStore::state(std::string_view message_id, bool with_bytes) {
   std::optional<MessageState> found;
-  std::string sql = "SELECT id, status, recipient_id, retry_count, max_retries";
-  sql += with_bytes ? ", length(CAST(payload AS BLOB))" : ", 0";
-  const auto ran = statement(sql + " FROM messages WHERE message_id = ?")
-                       .for_each(
-                           [&](Statement& row) {
-                             found = MessageState{row.integer(0), status_of(row.text(1)), row.text(2),
-                                                  row.integer(3), row.optional_scalar(4), {}};
-                             found->payload_bytes = static_cast<std::size_t>(row.integer(5));
-                           },
-                           message_id);
+  const char* const sql =
+      with_bytes ? "SELECT id, status, recipient_id, retry_count, max_retries, length(CAST(payload AS BLOB)) "
+                   "FROM messages WHERE message_id = ?"
+                 : "SELECT id, status, recipient_id, retry_count, max_retries, 0 FROM messages WHERE message_id = ?";
+  const auto ran = statement(sql).for_each(
+      [&](Statement& row) {
+        found = MessageState{row.integer(0), status_of(row.text(1)), row.text(2),
+                             row.integer(3), row.optional_scalar(4), {}};
+        found->payload_bytes = static_cast<std::size_t>(row.integer(5));
+      },
+      message_id);
   return ran ? Result<std::optional<MessageState>>(std::move(found)) : ran.error();
 }
 
@@ -195,6 +207,15 @@ Result<void> SqliteQueueStore::set_delivered(std::int64_t row, std::string_view 
   return done(statement("UPDATE messages SET status = 'delivered', delivered_at = ?2, "
                         "error_message = CASE WHEN status <> 'pending' THEN error_message END WHERE id = ?1")
                   .run(row, at));
+}
+
+Result<bool> SqliteQueueStore::set_delivered_if_pending(std::int64_t row, std::string_view message_id,
+                                                        std::string_view at) {
+  const auto updated = statement(
+                           "UPDATE messages SET status = 'delivered', delivered_at = ?3, error_message = NULL "
+                           "WHERE id = ?1 AND message_id = ?2 AND status = 'pending'")
+                           .run(row, message_id, at);
+  return updated ? Result<bool>(updated.value() > 0) : updated.error();
 }
 
 Result<void> SqliteQueueStore::set_retry(std::int64_t row, std::int64_t retry_count, std::string_view next_retry_at) {
@@ -242,7 +263,7 @@ Result<std::vector<queue::Attempt>> SqliteQueueStore::attempts(std::string_view 
 // ---- lists
 
 // Parameters: ?1 recipient, ?2 not_expired_at, ?3 due_at, ?4 not_leased_at, ?5 limit.
-std::string SqliteQueueStore::selected(const char* from) const {
+std::string SqliteQueueStore::selected(const std::string& from) const {
   std::string sql = from;
   sql +=
       " WHERE m.status = 'pending' AND (?2 = '' OR m.expires_at IS NULL OR m.expires_at > ?2)"
@@ -253,13 +274,13 @@ std::string SqliteQueueStore::selected(const char* from) const {
   return sql;
 }
 
-Result<std::vector<Message>> SqliteQueueStore::list(const std::string& sql, const Selection& selection) {
+Result<std::vector<Message>> SqliteQueueStore::list(Statement& query, const Selection& selection) {
   // Unreadable rows do not count towards the limit, but SQLite's does not know them: when there are some, once more
   // with a higher one.
   for (std::size_t limit = selection.limit;; limit *= 2) {
     std::vector<Message> messages;
     std::size_t rows = 0;
-    const auto ran = statement(sql).for_each(
+    const auto ran = query.for_each(
         [&](Statement& row) {
           ++rows;
           Message message = message_of(row);
@@ -274,25 +295,73 @@ Result<std::vector<Message>> SqliteQueueStore::list(const std::string& sql, cons
     if (!ran) {
       return ran.error();
     }
-    const int many_steps = selection.is_claim ? kManyStepsForClaim : kManySteps;
-    wants_pending_index_ = wants_pending_index_ || statement(sql).take_steps() > many_steps;
+    want_index_if_many_steps(query, selection.is_claim ? kManyStepsForClaim : kManySteps);
     if (messages.size() == selection.limit || rows < limit || limit == 0 || sql_limit(limit) < 0) {
       return messages;
     }
   }
 }
 
-Result<std::vector<Message>> SqliteQueueStore::pending(const Selection& selection) {
-  const std::string select = std::string("SELECT ") + kColumns;
-  const std::string first_of_recipient = std::string(" AND m.recipient_id = ?1") + kOrder + " LIMIT ?5";
-  if (extras_.pending_index) {  // it has the order
-    const std::string from = select + " FROM messages m INDEXED BY idx_peercore_pending";
-    return list(selected(from.c_str()) + first_of_recipient, selection);
+const SqliteQueueStore::PendingQueries& SqliteQueueStore::pending_queries() {
+  PendingQueries& queries = pending_queries_.at(extras_.leases ? 1 : 0);
+  if (queries.sorted == nullptr) {
+    const std::string select = std::string("SELECT ") + kColumns;
+    const std::string first_of_recipient = std::string(" AND m.recipient_id = ?1") + kOrder + " LIMIT ?5";
+    queries.by_index =
+        &statement(selected(select + " FROM messages m INDEXED BY idx_peercore_pending") + first_of_recipient);
+    queries.by_row = &statement(selected(select + " FROM messages m") + " AND m.recipient_id = ?1 ORDER BY m.id");
+    // The order is found out on rows without their payloads, which may be large.
+    queries.sorted = &statement(select + " FROM (" + selected("SELECT m.id FROM messages m") + first_of_recipient +
+                                ") AS chosen JOIN messages m ON m.id = chosen.id" + kOrder);
   }
-  // The order is found out on rows without their payloads, which may be large.
-  return list(select + " FROM (" + selected("SELECT m.id FROM messages m") + first_of_recipient +
-                  ") AS chosen JOIN messages m ON m.id = chosen.id" + kOrder,
-              selection);
+  return queries;
+}
+
+// A recipient's rows are usually in the order of delivery already, and a sort would take most of a claim's time.
+// Returns nothing if they are not, or if a value has a type that only SQLite can compare.
+Result<std::optional<std::vector<Message>>> SqliteQueueStore::pending_in_row_order(const Selection& selection) {
+  using SortKey = std::pair<std::int64_t, std::string>;  // priority and created_at
+  std::optional<std::vector<Message>> messages(std::in_place);
+  std::optional<SortKey> last;
+  const auto take = [&](Statement& row) {
+    std::optional<SortKey> key;
+    if (row.is_integer(6) && row.is_text(7)) {
+      key.emplace(row.integer(6), row.text(7));
+    }
+    if (!key || key < last) {
+      messages.reset();
+      row.stop();
+      return;
+    }
+    last = std::move(key);
+    if (messages->size() < selection.limit) {
+      messages->push_back(message_of(row));
+      if (!messages->back().readable) {
+        note_unreadable(messages->back());
+      }
+    }
+  };
+  Statement& query = *pending_queries().by_row;
+  PEERCORE_RETURN_IF_ERROR(
+      query.for_each(take, selection.recipient, selection.not_expired_at, selection.due_at, selection.not_leased_at));
+  want_index_if_many_steps(query, kManyStepsForClaim);
+  return messages;
+}
+
+Result<std::vector<Message>> SqliteQueueStore::pending(const Selection& selection) {
+  if (extras_.pending_index) {  // it has the order
+    return list(*pending_queries().by_index, selection);
+  }
+  if (selection.is_claim && selection.with_unreadable) {
+    auto unsorted = pending_in_row_order(selection);
+    if (!unsorted) {
+      return unsorted.error();
+    }
+    if (unsorted.value()) {
+      return *std::move(unsorted).value();
+    }
+  }
+  return list(*pending_queries().sorted, selection);
 }
 
 Result<std::vector<std::int64_t>> SqliteQueueStore::pending_rows(const Selection& selection) {
@@ -306,7 +375,7 @@ Result<std::vector<std::int64_t>> SqliteQueueStore::pending_rows(const Selection
 
 Result<std::vector<Message>> SqliteQueueStore::fetch(std::span<const std::int64_t> rows, const Selection& selection) {
   std::vector<Message> messages;
-  const std::string sql = selected((std::string("SELECT ") + kColumns + " FROM messages m").c_str()) + " AND m.id = ?1";
+  const std::string sql = selected(std::string("SELECT ") + kColumns + " FROM messages m") + " AND m.id = ?1";
   for (const std::int64_t wanted : rows) {
     const auto ran = statement(sql).for_each(
         [&](Statement& row) {
@@ -326,12 +395,12 @@ Result<std::vector<Message>> SqliteQueueStore::fetch(std::span<const std::int64_
 }
 
 Result<std::vector<Message>> SqliteQueueStore::due(const Selection& selection, bool include_offline) {
-  std::string sql = selected((std::string("SELECT ") + kColumns + " FROM messages m").c_str());
+  std::string sql = selected(std::string("SELECT ") + kColumns + " FROM messages m");
   sql += " AND m.next_retry_at IS NOT NULL AND ?1 = ''";
   if (!include_offline) {
     sql += " AND m.recipient_id NOT IN (SELECT peer_id FROM peers WHERE status = 'offline' AND peer_id IS NOT NULL)";
   }
-  return list(sql + kOrder + " LIMIT ?5", selection);
+  return list(statement(sql + kOrder + " LIMIT ?5"), selection);
 }
 
 Result<std::vector<Message>> SqliteQueueStore::dead(std::optional<std::string_view> recipient, std::size_t limit) {
@@ -341,7 +410,7 @@ Result<std::vector<Message>> SqliteQueueStore::dead(std::optional<std::string_vi
   Selection selection;
   selection.recipient = recipient.value_or(std::string_view{});
   selection.limit = limit;
-  return list(sql, selection);
+  return list(statement(sql), selection);
 }
 
 // ---- scheduled messages
@@ -427,26 +496,30 @@ Result<void> SqliteQueueStore::set_peer(std::string_view peer_id, std::string_vi
 
 Result<std::optional<std::string>> SqliteQueueStore::next_recipient(std::optional<std::string_view> after) {
   std::optional<std::string> found;
-  std::string sql = "SELECT recipient_id FROM messages ";
-  sql += extras_.pending_index ? "INDEXED BY idx_peercore_pending " : "";
-  // A BLOB, which v1.2 stores for `bytes`, comes after every text: it would be the next one for ever.
-  sql += "WHERE status = 'pending' AND recipient_id < x'' AND recipient_id ";
-  sql += after ? "> ? ORDER BY recipient_id LIMIT 1" : ">= ? ORDER BY recipient_id LIMIT 1";
-  const auto ran =
-      statement(sql).for_each([&](Statement& row) { found = row.text(0); }, after.value_or(std::string_view{}));
-  // Rows that were delivered were in the way.
-  wants_pending_index_ = wants_pending_index_ || statement(sql).take_steps() > kManySteps;
+  Statement*& known = next_recipient_queries_.at(extras_.pending_index ? 1 : 0).at(after ? 1 : 0);
+  if (known == nullptr) {
+    std::string sql = "SELECT recipient_id FROM messages ";
+    sql += extras_.pending_index ? "INDEXED BY idx_peercore_pending " : "";
+    // A BLOB, which v1.2 stores for `bytes`, comes after every text: it would be the next one for ever.
+    sql += "WHERE status = 'pending' AND recipient_id < x'' AND recipient_id ";
+    sql += after ? "> ? ORDER BY recipient_id LIMIT 1" : ">= ? ORDER BY recipient_id LIMIT 1";
+    known = &statement(sql);
+  }
+  Statement& query = *known;
+  const auto ran = query.for_each([&](Statement& row) { found = row.text(0); }, after.value_or(std::string_view{}));
+  want_index_if_many_steps(query, kManySteps);  // rows that were delivered were in the way
   return ran ? Result<std::optional<std::string>>(std::move(found)) : ran.error();
 }
 
 Result<queue::RecipientState> SqliteQueueStore::recipient_state(std::string_view recipient, std::string_view now) {
   queue::RecipientState state;
-  std::string sql = "SELECT EXISTS (SELECT 1 FROM peers WHERE peer_id = ?1 AND status = 'offline'), ";
   // A lease can be left over from a message that v1.2 has marked delivered, or that has expired and was deleted.
-  sql += extras_.leases ? "EXISTS (SELECT 1 FROM peercore_leases l JOIN messages m ON m.id = l.message WHERE "
-                          "l.recipient_id = ?1 AND l.until > ?2 AND m.status = 'pending'), "
-                          "EXISTS (SELECT 1 FROM peercore_leases WHERE recipient_id = ?1)"
-                        : "?2 = '', 0";
+  const char* const sql =
+      extras_.leases ? "SELECT EXISTS (SELECT 1 FROM peers WHERE peer_id = ?1 AND status = 'offline'), "
+                       "EXISTS (SELECT 1 FROM peercore_leases l JOIN messages m ON m.id = l.message WHERE "
+                       "l.recipient_id = ?1 AND l.until > ?2 AND m.status = 'pending'), "
+                       "EXISTS (SELECT 1 FROM peercore_leases WHERE recipient_id = ?1)"
+                     : "SELECT EXISTS (SELECT 1 FROM peers WHERE peer_id = ?1 AND status = 'offline'), ?2 = '', 0";
   const auto ran = statement(sql).for_each(
       [&](Statement& row) {
         state = {row.integer(0) != 0, row.integer(1) != 0, row.integer(2) != 0};

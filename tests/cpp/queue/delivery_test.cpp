@@ -354,8 +354,8 @@ TEST_F(Delivery, AResultForAnotherGenerationChangesNothing) {
                                   Generation{stored.created_at, std::nullopt}}) {
     EXPECT_FALSE(queue_.postpone("a", "", 20s, kNow, other).value());
     EXPECT_TRUE(queue_.mark_failed("a", "refused", "", kNow, 0.0, true, other));
-    EXPECT_FALSE(queue_.mark_delivered("a", kNow, "", other).value());
-    EXPECT_FALSE(queue_.mark_delivered("unknown", kNow, "", other).value());
+    EXPECT_FALSE(queue_.mark_delivered("a", kNow, other).value());
+    EXPECT_FALSE(queue_.mark_delivered("unknown", kNow, other).value());
   }
   EXPECT_THAT(store_.tried, IsEmpty());
   EXPECT_THAT(ids(claim(request("me"))), ElementsAre("a"));
@@ -369,8 +369,66 @@ TEST_F(Delivery, AResultForTheSameGenerationIsRecordedHoweverItsTimesAreSpelled)
   EXPECT_TRUE(queue_.postpone("a", "", 20s, kNow, same).value());
   EXPECT_TRUE(queue_.mark_failed("a", "refused", "", kNow, 0.0, false, same));
   EXPECT_EQ(store_.row("a").retry_count, 1);
-  EXPECT_TRUE(queue_.mark_delivered("a", kNow, "", same).value());
+  EXPECT_TRUE(queue_.mark_delivered("a", kNow, same).value());
 }
+
+// ---- deliveries
+
+// A caller may pass a message as it was claimed, or only its id.
+class Completion : public Delivery, public ::testing::WithParamInterface<bool> {
+ protected:
+  std::vector<std::string> complete(const Message& message, const std::string& owner, Instant now = kNow) {
+    const auto claimed = GetParam() ? std::optional(to_state(message)) : std::nullopt;
+    auto unleased = queue_.complete({{message.message_id, owner, claimed}}, now).value();
+    queue_.committed();
+    return unleased;
+  }
+
+  Message put_and_claim(const std::string& id) {
+    put(id);
+    return claim(request("me")).messages.at(0);
+  }
+};
+
+TEST_P(Completion, CountsOnceEvenAfterTheLeaseHasExpired) {
+  const Message sent = put_and_claim("a");
+  EXPECT_THAT(complete(sent, "me", kNow + 1h), IsEmpty());
+  EXPECT_THAT(complete(sent, "me", kNow + 2h), ElementsAre("a"));
+  EXPECT_EQ(store_.row("a").delivered_at, to_text(kNow + 1h));
+  EXPECT_THAT(store_.leases, IsEmpty());
+  EXPECT_EQ(queue_.counters().delivered, 1U);
+}
+
+TEST_P(Completion, LeavesAMessageThatAnotherWorkerHasClaimedSince) {
+  const Message sent = put_and_claim("a");
+  ASSERT_THAT(ids(claim(request("other"), kNow + 1h)), ElementsAre("a"));
+  EXPECT_THAT(complete(sent, "me"), ElementsAre("a"));
+  EXPECT_EQ(store_.row("a").status, Status::pending);
+  EXPECT_EQ(store_.leases.at(sent.row).owner, "other");
+}
+
+TEST_P(Completion, LeavesAMessageThatReusesTheId) {
+  const Message sent = put_and_claim("a");
+  store_.rows.clear();  // the lease stays behind
+  put("a");
+  EXPECT_THAT(complete(sent, "me"), ElementsAre("a"));
+  EXPECT_EQ(store_.row("a").status, Status::pending);
+  EXPECT_EQ(queue_.counters().delivered, 0U);
+}
+
+TEST_P(Completion, MakesRoomInTheQuota) {
+  Queue limited(store_, Config{.quota = {.max_bytes_per_recipient = 2}});
+  const auto enqueue = [&](const std::string& id) {
+    return limited.enqueue({id, "alice", "bob", "note", "{}", 5, 5, kNow + 72h}, kNow).ok();
+  };
+  ASSERT_TRUE(enqueue("a"));
+  const MessageState state = to_state(limited.claim(request("me"), kNow).value().messages.at(0));
+  EXPECT_FALSE(enqueue("b"));
+  ASSERT_TRUE(limited.complete({{"a", "me", GetParam() ? std::optional(state) : std::nullopt}}, kNow));
+  EXPECT_TRUE(enqueue("b"));
+}
+
+INSTANTIATE_TEST_SUITE_P(WithAndWithoutTheClaimedState, Completion, ::testing::Bool());
 
 // ---- workers that die
 

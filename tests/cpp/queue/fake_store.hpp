@@ -81,6 +81,15 @@ class FakeStore final : public QueueStore, public FakeTable {
     });
   }
 
+  Result<bool> set_delivered_if_pending(std::int64_t number, std::string_view message_id,
+                                        std::string_view at) override {
+    if (!has(message_id) || row(message_id).row != number || row(message_id).status != Status::pending) {
+      return false;
+    }
+    PEERCORE_RETURN_IF_ERROR(set_delivered(number, at));
+    return true;
+  }
+
   Result<void> set_retry(std::int64_t number, std::int64_t retry_count, std::string_view next_retry_at) override {
     return change(number, [&](Row& row) {
       row.retry_count = retry_count;

@@ -162,6 +162,36 @@ TEST_F(SqliteQueueStoreTest, P4_TiesAreBrokenByInsertion) {
   EXPECT_THAT(ids(store_.pending(of("bob"))), ElementsAre("nothing", "first", "z", "y", "x"));
 }
 
+TEST_F(SqliteQueueStoreTest, AClaimHasTheOrderOfAListingWhereverARowIsOutOfPlace) {
+  Selection claim = of("bob", 2);
+  claim.is_claim = claim.with_unreadable = true;
+  for (const char* set :
+       {"priority = 5", "priority = 1", "priority = 9", "priority = 4.5", "priority = 'high'", "priority = NULL",
+        "created_at = '2001-01-01 00:00:00'", "created_at = 9", "created_at = NULL"}) {
+    for (const char* changed : {"a", "b", "c"}) {
+      execute("DELETE FROM messages");
+      for (const char* id : {"a", "b", "c"}) {
+        put(id, "created_at = '2027-01-15 08:00:00'");
+      }
+      execute(std::string("UPDATE messages SET ") + set + " WHERE message_id = '" + changed + "'");
+      Selection listing = claim;
+      listing.is_claim = false;
+      EXPECT_EQ(ids(store_.pending(claim)), ids(store_.pending(listing))) << set << " in " << changed;
+    }
+  }
+}
+
+TEST_F(SqliteQueueStoreTest, ADeliveryByRowNeedsThePendingMessageWithThatId) {
+  put("a", "error_message = 'busy'");
+  put("b", "status = 'failed'");
+  EXPECT_FALSE(store_.set_delivered_if_pending(1, "purged", kNowText).value());
+  EXPECT_FALSE(store_.set_delivered_if_pending(2, "b", kNowText).value());
+  EXPECT_EQ(store_.stats().value().delivered, 0);
+  EXPECT_TRUE(store_.set_delivered_if_pending(1, "a", kNowText).value());
+  EXPECT_EQ(find("a").status, Status::delivered);
+  EXPECT_EQ(store_.stored_error(1).value(), "");
+}
+
 TEST_F(SqliteQueueStoreTest, AnIndexChangesNoAnswer) {
   for (int i = 0; i < 50; ++i) {
     put("m" + std::to_string(i), "priority = " + std::to_string(i * 7 % 5), i % 3 == 0 ? "bob" : "carol");

@@ -69,6 +69,11 @@ struct MessageState {
   std::size_t payload_bytes = 0;  ///< 0 unless the store was asked for it
 };
 
+[[nodiscard]] inline MessageState to_state(const Message& message) {
+  return {message.row,         message.status,      message.recipient_id,
+          message.retry_count, message.max_retries, message.payload.size()};
+}
+
 /// Counts from one snapshot of the file. `by_recipient` counts pending messages.
 struct Stats {
   std::int64_t total = 0;

@@ -76,6 +76,14 @@ struct Claim {
   std::vector<std::string> repeat_suspects;
 };
 
+/// A message that a worker has delivered.
+struct Delivery {
+  std::string message_id;
+  std::string owner;  ///< of its lease
+  /// `to_state` of the message as it was claimed. Without it, the message has to be looked up by its id.
+  std::optional<MessageState> claimed{};
+};
+
 /// The rules of the offline queue, over whatever store it is given.
 ///
 /// Time and randomness are arguments; nothing here waits, locks or commits: the driver calls it inside a transaction
@@ -119,9 +127,8 @@ class Queue {
                                                          const std::optional<Lease>& lease, Instant now,
                                                          bool promotes = true);
   /// False for an unknown id. A late acknowledgement is true: it also turns a failed message into a delivered one.
-  /// With an `owner`, it does nothing and returns false unless the message has that owner's lease, expired or not.
   /// With a `generation`, this method and the next two treat a message of any other generation as unknown.
-  [[nodiscard]] Result<bool> mark_delivered(const std::string& message_id, Instant now, const std::string& owner = {},
+  [[nodiscard]] Result<bool> mark_delivered(const std::string& message_id, Instant now,
                                             const std::optional<Generation>& generation = {});
   /// `owner` (may be empty) made the attempt. Without a lease, or with another owner's live one, the failure is
   /// ignored, so reporting it twice counts once. `give_up`: no retry, whatever `max_retries` says.
@@ -176,8 +183,8 @@ class Queue {
   [[nodiscard]] Result<std::vector<std::string>> renew(const std::string& owner, const std::vector<std::string>& ids,
                                                        std::chrono::microseconds lease, Instant now,
                                                        std::string_view mark = {});
-  using Delivery = std::pair<std::string, std::string>;  ///< a message's id, and the owner of its lease
-  /// `mark_delivered` for each. Returns the ids of those that lacked the lease, and are unchanged.
+  /// Marks each message delivered if it is pending and has its owner's lease, expired or not. Returns the ids of the
+  /// others, whose status is unchanged. `mark_delivered` with a generation can still record those.
   [[nodiscard]] Result<std::vector<std::string>> complete(const std::vector<Delivery>& deliveries, Instant now);
   [[nodiscard]] Result<std::int64_t> release(const std::string& owner, const std::vector<std::string>& ids);
 
@@ -208,6 +215,12 @@ class Queue {
   enum class Room : std::uint8_t { enough, none, none_for_recipient };
   struct HeldLease {
     MessageState message;
+    Lease lease;
+  };
+  /// The time of a claim and the lease that it gives, formatted once for all recipients.
+  struct ClaimTerms {
+    Instant now;
+    std::string now_text;
     Lease lease;
   };
   /// How far `expire` has come. The index of expiry times also holds all delivered messages, so a worker cannot afford
@@ -245,10 +258,11 @@ class Queue {
   [[nodiscard]] Result<void> fail(const MessageState& state, const std::string& message_id, const std::string& error,
                                   Instant now);
   [[nodiscard]] Result<void> lease_all(const std::vector<Message>& messages, const Lease& lease);
-  [[nodiscard]] Result<void> claim_next(const ClaimRequest& request, const Lease& lease, Instant now, Claim& claim);
+  [[nodiscard]] Result<void> claim_next(const ClaimRequest& request, const ClaimTerms& terms, Claim& claim);
   [[nodiscard]] Result<bool> claim_recipient(const std::string& recipient, bool at_once, const ClaimRequest& request,
-                                             const Lease& lease, Instant now, Claim& claim);
+                                             const ClaimTerms& terms, Claim& claim);
   [[nodiscard]] Result<void> note_suspect(Message& message, Instant now, Claim& claim);
+  [[nodiscard]] Result<bool> complete_one(const Delivery& delivery, std::string_view now);
   [[nodiscard]] Result<std::optional<HeldLease>> held_by(const std::string& owner, const std::string& message_id);
   [[nodiscard]] Selection selection(std::string_view recipient, std::size_t limit, std::string_view now,
                                     bool with_leased = false) const noexcept;

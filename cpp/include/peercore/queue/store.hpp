@@ -121,6 +121,9 @@ class QueueStore {
   virtual Result<std::optional<MessageState>> state(std::string_view message_id, bool with_bytes) = 0;
   /// Also clears the error of a pending message. A dead letter keeps its own.
   virtual Result<void> set_delivered(std::int64_t row, std::string_view at) = 0;
+  /// The same, but false and no change unless the row holds this message, and it is pending. The id is compared because
+  /// a table that another program has rebuilt can give out a row for a second time.
+  virtual Result<bool> set_delivered_if_pending(std::int64_t row, std::string_view message_id, std::string_view at) = 0;
   virtual Result<void> set_retry(std::int64_t row, std::int64_t retry_count, std::string_view next_retry_at) = 0;
   virtual Result<void> set_failed(std::int64_t row, std::string_view error, std::string_view at) = 0;
   /// The message's `error_message`; empty if it has none.

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <memory>
 #include <string>
 #include <unordered_map>
@@ -45,6 +46,7 @@ class SqliteQueueStore final : public queue::QueueStore {
   Result<std::optional<queue::Message>> find(std::string_view message_id) override;
   Result<std::optional<queue::MessageState>> state(std::string_view message_id, bool with_bytes) override;
   Result<void> set_delivered(std::int64_t row, std::string_view at) override;
+  Result<bool> set_delivered_if_pending(std::int64_t row, std::string_view message_id, std::string_view at) override;
   Result<void> set_retry(std::int64_t row, std::int64_t retry_count, std::string_view next_retry_at) override;
   Result<void> set_failed(std::int64_t row, std::string_view error, std::string_view at) override;
   Result<std::string> stored_error(std::int64_t row) override;
@@ -106,9 +108,22 @@ class SqliteQueueStore final : public queue::QueueStore {
  private:
   enum class Table : std::uint8_t { messages, scheduled };
 
-  [[nodiscard]] Statement& statement(std::string_view sql);
-  [[nodiscard]] std::string selected(const char* from) const;
-  [[nodiscard]] Result<std::vector<queue::Message>> list(const std::string& sql, const queue::Selection& selection);
+  /// The queries for a recipient's pending messages, whose text depends on `extras_.leases`.
+  struct PendingQueries {
+    Statement* by_index = nullptr;
+    Statement* by_row = nullptr;
+    Statement* sorted = nullptr;
+  };
+
+  [[nodiscard]] Statement& statement(const std::string& sql);
+  /// Only for a string literal. It is found by its address, which saves hashing the text.
+  [[nodiscard]] Statement& statement(const char* literal);
+  [[nodiscard]] std::string selected(const std::string& from) const;
+  [[nodiscard]] const PendingQueries& pending_queries();
+  [[nodiscard]] Result<std::vector<queue::Message>> list(Statement& query, const queue::Selection& selection);
+  [[nodiscard]] Result<std::optional<std::vector<queue::Message>>> pending_in_row_order(
+      const queue::Selection& selection);
+  void want_index_if_many_steps(Statement& query, int many_steps) noexcept;
   template <class... Values>
   [[nodiscard]] Result<void> delete_rows(Table table, queue::Deleted& deleted, queue::RowSlice slice,
                                          const std::string& clauses, const Values&... values);
@@ -125,11 +140,11 @@ class SqliteQueueStore final : public queue::QueueStore {
   [[nodiscard]] Result<void> delete_message(std::int64_t row);
 
   Database* database_;
-  struct Hash {
-    using is_transparent = void;  // NOLINT(readability-identifier-naming): the standard's name
-    std::size_t operator()(std::string_view text) const noexcept { return std::hash<std::string_view>{}(text); }
-  };
-  std::unordered_map<std::string, std::unique_ptr<Statement>, Hash, std::equal_to<>> statements_;
+  std::unordered_map<std::string, std::unique_ptr<Statement>> statements_;
+  // These three point into `statements_`, so that a frequent query neither builds nor hashes its text.
+  std::unordered_map<const char*, Statement*> literals_;
+  std::array<PendingQueries, 2> pending_queries_;                      ///< [has leases]
+  std::array<std::array<Statement*, 2>, 2> next_recipient_queries_{};  ///< [has the index][has a cursor]
   SchemaExtras extras_;
   std::int64_t schema_version_ = -1;
   std::vector<std::pair<std::int64_t, std::string>> unreadable_;
