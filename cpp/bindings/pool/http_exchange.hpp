@@ -21,6 +21,7 @@ struct PoolCall {
     body,         ///< `request`, `get`, `post` and `submit`
     full,         ///< `request_full`
     single_post,  ///< `_post_once`, whose `path` is the whole request target
+    json_post,    ///< `_post_json`, likewise
   };
 
   Kind kind = Kind::body;

@@ -22,7 +22,7 @@ using CallKind = PoolCall::Kind;
 
 PyObject *continue_ = nullptr, *continue_post_ = nullptr, *find_native_ = nullptr, *full_response_ = nullptr;
 PyObject *record_success_ = nullptr, *max_retries_ = nullptr, *get_ = nullptr, *post_ = nullptr, *no_path_ = nullptr;
-PyObject *trace_api_ = nullptr, *tracer_provider_ = nullptr;
+PyObject *continue_json_post_ = nullptr, *trace_api_ = nullptr, *tracer_provider_ = nullptr;
 
 // Watches PooledConnectionManager.request, which `get` and `post` call through self.
 OverrideGuard guard_;
@@ -116,12 +116,15 @@ bool read_body(const RequestCall& call, RequestArguments& arguments) {
   return call.kind != CallKind::single_post && PyUnicode_CheckExact(data) && view_text(data, arguments.body);
 }
 
+// Whether the call goes to one of the peer's `post_targets`.
+bool has_whole_target(CallKind kind) noexcept { return kind == CallKind::single_post || kind == CallKind::json_post; }
+
 // Whether the peer's present state lets this call go out without Python. It may leave a Python error set.
 bool can_skip_python(const PublishedPeer& published, const pool::CircuitBreaker* breaker, CallKind kind) {
   // A probe can change the breaker's state, which Python's path logs.
   const bool closed = breaker != nullptr && breaker->state() == pool::CircuitBreaker::State::closed;
   return closed && !(*published.http)->has_cookies && !has_tracer_provider() &&
-         (kind == CallKind::single_post || (!published.has_query && allows_an_attempt(published)));
+         (has_whole_target(kind) || (!published.has_query && allows_an_attempt(published)));
 }
 
 // Python's path raises the same error again, and counts it in the metrics.
@@ -140,7 +143,8 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
     return PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
   }
   const bool single_post = call.kind == CallKind::single_post;
-  Ref path = single_post ? Ref::steal(PyObject_GetItem(published->post_targets, call.path)) : Ref::share(call.path);
+  const bool whole_target = has_whole_target(call.kind);
+  Ref path = whole_target ? Ref::steal(PyObject_GetItem(published->post_targets, call.path)) : Ref::share(call.path);
   if (!path) {
     return Step::raised;
   }
@@ -154,8 +158,8 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   request.reuse_idle = call.reuse_idle;
   RequestArguments arguments{.params = options.params,
                              .headers = options.headers,
-                             .key_allows_resend = !single_post,
-                             .redirected = single_post,
+                             .key_allows_resend = !whole_target,
+                             .redirected = whole_target,
                              .add_peer_headers = true};
   std::string_view method;
   if (!timeouts || !can_skip_python(*published, breaker, call.kind) || !view_text(call.method, method) ||
@@ -285,6 +289,17 @@ Step run_post_once(NativeCall& call, PyObject** result) {
   return begin(call.self, post, result);
 }
 
+Step run_post_json(NativeCall& call, PyObject** result) {
+  const auto [peer_id, payload] = call.first<2>();
+  const RequestCall post{.kind = CallKind::json_post,
+                         .peer_id = peer_id,
+                         .method = post_,
+                         .path = no_path_,
+                         .keywords = nullptr,
+                         .options = {.json = payload}};
+  return begin(call.self, post, result);
+}
+
 constexpr NativeOperation kRequest{
     .name = "http_pool.request",
     .run = Guarded<run_request<CallKind::body>, Step::raised>::call,
@@ -332,6 +347,13 @@ constexpr NativeOperation kPostOnce{
     .parameters = {"peer_id", "body", "headers", "path", "reuse_idle"},
     .required = 2,
     .positional = 3,
+};
+constexpr NativeOperation kPostJson{
+    .name = "http_pool.post_json",
+    .run = Guarded<run_post_json, Step::raised>::call,
+    .parameters = {"peer_id", "payload"},
+    .required = 2,
+    .positional = 2,
 };
 
 // ---- responses
@@ -382,6 +404,9 @@ PyObject* result_of(PyObject* object) {
   if (call.kind == CallKind::single_post) {  // Python discards a body that has not arrived with the head
     return response.status >= 200 && response.status < 300 && exchange.http().done() ? Py_NewRef(Py_None) : nullptr;
   }
+  if (call.kind == CallKind::json_post) {
+    return response.status >= 200 && response.status < 300 ? value_of(response) : nullptr;
+  }
   if (status_needs_python(call, response.status)) {
     return nullptr;
   }
@@ -392,6 +417,14 @@ PyObject* result_of(PyObject* object) {
   return body_type ? PyObject_CallMethodObjArgs(call.manager.get(), full_response_, object, call.method.get(),
                                                 or_none(call.headers), body_type.get(), nullptr)
                    : nullptr;
+}
+
+/// The body that was written from a call's `json`, or empty bytes. Null with a Python error set.
+Ref sent_json(PyObject* exchange) {
+  constexpr std::string_view kEndOfHead = "\r\n\r\n";
+  std::string_view sent = exchange_of(exchange).http().request.bytes;
+  sent.remove_prefix(sent.find(kEndOfHead) + kEndOfHead.size());
+  return Ref::steal(PyBytes_FromStringAndSize(sent.data(), std::ssize(sent)));
 }
 
 PyObject* bind(PyObject* /*module*/, PyObject* type) {
@@ -439,15 +472,18 @@ PyObject* continue_call(PyObject* exchange) {
                                       exchange_of(exchange).body.get(), or_none(call.headers), admission.get(),
                                       exchange, nullptr);
   }
+  if (call.kind == CallKind::json_post) {
+    const Ref body = sent_json(exchange);
+    return body ? PyObject_CallMethodObjArgs(call.manager.get(), continue_json_post_, call.published.get(), body.get(),
+                                             admission.get(), exchange, nullptr)
+                : nullptr;
+  }
   const Ref options = call.keywords ? std::move(call.keywords) : Ref::steal(PyDict_New());
   if (!options || PyDict_SetItemString(options.get(), "headers", or_none(call.headers)) < 0 ||
       PyDict_SetItemString(options.get(), "params", or_none(call.params)) < 0) {
     return nullptr;
   }
-  constexpr std::string_view kEndOfHead = "\r\n\r\n";
-  std::string_view sent = exchange_of(exchange).http().request.bytes;
-  sent.remove_prefix(sent.find(kEndOfHead) + kEndOfHead.size());
-  const Ref json = Ref::steal(PyBytes_FromStringAndSize(sent.data(), std::ssize(sent)));
+  const Ref json = sent_json(exchange);
   PyObject* const whole = call.kind == CallKind::full ? Py_True : Py_False;
   return json ? PyObject_CallMethodObjArgs(call.manager.get(), continue_, call.published.get(), call.method.get(),
                                            call.path.get(), options.get(), json.get(), whole, admission.get(), exchange,
@@ -459,6 +495,7 @@ bool register_http_pool(PyObject* module) {
   intern_request_options();
   continue_ = PyUnicode_InternFromString("_continue");
   continue_post_ = PyUnicode_InternFromString("_continue_post");
+  continue_json_post_ = PyUnicode_InternFromString("_continue_json_post");
   find_native_ = PyUnicode_InternFromString("_find_native");
   full_response_ = PyUnicode_InternFromString("_full_response");
   no_path_ = PyUnicode_InternFromString("");
@@ -468,7 +505,7 @@ bool register_http_pool(PyObject* module) {
   tracer_provider_ = PyUnicode_InternFromString("_TRACER_PROVIDER");
   get_ = PyUnicode_InternFromString("GET");
   post_ = PyUnicode_InternFromString("POST");
-  add_operations<HttpPoolObject>({&kRequest, &kRequestFull, &kSubmit, &kGet, &kPost, &kPostOnce});
+  add_operations<HttpPoolObject>({&kRequest, &kRequestFull, &kSubmit, &kGet, &kPost, &kPostOnce, &kPostJson});
   return add_type<HttpPoolObject>(
              module, {.name = "peercore._core.HttpPool", .create = new_object<HttpPoolObject>, .members = members}) &&
          PyModule_AddFunctions(module, functions) == 0;

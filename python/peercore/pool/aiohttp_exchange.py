@@ -189,7 +189,7 @@ def _url_of(call: Call) -> URL:
     from yarl import URL
 
     base_url = call.registration.config.base_url
-    if call.single_post:
+    if call.has_whole_target:
         root = base_url.removesuffix(parse_url(base_url).rest)
         return URL(f"{URL(root)}{call.path}", encoded=True)
     # The native client adds no slash for an empty path. Giving a peer a proxy must not change its URLs.

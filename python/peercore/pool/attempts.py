@@ -182,7 +182,7 @@ def _next_delay(peer: Peer, call: Call, error: Exception, retries: int, ends: fl
         return None
     if not _can_resend_body(call, rate_limited=isinstance(error, TooManyRequests)):
         return None
-    if call.sent and not (call.idempotent or options.retry_non_idempotent):
+    if call.sent and not (call.idempotent or (options.retry_non_idempotent and not call.json_post)):
         return None
     retry_after = error.headers.get("retry-after") if isinstance(error, (ServerError, TooManyRequests)) else None
     delay = retry_delay(retries, options.retry_jitter or 0.0, retry_after)
@@ -415,7 +415,7 @@ class _Hop:
             decode=call.decode,
             lease=call.lease if self.target is self.own else None,
             timeouts=[float(seconds or 0.0) for seconds in (_left(ends), *call.timeouts[1:])],
-            redirected=bool(self.history) or call.single_post,  # either way, `path` is the finished target
+            redirected=bool(self.history) or call.has_whole_target,  # either way, `path` is the finished target
         )
 
     async def follow(self, exchange: _core.HttpExchange, info: RequestInfo) -> bool:
@@ -535,13 +535,13 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
         raise kind(status, Headers(exchange.headers), content, exchange.reason, info)
     if call.whole:
         return full_response(exchange, content, info)
-    if status >= CLIENT_ERROR and check is None:
+    if (status >= CLIENT_ERROR and check is None) or (call.json_post and not 200 <= status < 300):
         return await _refuse_by_default(call, full_response(exchange, content, info))
     return body_value(content, exchange.content_type)
 
 
 async def _refuse_by_default(call: Call, response: FullResponse) -> _Refusal:
-    """Return the error for a 4xx whose body would pass for a result. Raise it instead if the peer asks for a retry."""
+    """Return the error for a status whose body would pass for a result. Raise it if the peer asks for a retry."""
     errors = await import_errors()
     info = response.request_info
     if response.status == TOO_MANY_REQUESTS and "retry-after" in response.headers:

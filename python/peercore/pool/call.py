@@ -87,6 +87,8 @@ class Call:
         attempt, and only the beginning of the body of a response that is not 2xx is kept.
     reuse_idle
         The argument of `_post_once`.
+    json_post
+        The call comes from `_post_json`. `bind` sets its `path` to the whole request target. Only a 2xx is a success.
     cut_after
         The peer's ``total_timeout``, if that is the limit that would end the latest attempt.
     uploading
@@ -113,6 +115,7 @@ class Call:
     long_lived: bool
     single_post: bool = False
     reuse_idle: bool = False
+    json_post: bool = False
     cut_after: float | None = None
     whole: bool = False  # return a `FullResponse` instead of only the body
     lease: _core.HttpLease | None = None  # the connection that `acquire` has reserved
@@ -135,6 +138,11 @@ class Call:
         """
         return self._sent
 
+    @property
+    def has_whole_target(self) -> bool:
+        """Whether `path` is the whole request target, instead of a path to append to the peer's URL."""
+        return self.single_post or self.json_post
+
     def record_exchange(self, *, sent: bool) -> None:
         """Record whether an exchange has sent any bytes. Call this however it ends, also when it is cancelled."""
         self._sent = self._sent or sent
@@ -155,6 +163,8 @@ class Call:
     def bind(self, registration: Registration) -> None:
         """Use these settings for the next attempt."""
         self.registration = registration
+        if self.json_post:
+            self.path = registration.post_targets[""]
         self.foreign = self.rare_options | {"proxy"} if registration.needs_aiohttp else self.rare_options
 
     def own_headers(self) -> list[tuple[str, str]]:
@@ -222,6 +232,14 @@ def read_call(
         given=options,
         rare_options=frozenset(name for name in AIOHTTP_ONLY.intersection(options) if _has_effect(name, options[name])),
     )
+
+
+def read_json_post(registration: Registration, body: Body, timeouts: Timeouts) -> Call:
+    """Return the call of `_post_json`, to which the pool's `raise_for_status` does not apply."""
+    call = read_call("POST", "", True, {"data": body, "allow_redirects": False}, timeouts)
+    call.json_post = True
+    call.bind(registration)
+    return call
 
 
 def _has_effect(name: str, value: Any) -> bool:

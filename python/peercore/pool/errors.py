@@ -194,7 +194,7 @@ class _ResponseError(_Text):
 
 
 class StatusError(_ResponseError, base.ClientResponseError):
-    """The peer responded with a status of 400 or more.
+    """The peer responded with a status of 400 or more, or with a 3xx to an `HttpPeerService`.
 
     Attributes
     ----------

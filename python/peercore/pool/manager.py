@@ -4,8 +4,9 @@ Applications read and change v1.2's private dicts, so `register_peer` fills `_po
 and `_metrics`. The `Peer`, which owns the connections, is usually created on first use.
 
 The C++ base class runs the fast path for the peers in its `_natives` dict, which `_publish` fills. It calls
-`_find_native`, `_continue`, `_continue_post`, `_full_response` and `_finish_in_task` by name. A request leaves the fast
-path because of its own arguments or its outcome. It then goes through `read_call` and `perform`.
+`_find_native`, `_continue`, `_continue_post`, `_continue_json_post`, `_full_response` and `_finish_in_task` by name. A
+request leaves the fast path because of its own arguments or its outcome. It then goes through `read_call` and
+`perform`.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
 from peercore.pool import unsent
 from peercore.pool.attempts import FirstAttempt, perform, perform_maybe_traced
-from peercore.pool.body import json_body
+from peercore.pool.body import body_of, json_body
 from peercore.pool.breaker import CircuitBreaker, apply_settings, breaker_for, states_of
-from peercore.pool.call import Call, header_pairs, read_call, with_missing_headers
+from peercore.pool.call import Call, header_pairs, read_call, read_json_post, with_missing_headers
 from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
 from peercore.pool.connection import PeerConnection
 from peercore.pool.options import DEFAULT_MAX_ANSWER_BYTES, HttpPoolOptions, PeerKeywords
@@ -554,6 +555,25 @@ class PooledConnectionManager(_core.HttpPool):
         call = read_single_post(peer, registration, registration.post_targets[path], body, headers)
         call.reuse_idle = reuse_idle
         return await finish_single_post(peer, call, perform_maybe_traced(peer, call))
+
+    @native("http_pool.post_json")
+    async def _post_json(self, peer_id: str, payload: Any) -> Any:
+        """POST `payload` to exactly the registered URL, and return the body as `post` does. For `HttpPeerService`.
+
+        Whatever the pool's options are, any status but a 2xx raises an error, no redirect is followed, and a request
+        that may have arrived is not retried.
+        """
+        peer = self._peer(peer_id)
+        call = read_json_post(peer.registration, body_of(None, payload), peer.timeouts())
+        return await perform_maybe_traced(peer, call)
+
+    async def _continue_json_post(
+        self, published: _core.PublishedPeer, sent_json: bytes, admission: _core.Admission, exchange: _core.HttpExchange
+    ) -> Any:
+        """Finish a call of `_post_json` whose request the fast path has sent."""
+        peer = published.peer
+        call = read_json_post(published.registration, json_body(sent_json), peer.timeouts())
+        return await perform(peer, call, FirstAttempt(exchange, admission, published.metrics))
 
     @asynccontextmanager
     async def acquire(self, peer_id: str) -> AsyncIterator[PeerConnection]:

@@ -186,7 +186,7 @@ class Peer:
         """Return the connections that the call's `ssl=` asks for."""
         url = call.registration.config.base_url
         native = call.registration.native or self._connect_late(call)
-        if call.registration.has_query and not call.single_post:
+        if call.registration.has_query and not call.has_whole_target:
             raise ValueError(f"{self._describe(url)}: a base URL must have no query and no fragment")
         if call.ssl is True or call.ssl is None or not native.secure:
             return native

@@ -11,11 +11,24 @@ from peercore.pool.config import PeerConnectionPool
 from peercore.pool.proxy import Proxy
 
 
-class PostTargets(dict[str, str]):
-    """The request targets of `_post_once` for one URL, by the path to append. Each is computed at its first use.
+def append_path(url: str, path: str) -> str:
+    """Return `url` without its fragment, and with `path` appended to its path. A query in `path` comes last."""
+    url = url.partition("#")[0]
+    if not path:
+        return url
+    prefix, _, query = url.partition("?")
+    suffix, _, added_query = path.partition("#")[0].partition("?")
+    url = f"{prefix.rstrip('/')}/{suffix.removeprefix('/')}" if suffix else prefix
+    if query or added_query:
+        url += "?" + "&".join(filter(None, (query, added_query)))
+    return url
 
-    A target is the URL's path and query, with the path appended to the former. A query in the appended path comes last.
-    Escapes stay as they are written, because a signature in the URL may cover them.
+
+class PostTargets(dict[str, str]):
+    """The request targets of `_post_once` and `_post_json` for one URL, by the path to append.
+
+    Each is computed at its first use. A target is the path and query of `append_path`'s result. Escapes stay as they
+    are written, because a signature in the URL may cover them.
     """
 
     __slots__ = ("_url",)
@@ -26,13 +39,7 @@ class PostTargets(dict[str, str]):
     def __missing__(self, path: str) -> str:
         from urllib.parse import quote  # slow to import
 
-        target = re.sub(r"^[^/]*//[^/?#]*", "", self._url).partition("#")[0]
-        if path:
-            prefix, _, query = target.partition("?")
-            suffix, _, added_query = path.partition("#")[0].partition("?")
-            target = f"{prefix.rstrip('/')}/{suffix.removeprefix('/')}" if suffix else prefix
-            if query or added_query:
-                target += "?" + "&".join(filter(None, (query, added_query)))
+        target = append_path(re.sub(r"^[^/]*//[^/?#]*", "", self._url), path)
         target = self[path] = quote(target if target.startswith("/") else f"/{target}", safe=string.punctuation)
         return target
 
@@ -46,7 +53,7 @@ class Registration(NamedTuple):
 
     config: PeerConnectionPool
     native: _core.HttpPeer | None  # None if the settings were invalid
-    has_query: bool  # no path can be appended to the URL, so only `_post_once` can use it
+    has_query: bool  # no path can be appended to the URL, so only the `post_targets` can be used
     post_targets: PostTargets
     tls: dict[str, Any]
     headers: tuple[tuple[str, str], ...]

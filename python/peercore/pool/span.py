@@ -25,8 +25,8 @@ def span_attributes(peer: Peer, call: Call) -> dict[str, str | int]:
     else:
         attributes["server.address"] = url.host
         attributes["server.port"] = url.port
-    # The path of a single POST includes the registered one.
-    attributes["url.full"] = url.origin + ("/" if call.single_post else _redacted_target(call))
+    # A whole target includes the registered path.
+    attributes["url.full"] = url.origin + ("/" if call.has_whole_target else _redacted_target(call))
     return attributes
 
 
