@@ -1,4 +1,4 @@
-"""The exceptions of the mesh, of nodes and their protocols, of the queues and of the rate limiter.
+"""The exceptions of the mesh, of nodes and their protocols, of the queues, of the router and of the rate limiter.
 
 Each class is the same object as in the package that raises it. The connection pool's exceptions are in
 `peercore.pool.errors`, because they derive from aiohttp's, which is slow to import.
@@ -31,6 +31,7 @@ from peercore.overlay import OverlayError
 from peercore.queue.errors import MessageIdConflict, NoQueue, PayloadTooLarge, QueueFull, SchemaVersionError
 from peercore.ratelimit.errors import RateLimitExceeded
 from peercore.registry.bootstrap import BootstrapError
+from peercore.routing.errors import NoAgentAvailable
 from peercore.topics.retained import RetainedFull
 
 __all__ = [
@@ -49,6 +50,7 @@ __all__ = [
     "MessageIdConflict",
     "MessageTooLarge",
     "MessageTypeInUse",
+    "NoAgentAvailable",
     "NoQueue",
     "NodeClosed",
     "NodeError",

@@ -11,7 +11,7 @@ namespace {
 constexpr Seconds kMaxBusy{0.001};
 
 struct CapabilityNames {
-  PyObject *registry, *copy_on_read, *find_by_capability, *entity_id, *endpoint, *peers, *send;
+  PyObject *registry, *copy_on_read, *find_by_capability, *entity_id, *endpoint, *peers, *send, *takes_addresses;
   PyObject *deliver_multicast, *deliver_anycast, *continue_multicast, *continue_anycast;
 } capability_names_{};
 
@@ -86,10 +86,16 @@ Ref begin_send(const CapabilityRoute& route, PyObject* peer) {
   return Ref::steal(step == PYGEN_NEXT ? Py_BuildValue("(ON)", sending.get(), value) : value);
 }
 
-// A list of the ids in the dict `candidates`, best first. Null with a Python error set.
-Ref rank_candidates(const CapabilityRoute& route, PyObject* candidates, PyObject* peers) {
-  const Ref ids = Ref::steal(PySequence_Tuple(candidates));
-  return Ref::steal(ids ? route.state.rank(ids.get(), peers) : nullptr);
+// The id to try first in the dict `candidates`, which is not empty. Null with a Python error set.
+Ref first_choice(const CapabilityRoute& route, PyObject* candidates, PyObject* peers, bool first_only) {
+  if (first_only) {
+    PyObject* first = nullptr;
+    Py_ssize_t position = 0;
+    PyDict_Next(candidates, &position, &first, nullptr);
+    return Ref::share(first);
+  }
+  const Ref takes_addresses = call_by_name(route.router, capability_names_.takes_addresses);
+  return takes_addresses ? route.state.choose(candidates, takes_addresses.get() == Py_True ? Py_None : peers) : Ref();
 }
 
 Ref delivered_to(PyObject* recipients) { return Ref::steal(Py_BuildValue("(O[][])", recipients)); }
@@ -140,31 +146,23 @@ Ref begin_anycast(const CapabilityRoute& route, bool first_only) {
   if (!peers) {
     return {};
   }
-  const auto in_python = [&] {
+  if (!PyDict_CheckExact(peers.get()) || PyDict_GET_SIZE(candidates.get()) == 0) {
     return call_by_name(route.router, capability_names_.deliver_anycast, route.message, route.capability,
                         candidates.get());
-  };
-  if (!PyDict_CheckExact(peers.get()) || PyDict_GET_SIZE(candidates.get()) == 0) {
-    return in_python();
   }
-  const Ref ranked =
-      first_only ? Ref::steal(PyDict_Keys(candidates.get())) : rank_candidates(route, candidates.get(), peers.get());
-  if (!ranked) {
+  const Ref best = first_choice(route, candidates.get(), peers.get(), first_only);
+  if (!best) {
     return {};
   }
-  PyObject* const best = PyList_GET_ITEM(ranked.get(), 0);
-  if (!is_configured(peers.get(), best)) {
-    return in_python();
-  }
-  const Ref begun = begin_send(route, best);
+  const Ref begun = is_configured(peers.get(), best.get()) ? begin_send(route, best.get()) : Ref::share(Py_None);
   if (!begun) {
     return {};
   }
   if (begun.get() != Py_True) {
-    return call_by_name(route.router, capability_names_.continue_anycast, route.message, candidates.get(), ranked.get(),
+    return call_by_name(route.router, capability_names_.continue_anycast, route.message, candidates.get(), best.get(),
                         begun.get());
   }
-  const Ref recipients = Ref::steal(PyList_GetSlice(ranked.get(), 0, 1));
+  const Ref recipients = Ref::steal(Py_BuildValue("[O]", best.get()));
   return recipients ? delivered_to(recipients.get()) : Ref();
 }
 
@@ -177,6 +175,7 @@ void init_capability_routes() {
                        .endpoint = intern("endpoint"),
                        .peers = intern("peers"),
                        .send = intern("_send"),
+                       .takes_addresses = intern("_takes_addresses"),
                        .deliver_multicast = intern("_deliver_multicast"),
                        .deliver_anycast = intern("_deliver_anycast"),
                        .continue_multicast = intern("_continue_multicast"),

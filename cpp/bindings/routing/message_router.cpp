@@ -4,6 +4,7 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <new>
 #include <string_view>
 
 #include "base/errors.hpp"
@@ -121,18 +122,23 @@ Ref finish_send(const RouterObject& router, const SendState& send, PyObject* val
     // A cancellation counts as a failure too. If the caller's timeout is shorter than the peer service's, it is the
     // only sign of a dead peer.
     const SavedError saved;
-    router.state->record_send(send.peer, false, send.suspended_at);
+    router.state->end_send(send.peer, false, send.suspended_at);
     return {};
   }
   Ref outcome = arrived < 0 ? take_exception() : Ref::share(arrived == 1 ? Py_True : Py_False);
-  if (!send.to_agent || arrived != 1) {
-    router.state->record_send(send.peer, arrived == 1, send.suspended_at);
-  }
+  router.state->end_send(send.peer, arrived == 1, send.suspended_at);
   return outcome;
 }
 
-// Latency counts from the first suspension: a peer service that returns at once has not asked the peer.
-void start_timing(NativeCall& call) { as_result(call.state)->send.suspended_at = SystemClock().monotonic(); }
+// A send counts as running from its first suspension. No other task can choose a peer before that.
+void count_as_running(NativeCall& call) noexcept {
+  SendState& send = as_result(call.state)->send;
+  try {
+    send.suspended_at = as_router(call.self).state->begin_send(send.peer);
+  } catch (const std::bad_alloc&) {
+    send.suspended_at = Seconds{0.0};  // the send goes on uncounted
+  }
+}
 
 Step resume_send(NativeCall& call, PyObject* value, PyObject** result) {
   const Ref outcome = finish_send(as_router(call.self), as_result(call.state)->send, value);
@@ -151,7 +157,7 @@ Step run_send(NativeCall& call, PyObject** result) {
 
 void send_suspended(NativeCall& call) {
   const auto [peer, message, next_hop, on_wait] = call.first<4>();
-  start_timing(call);
+  count_as_running(call);
   if (on_wait != Py_None && !Ref::steal(PyObject_CallNoArgs(on_wait))) {
     PyErr_WriteUnraisable(on_wait);
   }
@@ -295,7 +301,7 @@ constexpr NativeOperation kRoute{
     .required = 1,
     .positional = 4,
     .resume = Guarded<resume_route, Step::raised>::call,
-    .suspended = start_timing,
+    .suspended = count_as_running,
 };
 
 // ---- request
@@ -352,10 +358,25 @@ PyObject* sent_count(PyObject* object, PyObject* /*unused*/) {
   return PyLong_FromSize_t(as_router(object).state->sent_count());
 }
 
-PyObject* rank(PyObject* object, PyObject* args) {
-  PyObject *peers = nullptr, *reachable = nullptr;
-  const bool parsed = PyArg_ParseTuple(args, "O!O:_rank", &PyTuple_Type, &peers, &reachable) != 0;
-  return parsed ? as_router(object).state->rank(peers, reachable) : nullptr;
+PyObject* choose(PyObject* object, PyObject* args) {
+  PyObject *candidates = nullptr, *known = nullptr;
+  const bool parsed = PyArg_UnpackTuple(args, "_choose", 2, 2, &candidates, &known) != 0;
+  return parsed ? as_router(object).state->choose(candidates, known).release() : nullptr;
+}
+
+PyObject* begin_send(PyObject* object, PyObject* peer) {
+  return PyFloat_FromDouble(as_router(object).state->begin_send(peer).count());
+}
+
+PyObject* end_send(PyObject* object, PyObject* args) {
+  PyObject* peer = nullptr;
+  int delivered = 0;
+  double began_at = 0.0;
+  if (PyArg_ParseTuple(args, "Opd:_end_send", &peer, &delivered, &began_at) == 0) {
+    return nullptr;
+  }
+  as_router(object).state->end_send(peer, delivered != 0, Seconds{began_at});
+  Py_RETURN_NONE;
 }
 
 PyObject* bind(PyObject* /*type*/, PyObject* args) {
@@ -375,7 +396,9 @@ PyMethodDef methods[] = {
      "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed, multicast_self, anycast, uses_routes)."},
     {"_sent_ages", Guarded<sent_ages>::call, METH_NOARGS, "Return a dict: id -> seconds since the message was begun."},
     {"_sent_count", sent_count, METH_NOARGS, "Return the number of known ids."},
-    {"_rank", Guarded<rank>::call, METH_VARARGS, "_rank(peers, reachable): a list of the peers, best first."},
+    {"_choose", Guarded<choose>::call, METH_VARARGS, "_choose(candidates, known): the id to try next."},
+    {"_begin_send", Guarded<begin_send>::call, METH_O, "_begin_send(peer): count a send as running; return the time."},
+    {"_end_send", Guarded<end_send>::call, METH_VARARGS, "_end_send(peer, delivered, began_at)."},
     {"_bind", bind, METH_VARARGS | METH_CLASS, "Called once, with DIRECT, MULTICAST, ANYCAST and `as_strategy`."}};
 
 PyMemberDef members[] = {

@@ -1,7 +1,6 @@
 #include "routing/router_state.hpp"
 
 #include <cstring>
-#include <optional>
 #include <utility>
 #include <vector>
 
@@ -100,38 +99,51 @@ PyObject* RouterState::sent_ages() const {
   return ages.release();
 }
 
-void RouterState::record_send(PyObject* peer, bool delivered, Seconds suspended_at) {
-  const bool waited = suspended_at != Seconds{0.0};
+Seconds RouterState::begin_send(PyObject* peer) {
+  if (KeyView key; KeyRing::is_text(peer) && object_keys_.resolve(peer, key)) {
+    scores_.began(key);
+  }
+  return SystemClock().monotonic();
+}
+
+void RouterState::end_send(PyObject* peer, bool delivered, Seconds began_at) {
+  const bool waited = began_at != Seconds{0.0};
   KeyView key;
-  if ((delivered && !waited && scores_.empty()) || !KeyRing::is_text(peer) || !object_keys_.resolve(peer, key)) {
+  if ((delivered && !waited) || !KeyRing::is_text(peer) || !object_keys_.resolve(peer, key)) {
     return;
   }
-  const Seconds now = SystemClock().monotonic();
-  if (delivered) {
-    scores_.arrived(key, now, waited ? std::optional(now - suspended_at) : std::nullopt);
-  } else {
-    scores_.failed(key, now);
+  if (waited) {
+    scores_.ended(key);
+  }
+  if (!delivered) {
+    const Seconds now = SystemClock().monotonic();
+    scores_.failed(key, now, waited ? now - began_at : Seconds{0.0});
   }
 }
 
-PyObject* RouterState::rank(PyObject* peers, PyObject* reachable) {
-  std::vector<routing::PeerScores::Candidate> candidates;
-  for (Py_ssize_t i = 0; i < PyTuple_GET_SIZE(peers); ++i) {
-    PyObject* const peer = PyTuple_GET_ITEM(peers, i);
-    const int found = PySequence_Contains(reachable, peer);
-    KeyView key;
-    if (found < 0 || (KeyRing::is_text(peer) && !object_keys_.resolve(peer, key))) {
-      return nullptr;
-    }
-    candidates.push_back({key, found == 1});
+Ref RouterState::choose(PyObject* candidates, PyObject* known) {
+  using routing::PeerScores;
+  const Ref ids = Ref::steal(PySequence_Tuple(candidates));  // keeps the text of each key alive
+  if (!ids) {
+    return {};
   }
-  Ref ranked = Ref::steal(PyList_New(0));
-  for (const std::uint32_t index : scores_.ranked(candidates, SystemClock().monotonic())) {
-    if (!ranked || PyList_Append(ranked.get(), PyTuple_GET_ITEM(peers, index)) < 0) {
-      return nullptr;
-    }
+  const auto count = static_cast<std::size_t>(PyTuple_GET_SIZE(ids.get()));
+  if (count == 0) {
+    PyErr_SetString(PyExc_ValueError, "there are no candidates to choose from");
+    return {};
   }
-  return ranked.release();
+  std::vector<PeerScores::Candidate> scored(count);
+  for (std::size_t i = 0; i < count; ++i) {
+    PyObject* const peer = PyTuple_GET_ITEM(ids.get(), static_cast<Py_ssize_t>(i));
+    const int found = known == Py_None ? 1 : PySequence_Contains(known, peer);
+    if (found < 0 || (KeyRing::is_text(peer) && !object_keys_.resolve(peer, scored[i].id))) {
+      return {};
+    }
+    scored[i].is_known = found == 1;
+  }
+  const auto ranking = known == Py_None ? PeerScores::Ranking::load : PeerScores::Ranking::failures_first;
+  const std::size_t best = scores_.choose(scored, ranking, SystemClock().monotonic());
+  return Ref::share(PyTuple_GET_ITEM(ids.get(), static_cast<Py_ssize_t>(best)));
 }
 
 }  // namespace peercore::bindings

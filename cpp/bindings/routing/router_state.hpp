@@ -10,8 +10,8 @@
 
 namespace peercore::bindings {
 
-/// What a message router remembers: the ids of recent messages, to reject duplicates, and each peer's failures and
-/// latency, to rank the peers. Ids and peers are Python objects. Thread safety: the GIL.
+/// What a message router remembers: the ids of recent messages, to reject duplicates, and each peer's running
+/// sends and failures, to rank the peers. Ids and peers are Python objects. Thread safety: the GIL.
 class RouterState {
  public:
   explicit RouterState(const crypto::HashKey& key);
@@ -30,10 +30,13 @@ class RouterState {
   /// A new dict from each remembered id to the seconds since its `begin_message`. Null with a Python error set.
   [[nodiscard]] PyObject* sent_ages() const;
 
-  /// Updates the score of a str peer. `suspended_at`: the monotonic time at which the send began to wait, or 0.
-  void record_send(PyObject* peer, bool delivered, Seconds suspended_at);
-  /// A new list of the tuple `peers`, best first. `reachable`: any container. Null with a Python error set.
-  [[nodiscard]] PyObject* rank(PyObject* peers, PyObject* reachable);
+  /// Counts a send to a str peer as running, and returns the monotonic time.
+  [[nodiscard]] Seconds begin_send(PyObject* peer);
+  /// `began_at`: the result of `begin_send`, or 0 for a send that never had to wait.
+  void end_send(PyObject* peer, bool delivered, Seconds began_at);
+  /// The best id in `candidates`, an iterable that is not empty. Null with a Python error set. `known`: the container
+  /// of the ids that the peer service can reach, or None if it can reach all.
+  [[nodiscard]] Ref choose(PyObject* candidates, PyObject* known);
 
   [[nodiscard]] int traverse(visitproc visit, void* arg) const { return object_keys_.traverse(visit, arg); }
 

@@ -1,47 +1,65 @@
 #include "peercore/routing/peer_scores.hpp"
 
 #include <algorithm>
-#include <numeric>
-#include <tuple>
+#include <array>
+#include <cmath>
+
+#include "peercore/base/assert.hpp"
 
 namespace peercore::routing {
 
-void PeerScores::arrived(const KeyView& peer, Seconds now, std::optional<Seconds> took) {
-  if (!took && table_.find(peer) == table_.kNone) {
-    return;  // no failure to take off and no time to note: nothing worth a place in the table
-  }
-  Score& score = score_of(peer);
-  const std::uint32_t failures = recent_failures(score, now);
-  score.failures = failures > 0 ? failures - 1 : 0;
-  if (took) {
-    const double seconds = std::max(took->count(), 0.0);
-    score.latency_s = score.latency_s == 0.0 ? seconds : score.latency_s + kNewest * (seconds - score.latency_s);
+void PeerScores::began(const KeyView& peer) { ++score_of(peer).running; }
+
+void PeerScores::ended(const KeyView& peer) noexcept {
+  // A full table may have dropped the peer since its send began.
+  if (const auto slot = table_.find(peer); slot != table_.kNone && table_.value(slot).running > 0) {
+    --table_.value(slot).running;
   }
 }
 
-void PeerScores::failed(const KeyView& peer, Seconds now) {
+void PeerScores::failed(const KeyView& peer, Seconds now, Seconds took) {
   Score& score = score_of(peer);
-  score.failures = recent_failures(score, now) + 1;
-  score.last_failure = now.count();
+  score.drop_expired(now);
+  const Seconds expiry = kExpiryStep * std::ceil((now + kFailureCounts + 2.0 * took) / kExpiryStep);
+  auto place = std::lower_bound(score.expiries.begin(), score.expiries.end(), expiry,
+                                [](const Failures& each, Seconds time) { return each.expiry < time; });
+  if (place == score.expiries.end() || place->expiry != expiry) {
+    place = score.expiries.insert(place, {expiry, 0});
+  }
+  ++place->count;
+  ++score.failures;
 }
 
-std::vector<std::uint32_t> PeerScores::ranked(std::span<const Candidate> candidates, Seconds now) const {
-  std::vector<std::tuple<std::uint32_t, bool, double>> ranks;
-  ranks.reserve(candidates.size());
-  for (const Candidate& candidate : candidates) {
+std::size_t PeerScores::choose(std::span<const Candidate> candidates, Ranking ranking, Seconds now) {
+  PEERCORE_ASSERT(!candidates.empty());
+  using Rank = std::array<std::uint64_t, 4>;  // the lowest is the best
+  Score unused;
+  const auto rank_of = [&](const Candidate& candidate) {
     const auto slot = table_.find(candidate.id);
-    const Score score = slot != table_.kNone ? table_.value(slot) : Score{};
-    ranks.emplace_back(recent_failures(score, now), !candidate.reachable, score.latency_s);
+    Score& score = slot != table_.kNone ? table_.value(slot) : unused;
+    score.drop_expired(now);
+    return ranking == Ranking::load
+               ? Rank{score.running + score.failures, score.last_turn}
+               : Rank{score.failures, candidate.is_known ? 0U : 1U, score.running, score.last_turn};
+  };
+  std::size_t best = 0;
+  Rank best_rank = rank_of(candidates[0]);
+  for (std::size_t i = 1; i < candidates.size(); ++i) {
+    if (const Rank rank = rank_of(candidates[i]); rank < best_rank) {
+      best = i;
+      best_rank = rank;
+    }
   }
-  std::vector<std::uint32_t> order(candidates.size());
-  std::iota(order.begin(), order.end(), 0U);
-  std::stable_sort(order.begin(), order.end(),
-                   [&ranks](std::uint32_t a, std::uint32_t b) { return ranks[a] < ranks[b]; });
-  return order;
+  score_of(candidates[best].id).last_turn = ++turns_;
+  return best;
 }
 
-std::uint32_t PeerScores::recent_failures(const Score& score, Seconds now) noexcept {
-  return now.count() - score.last_failure < kFailureCounts.count() ? score.failures : 0;
+void PeerScores::Score::drop_expired(Seconds now) noexcept {
+  auto kept = expiries.begin();
+  for (; kept != expiries.end() && kept->expiry <= now; ++kept) {
+    failures -= kept->count;
+  }
+  expiries.erase(expiries.begin(), kept);
 }
 
 PeerScores::Score& PeerScores::score_of(const KeyView& peer) {

@@ -9,16 +9,18 @@ A message for any one agent with some capability takes these steps:
 1. `route_message` in `router` starts in the C++ core, which rejects a message whose id was sent already. In the usual
    case, the core does the other steps too, until a send fails or has to wait. `steps` then continues that send.
 2. `stack` finds the application's registry, and asks it for the agents with the capability.
-3. `router` ranks these candidates, or `round_robin` rotates them, as the `options` say.
+3. `router` chooses the least busy of these candidates, or `round_robin` rotates them, as the `options` say.
 4. The peer service sends the message. `addresses` decides whether it gets the candidate's address from the registry.
    If the candidate certainly did not take the message, the router tries the next one. A multicast sends to all of them
    through `fan_out`. `added_peers` makes such agents peers of a `Node`, until they leave.
 5. `delivery` turns the outcomes into lists of recipients and errors, which the caller gets as a `result`.
 
+`call` takes steps 2 to 4 in Python, and returns the agent's reply or raises one of the `errors`.
+
 Terms:
 
-- The *peer service* does the sending, since the router opens no connections. It is v1.2's ``PeerService``, a `Node`, or
-  any object with ``peers`` and ``send_message``.
+- The *peer service* does the sending, since the router opens no connections. It is the one in `http_service`, v1.2's
+  ``PeerService``, a `Node`, or any object with ``peers`` and ``send_message``.
 - A *capability* is a name for something that an agent can do. An *anycast* goes to one agent that has it, and a
   *multicast* to all that have it. A *broadcast* goes to every peer.
 - A *stack* is an application that is built on v1.2. ``compat="v1.2"`` selects v1.2's behaviour where ours differs.

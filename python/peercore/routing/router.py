@@ -3,12 +3,13 @@
 A direct message to a known peer is the common case, so the C++ base class sends it by itself. For any other message,
 the base class checks for a duplicate, calls `_deliver`, and builds the `RoutingResult` from the returned lists.
 
-The base class also begins a multicast, or an anycast other than a round robin, in ``capability_routes.cpp``. If a
-recipient is not a known peer, it calls `_deliver_multicast` or `_deliver_anycast` with the agents that it has found. If
-a send fails or has to wait, it calls `_continue_multicast` or `_continue_anycast`.
+The base class also begins a multicast, or an anycast other than a round robin, in ``capability_routes.cpp``. If it
+cannot choose the recipients, it calls `_deliver_multicast` or `_deliver_anycast` with the agents that it has found. If
+a send fails, has to wait or needs the registry's address, it calls `_continue_multicast` or `_continue_anycast`.
 
 The base class is in ``cpp/bindings/routing/message_router.cpp``. It implements the methods marked ``@native``, and
-provides `_configure`, `_rank`, `_sent_count` and `_sent_ages`. It also holds `_peer_service`, `_routing_table`,
+provides `_configure`, `_sent_count` and `_sent_ages`. Its `_choose` picks the least busy agent. It counts its own sends
+for that, and `call` reports to `_begin_send` and `_end_send`. It also holds `_peer_service`, `_routing_table`,
 `_agents` (the local handlers by id) and `_registry_peers` (the addresses that a node got from the registry).
 
 An *endpoint* is an agent's address according to the registry.
@@ -19,7 +20,7 @@ from __future__ import annotations
 import inspect
 import math
 import sys
-from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta, timezone
 from functools import partial
 from itertools import islice
@@ -44,7 +45,9 @@ from peercore.routing.delivery import (
     summarize_anycast,
     summarize_direct,
 )
+from peercore.routing.errors import NoAgentAvailable
 from peercore.routing.fan_out import OnWait, fan_out
+from peercore.routing.http_service import HttpPeerService, is_saturation, returns_replies
 from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
@@ -75,10 +78,13 @@ class MessageRouter(_core.MessageRouter):
     Parameters
     ----------
     peer_service
-        The object that sends the messages. It needs the dict ``peers``, from peer ids to URLs. It also needs the
-        methods ``send_message(peer, type, payload)`` and ``broadcast_message(type, payload)``, which may be plain or
-        async. If ``send_message`` also has a parameter ``registry_address``, it gets the registry's URL of an agent
-        that is not in ``peers``. By default, the router uses the process's peer service once there is one.
+        The object that sends the messages, such as an `HttpPeerService` or a `Node`. By default, the router uses the
+        process's peer service once there is one.
+
+        An object of your own needs the dict ``peers``, from peer ids to URLs. It also needs the methods
+        ``send_message(peer, type, payload)`` and ``broadcast_message(type, payload)``, which may be plain or async. If
+        ``send_message`` also has a parameter ``registry_address``, it gets the registry's URL of an agent that is not
+        in ``peers``.
     dedup_failed
         Also remember the id of a message that reached no peer. A retry of that message is then refused.
     dedup_ttl
@@ -88,9 +94,10 @@ class MessageRouter(_core.MessageRouter):
     raise_transport_errors
         Raise the peer service's exceptions instead of listing them in the result's ``errors``.
     anycast
-        With ``"ranked"``, an anycast tries up to three candidates, the best one first. With ``"first"``, it tries only
-        the first candidate in the registry. With ``"round_robin"``, the candidates of each capability take turns. An
-        anycast then tries up to three too, and the share of a candidate that fails is spread evenly over the others.
+        With ``"ranked"``, an anycast tries up to three candidates, the least busy one first. An agent's load is its
+        running sends plus its recent failures. With ``"first"``, an anycast tries only the first candidate in the
+        registry. With ``"round_robin"``, the candidates of each capability take turns. An anycast then tries up to
+        three too, and the share of a candidate that fails is spread evenly over the others.
 
         An anycast goes on to the next candidate only if the previous one certainly did not take the message. A `Node`,
         ``peer_messaging`` and the connection pool's errors tell the router so. Any other ``send_message`` or handler
@@ -134,7 +141,15 @@ class MessageRouter(_core.MessageRouter):
         asyncio.run(main())
     """
 
-    __slots__ = ("_added_peers", "_address_parameter", "_message_handlers", "_options", "_registry", "_round_robins")
+    __slots__ = (
+        "_added_peers",
+        "_address_parameter",
+        "_call_anycast",
+        "_message_handlers",
+        "_options",
+        "_registry",
+        "_round_robins",
+    )
 
     def __init__(
         self,
@@ -179,6 +194,7 @@ class MessageRouter(_core.MessageRouter):
             options.use_routing_table,
         )
         self._options = options
+        self._call_anycast = anycast  # `compat` does not override it for `call`
         self._registry: Any = None
         self._round_robins: dict[str | None, RoundRobin] = {}
         self._message_handlers: dict[str, Any] = {}
@@ -248,6 +264,91 @@ class MessageRouter(_core.MessageRouter):
             The message's id is not hashable.
         """
         raise _not_a_router(self)  # for a router, the native operation always runs
+
+    async def call(self, message: dict[str, Any], *, capability: str) -> Any:
+        """Send a message to one agent with a capability, and return the agent's reply.
+
+        The agent is chosen as for an ``ANYCAST``. If it certainly did not take the message, the router tries another,
+        until it has tried them all or the connection pool is saturated. The message is not checked for duplicates, and
+        ``compat`` has no effect.
+
+        Returns
+        -------
+        object
+            The body of the response to an `HttpPeerService`, the result of a local agent's handler, or the result of
+            any other peer service's ``send_message``.
+
+        Raises
+        ------
+        peercore.errors.NoAgentAvailable
+            No agent has the capability, or none got the message.
+        ConnectionError
+            The result of another peer service's ``send_message`` is false. The agent may have got the message.
+        TypeError
+            `message` is not a dict, or `capability` is not a string.
+        Exception
+            Whatever the send or the handler raises, if the agent may have got the message.
+        """
+        if type(message) is not dict and not isinstance(message, Mapping):
+            raise TypeError(f"message must be a dict, not {type(message).__name__}")
+        if not isinstance(capability, str):
+            raise TypeError(f"capability must be str, not {type(capability).__name__}")
+        candidates = stack.agents_with(self.registry, capability)
+        if not candidates:
+            raise NoAgentAvailable(f"no agent has the capability {capability!r}")
+        service = self.peer_service
+        is_http = returns_replies(service)
+        round_robin = self._round_robin(capability) if self._call_anycast == ROUND_ROBIN else None
+        order: Iterable[str]
+        if round_robin:
+            order = round_robin.attempts(list(candidates))
+        elif self._call_anycast == FIRST:
+            order = candidates
+        else:
+            order = self._least_busy_first(candidates, is_http or self._takes_addresses())
+        untried = len(candidates)
+        for peer in order:
+            untried -= 1
+            is_local = peer in self._agents
+            has_replied = False
+            began_at = self._begin_send(peer)
+            try:
+                if is_local:
+                    reply = await self.request(peer, message)
+                elif is_http and peer not in self._routing_table:
+                    reply = await service._post(peer, message, candidates[peer])
+                else:
+                    reply = await self._call_through_service(peer, message, candidates[peer])
+                has_replied = True
+                break
+            except Exception as error:
+                if not self._was_not_taken(error, is_local=is_local):
+                    raise
+                # After a saturated pool, each further agent would make the caller wait as long again.
+                if not untried or is_saturation(error):
+                    text = f"no agent with the capability {capability!r} took the message"
+                    raise NoAgentAvailable(f"{text}; the last one tried was {peer!r} ({describe(error)})") from error
+            finally:  # a send that the caller's timeout cancels has failed too
+                self._end_send(peer, has_replied, began_at)
+                if round_robin:
+                    round_robin.record(peer, has_replied)
+        return reply
+
+    async def _call_through_service(self, peer: str, message: Message, endpoint: Any) -> Any:
+        """Return the reply that the peer service gets. Raises ConnectionError if ``send_message`` returns none."""
+        service = self.peer_service
+        if not service:
+            raise unsent.mark(ConnectionError(_NO_SERVICE))
+        next_hop, address = self._prepare_send(peer, endpoint)
+        if returns_replies(service):
+            return await service._post(next_hop, message, address)
+        keywords = {"registry_address": address} if address else {}
+        sent = service.send_message(next_hop, message.get("msg_type", "message"), message, **keywords)
+        reply = await sent if inspect.isawaitable(sent) else sent
+        if not reply:
+            error = ConnectionError(f"sending to {peer!r} failed: send_message returned {reply!r}")
+            raise unsent.mark(error, unsent.was_reported(service.send_message))
+        return reply
 
     # -- local agents
 
@@ -450,17 +551,30 @@ class MessageRouter(_core.MessageRouter):
             return recipients, failed, [*errors, *notes]
         if not service and candidates.keys().isdisjoint(self._agents):
             return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
-        round_robin = self._round_robin(capability) if self._options.anycast == ROUND_ROBIN else None
-        order: Iterable[str]
-        if round_robin:
+        if self._options.anycast == ROUND_ROBIN:
+            round_robin = self._round_robin(capability)
             order = islice(round_robin.attempts(list(candidates)), _MAX_ANYCAST_ATTEMPTS)
-        elif len(candidates) == 1:
-            order = candidates
-        else:
-            local = self._agents
-            peers = getattr(service, "peers", ())
-            reachable = {peer for peer in candidates if peer in local or peer in peers} if local else peers
-            order = _ranked_attempts(self._rank(tuple(candidates), reachable), reachable)
+            return summarize_anycast(await self._try_in_order(message, candidates, order, round_robin), notes)
+        return summarize_anycast(
+            await self._try_in_order(message, candidates, self._ranked_attempts(candidates)), notes
+        )
+
+    async def _continue_anycast(
+        self, message: Message, candidates: dict[str, Any], best: str, begun: Begun | None
+    ) -> Delivery:
+        """Finish an anycast of the base class, which has chosen the `best` candidate and may have `begun` the send."""
+        outcome = await (self._send_to(best, message, candidates[best]) if begun is None else finish(begun))
+        if outcome is True or self._options.anycast == FIRST:
+            return summarize_direct(best, outcome)
+        outcomes: dict[str, Outcome] = {best: outcome}
+        if self._was_not_taken(outcome, is_local=False):
+            outcomes |= await self._try_in_order(message, candidates, self._ranked_attempts(candidates, best))
+        return summarize_anycast(outcomes)
+
+    async def _try_in_order(
+        self, message: Message, candidates: dict[str, Any], order: Iterable[str], round_robin: RoundRobin | None = None
+    ) -> dict[str, Outcome]:
+        """Send to one candidate after the other, until one may have taken the message."""
         outcomes: dict[str, Outcome] = {}
         for peer in order:
             is_local = peer in self._agents
@@ -471,23 +585,38 @@ class MessageRouter(_core.MessageRouter):
                     round_robin.record(peer, outcomes.get(peer) is True)
             if not self._was_not_taken(outcomes[peer], is_local=is_local):
                 break
-        return summarize_anycast(outcomes, notes)
+        return outcomes
 
-    async def _continue_anycast(
-        self, message: Message, candidates: dict[str, Any], ranked: list[str], begun: Begun
-    ) -> Delivery:
-        """Finish an anycast of the base class, which has `begun` a send to the best candidate."""
-        outcome = await finish(begun)
-        if self._options.anycast == FIRST:
-            return summarize_direct(ranked[0], outcome)
-        outcomes = {ranked[0]: outcome}
-        is_local = False
-        for peer in ranked[1:_MAX_ANYCAST_ATTEMPTS]:
-            if not self._was_not_taken(outcome, is_local=is_local):
-                break
-            is_local = peer in self._agents
-            outcome = outcomes[peer] = await self._send_to(peer, message, candidates[peer])
-        return summarize_anycast(outcomes)
+    def _least_busy_first(self, candidates: Iterable[str], takes_addresses: bool) -> Iterator[str]:
+        """Yield every candidate once. Each is chosen only when it is needed, because loads change during a send."""
+        known = None if takes_addresses else self._known_among(candidates)
+        while candidates:
+            yield (peer := self._choose(candidates, known))
+            candidates = [each for each in candidates if each != peer]
+
+    def _ranked_attempts(self, candidates: Iterable[str], *tried: str) -> Iterator[str]:
+        """Yield the candidates for the attempts that an anycast has left, with a known peer if any is a candidate.
+
+        The registry's addresses may all be unreachable from here. They must not use up every attempt just because a
+        working peer has failed once.
+        """
+        known = self._known_among(candidates)
+        while len(tried) < _MAX_ANYCAST_ATTEMPTS and (choices := [each for each in candidates if each not in tried]):
+            if len(tried) == _MAX_ANYCAST_ATTEMPTS - 1 and not any(each in known for each in tried):
+                choices = [each for each in choices if each in known] or choices
+            yield (peer := self._choose(choices, None if self._takes_addresses() else known))
+            tried += (peer,)
+
+    def _known_among(self, candidates: Iterable[str]) -> Container[str]:
+        """Return a container that has those of the candidates that are local agents or the service's peers."""
+        local = self._agents
+        peers: Container[str] = getattr(self._peer_service, "peers", ())
+        return {peer for peer in candidates if peer in local or peer in peers} if local else peers
+
+    def _takes_addresses(self) -> bool:
+        """Return whether the peer service can reach an agent at the registry's address. The base class calls it too."""
+        service = self._peer_service
+        return self._address_parameter.exists_in(service) or addresses.is_node(service)
 
     def _was_not_taken(self, outcome: Outcome, *, is_local: bool) -> bool:
         """Return whether the agent certainly did not take the message of the send that has just ended in this task."""
@@ -527,25 +656,35 @@ class MessageRouter(_core.MessageRouter):
 
     def _send_to(self, peer: str, message: Message, endpoint: Any, on_wait: OnWait = None) -> Awaitable[Outcome]:
         """Send once to a peer: by its route, at its configured address, or at `endpoint` if the service takes that."""
-        next_hop = self._next_hop(peer) if peer in self._routing_table else peer
-        has_endpoint = endpoint and isinstance(endpoint, str)  # a registry can hold anything
-        if has_endpoint and next_hop == peer and not self._options.v1_2 and peer not in self._agents:
-            service = self._peer_service
-            if self._address_parameter.exists_in(service):
-                if not addresses.has_address(service, peer):
-                    return self._send(peer, message, peer, on_wait, endpoint)
-            elif addresses.is_node(service):
-                return self._send_through_node(peer, message, endpoint, on_wait)
-        return self._send(peer, message, next_hop, on_wait)
-
-    async def _send_through_node(self, peer: str, message: Message, endpoint: str, on_wait: OnWait) -> Outcome:
+        if self._options.v1_2 and not isinstance(self._peer_service, HttpPeerService):
+            endpoint = None
         try:
-            self._added_peers.offer(self._peer_service, peer, endpoint)
+            next_hop, address = self._prepare_send(peer, endpoint)
         except Exception as error:
+            self._end_send(peer, False, 0.0)
             if self._options.raise_transport_errors:
                 raise
-            return unsent.mark(error)
-        return await self._send(peer, message, peer, on_wait)
+            return finish(error)
+        if address:
+            return self._send(peer, message, next_hop, on_wait, address)
+        return self._send(peer, message, next_hop, on_wait)
+
+    def _prepare_send(self, peer: str, endpoint: Any) -> tuple[str, str | None]:
+        """Return the next hop for a peer, and the ``registry_address`` to pass, if any. A `Node` is given it here."""
+        next_hop = self._next_hop(peer) if peer in self._routing_table else peer
+        has_endpoint = endpoint and isinstance(endpoint, str)  # a registry can hold anything
+        if not has_endpoint or next_hop != peer or peer in self._agents:
+            return next_hop, None
+        service = self._peer_service
+        if self._address_parameter.exists_in(service):
+            return peer, None if addresses.has_address(service, peer) else endpoint
+        if addresses.is_node(service):
+            try:
+                self._added_peers.offer(service, peer, endpoint)
+            except Exception as error:
+                unsent.mark(error)
+                raise
+        return peer, None
 
     def _fan_out(self, message: Message, endpoints: Mapping[str, Any]) -> Awaitable[dict[str, Outcome]]:
         """Send to several peers. `endpoints` has None for those that the registry has no address for."""
@@ -565,21 +704,6 @@ class MessageRouter(_core.MessageRouter):
         if next_hop in self._added_peers.departed:
             self._added_peers.add_if_listed(self._peer_service, self.registry, next_hop)
         return next_hop
-
-
-def _ranked_attempts(ranked: list[str], known: Container[str]) -> list[str]:
-    """Return the best candidates of an anycast, with at least one of the `known` peers if any is a candidate.
-
-    The registry's addresses may all be unreachable from here. They must not use up every attempt just because a
-    working peer has failed once.
-    """
-    attempts = ranked[:_MAX_ANYCAST_ATTEMPTS]
-    for peer in ranked:
-        if peer in known:
-            if peer not in attempts:
-                attempts[-1] = peer
-            break
-    return attempts
 
 
 def _warn_of_overrides(router_class: type) -> None:

@@ -8,10 +8,19 @@ from __future__ import annotations
 
 from typing import Any, Optional
 
+from peercore.routing.http_service import HttpPeerService
 from peercore.routing.result import RoutingResult, RoutingStrategy
 from peercore.routing.router import MessageRouter, logger
 
-__all__ = ["MessageRouter", "RoutingResult", "RoutingStrategy", "get_router", "init_router", "logger"]
+__all__ = [
+    "HttpPeerService",
+    "MessageRouter",
+    "RoutingResult",
+    "RoutingStrategy",
+    "get_router",
+    "init_router",
+    "logger",
+]
 
 _router: Optional[MessageRouter] = None  # noqa: UP045
 

@@ -11,77 +11,79 @@ namespace {
 
 using test::key_of;
 using test::numbered;
+using Ranking = PeerScores::Ranking;
 
 constexpr Seconds kNow{1000.0};
-constexpr Seconds kMillisecond{0.001};
+constexpr Seconds kAtOnce{0.0};
 
-// The names in the order in which they would be tried; "-" before a name: not reachable.
-std::string order_of(const PeerScores& scores, const std::vector<std::string>& names, Seconds now = kNow) {
+// The names that `count` choices give, while no send begins. A capital letter is a peer that is not known.
+std::string choices(PeerScores& scores, const std::vector<std::string>& names, int count, Seconds now = kNow,
+                    Ranking ranking = Ranking::load) {
   std::vector<PeerScores::Candidate> candidates;
   candidates.reserve(names.size());
   for (const std::string& name : names) {
-    candidates.push_back({key_of(name), name[0] != '-'});
+    candidates.push_back({key_of(name), name[0] >= 'a'});
   }
-  std::string order;
-  for (const std::uint32_t place : scores.ranked(candidates, now)) {
-    order += names[place];
+  std::string chosen;
+  for (int i = 0; i < count; ++i) {
+    chosen += names[scores.choose(candidates, ranking, now)];
   }
-  return order;
+  return chosen;
 }
 
-TEST(PeerScores, KeepsTheOrderOfThoseItKnowsNothingAbout) {
-  const PeerScores scores;
-  EXPECT_TRUE(scores.empty());
-  EXPECT_EQ(order_of(scores, {"c", "a", "b"}), "cab");
-  EXPECT_EQ(order_of(scores, {}), "");
-}
-
-TEST(PeerScores, FewestFailuresThenReachableThenQuickest) {
+TEST(PeerScores, IdlePeersTakeTurnsWhetherKnownOrNot) {
   PeerScores scores;
-  scores.arrived(key_of("a"), kNow, 9.0 * kMillisecond);
-  scores.arrived(key_of("b"), kNow, 3.0 * kMillisecond);
-  EXPECT_EQ(order_of(scores, {"a", "b"}), "ba");
-  scores.failed(key_of("b"), kNow);
-  EXPECT_EQ(order_of(scores, {"a", "b"}), "ab");
-  EXPECT_EQ(order_of(scores, {"-x", "b"}), "-xb");
-  EXPECT_EQ(order_of(scores, {"-x", "a"}), "a-x");
+  EXPECT_EQ(choices(scores, {"c", "A", "b"}, 5), "cAbcA");
+  EXPECT_EQ(choices(scores, {"A", "c", "b", "d"}, 4), "dbcA");
 }
 
-TEST(PeerScores, FailuresAreForgottenAndMadeGood) {
+TEST(PeerScores, LoadIsRunningSendsPlusFailures) {
   PeerScores scores;
-  scores.failed(key_of("a"), kNow);
-  scores.failed(key_of("a"), kNow);
-  scores.failed(key_of("b"), kNow);
-  EXPECT_EQ(order_of(scores, {"a", "b", "c"}), "cba");
-  scores.arrived(key_of("a"), kNow, {});
-  scores.arrived(key_of("a"), kNow, {});
-  EXPECT_EQ(order_of(scores, {"b", "a"}), "ab");
-  EXPECT_EQ(order_of(scores, {"b", "c"}, kNow + PeerScores::kFailureCounts), "bc");
+  scores.began(key_of("a"));
+  scores.began(key_of("a"));
+  scores.failed(key_of("b"), kNow, kAtOnce);
+  EXPECT_EQ(choices(scores, {"a", "b"}, 2), "bb");
+  scores.began(key_of("b"));
+  EXPECT_EQ(choices(scores, {"a", "b"}, 2), "ab");
+  scores.ended(key_of("a"));
+  EXPECT_EQ(choices(scores, {"a", "b"}, 2), "aa");
 }
 
-TEST(PeerScores, OneSlowAnswerDoesNotDecide) {
+TEST(PeerScores, EachFailureCountsForFiveSecondsPlusTwiceItsDuration) {
   PeerScores scores;
-  for (int i = 0; i < 20; ++i) {
-    scores.arrived(key_of("quick"), kNow, kMillisecond);
-    scores.arrived(key_of("slow"), kNow, 5.0 * kMillisecond);
-  }
-  scores.arrived(key_of("quick"), kNow, 20.0 * kMillisecond);
-  EXPECT_EQ(order_of(scores, {"slow", "quick"}), "quickslow");
+  scores.began(key_of("b"));
+  scores.failed(key_of("a"), kNow, Seconds{10.0});
+  scores.failed(key_of("a"), kNow, kAtOnce);
+  scores.failed(key_of("a"), kNow, kAtOnce);
+  EXPECT_EQ(choices(scores, {"a", "b"}, 2, kNow + Seconds{4.9}), "bb");
+  EXPECT_EQ(choices(scores, {"a", "b"}, 2, kNow + Seconds{5.0}), "ab");
+  EXPECT_EQ(choices(scores, {"a", "b"}, 2, kNow + Seconds{24.9}), "ab");
+  EXPECT_EQ(choices(scores, {"a", "b"}, 2, kNow + Seconds{25.0}), "aa");
 }
 
-TEST(PeerScores, APeerThatAnsweredAtOnceTakesNoPlace) {
+TEST(PeerScores, FailuresThenKnownPeersThenRunningSends) {
   PeerScores scores;
-  scores.arrived(key_of("a"), kNow, {});
-  EXPECT_TRUE(scores.empty());
+  const auto two_choices = [&] { return choices(scores, {"X", "a", "b"}, 2, kNow, Ranking::failures_first); };
+  EXPECT_EQ(two_choices(), "ab");
+  scores.began(key_of("a"));
+  scores.began(key_of("a"));
+  EXPECT_EQ(two_choices(), "bb");
+  scores.failed(key_of("b"), kNow, kAtOnce);
+  EXPECT_EQ(two_choices(), "aa");
+  scores.failed(key_of("a"), kNow, kAtOnce);
+  EXPECT_EQ(two_choices(), "XX");
 }
 
 TEST(PeerScores, RemembersABoundedNumberOfPeers) {
   PeerScores scores;
-  scores.failed(key_of("first"), kNow);
+  scores.began(key_of("first"));
+  scores.failed(key_of("first"), kNow, kAtOnce);
   for (std::size_t i = 0; i < PeerScores::kMaxPeers; ++i) {
-    scores.failed(key_of(numbered("peer-", i)), kNow);
+    scores.failed(key_of(numbered("peer-", i)), kNow, kAtOnce);
   }
-  EXPECT_EQ(order_of(scores, {"peer-1", "first"}), "firstpeer-1");
+  EXPECT_EQ(choices(scores, {"peer-1", "first"}, 1), "first");
+  scores.ended(key_of("first"));  // its send began before it was dropped
+  EXPECT_EQ(choices(scores, {"peer-1", "first"}, 1), "first");
 }
 
 }  // namespace

@@ -48,18 +48,14 @@ async def test_decision_exceptions_of_the_peer_service(options: dict[str, Any], 
 
 
 async def test_decision_anycast_choice() -> None:
-    async def act(peer: str) -> None:
-        await asyncio.sleep({"slow": 0.02, "quick": 0.002}.get(peer, 0))
-
-    service = Peers("slow", "quick", "failing", down=("failing",), act=act)
-    router = router_for(service, "unknown", "failing", "slow", "quick")
-    for peer in ("slow", "quick", "failing"):
-        await router.route_message({}, target=peer)
-    service.sent.clear()
-    assert (await router.route_message({}, ANYCAST, capability="cap")).recipients == ["quick"]
-    assert service.targets == ["quick"]
+    service = Peers("a", "b", "failing", down=("failing",))
+    router = router_for(service, "unknown", "failing", "a", "b")
+    await router.route_message({}, target="failing")
+    for _ in range(3):
+        await router.route_message({}, ANYCAST, capability="cap")
+    assert service.targets == ["failing", "a", "b", "a"]
     for options in ({"anycast": "first"}, V1_2):
-        first = router_for(service, "failing", "slow", **options)  # type: ignore[arg-type]
+        first = router_for(service, "failing", "a", **options)  # type: ignore[arg-type]
         result = await first.route_message({}, ANYCAST, capability="cap")
         assert (result.success, result.failed_recipients, result.errors) == (False, ["failing"], ["Send failed"])
 

@@ -2,7 +2,6 @@
 
 #include <cstddef>
 #include <cstdint>
-#include <optional>
 #include <span>
 #include <vector>
 
@@ -11,44 +10,54 @@
 
 namespace peercore::routing {
 
-/// How recent sends to each peer went, and the order in which to try anycast candidates.
+/// How busy each peer is, and which candidate an anycast tries next.
 ///
-/// Those with the fewest recent failures first, then reachable ones, then the quickest, then in the order given. A peer
-/// that was never timed counts as quick, so that each gets its chance. Times are one clock's, any epoch. Not
-/// thread-safe.
+/// A peer's load is its running sends plus its recent failures. Failures count because a peer that fails at once is
+/// never busy, and would attract every message. Peers that rank equally take turns. Times are one clock's, any epoch.
+/// Not thread-safe.
 class PeerScores {
  public:
   /// Maximum number of peers; the least recently used go first.
   static constexpr std::size_t kMaxPeers = 10'000;
-  /// How long a failure counts. Each successful send cancels one.
-  static constexpr Seconds kFailureCounts{60.0};
-  /// Weight of the newest sample in the latency average, as in TCP (RFC 6298).
-  static constexpr double kNewest = 0.125;
+  /// A failure counts for this long, plus twice the duration of its send. A peer that hangs is thus tried rarely.
+  static constexpr Seconds kFailureCounts{5.0};
+  /// That time is rounded up to a multiple of this, so that memory does not grow with the rate of failures.
+  static constexpr Seconds kExpiryStep{0.125};
 
-  void arrived(const KeyView& peer, Seconds now, std::optional<Seconds> took);
-  void failed(const KeyView& peer, Seconds now);
+  /// A send is running from `began` until `ended`.
+  void began(const KeyView& peer);
+  void ended(const KeyView& peer) noexcept;
+  void failed(const KeyView& peer, Seconds now, Seconds took);
 
+  enum class Ranking : std::uint8_t {
+    load,            ///< for a sender that can reach every candidate
+    failures_first,  ///< the fewest failures, then known peers, then the fewest running sends
+  };
   struct Candidate {
     KeyView id;
-    bool reachable = true;  ///< false: only the registry has its address
+    bool is_known = true;  ///< false: only the registry has its address
   };
-  /// Positions in `candidates`, the best first.
-  [[nodiscard]] std::vector<std::uint32_t> ranked(std::span<const Candidate> candidates, Seconds now) const;
-
-  /// If true, an immediate success changes nothing and need not be recorded.
-  [[nodiscard]] bool empty() const noexcept { return table_.size() == 0; }
+  /// Returns the position of the best of `candidates`, which must not be empty. That peer has then had its turn.
+  [[nodiscard]] std::size_t choose(std::span<const Candidate> candidates, Ranking ranking, Seconds now);
 
  private:
+  struct Failures {
+    Seconds expiry;
+    std::uint64_t count;
+  };
   struct Score {
-    double latency_s = 0.0;
-    double last_failure = 0.0;
-    std::uint32_t failures = 0;
+    std::uint64_t running = 0;
+    std::uint64_t last_turn = 0;     ///< 0: never chosen
+    std::uint64_t failures = 0;      ///< the sum of the counts in `expiries`
+    std::vector<Failures> expiries;  ///< the earliest first
+
+    void drop_expired(Seconds now) noexcept;
   };
 
-  [[nodiscard]] static std::uint32_t recent_failures(const Score& score, Seconds now) noexcept;
   [[nodiscard]] Score& score_of(const KeyView& peer);
 
   KeyTable<Score> table_;
+  std::uint64_t turns_ = 0;
 };
 
 }  // namespace peercore::routing

@@ -1,0 +1,172 @@
+"""`HttpPeerService`, the peer service that reaches agents through the connection pool.
+
+Each agent becomes a peer of the pool at its first message, so it has its own connections and circuit breaker. The
+peer's id is the agent's plus a suffix that is unique to the service. The application's own peers, and those of other
+services on the same pool, therefore keep their URLs and headers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import sys
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from peercore.base.options import Unpack, check_text
+from peercore.pool import unsent
+from peercore.pool.options import PeerKeywords
+from peercore.pool.refusals import PeerNotRegisteredError
+
+if TYPE_CHECKING:
+    from peercore.pool.config import PeerConnectionPool
+    from peercore.pool.manager import PooledConnectionManager
+
+SWEEP_INTERVAL_S = 120.0
+"""An agent is removed from the pool once it has been unused for one whole interval."""
+
+# The router tries another agent instead of retrying. The pool's 30 s would leave a restarted agent idle for too long.
+_DEFAULT_PEER_OPTIONS: PeerKeywords = {"max_retries": 1, "recovery_timeout": 2.0}
+_service_numbers = itertools.count(1)
+
+
+@dataclass(slots=True)
+class _PooledAgent:
+    """An agent that the service has registered with the pool."""
+
+    peer_id: str
+    address: str = ""
+    config: PeerConnectionPool | None = None  # the result of `register_peer`
+    running: int = 0
+    was_used: bool = True  # a request has ended since the last sweep
+
+
+class HttpPeerService:
+    """A peer service for `MessageRouter` that POSTs each message as JSON through a connection pool.
+
+    Only a 2xx response is a success, and redirects are not followed. Any other status raises the pool's `StatusError`
+    or `ServerError`. The service behaves the same with and without ``compat``. Use it from one event loop at a time.
+
+    The service registers agents with the pool under ids of its own, follows their changes of address, and removes
+    those that it has not used for two to four minutes.
+
+    Parameters
+    ----------
+    pool
+        The `PooledConnectionManager` to send through. The service does not close it.
+    path
+        A path to append to each agent's address. By default, requests go to exactly that address.
+    **peer_options
+        The keywords of ``pool.register_peer`` for every agent, such as ``total_timeout``, ``max_connections`` and
+        ``headers``. Two defaults differ: ``max_retries`` is 1, and ``recovery_timeout`` is 2 s. A POST that may have
+        arrived is never retried.
+
+    Attributes
+    ----------
+    peers
+        A dict from agent ids to configured addresses, which take precedence over the registry's. ``DIRECT`` and
+        ``BROADCAST`` reach only these agents. It is empty at first.
+
+    Raises
+    ------
+    TypeError, ValueError
+        An argument has the wrong type, or an option is unknown or invalid.
+    """
+
+    def __init__(self, pool: PooledConnectionManager, path: str = "", **peer_options: Unpack[PeerKeywords]) -> None:
+        from peercore.pool.peer_defaults import read_defaults  # slow to import, unless the application has a pool
+
+        if not hasattr(pool, "_post_json"):
+            raise TypeError(f"pool must be a PooledConnectionManager, not {type(pool).__name__}")
+        check_text(path=path)
+        for name in peer_options:
+            if name not in PeerKeywords.__annotations__:
+                raise TypeError(f"HttpPeerService() got an unexpected keyword argument {name!r}")
+        read_defaults("", peer_options, trust_env=False, ignore_invalid=False)  # fail now, and not at each send
+        self.peers: dict[str, str] = {}
+        self._pool = pool
+        self._path = path
+        self._peer_options: PeerKeywords = {**_DEFAULT_PEER_OPTIONS, **peer_options}
+        self._id_suffix = f"@router-{next(_service_numbers)}"
+        self._pooled: dict[str, _PooledAgent] = {}
+        self._sweeping_loop: asyncio.AbstractEventLoop | None = None  # the loop on which the next sweep is scheduled
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} peers={len(self.peers)} pooled={len(self._pooled)}>"
+
+    async def send_message(
+        self, peer: str, message_type: str, payload: Any, registry_address: str | None = None
+    ) -> bool:
+        """POST `payload` to an agent, and return True. A failure raises the pool's exception.
+
+        `message_type` is not sent, because the router takes it from the payload's ``msg_type``.
+        """
+        await self._post(peer, payload, registry_address)
+        return True
+
+    async def _post(self, agent_id: str, payload: Any, registry_address: object) -> Any:
+        """POST `payload` to an agent, and return the decoded body of its response."""
+        address = self.peers.get(agent_id) or registry_address
+        agent = self._pooled.get(agent_id)
+        # The pool forgets its peers when it is stopped, and may be used again afterwards.
+        if agent is None or agent.address != address or self._pool._pools.get(agent.peer_id) is not agent.config:
+            agent = self._register(agent_id, address)
+        agent.running += 1
+        try:
+            return await self._pool._post_json(agent.peer_id, payload)
+        finally:
+            agent.running -= 1
+            agent.was_used = True
+
+    def _register(self, agent_id: str, address: object) -> _PooledAgent:
+        """Make an agent a peer of the pool, or give it a new address. Requests in flight finish at the old one."""
+        from peercore.pool.registration import append_path
+
+        if not address or not isinstance(address, str):  # a registry can hold anything
+            text = f"agent {agent_id!r} has no address; add its URL to the HttpPeerService's peers"
+            raise unsent.mark(PeerNotRegisteredError(text))
+        agent = self._pooled.get(agent_id) or _PooledAgent(f"{agent_id}{self._id_suffix}")
+        try:
+            url = append_path(address, self._path)
+            agent.config = self._pool.register_peer(agent.peer_id, url, **self._peer_options)
+        except Exception as error:
+            unsent.mark(error)
+            raise
+        agent.address = address
+        self._pooled[agent_id] = agent
+        if self._sweeping_loop is not asyncio.get_running_loop():
+            self._schedule_sweep()
+        return agent
+
+    def _schedule_sweep(self) -> None:
+        self._sweeping_loop = asyncio.get_running_loop()
+        self._sweeping_loop.call_later(SWEEP_INTERVAL_S, self._sweep)
+
+    def _sweep(self) -> None:
+        """Remove the agents that have had no request since the last sweep."""
+        for agent_id, agent in list(self._pooled.items()):
+            if not agent.was_used and not agent.running:
+                del self._pooled[agent_id]
+                self._pool.unregister_peer(agent.peer_id)
+            agent.was_used = False
+        if self._pooled:
+            self._schedule_sweep()
+        else:
+            self._sweeping_loop = None
+
+
+def is_saturation(error: Exception) -> bool:
+    """Return whether an error is the pool's `PoolSaturated`, without importing its module, which is slow."""
+    errors = sys.modules.get("peercore.pool.errors")
+    return isinstance(error, getattr(errors, "PoolSaturated", ()))
+
+
+def returns_replies(service: Any) -> bool:
+    """Return whether `service` is an `HttpPeerService` whose ``send_message`` is not overridden.
+
+    The router may then call `_post` instead, to get the reply.
+    """
+    return isinstance(service, HttpPeerService) and getattr(service.send_message, "__func__", None) is _SEND_MESSAGE
+
+
+_SEND_MESSAGE = HttpPeerService.send_message
