@@ -269,12 +269,18 @@ void QueueConnection::let_go() noexcept {
   }
 }
 
-Result<void> QueueConnection::compact() {
+// ---- work on a whole table
+
+// What VACUUM copies, and what the build of an index sorts and writes, grows with the file. Both have the file to
+// themselves, so they may write to it before their commit.
+Result<void> QueueConnection::with_bounded_memory(const std::function<Result<void>()>& work) {
   PEERCORE_RETURN_IF_ERROR(ensure_open());
-  // Has the file to itself, and goes through all of it. VACUUM's copy of the file must not be made in memory.
   auto done = open_->database.execute("PRAGMA temp_store = FILE; PRAGMA cache_spill = 1");
   if (done) {
-    done = open_->database.vacuum([this] { return notice_wal(*open_); });
+    done = work();
+  }
+  if (open_ == nullptr) {  // after an error of the disk
+    return done;
   }
   auto set = open_->database.execute("PRAGMA temp_store = MEMORY");
   if (set && !open_->wal) {
@@ -283,13 +289,24 @@ Result<void> QueueConnection::compact() {
   return done ? set : done;
 }
 
+Result<void> QueueConnection::compact() {
+  return with_bounded_memory([this] { return open_->database.vacuum([this] { return notice_wal(*open_); }); });
+}
+
 Result<void> QueueConnection::add_index(LazyIndex index) {
-  PEERCORE_RETURN_IF_ERROR(begin());
-  if (auto added = open_->store.add_index(index); !added) {
-    roll_back(added.error());
+  return with_bounded_memory([&]() -> Result<void> {
+    PEERCORE_RETURN_IF_ERROR(begin());
+    auto added = open_->store.add_index(index);
+    if (added) {
+      added = commit();
+    } else {
+      roll_back(added.error());
+    }
+    if (!added) {
+      index_retry_at_.at(static_cast<std::size_t>(index)) = std::chrono::steady_clock::now() + kIndexRetryDelay;
+    }
     return added;
-  }
-  return commit();
+  });
 }
 
 queue::Counters QueueConnection::counters() const {

@@ -317,7 +317,8 @@ void QueueEngine::compact_all(std::vector<JobPtr> jobs) {
 void QueueEngine::add_index_if_wanted() {
   for (const LazyIndex index : kLazyIndices) {
     const bool reader_wants_it = index_wanted_.at(static_cast<std::size_t>(index)).exchange(false);
-    if ((reader_wants_it || writer_.wants_index(index)) && !options_.read_only) {
+    const bool is_wanted = reader_wants_it || writer_.wants_index(index);
+    if (is_wanted && !options_.read_only && writer_.may_add_index(index, steady_clock::now())) {
       gate_.enter_commit();
       // A missing index only slows queries down, and the next one asks for it again.
       static_cast<void>(writer_.add_index(index));

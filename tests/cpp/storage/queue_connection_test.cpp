@@ -101,6 +101,32 @@ TEST_F(QueueConnectionTest, ReopensAfterAnErrorOfTheDisk) {
   EXPECT_EQ(writer.counters().enqueued, 2U);
 }
 
+// ---- indices
+
+TEST_F(QueueConnectionTest, AFailedBuildDelaysTheNextOneOfThatIndex) {
+  const EngineOptions opened = options();
+  QueueConnection writer(opened, Role::writer);
+  ASSERT_EQ(run(writer, enqueue("a")), Errc{});
+  disk_.fail({{Io::write}, 0, 1, SQLITE_IOERR_WRITE});
+  EXPECT_FALSE(writer.add_index(LazyIndex::attempts));
+  EXPECT_EQ(run(writer, enqueue("b")), Errc{});
+  const auto now = std::chrono::steady_clock::now();
+  EXPECT_FALSE(writer.may_add_index(LazyIndex::attempts, now));
+  EXPECT_TRUE(writer.may_add_index(LazyIndex::pending, now));
+  EXPECT_TRUE(writer.may_add_index(LazyIndex::attempts, now + QueueConnection::kIndexRetryDelay));
+  EXPECT_TRUE(writer.add_index(LazyIndex::attempts));
+}
+
+TEST_F(QueueConnectionTest, ALockedFileDoesNotDelayTheBuildOfAnIndex) {
+  const EngineOptions opened = options();
+  QueueConnection writer(opened, Role::writer);
+  ASSERT_EQ(run(writer, enqueue("a")), Errc{});
+  RawDatabase other(kPath, vfs_.name());
+  other.rows("BEGIN IMMEDIATE");
+  EXPECT_EQ(writer.add_index(LazyIndex::pending).error().code, Errc::store_busy);
+  EXPECT_TRUE(writer.may_add_index(LazyIndex::pending, std::chrono::steady_clock::now()));
+}
+
 // ---- journals
 
 TEST_F(QueueConnectionTest, LeavesTheJournalModeAsItIsFound) {

@@ -7,7 +7,7 @@ import random
 import sqlite3
 
 import pytest
-from queue_files import create_file, insert_rows, put
+from queue_files import create_file, execute, insert_rows, put
 from resident_memory import resident_bytes, slope
 from stack_process import run_code
 
@@ -143,3 +143,34 @@ def test_import_and_compact_need_less_memory_than_the_file_has(queue_path, tmp_p
         print(peak() - before)
     """
     assert int(run_code(code).split()[-1]) < queue_path.stat().st_size
+
+
+@pytest.mark.rss
+@pytest.mark.slow
+@pytest.mark.parametrize("journal_mode", ["delete", "wal"])
+async def test_the_index_of_a_long_history_is_not_built_in_memory(open_queue, queue_path, journal_mode):
+    async with open_queue() as queue:
+        message_id = await put(queue)
+    execute(
+        queue_path,
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 400000) "
+        "INSERT INTO delivery_attempts (message_id) SELECT printf('%0250d', i) FROM n",  # an index of 100 MB
+    )
+    code = f"""
+        import asyncio
+        from peercore.services.persistent_offline_queue import PersistentOfflineQueue
+
+        def peak():
+            with open("/proc/self/status") as status:
+                return next(int(line.split()[1]) << 10 for line in status if line.startswith("VmHWM"))
+
+        async def fail():
+            async with PersistentOfflineQueue({str(queue_path)!r}, journal_mode={journal_mode!r}) as queue:
+                await queue.mark_failed({message_id!r}, "refused")
+
+        before = peak()
+        asyncio.run(fail())
+        print(peak() - before)
+    """
+    assert int(run_code(code)) < 60 << 20
+    execute(queue_path, "DROP INDEX idx_peercore_attempts")  # which fails if there is none

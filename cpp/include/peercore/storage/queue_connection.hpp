@@ -1,7 +1,9 @@
 #pragma once
 
+#include <array>
 #include <atomic>
 #include <chrono>
+#include <functional>
 #include <memory>
 #include <optional>
 
@@ -20,6 +22,8 @@ namespace peercore::storage {
 class QueueConnection {
  public:
   enum class Role : std::uint8_t { writer, reader };
+  /// The build of an index can hold the file for seconds before it finds that the disk lacks room.
+  static constexpr std::chrono::minutes kIndexRetryDelay{3};
 
   QueueConnection(const EngineOptions& options, Role role) : options_(options), role_(role) {}
 
@@ -42,6 +46,10 @@ class QueueConnection {
   /// Outside a transaction.
   [[nodiscard]] Result<void> compact();
   [[nodiscard]] Result<void> add_index(LazyIndex index);
+  /// False for kIndexRetryDelay after a build of this index has failed.
+  [[nodiscard]] bool may_add_index(LazyIndex index, std::chrono::steady_clock::time_point now) const {
+    return now >= index_retry_at_.at(static_cast<std::size_t>(index));
+  }
   [[nodiscard]] bool wants_index(LazyIndex index) const noexcept {
     return open_ != nullptr && open_->store.wants_index(index);
   }
@@ -84,6 +92,7 @@ class QueueConnection {
   [[nodiscard]] Result<void> notice_wal(Open& open) const;
   [[nodiscard]] Result<void> notice_others();
   [[nodiscard]] Result<Response> try_once(const Work& work, bool& dirty);
+  [[nodiscard]] Result<void> with_bounded_memory(const std::function<Result<void>()>& work);
   void keep_reserve() noexcept;
   void let_go() noexcept;
 
@@ -95,6 +104,7 @@ class QueueConnection {
   std::chrono::steady_clock::time_point recounted_{};
   bool counts_are_stale_ = false;
   bool disk_was_full_ = false;
+  std::array<std::chrono::steady_clock::time_point, kLazyIndices.size()> index_retry_at_{};
   LockFairness fairness_;
   bool others_wrote_ = false;  ///< before this transaction, or they made it wait
   std::optional<std::chrono::steady_clock::time_point> held_since_;

@@ -150,7 +150,7 @@ class SqliteQueueStore final : public queue::QueueStore {
   std::vector<std::pair<std::int64_t, std::string>> unreadable_;
   std::optional<std::int64_t> first_pending_;  ///< no earlier row is pending, so `drop_oldest` skips the history
   bool wants_pending_index_ = false;
-  bool wants_attempts_index_ = false;  ///< for one transaction, so that a full disk does not fail a build after each
+  bool wants_attempts_index_ = false;  ///< for one transaction, so that only a use of the attempts leads to a build
 };
 
 }  // namespace peercore::storage
