@@ -276,6 +276,21 @@ class QueueEngine:
         delay_us: int,
         /,
     ) -> _Call[str]: ...
+    def enqueue_plain(
+        self,
+        find_io: Callable[[], LoopIo],
+        compact_json: bool,
+        at: int | None,
+        id: object,
+        sender: object,
+        recipient: object,
+        type: object,
+        payload: object,
+        priority: object,
+        ttl_hours: object,
+        max_retries: object,
+        /,
+    ) -> _Call[str] | None: ...
     def complete(self, io: LoopIo, deliveries: list[tuple[str, str]], at: int | None, /) -> _Call[list[str]]: ...
     def mark_delivered(self, io: LoopIo, id: str, at: int | None, generation: _Generation, /) -> _Call[bool]: ...
     def mark_failed(

@@ -1,3 +1,5 @@
+#include "queue/queue_engine.hpp"
+
 #include <algorithm>
 #include <chrono>
 #include <map>
@@ -23,84 +25,7 @@ namespace py = pybind11;
 using queue::Instant;
 using queue::Queue;
 using std::chrono::microseconds;
-using std::chrono::steady_clock;
-using storage::Response;
-using MaybeTime = std::optional<std::int64_t>;  // microseconds since the epoch; none: the system clock
 using MaybeGeneration = std::optional<queue::Generation>;
-
-// An engine and the process that owns it. Methods that give it work return `(future, ticket)`. For `context`, see
-// `response_to_python`.
-class Engine {
- public:
-  explicit Engine(storage::EngineOptions options)
-      : engine_(std::make_shared<storage::QueueEngine>(std::move(options))) {}
-  Engine(const Engine&) = delete;
-  Engine& operator=(const Engine&) = delete;
-  ~Engine() { finish(); }
-
-  // Finishes accepted work and closes the file. A forked child does not have the threads, and leaves everything alone.
-  void finish() {
-    if (process_.forked()) {
-      net::leak_in_child(std::move(engine_));
-      return;
-    }
-    const ReleasedGil released;
-    engine_->finish();
-  }
-
-  template <class Operation>
-  py::tuple write(LoopIo& io, Operation operation, py::object context = py::none(), bool block_when_full = false) {
-    return submit(io, std::move(context), [&](const auto& sink, std::uint64_t ticket) {
-      return engine_->write(work_of(std::move(operation)), sink, ticket, block_when_full);
-    });
-  }
-
-  template <class Operation>
-  py::tuple read(LoopIo& io, Operation operation, py::object context = py::none()) {
-    return submit(io, std::move(context), [&](const auto& sink, std::uint64_t ticket) {
-      return engine_->read(work_of(std::move(operation)), sink, ticket);
-    });
-  }
-
-  py::tuple close(LoopIo& io) {
-    return submit(io, py::none(), [&](const auto& sink, std::uint64_t ticket) {
-      engine_->close(sink, ticket);
-      return storage::JobPtr();
-    });
-  }
-
-  py::tuple compact(LoopIo& io) {
-    return submit(io, py::none(),
-                  [&](const auto& sink, std::uint64_t ticket) { return engine_->compact(sink, ticket); });
-  }
-
-  [[nodiscard]] const std::shared_ptr<storage::QueueEngine>& usable() const {
-    if (process_.forked()) {
-      throw_error({Errc::forked, "this queue was opened before the process was forked; make a new one in the child"});
-    }
-    return engine_;
-  }
-
- private:
-  py::tuple submit(LoopIo& io, py::object context, const QueueCalls::Start& start) const {
-    return QueueCalls::of(io)->submit(usable(), std::move(context), start);
-  }
-
-  template <class Operation>
-  static storage::Work work_of(Operation operation) {
-    return [operation = std::move(operation)](Queue& queue) -> Result<Response> {
-      auto result = operation(queue);
-      if constexpr (std::is_same_v<decltype(result), Result<void>>) {
-        return result ? Result<Response>(Response()) : result.error();
-      } else {
-        return result ? Result<Response>(Response(std::move(result).value())) : result.error();
-      }
-    };
-  }
-
-  std::shared_ptr<storage::QueueEngine> engine_;
-  net::ForkGuard process_;
-};
 
 // A burst that Python ends. The destructor ends it too, since a loop that is closed drops its callbacks.
 class QueueBurst {
@@ -125,11 +50,6 @@ class QueueBurst {
 };
 
 // ---- arguments
-
-Instant instant_of(const MaybeTime& now) {
-  return now ? Instant{microseconds{*now}}
-             : std::chrono::time_point_cast<microseconds>(std::chrono::system_clock::now());
-}
 
 // No longer than the calendar: a lease "for ever" must not overflow.
 microseconds duration_of(double seconds) {
@@ -224,35 +144,6 @@ std::optional<queue::Lease> lease_of(const std::string& owner, double lease_s, I
 
 // ---- calls
 
-// peercore.queue.codec has checked the arguments.
-py::tuple enqueue(Engine& engine, LoopIo& io, const MaybeTime& at, std::int64_t ttl_us, std::optional<std::string> id,
-                  std::string sender, std::string recipient, std::string type, std::string payload,
-                  std::optional<queue::Scalar> priority, std::optional<queue::Scalar> max_retries,
-                  std::int64_t delay_us) {
-  const Instant now = instant_of(at);
-  const Instant due_at = now + microseconds{delay_us};
-  if (microseconds{ttl_us} > queue::kLatest - due_at) {
-    throw_error({Errc::time_out_of_range, {}});
-  }
-  queue::NewMessage message{id ? std::move(*id) : new_message_id(),
-                            std::move(sender),
-                            std::move(recipient),
-                            std::move(type),
-                            std::move(payload),
-                            std::move(priority),
-                            std::move(max_retries),
-                            due_at + microseconds{ttl_us},
-                            delay_us > 0 ? std::optional(due_at) : std::nullopt};
-  const py::str stored_id(message.message_id);
-  const bool blocks = engine.usable()->options().queue.quota.on_full == queue::OnFull::block;
-  const auto called = blocks ? std::optional(steady_clock::now()) : std::nullopt;
-  auto store = [message = std::move(message), now, called](Queue& queue) {
-    const auto waited = called ? steady_clock::now() - *called : steady_clock::duration{};
-    return queue.enqueue(message, now, std::chrono::duration_cast<microseconds>(waited));
-  };
-  return engine.write(io, std::move(store), stored_id, blocks);
-}
-
 py::tuple import_records(Engine& engine, LoopIo& io, std::vector<std::string> columns, const py::list& rows,
                          Queue::History history) {
   std::vector<queue::Record> records;
@@ -318,7 +209,6 @@ py::dict counters_of(const storage::EngineCounters& own, const queue::Counters& 
 using Class = py::class_<Engine>;
 
 [[gnu::cold]] void define_writes(Class& type) {
-  type.def("enqueue", enqueue);
   type.def("open", [](Engine& engine, LoopIo& io) {
     return engine.write(io, [](Queue& /*queue*/) { return Result<void>(); });
   });
@@ -562,6 +452,7 @@ using Class = py::class_<Engine>;
              return std::make_unique<Engine>(options_of(path, options));
            }),
            py::arg("path"), py::arg("options"));
+  define_enqueue(type);
   define_writes(type);
   define_delivery(type);
   define_reads(type);

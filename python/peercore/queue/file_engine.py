@@ -8,6 +8,7 @@ returns messages or statistics also gets a `MessageFactory`, which builds the Py
 from __future__ import annotations
 
 import asyncio
+import functools
 import select
 import sqlite3
 import time
@@ -79,6 +80,8 @@ class FileEngine:
         self.take_unreadable = native.take_unreadable
         self.take_displaced = native.take_displaced
         self.finish = native.finish
+        # Takes the arguments as the application gave them. It returns None if any of them needs `codec`.
+        self.enqueue_plain = functools.partial(native.enqueue_plain, _running_io, bool(options.compact_json))
 
     open = _with_io(QueueEngine.open)
     sweep_orphans = _with_io(QueueEngine.sweep_orphans)

@@ -27,7 +27,7 @@ from peercore.base.owners import make_file_for_owner, make_folder
 from peercore.base.paths import user_path
 from peercore.outbox.store import Recall, Storing, Watcher
 from peercore.queue import codec, engines
-from peercore.queue.engine import Call, Deleted, Engine, NewMessage
+from peercore.queue.engine import Call, Deleted, Engine
 from peercore.queue.errors import is_write_failure
 from peercore.queue.file_engine import FileEngine
 from peercore.queue.location import server_url
@@ -330,17 +330,17 @@ class QueueHandle:
         name = None if recipient_id is None else codec.text(recipient_id, "messages.recipient_id")
         call_watchers(self._watchers, name, online)
 
-    def _share_commit(self, engine: Engine, message: NewMessage) -> None:
+    def _share_commit(self, engine: Engine, recipient_id: str, priority: float | str | None) -> None:
         """Let an idle worker on this loop claim a message in the transaction that stores it, which saves a commit."""
         self._may_have_idle_worker = False
         if not isinstance(engine, FileEngine):  # on PostgreSQL, every claim is a transaction of its own
             return
         if _is_called_for_another_thread():  # the worker cannot tell when that thread has resumed
             return
-        priority = message.priority if isinstance(message.priority, int | float) else math.inf
+        storing = Storing(recipient_id, priority if isinstance(priority, int | float) else math.inf)
         here = asyncio.get_running_loop()
         for callback, loop in list(self._watchers.items()):
-            if loop is here and callback(Storing(message.recipient, priority), False):
+            if loop is here and callback(storing, False):
                 engine.delay_commit()
                 self._may_have_idle_worker = True  # its claim can serve the next enqueue too
                 return

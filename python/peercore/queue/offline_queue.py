@@ -238,22 +238,36 @@ class PersistentOfflineQueue(QueueInspection):
         """
         if self._initialize_is_overridden():
             await self.initialize()
-        message = NewMessage(
-            codec.ttl_us(ttl_hours, self._options.v1_2),
-            None if message_id is None else codec.text(codec.message_id(message_id), "messages.message_id"),
-            codec.text(sender_id, "messages.sender_id"),
-            codec.text(recipient_id, "messages.recipient_id"),
-            codec.text(message_type, "messages.message_type"),
-            codec.payload_text(payload, self._options.compact_json),
-            codec.priority(priority),
-            codec.max_retries(max_retries),
-            0 if delay is None else codec.delay_us(delay),
-        )
+        if message_id is not None:
+            message_id = codec.message_id(message_id)
         now = self._now_us()
-        engine = self._ensure_engine()
-        future, ticket = engine.enqueue(message, now)
-        if self._may_have_idle_worker and not message.delay_us:
-            self._share_commit(engine, message)
+        engine = self._engine
+        call: Call[str] | None = None
+        if delay is None and isinstance(engine, FileEngine):
+            call = engine.enqueue_plain(
+                now, message_id, sender_id, recipient_id, message_type, payload, priority, ttl_hours, max_retries
+            )
+        stored_priority: float | str | None = priority
+        delay_us = 0
+        if call is None:
+            message = NewMessage(
+                codec.ttl_us(ttl_hours, self._options.v1_2),
+                None if message_id is None else codec.text(message_id, "messages.message_id"),
+                codec.text(sender_id, "messages.sender_id"),
+                codec.text(recipient_id, "messages.recipient_id"),
+                codec.text(message_type, "messages.message_type"),
+                codec.payload_text(payload, self._options.compact_json),
+                codec.priority(priority),
+                codec.max_retries(max_retries),
+                0 if delay is None else codec.delay_us(delay),
+            )
+            engine = self._ensure_engine()
+            call = engine.enqueue(message, now)
+            recipient_id, stored_priority, delay_us = message.recipient, message.priority, message.delay_us
+        assert engine is not None
+        future, ticket = call
+        if self._may_have_idle_worker and not delay_us:
+            self._share_commit(engine, recipient_id, stored_priority)
         try:
             stored = await future
         except asyncio.CancelledError:
@@ -262,7 +276,7 @@ class PersistentOfflineQueue(QueueInspection):
             raise
         self._initialized = True
         if self._watchers:
-            call_watchers(self._watchers, message.recipient)
+            call_watchers(self._watchers, recipient_id)
         return stored
 
     async def mark_peer_online(self, peer_id: str) -> list[QueuedMessage]:

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import enum
+import math
 import shutil
 import sqlite3
 from pathlib import Path
@@ -22,6 +24,7 @@ from queue_files import (
 )
 from stack_process import run_code
 
+from peercore.queue import codec
 from peercore.services import persistent_offline_queue as module
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue, SchemaVersionError
 
@@ -407,3 +410,53 @@ def test_relative_path_does_not_follow_the_working_folder(tmp_path, monkeypatch,
     asyncio.run(queue.close())
     assert len(rows_of(tmp_path / "one" / "queue.db")) == 2
     assert list((tmp_path / "two").iterdir()) == []
+
+
+# -- plain arguments, which skip the codec
+
+
+class Name(str, enum.Enum):
+    BOB = "bob"
+
+
+TEXTS = ["", "é😀", "a\0b", "\ud800", Name.BOB, None, 7, b"bob"]
+NUMBERS = [0, -1, 2**63 - 1, -(2**63), 2**63, True, 1.0, 1.5, "2", "high", None]
+EDGE_CASES = {
+    **dict.fromkeys(("sender_id", "recipient_id", "message_type"), TEXTS),
+    **dict.fromkeys(("priority", "max_retries"), NUMBERS),
+    "message_id": ["", "é" * 255, "x" * 256, "\ud800", Name.BOB, 7],
+    "ttl_hours": [*NUMBERS, 1, 10**6, 10**6 + 1, 10**8],
+    "payload": [None, "é", (1, 2.5), {1: True}, 2**70, math.nan, {"a": {1}}, Name.BOB],
+}
+
+
+@pytest.mark.parametrize("options", [{}, {"compact_json": True}, {"compat": "v1.2"}], ids=str)
+@pytest.mark.parametrize("argument", EDGE_CASES)
+async def test_a_value_has_the_same_result_with_and_without_the_codec(open_queue, monkeypatch, argument, options):
+    async def results():
+        found = []
+        for value in EDGE_CASES[argument]:
+            try:
+                found.append(
+                    await queue.enqueue(**SENT | {"message_id": "m", "payload": {"a": [1]}} | {argument: value})
+                )
+            except Exception as error:
+                found.append(repr(error))
+            found += [repr(record | {"id": 0}) for record in await queue.records()]
+            await queue.purge()
+        return found
+
+    async with open_queue(clock=lambda: 1_800_000_000.5, **options) as queue:
+        native = await results()
+        monkeypatch.setattr(queue._engine, "enqueue_plain", lambda *arguments: None)
+        assert native == await results()
+
+
+async def test_plain_arguments_skip_the_codec_on_every_loop(queue, monkeypatch):
+    await queue.initialize()
+    with monkeypatch.context() as patch:
+        patch.delattr(codec, "payload_text")
+        for _ in range(2):
+            await put(queue, message_id=None)
+            await asyncio.to_thread(asyncio.run, put(queue, "é", priority=1, ttl_hours=1, max_retries=0))
+    assert (await queue.get_stats()).by_recipient == {"bob": 2, "é": 2}
