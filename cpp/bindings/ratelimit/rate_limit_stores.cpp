@@ -1,6 +1,7 @@
 // Limiters whose buckets are outside the process: in shared memory, or on a server that Python talks to.
 #include "ratelimit/rate_limit_stores.hpp"
 
+#include <algorithm>
 #include <chrono>
 #include <limits>
 #include <string_view>
@@ -81,15 +82,21 @@ py::tuple remote_request(py::handle object, py::handle key, py::handle config, p
 
 using RemoteDecision = std::tuple<bool, double, double, double, double>;
 
+Decision decision_of(const RemoteDecision& remote) {
+  const auto [admitted, tokens, last_update, window_start, count] = remote;
+  Decision decision{admitted, ratelimit::Bucket(tokens, Seconds{last_update})};
+  decision.bucket.window_start = Seconds{window_start};
+  decision.bucket.request_count = count >= 0.0 && count < 0x1p32 ? static_cast<std::uint32_t>(count) : 0;
+  return decision;
+}
+
 py::object remote_result(py::handle object, py::handle config, double cost, const RemoteDecision& remote, bool waits) {
   RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
   LimitRequest request;
   request.cost = cost;
   throw_unless(resolve_config(config.ptr(), request.config));
-  const auto [admitted, tokens, last_update, window_start, count] = remote;
-  Decision decision{admitted, ratelimit::Bucket(tokens, Seconds{last_update})};
-  decision.bucket.window_start = Seconds{window_start};
-  decision.bucket.request_count = count >= 0.0 && count < 0x1p32 ? static_cast<std::uint32_t>(count) : 0;
+  const Decision decision = decision_of(remote);
+  const bool admitted = decision.admitted;
   ratelimit::BucketTable& own = self.state->table;
   own.counters().allowed += admitted ? 1U : 0U;
   if (waits) {
@@ -98,7 +105,37 @@ py::object remote_result(py::handle object, py::handle config, double cost, cons
                  : ratelimit::wait_after_refusal(decision.bucket, request.config.native, own.rules(), cost).count());
   }
   own.counters().denied += admitted ? 0U : 1U;
-  return steal_or_raise(make_result(&self, request, decision, window_start));
+  return steal_or_raise(make_result(&self, request, decision, decision.bucket.window_start.count()));
+}
+
+// `decision` says whether one request would be admitted, and has the bucket from before that request.
+py::object peek_info(RateLimiterObject& self, const LimitRequest& request, Decision decision,
+                     double window_start_epoch) {
+  if (decision.admitted) {
+    decision.bucket.tokens = std::max(decision.bucket.tokens, 1.0);  // the slack admits a token that is not quite whole
+  }
+  return steal_or_raise(make_result(&self, request, decision, window_start_epoch))[py::int_(1)];
+}
+
+py::object remote_peek(py::handle object, py::handle config, const RemoteDecision& remote) {
+  LimitRequest request;
+  throw_unless(resolve_config(config.ptr(), request.config));
+  const Decision decision = decision_of(remote);
+  return peek_info(checked_cast<RateLimiterObject>(object), request, decision, decision.bucket.window_start.count());
+}
+
+py::object peek_local(py::handle object, py::handle key) {
+  RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
+  LimitRequest request;
+  throw_unless(read_limit(&self, key.ptr(), nullptr, request) && check_waiters(&self, key.ptr(), request.has_waiters) &&
+               read_clock(&self, request.now));
+  const ratelimit::BucketConfig& config = request.config.native;
+  Decision decision{false,
+                    stored_bucket(object.ptr(), key.ptr()).value_or(ratelimit::Bucket(config.burst, request.now))};
+  ratelimit::refill(decision.bucket, config, request.now);
+  ratelimit::Bucket trial = decision.bucket;
+  decision.admitted = ratelimit::try_acquire(trial, config, self.state->table.rules(), request.now, request.asked());
+  return peek_info(self, request, decision, to_epoch(&self, decision.bucket.window_start));
 }
 
 py::object check_local(py::handle object, py::handle key, py::handle config, py::handle cost) {
@@ -206,6 +243,9 @@ PyObject* take_shared(RateLimiterObject* self, PyObject* key, double cost) {
       "_use_remote", [](py::handle self) { checked_cast<RateLimiterObject>(self).store = LimiterStore::remote; },
       "Leave the async checks to their Python bodies.");
   def_method<RateLimiterObject>("_check_local", &check_local, "Takes key, config, cost: check_now without the server.");
+  def_method<RateLimiterObject>("_peek_local", &peek_local, "Takes a key: peek without the server.");
+  def_method<RateLimiterObject>("_remote_peek", &remote_peek,
+                                "Takes config and the server's decision; returns what peek does.");
   def_method<RateLimiterObject>("_give_back", &give_back, "Takes key and cost, and undoes a _take.");
   def_method<RateLimiterObject>("_refund_local", &refund_local, "Takes key and cost: refund without the server.");
   def_method<RateLimiterObject>(

@@ -39,17 +39,6 @@ SharedTable::Digest digest_of(const SharedBuckets& shared, py::handle key) {
   return digest;
 }
 
-std::optional<Bucket> peek(py::handle object, py::handle key) {
-  if (SharedBuckets* shared = shared_of(object)) {
-    std::optional<Bucket> bucket;
-    throw_unless(
-        shared->locked([&, digest = digest_of(*shared, key)](SharedTable& table) { bucket = table.peek(digest); }));
-    return bucket;
-  }
-  const KeyView view = known_key(checked_cast<RateLimiterObject>(object), key);
-  return table_of(object).peek(view);
-}
-
 // Starts with an empty table, as a second __init__ does in v1.2.
 void configure(py::handle object, std::optional<std::size_t> max_buckets, const py::object& clock,
                bool integer_retry_after, bool enforce_window, bool exact) {
@@ -83,7 +72,7 @@ py::list bucket_keys(py::handle object) {
 py::object bucket_get(py::handle object, py::handle key) {
   RateLimiterObject& self = checked_cast<RateLimiterObject>(object);
   now_of(self);  // refreshes the offset to the epoch
-  const std::optional<Bucket> bucket = peek(object, key);
+  const std::optional<Bucket> bucket = stored_bucket(object.ptr(), key.ptr());
   if (!bucket) {
     return py::none();
   }
@@ -115,7 +104,7 @@ void bucket_put(py::handle object, py::handle key, py::handle config, double tok
   value_or_raise(std::move(put));
 }
 
-bool bucket_contains(py::handle object, py::handle key) { return peek(object, key).has_value(); }
+bool bucket_contains(py::handle object, py::handle key) { return stored_bucket(object.ptr(), key.ptr()).has_value(); }
 
 bool bucket_delete(py::handle object, py::handle key) {
   if (SharedBuckets* shared = shared_of(object)) {
@@ -206,6 +195,17 @@ std::optional<std::uint32_t> sweep(py::handle object, std::uint32_t from, std::u
   def_counter("_allowed", &Counters::allowed);
   def_counter("_denied", &Counters::denied);
   def_counter("_cleaned", &Counters::cleaned);
+}
+
+std::optional<Bucket> stored_bucket(PyObject* object, PyObject* key) {
+  if (SharedBuckets* shared = shared_of(object)) {
+    std::optional<Bucket> bucket;
+    throw_unless(
+        shared->locked([&, digest = digest_of(*shared, key)](SharedTable& table) { bucket = table.peek(digest); }));
+    return bucket;
+  }
+  const KeyView view = known_key(checked_cast<RateLimiterObject>(object), key);
+  return table_of(object).peek(view);
 }
 
 bool read_clock(RateLimiterObject* self, Seconds& now) {

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <memory>
+#include <optional>
 
 #include "base/key.hpp"
 #include "base/native_type.hpp"
@@ -71,6 +72,9 @@ struct RateLimiterObject {
 
 /// `check_now` on the buckets of this process. A new reference, or null with a Python error set.
 [[nodiscard]] PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, double cost);
+
+/// A key's bucket as it was last written, in shared memory or in this process. Throws as pybind11's functions do.
+[[nodiscard]] std::optional<ratelimit::Bucket> stored_bucket(PyObject* object, PyObject* key);
 
 /// Adds the methods that use pybind11. The hot ones are in rate_limit_checks.cpp.
 void add_limiter_methods();

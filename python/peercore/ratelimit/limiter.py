@@ -192,6 +192,9 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     def set_config(self, key: str, config: RateLimitConfig) -> None:
         """Give `key` a configuration of its own, which replaces any earlier one.
 
+        The configuration applies only to this limiter object, even with a shared store, which holds only the buckets.
+        Make the same call in every process.
+
         Raises
         ------
         TypeError
@@ -258,6 +261,22 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         if self._remote is not None:
             return await self._remote.check_many(self, keys, cost)
         return self.check_many_now(keys, cost)
+
+    async def peek(self, key: Hashable) -> dict[str, Any]:
+        """Return the ``info`` of `check_rate_limit` for a key, without taking a token.
+
+        ``remaining`` is the number of requests that the key may make now. If that is 0, ``retry_after`` has the seconds
+        until it may make one. The call creates no bucket, starts no window and changes no counter. While Redis is
+        unreachable, it reports what `on_store_error` would decide.
+
+        Raises
+        ------
+        TypeError
+            The key is not hashable.
+        """
+        if self._remote is not None:
+            return await self._remote.peek(self, key)
+        return self._peek_local(key)
 
     async def acquire(self, key: Hashable, cost: int = 1) -> None:
         """Wait until the key's bucket has `cost` tokens, and take them.

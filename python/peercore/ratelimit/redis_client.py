@@ -29,7 +29,7 @@ from peercore.ratelimit.redis_pipeline import Connections, ErrorResponse, Pipeli
 
 logger = get_logger("services.rate_limiter")
 
-TAKE, GIVE_BACK, DELETE = range(3)
+TAKE, GIVE_BACK, DELETE, PEEK = range(4)
 REQUEST = struct.Struct("<B6d")
 """Operation, refill rate, burst, window, window limit, slack, cost."""
 DELETION = REQUEST.pack(DELETE, *[0] * 6)
@@ -56,7 +56,7 @@ for i = 1, #KEYS do
       start, updated = start + (now - updated), now
     end
   end
-  if operation == 0 then
+  if operation == 0 or operation == 3 then
     if now > updated then
       tokens, updated = tokens + (now - updated) * rate, now
     end
@@ -65,7 +65,7 @@ for i = 1, #KEYS do
       start, count = now, 0
     end
     admitted = tokens + slack * rate >= cost and count + cost <= limit
-    if admitted then
+    if admitted and operation == 0 then
       tokens, count = tokens - cost, count + cost
     end
   else
@@ -78,9 +78,9 @@ for i = 1, #KEYS do
     call('DEL', key)
   elseif operation == 1 then -- the expiry stays, because the tokens may have been taken with a longer window
     call('SET', key, bucket, 'XX', 'KEEPTTL')
-  elseif life > 1e9 then
+  elseif operation == 0 and life > 1e9 then
     call('SET', key, bucket)
-  else
+  elseif operation == 0 then
     call('SET', key, bucket, 'PX', string.format('%d', life * 1000 + 2))
   end
   decisions[i] = (admitted and '\\1' or '\\0') .. bucket

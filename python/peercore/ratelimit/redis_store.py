@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from peercore import _core
 from peercore.ratelimit.keys import stored_key
-from peercore.ratelimit.redis_client import DELETION, GIVE_BACK, REQUEST, TAKE, Decision, client_for
+from peercore.ratelimit.redis_client import DELETION, GIVE_BACK, PEEK, REQUEST, TAKE, Decision, client_for
 
 Result = tuple[bool, dict[str, Any]]
 
@@ -80,6 +80,12 @@ class RedisStore:
             self._result(limiter, key, config, cost, numbers, await future)[0]
             for (key, config, numbers), future in zip(requests, futures, strict=True)
         ]
+
+    async def peek(self, limiter: _core.RateLimiter, key: Any) -> dict[str, Any]:
+        """Implement the limiter's `peek`."""
+        config, numbers = limiter._remote_request(key, None, 1, False)
+        decision = await self._submit(key, PEEK, numbers) or self._outage_decision(numbers, spends=False)
+        return limiter._peek_local(key) if decision is None else limiter._remote_peek(config, decision)
 
     async def ask(self, limiter: _core.RateLimiter, key: Any, cost: int) -> Reply:
         """Ask for the tokens of an `acquire`. Pass the reply to `accept` or `give_back`. Cancelled, it takes none."""
@@ -152,15 +158,20 @@ class RedisStore:
         return result
 
     def _without_server(self, numbers: tuple[float, ...]) -> Decision | None:
+        """Count a request during an outage, and return its `_outage_decision`."""
+        self.fallbacks += 1
+        return self._outage_decision(numbers, spends=True)
+
+    def _outage_decision(self, numbers: tuple[float, ...], spends: bool) -> Decision | None:
         """Return the decision during an outage, or None if the local buckets decide.
 
         "allow" simulates a full bucket. "deny" simulates one that has enough tokens after `_RETRY_AFTER_S`.
         """
-        self.fallbacks += 1
         rate, burst, *_, cost = numbers
         if self._on_error == "local":
             return None
         now = time.time()
         if self._on_error == "allow":
-            return True, burst - cost, now, now, cost
+            spent = cost if spends else 0.0
+            return True, burst - spent, now, now, spent
         return False, min(cost, burst) - rate * _RETRY_AFTER_S, now, now, 0.0

@@ -38,7 +38,7 @@ def complaints(caplog):
 
 
 def statistic(server, name):
-    return int(command(server, "INFO", "stats").split(f"{name}:".encode())[1].split()[0])
+    return int(command(server, "INFO").split(f"{name}:".encode())[1].split()[0])
 
 
 @pytest.mark.parametrize("add_route", [FastAPI.add_api_route, FastAPI.add_route], ids=["fastapi", "starlette"])
@@ -78,6 +78,24 @@ async def test_a_refund_during_an_outage_credits_the_fallback_bucket(server, pol
     await limiter.allow("a", 10)
     await limiter.refund("a", 3)
     assert sum(await limiter.check_many(["a"] * 10)) == allowed
+
+
+async def test_peek_writes_nothing_to_the_server(server):
+    limiter = limiter_on(server.url, name="a")
+    assert await limiter.allow("k")
+    writes = statistic(server, "rdb_changes_since_last_save")
+    assert [(await limiter.peek(key))["remaining"] for key in ("k", "new")] == [9, 10]
+    assert statistic(server, "rdb_changes_since_last_save") == writes
+
+
+@pytest.mark.parametrize(("policy", "remaining"), [("local", 6), ("allow", 10), ("deny", 0)])
+async def test_peek_during_an_outage_reports_what_a_check_would_find(server, policy, remaining):
+    limiter = limiter_on(server.url, on_store_error=policy)
+    server.kill()
+    await limiter.allow("a", 4)
+    info = await limiter.peek("a")
+    assert (info["remaining"], info.get("retry_after")) == (remaining, None if remaining else 1.0)
+    assert limiter._remote.fallbacks == 1
 
 
 async def test_a_bucket_of_version_1_is_read_even_from_a_clock_that_was_ahead(server):

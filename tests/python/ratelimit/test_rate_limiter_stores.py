@@ -108,6 +108,7 @@ async def test_a_random_trace_gives_what_the_embedded_store_gives(store, options
             lambda side: side.check_many(iter(keys), cost),
             lambda side: side.reset(keys[0] if keys else None),
             lambda side: side.get_stats(),
+            *[lambda side: side.peek(key)] * 3,
         ]
         if chance.random() < 0.2:
             clock.advance(chance.expovariate(0.5))
@@ -117,6 +118,66 @@ async def test_a_random_trace_gives_what_the_embedded_store_gives(store, options
                 side.set_config(key, config)
         call = chance.choice(calls)
         assert repr(await call(sides[0])) == repr(await call(sides[1]))
+
+
+async def test_peek_reports_the_quota_and_spends_nothing(store):
+    limiter = limiter_on(store, 3)
+    for key in KEYS:
+        assert (await limiter.peek(key))["remaining"] == 3
+    assert await limiter.get_stats() == {"allowed": 0, "denied": 0, "cleaned": 0, "active_buckets": 0}
+    for _ in range(2):
+        _, info = await limiter.check_rate_limit("a")
+        assert await limiter.peek("a") == await limiter.peek("a") == pytest.approx(info, rel=0, abs=0.01)
+    assert await limiter.allow("a")
+    empty = await limiter.peek("a")
+    assert (empty["remaining"], empty["retry_after"]) == (0, pytest.approx(60 / SLOW, abs=60))
+    assert empty.keys() == (await limiter.check_rate_limit("a"))[1].keys()
+    assert await limiter.get_stats() == {"allowed": 3, "denied": 1, "cleaned": 0, "active_buckets": 1}
+    with pytest.raises(TypeError, match="unhashable"):
+        await limiter.peek([])
+
+
+async def test_peek_follows_the_keys_own_limit_and_an_enforced_window(store):
+    limiter = daily_quota(store)
+    limiter.set_config("a", RateLimitConfig(5, 1000, DAY_S))
+    assert await limiter.allow("a", 2)
+    assert [(await limiter.peek(key))["remaining"] for key in "ab"] == [3, 100]
+    assert await limiter.allow("a", 3)
+    assert (await limiter.peek("a"))["retry_after"] == pytest.approx(DAY_S, abs=60)
+
+
+async def test_peek_shows_no_tokens_that_a_waiter_has_a_claim_to(store):
+    limiter = limiter_on(store, 3)
+    assert await limiter.allow("a")
+    waiter = asyncio.create_task(limiter.acquire("a", 3))
+    await until(lambda: limiter._waiting.count)
+    assert (await limiter.peek("a"))["remaining"] == 0
+    waiter.cancel()
+    await asyncio.wait([waiter])
+    assert (await limiter.peek("a"))["remaining"] == 2
+
+
+@local
+async def test_peek_sees_the_refill_and_starts_no_window(store):
+    clock = ManualClock()
+    limiter = limiter_on(store, 2, 7, clock=clock)
+    assert await limiter.allow("a", 2)
+    clock.advance(60 / 7 - 1e-7)  # within the slack
+    assert (await limiter.peek("a"))["remaining"] == 1
+    clock.advance(100)
+    assert await limiter.peek("a") == {"limit": 7, "remaining": 2, "reset_at": clock.now + 60, "window": 60}
+    clock.advance(10)
+    assert (await limiter.check_rate_limit("a"))[1]["reset_at"] == clock.now + 60
+
+
+@shared
+async def test_set_config_applies_only_to_the_limiter_on_which_it_is_called(store):
+    told, other = (limiter_on(store, 3, name="both") for _ in range(2))
+    told.set_config("a", RateLimitConfig(SLOW, 100))
+    assert await told.allow("a", 10)
+    assert [(await each.peek("a"))["remaining"] for each in (other, told)] == [3, 90]
+    assert await other.allow("a")
+    assert (await told.peek("a"))["remaining"] == 2
 
 
 async def test_different_keys_have_different_buckets_and_equal_ones_the_same(store):
