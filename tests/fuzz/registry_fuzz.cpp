@@ -14,6 +14,7 @@
 #include "base/test_keys.hpp"
 #include "byte_reader.hpp"
 #include "peercore/registry/gossip.hpp"
+#include "peercore/registry/heartbeat_list.hpp"
 
 namespace peercore::fuzz {
 namespace {
@@ -263,6 +264,25 @@ class Run {
     }
   }
 
+  // Other heartbeats for the stored entries, perhaps with a damaged character or cut short.
+  std::string heartbeat_list() {
+    std::vector<registry::ListedHeartbeat> list;
+    for (const Registry::Slot slot : living(registry_.slots())) {
+      EntryView rest = registry_.entry(slot).view();
+      rest.last_heartbeat = {};
+      rest.version = 0;
+      require(registry_.static_fingerprint(slot) == crdt::fingerprint(rest), "the cached fingerprint is current");
+      const Arrival other(input_, now_us_);
+      list.push_back({crdt::fingerprint(rest), other.view.last_heartbeat, other.view.version, input_.below(2) == 0});
+    }
+    std::string text = registry::encode_heartbeats(list);
+    if (!text.empty() && input_.below(4) == 0) {
+      text[input_.byte() % text.size()] = static_cast<char>(input_.byte());
+      text.resize(text.size() - input_.below(5));
+    }
+    return text;
+  }
+
   void gossip() {
     if (input_.below(8) == 0) {
       const auto effects = gossip_.round(registry_, now_us_, [this] { return std::uint64_t{input_.byte()}; });
@@ -283,11 +303,17 @@ class Run {
       sketch = theirs.encode().substr(input_.below(8) == 0 ? 1 : 0);
       digest.sketch = sketch;
     }
+    digest.accepts_heartbeats = input_.below(2) == 0;
+    std::string heartbeats;
+    if (input_.below(3) == 0) {
+      heartbeats = heartbeat_list();
+      digest.heartbeats = heartbeats;
+    }
     for (unsigned i = 0; i < input_.below(16); ++i) {
       digest.versions.push_back({id(), number(input_)});
     }
     for (const Registry::Slot slot : living(registry_.slots())) {
-      if (input_.below(3) == 0) {
+      if (!digest.heartbeats && input_.below(3) == 0) {
         digest.want.push_back(registry_.fingerprint(slot));
       }
     }

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/test_keys.hpp"
+#include "peercore/registry/heartbeat_list.hpp"
 
 namespace peercore::registry::sim {
 namespace {
@@ -98,6 +99,11 @@ void Cluster::start(std::size_t node) {
     options.bootstrap.push_back(numbered("node-", i));
   }
   peer.node = std::make_unique<GossipNode>(std::move(config), std::move(options));
+  if (node * 100 < conditions_.listless_percent * peers_.size()) {
+    peer.node->ignore_heartbeat_lists();
+  } else if ((peers_.size() - 1 - node) * 100 < conditions_.checking_percent * peers_.size()) {
+    peer.node->insist_on_entries();
+  }
   peer.deleted.clear();
 }
 
@@ -158,6 +164,8 @@ void Cluster::handle(const Event& event) {
 void Cluster::send(std::size_t from, std::vector<Message> messages) {
   for (Message& message : messages) {
     check_bounds(message);
+    sent_entries_ += message.entries.size();
+    sent_lists_ += message.heartbeats ? 1U : 0U;
     const auto shared = std::make_shared<const Message>(std::move(message));
     if (shared->to.empty()) {
       for (std::size_t to = 0; to < peers_.size(); ++to) {
@@ -208,6 +216,7 @@ void Cluster::register_entity(std::size_t index) {
   }
   entity.registered = true;
   entity.forgotten = false;
+  announce(entity);
 }
 
 void Cluster::unregister_entity(std::size_t index) {
@@ -216,7 +225,24 @@ void Cluster::unregister_entity(std::size_t index) {
   if (peer.node->registry().unregister_local(key_of(entity.id), clock_of(peer))) {
     entity.registered = false;
     entity.forgotten = false;
+    announce(entity);
   }
+}
+
+// What python/peercore/registry/announcements.py does, without its batching.
+void Cluster::announce(const Entity& entity) {
+  const Peer& peer = peers_[entity.owner];
+  if (!conditions_.announces || peer.software != Software::defaults) {
+    return;
+  }
+  std::vector<Gossip::Effect> effects;
+  for (const std::string& node : peer.node->gossip().known_nodes()) {
+    Gossip::Effect& effect = effects.emplace_back();
+    effect.to = node;
+    effect.kind = Gossip::Effect::Kind::entries;
+    effect.slots = {peer.node->registry().find(key_of(entity.id))};
+  }
+  send(entity.owner, peer.node->messages(effects, clock_of(peer)));
 }
 
 void Cluster::heartbeat(const Entity& entity) {
@@ -247,6 +273,9 @@ void Cluster::restart(std::size_t node) {
       entities_[i].forgotten = true;
     }
   }
+  if (conditions_.announces && peers_[node].software == Software::defaults) {
+    send(node, peers_[node].node->round(clock_of(peers_[node]), [this] { return random_(); }));
+  }
 }
 
 void Cluster::switch_to(std::size_t node, Software software) {
@@ -266,6 +295,7 @@ void Cluster::check_bounds(const Message& message) {
   constexpr std::size_t kMostSketchText = 23 * Sketch::kSizes[Sketch::kLevels - 1];
   if (message.entries.size() > kBatch || message.versions.size() > entities_.size() ||
       message.want.size() > Sketch::kSizes[Sketch::kLevels - 1] ||
+      (message.heartbeats && message.heartbeats->size() > kListedHeartbeatChars * entities_.size()) ||
       (message.sketch && message.sketch->size() > kMostSketchText)) {
     faults_.push_back("message beyond its bounds");
   }

@@ -38,6 +38,12 @@ struct Conditions {
   unsigned doubled_percent = 5;
   /// Nodes that speak only v1.2's messages.
   unsigned plain_percent = 10;
+  /// Nodes that know sketches but no heartbeat lists, as release 0.12.0 does.
+  unsigned listless_percent = 0;
+  /// Nodes that take heartbeats only in whole entries.
+  unsigned checking_percent = 0;
+  /// Nodes send their registrations and removals to all known nodes at once, and begin with a round.
+  bool announces = false;
   /// 0: no anti-entropy. v1.2 never runs it.
   std::int64_t anti_entropy_interval = 0;
   /// The first so many nodes are the seeds of all.
@@ -96,6 +102,9 @@ class Cluster {
   [[nodiscard]] bool finds(std::size_t node, std::size_t entity) const;
   [[nodiscard]] Software software(std::size_t node) const { return peers_[node].software; }
   [[nodiscard]] std::size_t tombstones() const;
+  /// How many entries and heartbeat lists the nodes have sent so far.
+  [[nodiscard]] std::size_t sent_entries() const noexcept { return sent_entries_; }
+  [[nodiscard]] std::size_t sent_lists() const noexcept { return sent_lists_; }
 
  private:
   struct Entity {
@@ -137,6 +146,7 @@ class Cluster {
   void send(std::size_t from, std::vector<Message> messages);
   void transmit(std::size_t from, std::size_t to, const std::shared_ptr<const Message>& message);
   void heartbeat(const Entity& entity);
+  void announce(const Entity& entity);
   void check_bounds(const Message& message);
   void check_deleted(std::size_t node);
   [[nodiscard]] std::int64_t clock_of(const Peer& peer) const noexcept { return now_ + peer.skew; }
@@ -148,6 +158,8 @@ class Cluster {
   std::int64_t now_;
   std::uint64_t next_order_ = 0;
   bool heartbeats_ = true;
+  std::size_t sent_entries_ = 0;
+  std::size_t sent_lists_ = 0;
   std::set<std::pair<std::size_t, std::size_t>> cut_;  ///< the lower number first
   std::vector<Peer> peers_;
   std::vector<Entity> entities_;

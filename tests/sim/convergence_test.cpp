@@ -84,7 +84,9 @@ class Convergence : public ::testing::TestWithParam<std::uint64_t> {};
 TEST_P(Convergence, AllAgreeSoonAfterTheLastChange) {
   for (const std::uint64_t seed : seeds_of(GetParam())) {
     SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
-    const Conditions conditions;
+    Conditions conditions;
+    conditions.announces = seed % 2 == 0;
+    conditions.listless_percent = conditions.checking_percent = 20;
     Cluster cluster(conditions, seed);
     const std::size_t entities = conditions.nodes * conditions.entities_per_node;
     live_through_trouble(cluster, conditions);
@@ -107,6 +109,7 @@ TEST(Deletion, NothingComesBackUntilTombstonesAreGone) {
     Conditions conditions;
     conditions.nodes = 20;
     conditions.entities_per_node = 2;
+    conditions.announces = seed % 2 == 0;
     Cluster cluster(conditions, seed);
     const std::size_t entities = conditions.nodes * conditions.entities_per_node;
     cluster.run(60 * kSecond);
@@ -202,6 +205,84 @@ TEST_P(HalfSwitched, ACutLinkHarmsNoThirdNode) {
 }
 
 INSTANTIATE_TEST_SUITE_P(Seeds, HalfSwitched, ::testing::Range(std::uint64_t{0}, kBlocks));
+
+// ---- between the rounds
+
+TEST(Announcements, AChangeAndARestartTakeEffectWithinASecond) {
+  for (const std::uint64_t seed : seeds_of(0)) {
+    SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
+    Conditions conditions = three_hosts(seed % 2 == 1);
+    conditions.nodes = 10;
+    conditions.software = Software::defaults;
+    conditions.announces = true;
+    Cluster cluster(conditions, seed);
+    cluster.run(90 * kSecond);
+    for (int step = 0; step < 100; ++step) {
+      const std::size_t node = cluster.below(conditions.nodes);
+      cluster.below(2) == 0 ? cluster.unregister_entity(node) : cluster.register_entity(node);
+      cluster.run(kSecond);
+      ASSERT_THAT(cluster.not_latest(), IsEmpty());
+    }
+    for (std::size_t node = 0; node < conditions.nodes; ++node) {
+      cluster.register_entity(node);
+    }
+    cluster.run(kSecond);
+    cluster.restart(0);
+    cluster.run(kSecond);
+    for (std::size_t owner = 0; owner < conditions.nodes; ++owner) {
+      EXPECT_TRUE(cluster.finds(0, owner));
+    }
+    EXPECT_THAT(cluster.faults(), IsEmpty());
+  }
+}
+
+// ---- many agents with heartbeats
+
+Conditions busy_hosts(std::uint64_t seed, std::size_t entities_per_node) {
+  Conditions conditions = three_hosts(seed % 2 == 1);
+  conditions.nodes = 5;
+  conditions.entities_per_node = entities_per_node;
+  conditions.software = Software::defaults;
+  return conditions;
+}
+
+void expect_all_stay_alive(Cluster& cluster, int rounds) {
+  for (int round = 0; round < rounds; ++round) {
+    cluster.run(30 * kSecond);
+    ASSERT_THAT(cluster.not_latest(), IsEmpty());
+  }
+  EXPECT_THAT(cluster.faults(), IsEmpty());
+}
+
+TEST(HeartbeatLists, KeepAllAliveWithoutAnEntryBeingSent) {
+  for (const std::uint64_t seed : seeds_of(0)) {
+    SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
+    Cluster cluster(busy_hosts(seed, 200), seed);
+    cluster.run(90 * kSecond);
+    const std::size_t entries = cluster.sent_entries();
+    expect_all_stay_alive(cluster, 20);
+    EXPECT_EQ(cluster.sent_entries(), entries);
+    EXPECT_GT(cluster.sent_lists(), 0U);
+  }
+}
+
+// One node's heartbeats alone overflow the largest sketch.
+TEST(HeartbeatLists, WorkBesideNodesThatKnowNoneAndNodesThatTakeNone) {
+  for (const std::uint64_t seed : {0U, 1U}) {
+    SCOPED_TRACE(seed);
+    Conditions conditions = busy_hosts(seed, 1500);
+    conditions.listless_percent = 40;
+    conditions.checking_percent = 20;
+    Cluster cluster(conditions, seed);
+    cluster.run(90 * kSecond);
+    for (std::size_t entity = 0; entity < 100; ++entity) {
+      entity % 2 == 0 ? cluster.unregister_entity(entity) : cluster.register_entity(entity);
+    }
+    cluster.run(60 * kSecond);
+    expect_all_stay_alive(cluster, 6);
+    EXPECT_GT(cluster.sent_lists(), 0U);
+  }
+}
 
 // ---- a cluster that shrinks
 

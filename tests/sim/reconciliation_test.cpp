@@ -112,9 +112,8 @@ TEST(Reconciliation, AnEmptyNodeGetsEverythingAtOnce) {
   b.gossip().note_node("a", kNow);
   const Cost cost = reconcile(b, a);
   EXPECT_EQ(b.registry().size(), kEntries);
-  EXPECT_LE(cost.messages, 1 + kEntries / 1000 * 2 + 1)
-      << "the digest, everything in batches there and back, and `all`";
-  EXPECT_LE(cost.overhead, 200U);
+  EXPECT_EQ(cost.messages, 1 + kEntries / 1000) << "the digest, and everything in batches";
+  EXPECT_EQ(cost.overhead, 0U);
 }
 
 }  // namespace

@@ -77,6 +77,12 @@ std::string digest_text(const testing::Message& message) {
     if (message.sketch) {
       parts.push_back(field("sketch", quoted(*message.sketch)));
     }
+    if (message.accepts_heartbeats) {
+      parts.push_back(field("accepts_heartbeats", "true"));
+    }
+    if (message.heartbeats) {
+      parts.push_back(field("heartbeats", quoted(*message.heartbeats)));
+    }
     if (!message.want.empty()) {
       parts.push_back(field("want", '[' + joined(message.want, hex) + ']'));
     }

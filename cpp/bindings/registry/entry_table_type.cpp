@@ -82,6 +82,15 @@ py::object get_stored(EntryTable& table, py::handle id) {
   return steal_or_raise(object.release());
 }
 
+std::uint64_t static_fingerprint(EntryTable& table, py::handle id) {
+  table.sync_id(id.ptr());
+  const EntryTable::Slot slot = table.slot_of(id.ptr());
+  if (slot == Registry::kNone) {
+    throw_key_error(id);
+  }
+  return table.core().static_fingerprint(slot);
+}
+
 py::object visible_entries(EntryTable& table, const OrderedSlots& slots, std::int64_t now) {
   std::vector<EntryTable::Found> found;
   found.reserve(slots.size());
@@ -150,6 +159,8 @@ py::dict refusal_counts(EntryTable& table) {
       .def("contains", [](EntryTable& table, py::handle id) { return table.slot_of(id.ptr()) != Registry::kNone; })
       .def("size", [](EntryTable& table) { return table.core().size(); })
       .def("ids", stored_ids)
+      .def("static_fingerprint", static_fingerprint,
+           "Identifies all fields but heartbeat and version. Raises KeyError.")
       .def("find", find_by_capability)
       .def("all",
            [](EntryTable& table, double now) { return visible_entries(table, table.core().slots(), to_us(now)); })
@@ -235,11 +246,12 @@ py::list gossip_round(EntryTable& table, double now, std::uint64_t seed) {
 }
 
 [[gnu::cold]] void bind_gossip(py::class_<EntryTable>& type) {
-  type.def("on_gossip", [](EntryTable& table, py::handle from, py::handle message,
-                           double now) { return on_gossip(table, from, message, to_us(now)); })
+  type.def("on_gossip", [](EntryTable& table, py::handle from, py::handle message, double now,
+                           TrustedHeartbeats* trusted) { return on_gossip(table, from, message, to_us(now), trusted); })
       .def("round", gossip_round<&registry::Gossip::round>)
       .def("anti_entropy", gossip_round<&registry::Gossip::anti_entropy>)
-      .def("decode", decode_entries)
+      .def("decode", [](EntryTable& table, const py::list& entries, double now,
+                        TrustedHeartbeats& trusted) { return decode_entries(table, entries, to_us(now), trusted); })
       .def("nodes",
            [](EntryTable& table) {
              const auto& nodes = table.gossip().known_nodes();
@@ -331,6 +343,9 @@ EntryTable* table_of(PyObject* object) {
 }
 
 [[gnu::cold]] void register_entry_table(py::module_& module) {
+  py::class_<TrustedHeartbeats>(module, "TrustedHeartbeats", py::is_final())
+      .def(py::init<const std::optional<py::list>&>())
+      .def_property_readonly("renewed", &TrustedHeartbeats::renewed);
   // Entries can reference their registry, so the collector has to see them.
   py::class_<EntryTable> type(module, "EntryTable", py::custom_type_setup(&enable_gc<EntryTable>), py::is_final());
   type.def(py::init(&make_table));

@@ -30,13 +30,18 @@ bool read_hex(PyObject* value, std::uint64_t& out) {
   return error == std::errc() && end == text.data() + text.size();
 }
 
-// Reads the value of the key `stamps`; false if it is invalid. `sketch` keeps the text that `out` points to.
-bool read_stamps(py::handle stamps, Gossip::Digest& out, py::object& sketch) {
+// Reads the value of the key `stamps`; false if it is invalid. `sketch` and `heartbeats` keep the texts that `out`
+// points to.
+bool read_stamps(py::handle stamps, Gossip::Digest& out, py::object& sketch, py::object& heartbeats) {
   if (!PyDict_Check(stamps.ptr())) {
     return false;
   }
   sketch = item_of(stamps, "sketch");
   if (sketch && !view_of_text(sketch.ptr(), out.sketch.emplace())) {
+    return false;
+  }
+  heartbeats = item_of(stamps, "heartbeats");
+  if (heartbeats && !view_of_text(heartbeats.ptr(), out.heartbeats.emplace())) {
     return false;
   }
   if (const py::object want = item_of(stamps, "want")) {
@@ -50,6 +55,7 @@ bool read_stamps(py::handle stamps, Gossip::Digest& out, py::object& sketch) {
       }
     }
   }
+  out.accepts_heartbeats = item_of(stamps, "accepts_heartbeats").ptr() == Py_True;
   out.all = item_of(stamps, "all").ptr() == Py_True;
   return true;
 }
@@ -58,6 +64,12 @@ py::dict stamps_of(const Gossip::Effect& effect) {
   py::dict stamps;
   if (effect.sketch) {
     stamps["sketch"] = *effect.sketch;
+  }
+  if (effect.accepts_heartbeats) {
+    stamps["accepts_heartbeats"] = true;
+  }
+  if (effect.heartbeats) {
+    stamps["heartbeats"] = *effect.heartbeats;
   }
   if (!effect.want.empty()) {
     py::list want;
@@ -121,7 +133,8 @@ void read_entries(EntryTable& table, PyObject* entries, Take&& take) {
   }
 }
 
-py::list on_digest(EntryTable& table, const std::string& from, py::handle message, std::int64_t now) {
+py::list on_digest(EntryTable& table, const std::string& from, py::handle message, std::int64_t now,
+                   TrustedHeartbeats* trusted) {
   Gossip::Digest digest;
   const py::object versions = item_of(message, "digest");
   const py::object stamps = item_of(message, "stamps");
@@ -130,8 +143,9 @@ py::list on_digest(EntryTable& table, const std::string& from, py::handle messag
     return py::list();
   }
   py::object sketch;
+  py::object heartbeats;
   const bool has_stamps = table.options().gossip.extended_digest && stamps;
-  if (has_stamps && !read_stamps(stamps, digest, sketch)) {
+  if (has_stamps && !read_stamps(stamps, digest, sketch, heartbeats)) {
     table.core().count_refusal(Refusal::invalid_sketch);
     digest = {};
   }
@@ -148,10 +162,37 @@ py::list on_digest(EntryTable& table, const std::string& from, py::handle messag
       table.core().count_refusal(number ? Refusal::out_of_range : Refusal::wrong_type);
     }
   }
-  return messages_of(table, table.gossip().on_digest(table.core(), from, digest, now), now);
+  return messages_of(table, table.gossip().on_digest(table.core(), from, digest, now, trusted), now);
+}
+
+bool is_trusted_heartbeat(EntryTable& table, const EntryReader& reader, const TrustedHeartbeats& trusted) {
+  const EntryTable::Slot slot = table.core().find(reader.id());
+  return slot != registry::Registry::kNone && trusted.allows(table.core().entry(slot)) &&
+         crdt::same_but_heartbeat(table.core().entry(slot).view(), reader.view());
 }
 
 }  // namespace
+
+TrustedHeartbeats::TrustedHeartbeats(const std::optional<py::list>& keys) {
+  if (!keys) {
+    return;
+  }
+  auto& trusted = keys_.emplace();
+  for (const py::handle key : *keys) {
+    if (std::string_view text; view_of_text(key.ptr(), text)) {
+      trusted.emplace(text);
+    }
+  }
+}
+
+bool TrustedHeartbeats::allows(const crdt::Entry& stored) const {
+  const crdt::EntryView view = stored.view();
+  return stored.is_signed() && view.has_public_key && (!keys_ || keys_->contains(view.public_key));
+}
+
+void TrustedHeartbeats::note_renewed(const crdt::Entry& stored) {
+  renewed_[py::str(stored.entity_id())] = py::str(stored.view().public_key);  // strs never start a collection
+}
 
 std::vector<EntryTable::Found> unexpired(EntryTable& table, std::int64_t now) {
   std::vector<EntryTable::Found> found;
@@ -183,13 +224,17 @@ py::list wire_of(EntryTable& table, const std::vector<EntryTable::Found>& found)
   return list;
 }
 
-py::list decode_entries(EntryTable& table, const py::list& entries) {
+py::list decode_entries(EntryTable& table, const py::list& entries, std::int64_t now, TrustedHeartbeats& trusted) {
+  table.sync();
   py::list list;
-  read_entries(table, entries.ptr(), [&](const EntryReader& reader) {
+  read_entries(table, entries.ptr(), [&](EntryReader& reader) {
     if (const Refusal refusal = check(reader.view(), table.options().registry.limits); refusal != Refusal::none) {
       table.core().count_refusal(refusal);
-    } else {
+    } else if (!is_trusted_heartbeat(table, reader, trusted)) {
       list.append(steal_or_raise(new_entry(reader.view(), reader.id().hash)));
+    } else if (const auto merged = table.merge_read(reader, now);
+               merged.change == registry::Registry::Change::changed && table.core().occupied(merged.slot)) {
+      trusted.note_renewed(table.core().entry(merged.slot));  // a finalizer may have removed it during the merge
     }
   });
   return list;
@@ -214,7 +259,8 @@ py::list messages_of(EntryTable& table, const std::vector<Gossip::Effect>& effec
   return list;
 }
 
-py::list on_gossip(EntryTable& table, py::handle from, py::handle message, std::int64_t now) {
+py::list on_gossip(EntryTable& table, py::handle from, py::handle message, std::int64_t now,
+                   TrustedHeartbeats* trusted) {
   table.sync();
   std::string_view sender;
   if (!PyDict_Check(message.ptr()) || !view_of_text(from.ptr(), sender)) {
@@ -228,7 +274,7 @@ py::list on_gossip(EntryTable& table, py::handle from, py::handle message, std::
   }
   table.gossip().note_node(sender, now);
   if (kind == "gossip_digest") {
-    return on_digest(table, std::string(sender), message, now);
+    return on_digest(table, std::string(sender), message, now, trusted);
   }
   if (const py::object entries = item_of(message, "entries"); entries && PyList_Check(entries.ptr())) {
     read_entries(table, entries.ptr(), [&](EntryReader& reader) { table.merge_read(reader, now); });

@@ -159,6 +159,10 @@ Winner v1_2_winner(const EntryView& mine, const EntryView& theirs) {
   return mine.node_id > theirs.node_id ? Winner::mine : Winner::theirs;
 }
 
+bool same_but_heartbeat(const EntryView& a, const EntryView& b) {
+  return a.version == b.version && signatures_of(a) == signatures_of(b) && compare_keys(a, b) == 0;
+}
+
 std::array<std::uint8_t, 32> content_digest(const EntryView& entry) { return Encoder(entry).digest(); }
 
 std::uint64_t fingerprint(const EntryView& entry) {

@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "peercore/base/assert.hpp"
+#include "peercore/registry/heartbeat_list.hpp"
 
 namespace peercore::registry {
 namespace {
@@ -49,13 +50,56 @@ std::vector<Slot> with_fingerprints(Registry& registry, std::int64_t now_us, std
 
 // Returns the level of the smallest larger sketch that can probably decode the difference, or kLevels if none can.
 // Each level that is skipped saves a message.
-std::size_t level_after(const Sketch& ours, const Sketch& theirs) {
-  const std::size_t differences = ours.estimate(theirs);
+std::size_t level_after(const Sketch& theirs, std::size_t differences) {
   std::size_t level = theirs.level() + 1;
   while (level < Sketch::kLevels && differences > Sketch::kSizes[level] * 2 / 3) {
     ++level;
   }
   return level;
+}
+
+// v1.2's merge rule lets the last copy win, so it cannot merge a heartbeat apart from its entry.
+bool uses_heartbeat_lists(const Registry& registry) { return registry.config().merge_policy == MergePolicy::join; }
+
+// The two lists cost 80 bytes for each entry. A sketch costs about 300 for each difference, with the entries it finds.
+bool lists_are_cheaper(const Registry& registry, std::size_t differences) { return differences > registry.size() / 4; }
+
+// Returns a peer's heartbeat list, sorted by fingerprint. Counts what it refuses.
+std::optional<std::vector<ListedHeartbeat>> read_heartbeats(Registry& registry, std::string_view text) {
+  const std::size_t limit = std::max(registry.size(), registry.config().limits.max_entries);
+  if (text.size() / kListedHeartbeatChars > limit) {
+    registry.count_refusal(Refusal::too_many_entries);
+    text = text.substr(0, limit * kListedHeartbeatChars);
+  }
+  auto list = decode_heartbeats(text);
+  if (list) {
+    std::sort(list->begin(), list->end(),
+              [](const auto& a, const auto& b) { return a.static_fingerprint < b.static_fingerprint; });
+  } else {
+    registry.count_refusal(Refusal::invalid_sketch);
+  }
+  return list;
+}
+
+// Returns the item of a sorted list that differs from a stored entry at most by heartbeats, or null.
+const ListedHeartbeat* find_listed(Registry& registry, Slot slot, const std::vector<ListedHeartbeat>& list) {
+  const std::uint64_t wanted = registry.static_fingerprint(slot);
+  const auto item = std::partition_point(list.begin(), list.end(),
+                                         [&](const auto& each) { return each.static_fingerprint < wanted; });
+  if (item == list.end() || item->static_fingerprint != wanted) {
+    return nullptr;
+  }
+  // A signature covers the version, so another version is another entry.
+  const crdt::Entry& entry = registry.entry(slot);
+  return entry.is_signed() && entry.version() != item->version ? nullptr : &*item;
+}
+
+bool equals_listed(const crdt::Entry& entry, const ListedHeartbeat& item) {
+  return entry.version() == item.version && entry.view().last_heartbeat == item.last_heartbeat;
+}
+
+bool is_newer_than_listed(const crdt::Entry& entry, const ListedHeartbeat& item) {
+  return entry.version() > item.version || entry.last_heartbeat_us() > item.last_heartbeat.us;
 }
 
 // Whether an entry goes to a peer whose digest lists it with `version`. Of two copies with equal stamps, v1.2 keeps the
@@ -268,12 +312,30 @@ void Gossip::note_sketch_sent(std::string_view node, std::int64_t now_us) {
   }
 }
 
-Gossip::Effect Gossip::digest_to(std::string_view node, bool versions, const std::optional<std::string>& sketch) const {
+Gossip::Effect Gossip::digest_to(const Registry& registry, std::string_view node, bool versions,
+                                 const std::optional<std::string>& sketch) const {
   Effect effect;
   effect.to = node;
   effect.versions = versions;
   effect.stamps = options_.extended_digest;
   effect.sketch = sketch;
+  effect.accepts_heartbeats = sketch && uses_heartbeat_lists(registry);
+  return effect;
+}
+
+Gossip::Effect Gossip::heartbeats_to(Registry& registry, std::string_view node, const HeartbeatFilter* filter,
+                                     std::int64_t now_us) const {
+  std::vector<ListedHeartbeat> list;
+  list.reserve(registry.size());
+  for (const Slot slot : all_entries(registry, now_us)) {
+    const crdt::Entry& entry = registry.entry(slot);
+    list.push_back({.static_fingerprint = registry.static_fingerprint(slot),
+                    .last_heartbeat = entry.view().last_heartbeat,
+                    .version = entry.version(),
+                    .needs_entry = filter != nullptr && !filter->allows(entry)});
+  }
+  Effect effect = digest_to(registry, node, false, std::nullopt);
+  effect.heartbeats = encode_heartbeats(list);
   return effect;
 }
 
@@ -286,11 +348,11 @@ std::vector<Gossip::Effect> Gossip::round(Registry& registry, std::int64_t now_u
   Effects effects;
   for (const std::string* node : nodes) {
     const bool understands = options_.extended_digest && peers_.find(*node)->second.understands_stamps;
-    effects.push_back(digest_to(*node, !understands, sketch));
+    effects.push_back(digest_to(registry, *node, !understands, sketch));
     note_sketch_sent(*node, now_us);
   }
   if (known_.empty()) {
-    effects.push_back(digest_to({}, true, sketch));
+    effects.push_back(digest_to(registry, {}, true, sketch));
   }
   return effects;
 }
@@ -300,9 +362,9 @@ std::vector<Gossip::Effect> Gossip::anti_entropy(Registry& registry, std::int64_
   const std::string_view node = nodes.empty() ? std::string_view() : std::string_view(*nodes.front());
   note_sketch_sent(node, now_us);
   const std::optional<std::string> sketch = smallest_sketch(registry, now_us);
-  Effects effects{digest_to(node, true, sketch)};
+  Effects effects{digest_to(registry, node, true, sketch)};
   if (options_.can_broadcast && !node.empty()) {
-    effects.push_back(digest_to({}, true, sketch));
+    effects.push_back(digest_to(registry, {}, true, sketch));
   }
   return effects;
 }
@@ -322,10 +384,11 @@ void Gossip::send_entries(std::string_view to, const Slots& slots, Effects& out)
 }
 
 std::vector<Gossip::Effect> Gossip::on_digest(Registry& registry, std::string_view from, const Digest& digest,
-                                              std::int64_t now_us) {
+                                              std::int64_t now_us, HeartbeatFilter* filter) {
   note_node(from, now_us);
   const bool stamps = digest.stamps && options_.extended_digest;
-  if (const auto peer = peers_.find(from); peer != peers_.end()) {
+  // A reply with versions never has `stamps`, whatever its sender understands.
+  if (const auto peer = peers_.find(from); peer != peers_.end() && (stamps || !digest.reply)) {
     peer->second.understands_stamps = stamps;
   }
   Effects effects;
@@ -337,9 +400,13 @@ std::vector<Gossip::Effect> Gossip::on_digest(Registry& registry, std::string_vi
     on_want(registry, from, digest, now_us, effects);
     return effects;
   }
+  if (stamps && digest.heartbeats && uses_heartbeat_lists(registry)) {
+    on_heartbeats(registry, from, digest, filter, now_us, effects);
+    return effects;
+  }
   if (stamps && digest.sketch) {
     if (const auto theirs = Sketch::decode(*digest.sketch)) {
-      on_sketch(registry, from, *theirs, now_us, effects);
+      on_sketch(registry, from, *theirs, digest.accepts_heartbeats, filter, now_us, effects);
       return effects;
     }
     registry.count_refusal(Refusal::invalid_sketch);
@@ -351,30 +418,86 @@ std::vector<Gossip::Effect> Gossip::on_digest(Registry& registry, std::string_vi
   return effects;
 }
 
-void Gossip::on_sketch(Registry& registry, std::string_view from, const Sketch& theirs, std::int64_t now_us,
-                       Effects& out) {
+void Gossip::on_sketch(Registry& registry, std::string_view from, const Sketch& theirs, bool accepts_heartbeats,
+                       const HeartbeatFilter* filter, std::int64_t now_us, Effects& out) {
+  if (theirs == Sketch(theirs.level())) {  // the peer has just started, and has no entries
+    send_entries(from, all_entries(registry, now_us), out);
+    return;
+  }
   const Sketch& ours = registry.sketch(theirs.level(), now_us);
-  Effect response = digest_to(from, false, std::nullopt);
-  response.reply = true;
   if (auto differences = ours.differences(theirs)) {
     send_entries(from, with_fingerprints(registry, now_us, std::move(differences->mine)), out);
     if (!differences->theirs.empty()) {
+      Effect response = digest_to(registry, from, false, std::nullopt);
+      response.reply = true;
       response.want = std::move(differences->theirs);
       out.push_back(std::move(response));
     }
     return;
   }
-  const std::size_t level = level_after(ours, theirs);
-  if (level < Sketch::kLevels) {
-    response.sketch = registry.sketch(level, now_us).encode();
+  const std::size_t differences = ours.estimate(theirs);
+  const std::size_t level = level_after(theirs, differences);
+  const bool overflows = level == Sketch::kLevels;
+  if (accepts_heartbeats && uses_heartbeat_lists(registry) && (overflows || lists_are_cheaper(registry, differences))) {
+    out.push_back(heartbeats_to(registry, from, filter, now_us));
+  } else if (overflows) {
+    on_overflow(registry, from, now_us, out);
+  } else {
+    out.push_back(digest_to(registry, from, false, registry.sketch(level, now_us).encode()));
+    out.back().reply = true;
     note_sketch_sent(from, now_us);
-    out.push_back(std::move(response));
+  }
+}
+
+// The difference fits no sketch, and the peer takes no heartbeat list.
+void Gossip::on_overflow(Registry& registry, std::string_view from, std::int64_t now_us, Effects& out) const {
+  const Slots shared = all_entries(registry, now_us);
+  // Neither a heartbeat nor a removal changes the version of a signed entry, and an empty list would ask for nothing.
+  const auto is_signed = [&](Slot slot) { return registry.entry(slot).is_signed(); };
+  if (!shared.empty() && std::none_of(shared.begin(), shared.end(), is_signed)) {
+    out.push_back(digest_to(registry, from, true, std::nullopt));  // not a `reply`, so the peer can send its versions
     return;
   }
   // The request goes before our entries, or the peer would include them in its response.
-  response.all = true;
-  out.push_back(std::move(response));
-  send_entries(from, all_entries(registry, now_us), out);
+  Effect request = digest_to(registry, from, false, std::nullopt);
+  request.reply = request.all = true;
+  out.push_back(std::move(request));
+  send_entries(from, shared, out);
+}
+
+// Takes the newer heartbeats, and sends the entries that the peer lacks. Our own list then does the same for the peer.
+void Gossip::on_heartbeats(Registry& registry, std::string_view from, const Digest& digest, HeartbeatFilter* filter,
+                           std::int64_t now_us, Effects& out) const {
+  const auto list = read_heartbeats(registry, digest.heartbeats.value_or(""));
+  if (!list) {
+    return;
+  }
+  Slots to_send;
+  std::size_t agreed = 0;
+  for (const Slot slot : all_entries(registry, now_us)) {
+    const crdt::Entry& entry = registry.entry(slot);
+    const ListedHeartbeat* const item = find_listed(registry, slot, *list);
+    if (item == nullptr) {
+      to_send.push_back(slot);
+      continue;
+    }
+    if (!equals_listed(entry, *item) && (filter == nullptr || filter->allows(entry))) {
+      const Registry::Merged merged = registry.merge_heartbeat(slot, item->last_heartbeat, item->version, now_us);
+      if (merged.change == Registry::Change::changed && filter != nullptr) {
+        filter->note_renewed(entry);
+      }
+    }
+    if (equals_listed(entry, *item)) {
+      ++agreed;
+    } else if (item->needs_entry && is_newer_than_listed(entry, *item)) {
+      to_send.push_back(slot);
+    }
+  }
+  send_entries(from, to_send, out);
+  if (agreed < list->size() && !digest.reply) {
+    out.push_back(heartbeats_to(registry, from, filter, now_us));
+    out.back().reply = true;
+  }
 }
 
 // The peer took the fingerprints from our sketch, and a heartbeat since then has changed its entry's fingerprint. This
@@ -416,7 +539,7 @@ void Gossip::on_versions(Registry& registry, std::string_view from, const Digest
   }
   send_entries(from, entries_to_gossip(registry, now_us, [&](Slot slot) { return !withheld.contains(slot); }), out);
   if ((lacking || !unlisted.empty()) && !digest.reply) {
-    Effect response = digest_to(from, true, std::nullopt);
+    Effect response = digest_to(registry, from, true, std::nullopt);
     response.unlisted = std::move(unlisted);
     response.stamps = false;
     response.reply = true;

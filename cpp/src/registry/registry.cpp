@@ -64,6 +64,7 @@ void Registry::replace(Slot slot, const crdt::EntryView& entry) {
   entry_bytes_ += fresh.text_bytes() - held.text_bytes();
   reindex(slot, fresh.view());
   held = std::move(fresh);
+  forget_static_fingerprint(slot);
   rearm(slot);
   touch(slot);
 }
@@ -100,6 +101,7 @@ crdt::Entry Registry::erase(Slot slot) {
   entry_bytes_ -= record.entry.text_bytes();
   crdt::Entry gone = std::move(record.entry);
   table_.erase(slot);
+  forget_static_fingerprint(slot);
   PEERCORE_ASSERT(order_.size() == table_.size() && lapsed_.size() <= table_.size());
   ++revision_;
   return gone;
@@ -113,6 +115,19 @@ std::uint64_t Registry::fingerprint(Slot slot) {
   return record.fingerprint;
 }
 
+std::uint64_t Registry::static_fingerprint(Slot slot) {
+  if (slot >= static_fingerprints_.size()) {
+    static_fingerprints_.resize(std::max<std::size_t>(slot + 1, table_.size()));
+  }
+  if (static_fingerprints_[slot] == 0) {
+    crdt::EntryView view = entry(slot).view();
+    view.last_heartbeat = {};
+    view.version = 0;
+    static_fingerprints_[slot] = crdt::fingerprint(view);
+  }
+  return static_fingerprints_[slot];
+}
+
 std::size_t Registry::memory_bytes() const noexcept {
   std::size_t cells = 0;
   for (const Sketch& sketch : sketches_) {
@@ -121,7 +136,7 @@ std::size_t Registry::memory_bytes() const noexcept {
   constexpr std::size_t kCellBytes = 16;
   return table_.memory_bytes() + order_.memory_bytes() + capabilities_.memory_bytes() + expiry_.memory_bytes() +
          lapsed_.memory_bytes() + node_clock_.memory_bytes() + cells * kCellBytes + dirty_.capacity() * sizeof(Slot) +
-         entry_bytes_;
+         static_fingerprints_.capacity() * sizeof(std::uint64_t) + entry_bytes_;
 }
 
 // ---- the table and its indexes
@@ -152,6 +167,7 @@ void Registry::overwrite(Slot slot, const crdt::EntryView& entry) {
     held = crdt::Entry(entry);
   }
   entry_bytes_ += held.text_bytes() - before;
+  forget_static_fingerprint(slot);
   rearm(slot);
   touch(slot);
 }
@@ -187,6 +203,13 @@ void Registry::touch(Slot slot) {
   if (dirty_.size() > 2 * table_.size() + kSpareChanges) {  // sketches are no longer requested
     sketches_.clear();
     dirty_ = {};
+  }
+}
+
+// After every change of more than an entry's heartbeat and version.
+void Registry::forget_static_fingerprint(Slot slot) noexcept {
+  if (slot < static_fingerprints_.size()) {
+    static_fingerprints_[slot] = 0;
   }
 }
 

@@ -70,6 +70,14 @@ Registry::Merged Registry::merge(Slot slot, const KeyView& id, const crdt::Entry
   return {.change = changed ? Change::changed : Change::none, .slot = slot};
 }
 
+Registry::Merged Registry::merge_heartbeat(Slot slot, ZonedTime last_heartbeat, std::int64_t version,
+                                           std::int64_t now_us) {
+  crdt::Entry copy(entry(slot).view());
+  copy.set_last_heartbeat(last_heartbeat);
+  copy.set_version(version);
+  return merge(slot, key(slot), copy.view(), now_us);
+}
+
 Registry::Merged Registry::register_local(const KeyView& id, const crdt::EntryView& entry, std::int64_t now_us) {
   crdt::EntryView fresh = entry;
   fresh.node_id = config_.node_id;

@@ -15,6 +15,7 @@ import json
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Dict, List, Optional, Tuple  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
@@ -429,7 +430,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         if self._gate.enabled or _METHODS.overridden(self, "merge_entry", "_request_updates", "get_entries_since"):
             self._on_gossip_in_python(from_node, plain_message(message))
         else:
-            self._send(self._table.on_gossip(from_node, message, self._clock()))
+            self._send(self._table.on_gossip(from_node, message, self._clock(), None))
         self._refusals.log_new(from_node, refused)
 
     def add_gossip_callback(self, callback: GossipCallback) -> None:
@@ -506,7 +507,8 @@ class DistributedRegistry(_core.DistributedRegistry):
         now = self._clock()
         seed = _seed()
         messages = [(self.node_id, {})] if self._to_self else self._table.round(now, seed)
-        if self._to_self or _METHODS.overridden(self, "get_digest"):
+        # A node that responds in Python reads neither sketches nor heartbeat lists, so it must not ask for them.
+        if self._to_self or _METHODS.overridden(self, "get_digest", "_request_updates", "get_entries_since"):
             messages = [
                 (node_id, {"type": "gossip_digest", "digest": self.get_digest(), "round": 0}) for node_id, _ in messages
             ]
@@ -642,27 +644,39 @@ class DistributedRegistry(_core.DistributedRegistry):
         plain = message or {"type": ""}
         kind = plain["type"]
         wire = plain.get("entries")
-        digest = plain_digest(plain.get("digest"))
         responds_in_python = _METHODS.overridden(self, "_request_updates", "get_entries_since")
+        digest = plain_digest(plain.get("digest")) if responds_in_python else None
         if kind == "gossip_entries" and wire is not None:
             self._table.note_node(from_node, self._clock())
             self._take_entries(from_node, wire)
-        elif kind == "gossip_digest" and digest is not None and responds_in_python:
+        elif kind == "gossip_digest" and digest is not None:
             self._table.note_node(from_node, self._clock())
             for _ in range(dict.__len__(plain["digest"]) - len(digest)):  # the items that `plain_digest` has dropped
                 self._table.count_rejected("wrong_type")
             self._request_updates(from_node, digest)
         else:
-            self._send(self._table.on_gossip(from_node, message, self._clock()))
+            with self._trusted_heartbeats() as trusted:
+                responses = self._table.on_gossip(from_node, message, self._clock(), trusted)
+            self._send(responses)
+
+    def _trusted_heartbeats(self) -> AbstractContextManager[_core.TrustedHeartbeats]:
+        """Return the filter for the heartbeats that bypass the validator and `merge_entry`."""
+        return self._gate.heartbeats(skip_checks=not (self._v1_2 or _METHODS.overridden(self, "merge_entry")))
+
+    def _decode(self, wire: list[Any]) -> list[RegistryEntry]:
+        """Merge the received entries that are trusted heartbeats, and return the other valid ones."""
+        with self._trusted_heartbeats() as trusted:
+            return self._table.decode(wire, self._clock(), trusted)
 
     def _take_entries(self, from_node: str, wire: list[Any]) -> None:
         """Merge received entries. If their signatures must be checked, do that in a background task."""
         size = max(1, list.__len__(wire))  # a subclass could report any length
         if not self._gate.enabled:
-            self._merge_each(self._table.decode(wire))
+            self._merge_each(self._decode(wire))
         # The table's size is extra allowance. Otherwise copies of known entries would crowd out new ones.
         elif self._checks.has_room(size - self._table.size()):
-            self._checks.run(self._verify_and_merge(from_node, self._table.decode(wire)), size)
+            if entries := self._decode(wire):
+                self._checks.run(self._verify_and_merge(from_node, entries), len(entries))
         else:
             self._table.count_rejected("too_many_entries")
 

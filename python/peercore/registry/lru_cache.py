@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import OrderedDict
+from collections.abc import Iterable
 from typing import Any
 
 
@@ -28,9 +29,14 @@ class LRUCache:
 
     def set(self, key: str, value: Any) -> None:
         """Store a value as the most recently used. If the cache is full, drop the least recently used value."""
+        self.set_many([(key, value)])
+
+    def set_many(self, items: Iterable[tuple[str, Any]]) -> None:
+        """Do what `set` does for each pair of key and value."""
         with self._lock:
-            self._values[key] = value
-            self._values.move_to_end(key)
+            for key, value in items:
+                self._values[key] = value
+                self._values.move_to_end(key)
             while len(self._values) > self.maxsize:
                 self._values.popitem(last=False)
 

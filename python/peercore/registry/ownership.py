@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
+from itertools import repeat
 from typing import Any
 
 from peercore import _core
@@ -38,6 +39,10 @@ class Owners:
         key = _key_of(entry)
         if key is not None:
             self._keys.set(entry.entity_id, (key, self._clock()))
+
+    def note_renewed(self, keys: dict[str, str]) -> None:
+        """Remember the keys of stored entries that have just had a heartbeat. `keys` has them by agent id."""
+        self._keys.set_many(zip(keys, zip(keys.values(), repeat(self._clock())), strict=True))
 
     def admit(self, entry: Any) -> bool:
         """Return whether the entry comes from the agent's owner, or there is none.

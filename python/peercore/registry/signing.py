@@ -107,13 +107,6 @@ class OwnSignatures:
             )
         self._signed[entry.entity_id] = (entry, self._signed_state(entry))
 
-    def _signed_state(self, entry: RegistryEntry) -> tuple[Any, ...]:
-        """Return the bytes to sign and both signatures. The bytes are None if the entry cannot be signed."""
-        try:
-            message = self._message(entry)
-        except ValueError:
-            message = None
-        return message, entry.signature, entry.signature_v2
-
-    def _message(self, entry: Any) -> bytes:
-        return self._signer._verifier.message(entry, self._public_key)
+    def _signed_state(self, entry: RegistryEntry) -> tuple[int, int]:
+        """Return what changes with any field of a stored entry except its heartbeat, and with its signatures."""
+        return self._table.static_fingerprint(entry.entity_id), entry.version

@@ -2,15 +2,17 @@
 
 Any node could forge an entry. If the registry has a validator, a signature must be valid, and must come from the key
 that owns the agent (see `ownership`). Signatures are slow to check, so `verify` checks batches off the event loop.
+Most received entries are only heartbeats of stored ones, and the core merges those without a check.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
+from peercore import _core
 from peercore.registry.options import Validator
 from peercore.registry.ownership import Owners, is_signed
 
@@ -48,6 +50,21 @@ class SignatureGate:
         """Note that an entry which was let in is stored now."""
         if self._validator is not None:
             self._owners.note(entry)
+
+    @contextlib.contextmanager
+    def heartbeats(self, skip_checks: bool) -> Iterator[_core.TrustedHeartbeats]:
+        """Give the table the filter for one message, and then renew the ownership of the agents that it let through.
+
+        Without `skip_checks`, the filter lets no heartbeat through.
+        """
+        if self._validator is None or not skip_checks:
+            yield _core.TrustedHeartbeats([])
+            return
+        from peercore.registry.validator import keys_trusted_again  # registries without a validator are spared this
+
+        trusted = _core.TrustedHeartbeats(keys_trusted_again(self._validator))
+        yield trusted
+        self._owners.note_renewed(trusted.renewed)
 
     def _is_valid(self, entry: Any) -> bool:
         try:

@@ -11,7 +11,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Optional, Set, TypeVar  # noqa: UP035  # v1.2's annotations
+from typing import Any, Optional, Set, TypeVar, cast  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
 from peercore.base.logs import get_logger
@@ -36,6 +36,7 @@ _Entry = TypeVar("_Entry")
 _FAILED = "Signature verification failed"
 _UNSIGNED = "Missing signature"
 _MALFORMED = "Malformed entry"
+_PLAIN_SETS = (set, frozenset)
 
 
 @dataclass
@@ -284,7 +285,22 @@ class EntrySignatureValidator:
         return f"<{type(self).__name__} scheme={self.signature_scheme} trusted_keys={trusted}>"
 
 
-_METHODS = Originals(EntrySignatureValidator, "validate_entry")
+_METHODS = Originals(EntrySignatureValidator, "validate_entry", "validate_entries")
+
+
+def keys_trusted_again(validator: object) -> list[str] | None:
+    """Return the keys whose entries would pass `validator` again if they passed it once. None stands for all keys.
+
+    The list is empty for a validator with code of the application's, which may give another result at any time.
+    """
+    if not issubclass(type(validator), EntrySignatureValidator):  # `isinstance` would believe a mock or a proxy
+        return []
+    ours = cast("EntrySignatureValidator", validator)
+    if _METHODS.overridden(ours, "validate_entry", "validate_entries") or type(ours.trusted_keys) not in _PLAIN_SETS:
+        return []
+    if ours.allow_unsigned_dev:  # a stub signature may have passed under a key that has become trusted since
+        return []
+    return list(ours.trusted_keys) if ours._restricts_keys() else None
 
 
 def _result(valid: bool, cached: bool = False) -> ValidationResult:

@@ -1,12 +1,15 @@
 // What a digest is answered with, and that every exchange ends.
 
+#include <array>
 #include <cstdint>
 #include <string>
 #include <tuple>
 #include <utility>
+#include <vector>
 
 #include "gmock/gmock.h"
 #include "gtest/gtest.h"
+#include "peercore/registry/heartbeat_list.hpp"
 #include "registry/gossip_exchange.hpp"
 
 namespace peercore::registry {
@@ -90,6 +93,9 @@ TEST(GossipSketch, ALargerOneFollowsWhereItDoesNotDo) {
 TEST(GossipSketch, SizesThatCannotDoAreLeftOut) {
   GossipNode self = node();
   GossipNode other = node("other");
+  other.ignore_heartbeat_lists();
+  store(self, values("both"));
+  store(other, values("both"));
   store_many(self, "mine", 1500);
   Numbers numbers(10);
   auto answers = self.receive(other.round(kNow, numbers.function())[0], kNow);
@@ -99,10 +105,43 @@ TEST(GossipSketch, SizesThatCannotDoAreLeftOut) {
   EXPECT_EQ(shared(self), shared(other));
 }
 
-TEST(GossipSketch, BeyondTheLargestEverythingIsExchanged) {
+TEST(GossipSketch, BeyondTheLargestVersionsFindWhatIsNewer) {
   GossipNode self = node();
   GossipNode other = node("other");
-  store_many(self, "mine", 2500);
+  other.ignore_heartbeat_lists();
+  for (std::size_t i = 0; i < 9000; ++i) {
+    store(self, values(test::numbered("agent", i), i % 3 == 0 ? 2 : 1, "third"));
+    store(other, values(test::numbered("agent", i), i % 3 == 1 ? 2 : 1, "third"));
+  }
+  const Traffic traffic = exchange(other, self);
+  EXPECT_EQ(traffic.digests, 3U) << "the sketch, and the versions of each";
+  EXPECT_EQ(traffic.entries, 6000U);
+  EXPECT_EQ(shared(self), shared(other));
+  Numbers numbers(11);
+  for (const Message& digest : self.round(kNow, numbers.function())) {
+    EXPECT_EQ(digest.versions.empty(), digest.to == "other") << "its reply had no stamps, but it understands them";
+  }
+}
+
+TEST(GossipSketch, BeyondTheLargestAnEmptyNodeAsksForEverything) {
+  GossipNode self = node();
+  GossipNode other = node("other");
+  other.ignore_heartbeat_lists();
+  store_many(other, "theirs", 3500);
+  EXPECT_EQ(exchange(other, self).entries, 3500U);
+  EXPECT_EQ(shared(self), shared(other));
+}
+
+// Versions would tell neither their heartbeats nor their removals.
+TEST(GossipSketch, BeyondTheLargestAllSignedEntriesAreExchanged) {
+  GossipNode self = node();
+  GossipNode other = node("other");
+  other.ignore_heartbeat_lists();
+  for (std::size_t i = 0; i < 2500; ++i) {
+    Values mine = values(test::numbered("mine", i));
+    mine.signature = "signature";
+    store(self, mine);
+  }
   store_many(other, "theirs", 3500);
   Numbers numbers(11);
   auto answers = self.receive(other.round(kNow, numbers.function())[0], kNow);
@@ -138,6 +177,134 @@ TEST(GossipSketch, StampsThatAskForNothingGetNothing) {
   EXPECT_THAT(self.receive(message, kNow), IsEmpty());
   message.stamps = false;
   EXPECT_THAT(self.receive(message, kNow), SizeIs(1)) << "v1.2 with an empty registry";
+}
+
+// ---- heartbeat lists
+
+constexpr std::size_t kAgents = 300;
+
+/// Gives both nodes the same agents. Each has had a heartbeat that only one of the two knows of.
+void store_with_heartbeats(GossipNode& a, GossipNode& b, bool is_signed) {
+  for (std::size_t i = 0; i < kAgents; ++i) {
+    Values agent = values(test::numbered("agent", i), 1, "third");
+    if (is_signed) {
+      agent.signature = "signature";
+    }
+    store(i % 2 == 0 ? a : b, agent);
+    agent.last_heartbeat = {kNow, i % 5 == 0 ? 3600 : 0};
+    agent.version += is_signed ? 0 : 1;
+    store(i % 2 == 0 ? b : a, agent);
+  }
+}
+
+Message list_of(const std::vector<ListedHeartbeat>& list) {
+  Message message;
+  message.from = "other";
+  message.stamps = true;
+  message.heartbeats = encode_heartbeats(list);
+  return message;
+}
+
+ListedHeartbeat listed(GossipNode& node, const std::string& id, std::int64_t heartbeat_us, std::int64_t version = 1) {
+  const std::uint64_t fingerprint = node.registry().static_fingerprint(node.registry().find(test::key_of(id)));
+  return {.static_fingerprint = fingerprint, .last_heartbeat = {heartbeat_us, 0}, .version = version};
+}
+
+TEST(GossipHeartbeats, TravelWithoutTheirEntries) {
+  for (const bool is_signed : {false, true}) {
+    GossipNode self = node();
+    GossipNode other = node("other");
+    store_with_heartbeats(self, other, is_signed);
+    const Traffic traffic = exchange(self, other);
+    EXPECT_EQ(traffic.digests, 3U) << "the sketch, and the list of each";
+    EXPECT_EQ(traffic.entries, 0U);
+    EXPECT_EQ(shared(self), shared(other));
+  }
+}
+
+TEST(GossipHeartbeats, OtherChangesTravelAsEntries) {
+  GossipNode self = node();
+  GossipNode other = node("other");
+  store_with_heartbeats(self, other, true);
+  static_cast<void>(exchange(self, other));  // the static fingerprints are cached now
+  store_many(self, "mine", 100);
+  store_many(other, "theirs", 100);
+  Values removed = values("agent7", 2, "third");
+  removed.status = crdt::Status::tombstone;
+  store(self, removed);
+  EXPECT_EQ(exchange(self, other).entries, 201U);
+  EXPECT_EQ(shared(self), shared(other));
+}
+
+TEST(GossipHeartbeats, ANodeThatChecksEntriesGetsTheNewerOnesWhole) {
+  for (const bool begins : {false, true}) {
+    GossipNode self = node();
+    GossipNode other = node("other");
+    self.insist_on_entries();
+    store_with_heartbeats(self, other, true);
+    EXPECT_EQ((begins ? exchange(self, other) : exchange(other, self)).entries, kAgents / 2);
+    EXPECT_EQ(shared(self), shared(other));
+  }
+}
+
+TEST(GossipHeartbeats, AreNotSentToAnOlderReleaseNorUnderTheMergeRuleOfV12) {
+  Config config;
+  config.node_id = "other";
+  config.merge_policy = MergePolicy::v1_2;
+  std::array<GossipNode, 2> others{node("other"), GossipNode(config, options("other"))};
+  others[0].ignore_heartbeat_lists();
+  for (GossipNode& other : others) {
+    GossipNode self = node();
+    store_with_heartbeats(self, other, false);
+    Numbers numbers(12);
+    EXPECT_TRUE(self.receive(other.round(kNow, numbers.function())[0], kNow).at(0).sketch);
+    EXPECT_TRUE(other.receive(self.round(kNow, numbers.function())[0], kNow).at(0).sketch);
+  }
+}
+
+TEST(GossipHeartbeats, AListThatAgreesGetsNoResponseAndAReplyNoList) {
+  GossipNode self = node();
+  store(self, values("agent"));
+  EXPECT_THAT(self.receive(list_of({listed(self, "agent", kNow)}), kNow), IsEmpty());
+  Message behind = list_of({listed(self, "agent", kNow - kSecond)});
+  const auto answers = self.receive(behind, kNow);
+  ASSERT_THAT(answers, SizeIs(1));
+  EXPECT_TRUE(answers[0].reply);
+  EXPECT_EQ(answers[0].heartbeats, encode_heartbeats({listed(self, "agent", kNow)}));
+  behind.reply = true;
+  EXPECT_THAT(self.receive(behind, kNow), IsEmpty());
+}
+
+TEST(GossipHeartbeats, AreRefusedLikeEntriesAndNeverChangeASignedVersion) {
+  GossipNode self = node();
+  Values signed_one = values("signed");
+  signed_one.signature = "signature";
+  store(self, signed_one);
+  store(self, values("ahead"));
+  store(self, values("negative"));
+  const auto before = shared(self);
+  static_cast<void>(self.receive(list_of({listed(self, "signed", kNow, 2), listed(self, "ahead", kNow + 61 * kSecond),
+                                          listed(self, "negative", kNow, -1)}),
+                                 kNow));
+  EXPECT_EQ(shared(self), before);
+  EXPECT_EQ(self.registry().refused(Refusal::heartbeat_ahead), 1U);
+  EXPECT_EQ(self.registry().refused(Refusal::out_of_range), 1U);
+}
+
+TEST(GossipHeartbeats, AMalformedListIsCountedAndALongOneCut) {
+  Config config;
+  config.node_id = "self";
+  config.limits.max_entries = 2;
+  GossipNode self(config, options());
+  store(self, values("agent"));
+  const auto before = shared(self);
+  Message message = list_of({{}, {}, listed(self, "agent", kNow)});
+  static_cast<void>(self.receive(message, kNow));
+  EXPECT_EQ(self.registry().refused(Refusal::too_many_entries), 1U);
+  EXPECT_EQ(shared(self), before);
+  message.heartbeats = "AAAA";
+  EXPECT_THAT(self.receive(message, kNow), IsEmpty());
+  EXPECT_EQ(self.registry().refused(Refusal::invalid_sketch), 1U);
 }
 
 // ---- questions
@@ -357,7 +524,7 @@ void fill(GossipNode& node, Numbers& numbers, std::size_t most) {
 
 class AnyTwo : public ::testing::TestWithParam<std::tuple<bool, bool>> {};
 
-// The first digest and one that answers it; with sketches one of each size and one that asks for entries.
+// The first digest and one that answers it; with sketches one of each size, and then a list of each node.
 TEST_P(AnyTwo, ExchangeEndsAndAgrees) {
   const auto [extended_a, extended_b] = GetParam();
   const bool sketches = extended_a && extended_b;
@@ -370,7 +537,7 @@ TEST_P(AnyTwo, ExchangeEndsAndAgrees) {
     fill(a, numbers, most);
     fill(b, numbers, most);
     for (const Traffic& traffic : {exchange(a, b), exchange(b, a)}) {
-      EXPECT_LE(traffic.digests, sketches ? Sketch::kLevels + 1 : 2U);
+      EXPECT_LE(traffic.digests, sketches ? Sketch::kLevels + 2 : 2U);
       EXPECT_LE(traffic.entry_messages, 4U);
     }
     if (sketches) {

@@ -24,8 +24,15 @@ struct Message {
   bool reply = false;
   bool all = false;
   std::optional<std::string> sketch;
+  bool accepts_heartbeats = false;
+  std::optional<std::string> heartbeats;
   std::vector<std::uint64_t> want;
   std::vector<crdt::Entry> entries;
+};
+
+struct NoHeartbeats final : Gossip::HeartbeatFilter {
+  [[nodiscard]] bool allows(const crdt::Entry& /*stored*/) const override { return false; }
+  void note_renewed(const crdt::Entry& /*stored*/) override {}
 };
 
 /// A registry that gossips: what the bindings are to Python, as plain C++.
@@ -37,6 +44,11 @@ class GossipNode {
   [[nodiscard]] const Registry& registry() const noexcept { return registry_; }
   [[nodiscard]] Gossip& gossip() noexcept { return gossip_; }
   [[nodiscard]] const std::string& id() const noexcept { return registry_.config().node_id; }
+
+  /// Makes it a node of release 0.12.0, which neither offers nor sends heartbeat lists.
+  void ignore_heartbeat_lists() noexcept { knows_heartbeat_lists_ = false; }
+  /// Makes it a node whose application checks every entry, so that it takes no heartbeat from a list.
+  void insist_on_entries() noexcept { insists_on_entries_ = true; }
 
   [[nodiscard]] std::vector<Message> round(std::int64_t now_us, const Gossip::Random& random) {
     return messages(gossip_.round(registry_, now_us, random), now_us);
@@ -65,7 +77,13 @@ class GossipNode {
     if (message.sketch) {
       digest.sketch = *message.sketch;
     }
-    return messages(gossip_.on_digest(registry_, message.from, digest, now_us), now_us);
+    digest.accepts_heartbeats = message.accepts_heartbeats && knows_heartbeat_lists_;
+    if (message.heartbeats && knows_heartbeat_lists_) {
+      digest.heartbeats = *message.heartbeats;
+    }
+    NoHeartbeats none;
+    return messages(gossip_.on_digest(registry_, message.from, digest, now_us, insists_on_entries_ ? &none : nullptr),
+                    now_us);
   }
 
   Registry::Merged merge(const crdt::Entry& entry, std::int64_t now_us) {
@@ -89,6 +107,8 @@ class GossipNode {
       message.reply = effect.reply;
       message.all = effect.all;
       message.sketch = effect.sketch;
+      message.accepts_heartbeats = effect.accepts_heartbeats && knows_heartbeat_lists_;
+      message.heartbeats = effect.heartbeats;
       message.want = effect.want;
       if (effect.versions) {
         message.versions = versions(now_us, {effect.unlisted.begin(), effect.unlisted.end()});
@@ -125,6 +145,8 @@ class GossipNode {
 
   Registry registry_;
   Gossip gossip_;
+  bool knows_heartbeat_lists_ = true;
+  bool insists_on_entries_ = false;
 };
 
 }  // namespace peercore::registry::testing

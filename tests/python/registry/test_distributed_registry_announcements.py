@@ -14,7 +14,7 @@ from waiting import until
 from peercore import Node
 from peercore.registry.announcements import MAX_RECIPIENTS
 from peercore.registry.bootstrap import BootstrapPeer
-from peercore.services.distributed_registry import DistributedRegistry
+from peercore.services.distributed_registry import DistributedRegistry, RegistryEntry
 from peercore.services.entry_validator import EntrySignatureValidator
 
 NEVER = {"gossip_interval": 3600, "anti_entropy_interval": 3600}
@@ -174,7 +174,7 @@ async def test_an_entry_that_is_changed_before_its_batch_has_a_valid_signature(c
         await asyncio.sleep(1)
         await register(owner, "x")
         owner.get_entry("x").capabilities.append("more")
-    assert reader.merge_entry(*reader._table.decode(sent.sent[-1][1]["entries"]))
+    assert reader.merge_entry(RegistryEntry.from_dict(*sent.sent[-1][1]["entries"]))
     assert (ids(reader.find_by_capability("more")), rejected(reader)) == (["x"], {})
 
 

@@ -143,7 +143,7 @@ def test_what_either_lacks_goes_over_in_one_round():
     fill(made.nodes["other"], [3])
     made.round_of("one")
     assert made.last(4) == [
-        ("gossip_digest", ["sketch"]),
+        ("gossip_digest", ["accepts_heartbeats", "sketch"]),
         ("gossip_entries", []),
         ("gossip_digest", ["want"]),
         ("gossip_entries", []),
@@ -324,7 +324,7 @@ async def test_each_round_brings_more_signed_entries():
     empty.add_gossip_callback(lambda _, message: full.on_gossip("empty", message))
     for number in range(6000):
         await full.register_local(str(number), "Agent", "http://agent", [])
-    for known in (2000, 4000, 6000):
+    for known in (2000, 6000):  # twice `max_message_entries` may wait for their check, plus as many as it has
         await empty._do_gossip_round()
         await empty.stop(timeout=60)  # waits for the signature checks
         assert len(empty._entries) == known

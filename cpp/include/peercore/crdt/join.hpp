@@ -33,6 +33,9 @@ struct Joined {
 /// node id is larger. Not associative. Only `mine` or `theirs`. (Bytes of UTF-8 sort as Python sorts code points.)
 [[nodiscard]] Winner v1_2_winner(const EntryView& mine, const EntryView& theirs);
 
+/// Whether two states are equal in every field but `last_heartbeat`, which is the one that no signature covers.
+[[nodiscard]] bool same_but_heartbeat(const EntryView& a, const EntryView& b);
+
 /// SHA-256 over everything but `last_heartbeat`, `version`, signatures and `public_key`. The bytes are in
 /// docs/internals/formats/registry_gossip.md.
 [[nodiscard]] std::array<std::uint8_t, 32> content_digest(const EntryView& entry);

@@ -17,13 +17,16 @@ namespace peercore::registry {
 /// The registry's gossip protocol: it chooses the peers of each round, and responds to their digests. The messages are
 /// v1.2's, but our `gossip_digest` has the extra key `stamps`, which v1.2 ignores:
 ///
-///   sketch   text of a Sketch of the sender's state
-///   want     fingerprints whose entries the sender asks for
-///   all      true: the sender asks for everything (their difference does not fit the largest sketch)
+///   sketch              text of a Sketch of the sender's state
+///   accepts_heartbeats  true, beside a sketch: the response may be a heartbeat list
+///   heartbeats          text of a heartbeat list of the sender's state
+///   want                fingerprints whose entries the sender asks for
+///   all                 true: the sender asks for everything
 ///
 /// A peer that has sent `stamps` gets digests without the list of versions. A round then costs one sketch, and only the
 /// entries that differ are exchanged. Other peers get v1.2's digest. The protocol is push-pull: the receiver of a
-/// digest also requests the entries that it lacks. See docs/internals/formats/registry_gossip.md.
+/// digest also requests the entries that it lacks. When many entries differ, as they do between rounds if every agent
+/// has had a heartbeat, the peers exchange heartbeat lists instead. See docs/internals/formats/registry_gossip.md.
 ///
 /// Not thread-safe. Randomness and time are passed in. Effects are returned, in the order in which they are to be sent.
 class Gossip {
@@ -61,6 +64,8 @@ class Gossip {
     bool versions = false;                 ///< with v1.2's list of id and version
     std::vector<Registry::Slot> unlisted;  ///< left out of that list, so that the peer sends its copies
     std::optional<std::string> sketch;
+    bool accepts_heartbeats = false;
+    std::optional<std::string> heartbeats;
     std::vector<std::uint64_t> want;
     bool all = false;
     bool reply = false;   ///< responds to a digest, and gets another one only if needed
@@ -79,8 +84,20 @@ class Gossip {
     bool reply = false;
     bool stamps = false;
     std::optional<std::string_view> sketch;
+    bool accepts_heartbeats = false;
+    std::optional<std::string_view> heartbeats;
     std::vector<std::uint64_t> want;
     bool all = false;
+  };
+
+  /// Decides which stored entries take a heartbeat from a list. The others take it only from a whole entry, which the
+  /// application can check. Its methods must not change the registry.
+  class HeartbeatFilter {
+   public:
+    virtual ~HeartbeatFilter() = default;
+    [[nodiscard]] virtual bool allows(const crdt::Entry& stored) const = 0;
+    /// Called for each entry that a heartbeat has changed.
+    virtual void note_renewed(const crdt::Entry& stored) = 0;
   };
 
   explicit Gossip(Options options);
@@ -101,10 +118,11 @@ class Gossip {
   /// or all on this side of a healed partition. Only the transport knows which other nodes it can reach.
   [[nodiscard]] std::vector<Effect> anti_entropy(Registry& registry, std::int64_t now_us, const Random& random);
 
-  /// The responses to a digest. Every exchange ends: a digest gets at most one digest back, a `reply` only while the
-  /// sketch grows, and entries get no response.
+  /// The responses to a digest. Every exchange ends: a digest gets at most one digest back, a `reply` gets one only if
+  /// it has a sketch, a list gets only a `reply`, and entries get no response. Without a `filter`, all entries take
+  /// heartbeats from a list.
   [[nodiscard]] std::vector<Effect> on_digest(Registry& registry, std::string_view from, const Digest& digest,
-                                              std::int64_t now_us);
+                                              std::int64_t now_us, HeartbeatFilter* filter = nullptr);
 
   /// Records that a message arrived from `node`. This node's id and the empty id are ignored.
   void note_node(std::string_view node, std::int64_t now_us);
@@ -132,10 +150,17 @@ class Gossip {
   [[nodiscard]] std::vector<const std::string*> overdue_peers(const Registry& registry, std::int64_t now_us) const;
   void add_overdue_peers(const Registry& registry, std::int64_t now_us, const Random& random,
                          std::vector<const std::string*>& chosen);
-  [[nodiscard]] Effect digest_to(std::string_view node, bool versions, const std::optional<std::string>& sketch) const;
+  [[nodiscard]] Effect digest_to(const Registry& registry, std::string_view node, bool versions,
+                                 const std::optional<std::string>& sketch) const;
   [[nodiscard]] std::optional<std::string> smallest_sketch(Registry& registry, std::int64_t now_us) const;
   void note_sketch_sent(std::string_view node, std::int64_t now_us);
-  void on_sketch(Registry& registry, std::string_view from, const Sketch& theirs, std::int64_t now_us, Effects& out);
+  [[nodiscard]] Effect heartbeats_to(Registry& registry, std::string_view node, const HeartbeatFilter* filter,
+                                     std::int64_t now_us) const;
+  void on_sketch(Registry& registry, std::string_view from, const Sketch& theirs, bool accepts_heartbeats,
+                 const HeartbeatFilter* filter, std::int64_t now_us, Effects& out);
+  void on_overflow(Registry& registry, std::string_view from, std::int64_t now_us, Effects& out) const;
+  void on_heartbeats(Registry& registry, std::string_view from, const Digest& digest, HeartbeatFilter* filter,
+                     std::int64_t now_us, Effects& out) const;
   void on_want(Registry& registry, std::string_view from, const Digest& digest, std::int64_t now_us,
                Effects& out) const;
   void on_versions(Registry& registry, std::string_view from, const Digest& digest, std::int64_t now_us,

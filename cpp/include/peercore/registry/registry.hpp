@@ -112,6 +112,9 @@ class Registry {
   /// The same with `slot` = `find(id)`. `entry` must not point into the registry.
   Merged merge(Slot slot, const KeyView& id, const crdt::EntryView& entry, std::int64_t now_us);
 
+  /// `merge` for a copy of the stored entry that has this heartbeat and version.
+  Merged merge_heartbeat(Slot slot, ZonedTime last_heartbeat, std::int64_t version, std::int64_t now_us);
+
   /// A new state of an entity from this node: stamped so that it wins over the stored one,
   /// be that stamped in the future. Only MergePolicy::v1_2 may keep the stored one: Change::none. The slot is of
   /// what holds afterwards. `public_key` and signature as in `entry`; stamps, times, node, version and status in
@@ -149,6 +152,8 @@ class Registry {
 
   /// The fingerprint of an entry's state; computed when it is first asked for after a change.
   [[nodiscard]] std::uint64_t fingerprint(Slot slot);
+  /// The fingerprint that the entry would have if its heartbeat and version were zero. Heartbeats do not change it.
+  [[nodiscard]] std::uint64_t static_fingerprint(Slot slot);
   /// Whether `merge` has stamped this own entry anew since the last call. A peer that asks for it in the same exchange
   /// still has the old fingerprint.
   [[nodiscard]] bool take_restamped(Slot slot) noexcept {
@@ -224,6 +229,7 @@ class Registry {
   void overwrite(Slot slot, const crdt::EntryView& entry);
   void reindex(Slot slot, const crdt::EntryView& after);
   void touch(Slot slot);
+  void forget_static_fingerprint(Slot slot) noexcept;
   void rearm(Slot slot);
   void arm(Slot slot);
   void leave_sketch(Record& record) noexcept;
@@ -261,6 +267,8 @@ class Registry {
   std::int64_t expired_until_us_ = std::numeric_limits<std::int64_t>::min();
   std::vector<Sketch> sketches_;  ///< of each level; none until one is asked for
   std::vector<Slot> dirty_;       ///< to be entered into the sketches
+  /// By slot; 0: to be computed. In a Record, it would take one more cache line.
+  std::vector<std::uint64_t> static_fingerprints_;
   crdt::HybridClock clock_;
   NodeClock node_clock_;
   std::int64_t local_version_ = 0;
