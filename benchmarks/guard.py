@@ -19,6 +19,7 @@ from pathlib import Path
 import peercore
 from benchmarks.beside_release import compare, verdict
 from benchmarks.connection_pool import broadcast, everyday, new_peers
+from benchmarks.distributed_registry import gossip
 from benchmarks.mesh import pair
 from benchmarks.message_router import compat
 from benchmarks.methods.calls import CALLS
@@ -60,7 +61,7 @@ _MESH = {
     "Mesh: a single task": (pair.task, 200, 1),
 }
 _TOPIC, _WRITES = "Mesh: a topic's message", "Mesh: bulk writes to a space"
-_MODULES = (everyday, new_peers, broadcast, compat, fastapi_requests)
+_MODULES = (everyday, new_peers, broadcast, compat, fastapi_requests, gossip)
 """Benchmarks that name their rows in `GUARDED`, and yield peercore's side of each from `guarded_sides`."""
 _OF_MODULES = tuple(name for module in _MODULES for name in module.GUARDED)
 ROWS = (*_METHODS, *_OF_MODULES, *webhooks.WORKLOADS, _REQUEST, _POST, *_MESH, _TOPIC, _WRITES)

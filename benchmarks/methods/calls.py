@@ -62,6 +62,7 @@ _LIMITER = (
     Call("it.allow_now(key)", fresh=True, theirs=_CHECK),
     Call("await it.acquire(key); True", fresh=True, theirs=_CHECK),
     Call("await it.refund(key, 1)", theirs=None),
+    Call("await it.peek(key)", theirs=None),
     Call("await it.check_many(keys)", 5, fresh=True, theirs=_CHECK_ALL),
     Call("it.check_many_now(keys)", 5, fresh=True, theirs=_CHECK_ALL),
     Call("it.set_config(key, config)", setup="config = module.RateLimitConfig(120)"),

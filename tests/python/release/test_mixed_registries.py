@@ -89,7 +89,8 @@ asyncio.run(main(*sys.argv[1:]))
 @pytest.mark.parametrize("signed", ["", "signed"])
 @pytest.mark.parametrize("agents", [100, 1500], ids=["within a sketch", "beyond the largest sketch"])
 async def test_heartbeats_and_changes_pass_between_this_release_and_the_last(agents, signed):
-    signing = {"identity": Identity.create(), "validator": EntrySignatureValidator()} if signed else {}
+    validator = EntrySignatureValidator(signature_scheme="v1")  # the released node makes no other signatures
+    signing = {"identity": Identity.create(), "validator": validator} if signed else {}
     new, sent = DistributedRegistry("new", bootstrap=["old"], **signing), []
     new.add_gossip_callback(lambda _, message: sent.append(message))
     release = str(last_release.FOLDER)
