@@ -3,6 +3,7 @@
 #include <vector>
 
 #include "base/python_api.hpp"
+#include "peercore/base/prefetch.hpp"
 #include "peercore/registry/gossip.hpp"
 #include "peercore/registry/registry.hpp"
 #include "registry/registry_entry.hpp"
@@ -89,6 +90,12 @@ class EntryTable {
   [[nodiscard]] int traverse(visitproc visit, void* arg) const;
   /// Detaches every object.
   void clear() noexcept;
+
+  /// Starts loading an entry and its object.
+  void prefetch_entry(Slot slot) const noexcept {
+    prefetch(&registry_.entry(slot), sizeof(crdt::Entry));
+    prefetch(object_at(slot), sizeof(EntryObject));
+  }
 
  private:
   [[nodiscard]] bool is_watched(const EntryObject& entry) const noexcept {

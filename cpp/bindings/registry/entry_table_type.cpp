@@ -3,8 +3,10 @@
 // A binding must call `sync` first if it makes the core read, send or overwrite an entry's capabilities, vector clock
 // or HLC, because a caller may have changed those in place. It need not if it reads only ids, versions, times and
 // statuses, or returns entry objects, which show their own changes.
+#include <algorithm>
 #include <cmath>
 #include <random>
+#include <span>
 
 #include "peercore/crypto/random.hpp"
 #include "registry/gossip_messages.hpp"
@@ -107,7 +109,18 @@ py::object find_by_capability(EntryTable& table, py::handle capability, double s
   table.sync();
   std::string_view text;
   const OrderedSlots* slots = view_of_text(capability.ptr(), text) ? table.core().with_capability(text) : nullptr;
-  return slots != nullptr ? visible_entries(table, *slots, now) : py::object(py::list());
+  if (slots == nullptr) {
+    return py::list();
+  }
+  // A router asks between two requests, when the entries have left the cache. Their loads should overlap.
+  constexpr std::size_t kMaxPrefetched = 16;
+  const std::span items(slots->items());
+  for (const OrderedSlots::Item& item : items.first(std::min(items.size(), kMaxPrefetched))) {
+    if (item.slot != OrderedSlots::kErased) {
+      table.prefetch_entry(item.slot);
+    }
+  }
+  return visible_entries(table, *slots, now);
 }
 
 py::list stored_ids(EntryTable& table) {

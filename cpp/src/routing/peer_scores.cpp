@@ -42,6 +42,9 @@ std::size_t PeerScores::choose(std::span<const Candidate> candidates, Ranking ra
                ? Rank{score.running + score.failures, score.last_turn}
                : Rank{score.failures, candidate.is_known ? 0U : 1U, score.running, score.last_turn};
   };
+  for (const Candidate& candidate : candidates) {  // with many agents, each lookup would wait for memory in turn
+    table_.prefetch(candidate.id.hash);
+  }
   std::size_t best = 0;
   Rank best_rank = rank_of(candidates[0]);
   for (std::size_t i = 1; i < candidates.size(); ++i) {

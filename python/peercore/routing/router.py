@@ -24,6 +24,7 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, 
 from datetime import datetime, timedelta, timezone
 from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import Any, Optional
 from weakref import WeakSet
 
@@ -62,6 +63,7 @@ _MAX_ANYCAST_ATTEMPTS = 3
 _MAX_ROUND_ROBINS = 10_000
 _V1_2_STRATEGY_METHODS = ("_route_direct", "_route_broadcast", "_route_multicast", "_route_anycast")
 _checked_classes: WeakSet[type] = WeakSet()
+_id_of = attrgetter("entity_id")
 # Looking up an enum member is slow.
 _BROADCAST = RoutingStrategy.BROADCAST
 _MULTICAST = RoutingStrategy.MULTICAST
@@ -293,22 +295,25 @@ class MessageRouter(_core.MessageRouter):
             raise TypeError(f"message must be a dict, not {type(message).__name__}")
         if not isinstance(capability, str):
             raise TypeError(f"capability must be str, not {type(capability).__name__}")
-        candidates = stack.agents_with(self.registry, capability)
-        if not candidates:
+        # Reading every agent's endpoint, as an anycast does, would cost a tenth of an HTTP request.
+        agents = list(self.registry.find_by_capability(capability))
+        if not agents:
             raise NoAgentAvailable(f"no agent has the capability {capability!r}")
         service = self.peer_service
         is_http = returns_replies(service)
-        round_robin = self._round_robin(capability) if self._call_anycast == ROUND_ROBIN else None
-        order: Iterable[str]
-        if round_robin:
-            order = round_robin.attempts(list(candidates))
+        ids = list(map(_id_of, agents))
+        order: Iterator[str] | None = None  # None: the least busy first
+        round_robin = None
+        if self._call_anycast == ROUND_ROBIN:
+            round_robin = self._round_robin(capability)
+            order = round_robin.attempts(ids.copy())
         elif self._call_anycast == FIRST:
-            order = candidates
-        else:
-            order = self._least_busy_first(candidates, is_http or self._takes_addresses())
-        untried = len(candidates)
-        for peer in order:
-            untried -= 1
+            order = iter(ids.copy())
+        known = None if is_http or self._takes_addresses() else self._known_among(ids)
+        while True:
+            peer = self._choose(ids, known) if order is None else next(order, ids[0])
+            position = ids.index(peer)
+            endpoint = getattr(agents[position], "endpoint", None)
             is_local = peer in self._agents
             has_replied = False
             began_at = self._begin_send(peer)
@@ -316,23 +321,23 @@ class MessageRouter(_core.MessageRouter):
                 if is_local:
                     reply = await self.request(peer, message)
                 elif is_http and peer not in self._routing_table:
-                    reply = await service._post(peer, message, candidates[peer])
+                    reply = await service._post(peer, message, endpoint)
                 else:
-                    reply = await self._call_through_service(peer, message, candidates[peer])
+                    reply = await self._call_through_service(peer, message, endpoint)
                 has_replied = True
-                break
+                return reply
             except Exception as error:
                 if not self._was_not_taken(error, is_local=is_local):
                     raise
                 # After a saturated pool, each further agent would make the caller wait as long again.
-                if not untried or is_saturation(error):
+                if len(ids) == 1 or is_saturation(error):
                     text = f"no agent with the capability {capability!r} took the message"
                     raise NoAgentAvailable(f"{text}; the last one tried was {peer!r} ({describe(error)})") from error
             finally:  # a send that the caller's timeout cancels has failed too
                 self._end_send(peer, has_replied, began_at)
                 if round_robin:
                     round_robin.record(peer, has_replied)
-        return reply
+            del ids[position], agents[position]
 
     async def _call_through_service(self, peer: str, message: Message, endpoint: Any) -> Any:
         """Return the reply that the peer service gets. Raises ConnectionError if ``send_message`` returns none."""
@@ -586,13 +591,6 @@ class MessageRouter(_core.MessageRouter):
             if not self._was_not_taken(outcomes[peer], is_local=is_local):
                 break
         return outcomes
-
-    def _least_busy_first(self, candidates: Iterable[str], takes_addresses: bool) -> Iterator[str]:
-        """Yield every candidate once. Each is chosen only when it is needed, because loads change during a send."""
-        known = None if takes_addresses else self._known_among(candidates)
-        while candidates:
-            yield (peer := self._choose(candidates, known))
-            candidates = [each for each in candidates if each != peer]
 
     def _ranked_attempts(self, candidates: Iterable[str], *tried: str) -> Iterator[str]:
         """Yield the candidates for the attempts that an anycast has left, with a known peer if any is a candidate.
