@@ -8,14 +8,14 @@ import pytest
 
 from benchmarks import floors
 from benchmarks.connection_pool import broadcast, new_peers
-from benchmarks.message_router import compat
+from benchmarks.message_router import compat, dispatch
 from peercore.bench.report import compared
 from peercore.bench.scale import QUICK
 
 
 @pytest.mark.integration
 @pytest.mark.usefixtures("nginx_server")
-@pytest.mark.parametrize("module", [broadcast, compat, new_peers], ids=lambda module: module.__name__)
+@pytest.mark.parametrize("module", [broadcast, compat, dispatch, new_peers], ids=lambda module: module.__name__)
 def test_a_quick_run_prints_the_rows(module):
     command = [sys.executable, "-m", module.__name__, "--quick"]
     printed = subprocess.check_output(command, cwd=Path(floors.__file__).parents[1], text=True, timeout=120)
