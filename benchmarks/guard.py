@@ -26,7 +26,7 @@ from benchmarks.methods.calls import CALLS
 from benchmarks.methods.parts import Caller, MethodsBench
 from benchmarks.rate_limiter import fastapi_requests
 from benchmarks.run_scale import run_scale
-from benchmarks.webhooks import workloads as webhooks
+from benchmarks.webhooks import release as webhooks
 from peercore.bench import baseline
 from peercore.bench.child_environment import without_leak_check
 from peercore.bench.harness import PEERCORE
@@ -61,10 +61,10 @@ _MESH = {
     "Mesh: a single task": (pair.task, 200, 1),
 }
 _TOPIC, _WRITES = "Mesh: a topic's message", "Mesh: bulk writes to a space"
-_MODULES = (everyday, new_peers, broadcast, compat, fastapi_requests, gossip)
+_MODULES = (everyday, new_peers, broadcast, compat, fastapi_requests, gossip, webhooks)
 """Benchmarks that name their rows in `GUARDED`, and yield peercore's side of each from `guarded_sides`."""
 _OF_MODULES = tuple(name for module in _MODULES for name in module.GUARDED)
-ROWS = (*_METHODS, *_OF_MODULES, *webhooks.WORKLOADS, _REQUEST, _POST, *_MESH, _TOPIC, _WRITES)
+ROWS = (*_METHODS, *_OF_MODULES, _REQUEST, _POST, *_MESH, _TOPIC, _WRITES)
 
 
 def _serve(scale: Scale) -> None:
@@ -87,12 +87,7 @@ def _serve(scale: Scale) -> None:
         def time_mesh(work: pair.Work, count: int, at_once: int) -> float:
             return loop.run_until_complete(pair.time_each(work, scale.pick(count, 1), disk.folder, at_once))
 
-        def time_webhooks(workload: webhooks.Workload) -> float:
-            return loop.run_until_complete(testbed.time_each(webhooks.Testbed.open_peercore, workload))
-
-        testbed = stack.enter_context(webhooks.testbed(scale, disk=None))
         sides |= {name: Side(name, partial(time_mesh, *how)) for name, how in _MESH.items()}
-        sides |= {name: Side(name, partial(time_webhooks, each)) for name, each in webhooks.WORKLOADS.items()}
         for module in _MODULES:
             sides |= stack.enter_context(module.guarded_sides(scale, loop))
         for name in _METHODS:

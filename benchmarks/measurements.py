@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from benchmarks import small_deployment
-from benchmarks.webhooks.workloads import WORKLOADS
+from benchmarks.webhooks.workloads import WEBHOOKS
 from peercore.bench.baseline import V1_2
 from peercore.bench.connection_pool import CONCURRENT, SINGLE_NGINX
 from peercore.bench.report import Report, Row, Section
@@ -84,7 +84,7 @@ ten lowest ratios, and `python -m benchmarks.methods` prints them all. The first
 function. In the second, peercore sends to ten targets concurrently, and the baseline sends sequentially."""
 
 SUBJECTS = {
-    "webhooks": Subject("A webhook's whole path", tuple(WORKLOADS), _WEBHOOKS),
+    "webhooks": Subject("A webhook's whole path", tuple(WEBHOOKS), _WEBHOOKS),
     "rate_limiter": Subject(
         "The rate limiter",
         ("whole server", "check_rate_limit, all admitted", "other libraries", "shared memory", "Redis"),

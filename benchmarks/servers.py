@@ -69,6 +69,15 @@ class Server:
         assert self._process is not None
         return self._process.pid
 
+    def cpu_time_ns(self) -> float:
+        """Return the CPU time of the server and its descendants, including those that have ended."""
+        ticks = 0
+        for process_id in _with_descendants(self.process_id):
+            with suppress(OSError):
+                fields = Path(f"/proc/{process_id}/stat").read_bytes().rpartition(b")")[2].split()
+                ticks += sum(map(int, fields[11:15]))  # utime, stime, cutime and cstime
+        return ticks * 1e9 / os.sysconf("SC_CLK_TCK")
+
     def freeze(self) -> None:
         """Make it silent, with its connections open."""
         self._signal(signal.SIGSTOP)

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sqlite3
+import ssl
 import threading
 from collections.abc import Mapping
 from contextlib import closing
@@ -46,11 +47,11 @@ class _Batch:
 class HandwrittenOutbox:
     """Stores messages in a new file, and from `start` on POSTs each to its recipient's URL."""
 
-    def __init__(self, path: Path, urls: Mapping[str, str]) -> None:
+    def __init__(self, path: Path, urls: Mapping[str, str], tls: ssl.SSLContext | None) -> None:
         self._path = path
         self._urls = urls
         self._loop = asyncio.get_running_loop()
-        self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
+        self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0, ssl=tls or True))
         self._batch: _Batch | None = None
         self._inbox: SimpleQueue[_Batch | None] = SimpleQueue()
         self._is_started = False

@@ -1,4 +1,4 @@
-"""The outboxes that are built from a queue and a pool: peercore's, and the one that a v1.2 application needs."""
+"""The outboxes that are built from the services: peercore's, and the one that a v1.2 application needs."""
 
 from __future__ import annotations
 
@@ -8,12 +8,15 @@ import hmac
 import sqlite3
 from collections.abc import Awaitable, Mapping
 from contextlib import closing
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Protocol
 
 from peercore.bench import baseline
+from peercore.errors import DoNotRetry
 from peercore.services.connection_pool import PooledConnectionManager
-from peercore.services.persistent_offline_queue import HttpDeliveryWorker, PersistentOfflineQueue, QueuedMessage
+from peercore.services.message_queue import MessageQueue
+from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue, QueuedMessage
 
 _SECRET = b"the key that a customer has chosen"
 _BASELINE_BATCH = 100  # the most messages that `mark_peer_online` returns
@@ -26,7 +29,7 @@ class Outbox(Protocol):
         """Store a message durably."""
 
     async def start(self) -> None:
-        """Start to deliver."""
+        """Start to deliver, unless that has begun."""
 
     async def drain(self) -> None:
         """Wait until every delivery is stored."""
@@ -39,19 +42,14 @@ class Outbox(Protocol):
 
 
 class PeercoreOutbox:
-    """An `HttpDeliveryWorker` with its defaults."""
+    """A queue and its worker, and the pool if the worker has one."""
 
     def __init__(
-        self, queue: PersistentOfflineQueue, urls: Mapping[str, str], *, signs: bool, proxy: str | None
+        self, queue: PersistentOfflineQueue, worker: DeliveryWorker, pool: PooledConnectionManager | None = None
     ) -> None:
         self._queue = queue
-        self._pool = PooledConnectionManager()
-        for recipient, url in urls.items():
-            if proxy is None:
-                self._pool.register_peer(recipient, url)
-            else:
-                self._pool.register_peer(recipient, url, proxy=proxy)
-        self._worker = HttpDeliveryWorker(queue, self._pool, headers=_signature if signs else None)
+        self._worker = worker
+        self._pool = pool
 
     def enqueue(self, recipient: str, payload: Any) -> Awaitable[object]:
         """Store a message durably."""
@@ -72,12 +70,65 @@ class PeercoreOutbox:
     async def close(self) -> None:
         """Stop delivering, and close everything."""
         await self._worker.stop()
-        await self._pool.stop()
+        if self._pool is not None:
+            await self._pool.stop()
         await self._queue.close()
 
 
-def _signature(_message: QueuedMessage, body: bytes) -> dict[str, str]:
+def sign(_message: QueuedMessage, body: bytes) -> dict[str, str]:
+    """Return the header with the body's HMAC."""
     return {"X-Signature": hmac.new(_SECRET, body, hashlib.sha256).hexdigest()}
+
+
+def stop_if_gone(_message: QueuedMessage, response: Any) -> None:
+    """Give a message up after a 410."""
+    if response.status == HTTPStatus.GONE:
+        raise DoNotRetry("the endpoint is gone")
+
+
+async def send_nothing(_message: QueuedMessage) -> bool:
+    """Report a delivery, so that only the worker's own work is measured."""
+    return True
+
+
+class MemoryOutbox:
+    """A `MessageQueue` with its defaults, whose send function only counts. Nothing is durable."""
+
+    def __init__(self) -> None:
+        self._queue = MessageQueue()
+        self._enqueued = 0
+        self._sent = 0
+        self._all_sent = asyncio.Event()
+
+    def enqueue(self, recipient: str, payload: Any) -> Awaitable[object]:
+        """Store a message in memory."""
+        self._enqueued += 1
+        self._all_sent.clear()
+        return self._queue.enqueue(recipient, "order.paid", payload)
+
+    async def start(self) -> None:
+        """Start to deliver."""
+        await self._queue.start_retry_processor(self._send)
+
+    async def drain(self) -> None:
+        """Wait until the queue has counted every delivery."""
+        await self._all_sent.wait()
+        while await self.count_delivered() < self._sent:  # noqa: ASYNC110 - the queue has no event for this
+            await asyncio.sleep(0)
+
+    async def count_delivered(self) -> int:
+        """Return how many deliveries the queue has counted."""
+        return int(self._queue.get_stats()["sent"])
+
+    async def close(self) -> None:
+        """Stop delivering."""
+        await self._queue.stop_retry_processor()
+
+    async def _send(self, _recipient: str, _message_type: str, _payload: Any) -> bool:
+        self._sent += 1
+        if self._sent == self._enqueued:
+            self._all_sent.set()
+        return True
 
 
 class BaselineOutbox:

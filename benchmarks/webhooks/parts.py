@@ -10,8 +10,9 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from benchmarks.webhooks import workloads
-from benchmarks.webhooks.workloads import BACKLOG, FEW, LIVE, WORKLOADS, Open, Testbed, Workload
+from benchmarks.webhooks import testbed
+from benchmarks.webhooks.testbed import Open, Testbed
+from benchmarks.webhooks.workloads import BACKLOG, FEW, LIVE, ONE, PAYLOAD, SPARSE, WEBHOOKS, Workload
 from peercore.bench import baseline
 from peercore.bench.harness import PEERCORE, Bench, Parts
 from peercore.bench.http_bodies import POSTED_JSON, SINK
@@ -27,22 +28,25 @@ _UNIT = "µs CPU"
 _DOES_LESS = "the hand-written outbox has no leases, no retries, and no bound on duplicates"
 _IS_SMALLER = "both sides send a tenth of the messages, because v1.2 commits each write by itself"
 _IN_FLIGHT = 100
+MAX_ROUNDS = 7
+"""Few, because a sample takes seconds."""
 
 
 class WebhookBench(Bench):
     """Runs the receiver and the stores."""
 
     testbed: Testbed
+    includes_baseline = True  # its samples take ten times as long as the others
 
     @property
     def rounds(self) -> int:
-        """Few, because a sample takes seconds."""
-        return self.scale.pick(7, 1)
+        """Interleaved rounds of a comparison."""
+        return min(self.scale.wall_rounds, MAX_ROUNDS)
 
     @contextmanager
     def running(self) -> Iterator[None]:
         """Run the servers while the context lasts."""
-        with workloads.testbed(self.scale, self.disk) as self.testbed:
+        with testbed.running(self.scale, self.disk) as self.testbed:
             yield
 
 
@@ -54,14 +58,14 @@ def _outbox_rows(name: str, bench: WebhookBench) -> list[Row]:
         samples = interleave([side(PEERCORE, Testbed.open_peercore, workload), other], bench.rounds)
         return compared(name, other.name, divided(samples, 1000), unit=_UNIT, note=note)
 
-    whole = WORKLOADS[name]
-    if name not in (LIVE, FEW, BACKLOG):
-        return [row(whole, side(PLAIN, Testbed.open_peercore, WORKLOADS[LIVE]))]
+    whole = WEBHOOKS[name]
+    if name not in (LIVE, FEW, BACKLOG, ONE, SPARSE):
+        return [row(whole, side(PLAIN, Testbed.open_peercore, WEBHOOKS[LIVE]))]
+    handwritten = row(whole, side(HANDWRITTEN, Testbed.open_handwritten, whole), _DOES_LESS)
+    if name in (ONE, SPARSE) or not bench.includes_baseline:
+        return [handwritten]
     smaller = whole._replace(messages=whole.messages // 10)
-    return [
-        row(smaller, side(baseline.OURS, Testbed.open_baseline, smaller), _IS_SMALLER),
-        row(whole, side(HANDWRITTEN, Testbed.open_handwritten, whole), _DOES_LESS),
-    ]
+    return [row(smaller, side(baseline.OURS, Testbed.open_baseline, smaller), _IS_SMALLER), handwritten]
 
 
 def _post_rows(bench: WebhookBench) -> list[Row]:
@@ -84,8 +88,8 @@ def _post_rows(bench: WebhookBench) -> list[Row]:
         return bench.loop.run_until_complete(time_each(**body))
 
     sides = [
-        Side(PEERCORE, partial(sample, data=json.dumps(workloads.PAYLOAD).encode())),
-        Side(AS_JSON, partial(sample, json=workloads.PAYLOAD)),
+        Side(PEERCORE, partial(sample, data=json.dumps(PAYLOAD).encode())),
+        Side(AS_JSON, partial(sample, json=PAYLOAD)),
     ]
     try:
         return [compared(BYTES, AS_JSON, divided(interleave(sides, bench.scale.wall_rounds), 1000), unit=_UNIT)]
@@ -94,4 +98,4 @@ def _post_rows(bench: WebhookBench) -> list[Row]:
 
 
 BENCH = WebhookBench
-PARTS: Parts = {**{name: partial(_outbox_rows, name) for name in WORKLOADS}, BYTES: _post_rows}
+PARTS: Parts = {**{name: partial(_outbox_rows, name) for name in WEBHOOKS}, BYTES: _post_rows}
