@@ -86,13 +86,17 @@ async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> 
             admission = await peer.admit()
         for retries in itertools.count():
             error: Exception
+            is_outdated = False
             try:
                 taken_over, first = first, None
                 call.status = 0
                 exchange, info = await _start_attempt(peer, call, taken_over, ends)
                 call.status = exchange.status
                 may_be_taken |= bool(info.history)
+                successes = metrics.successful_requests
                 await _prepare_to_raise(call, exchange)
+                # The failures that pile up during that import would look consecutive to the breaker.
+                is_outdated = metrics.successful_requests != successes
                 value = await result_of(call, exchange, info)
             except Exception as failed:
                 await import_errors()
@@ -108,7 +112,7 @@ async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> 
             finally:
                 may_be_taken |= call.sent and call.status != TOO_MANY_REQUESTS
             delay = _next_delay(peer, call, error, retries, ends)
-            if not await _record_failure(peer, admission, error, delay):
+            if not await _record_failure(peer, admission, error, delay, is_outdated):
                 metrics.record_failure()
                 raise _public_error(peer, error) from None
             log_retry(peer.peer_id, call.method, retries + 1, error, delay or 0.0)
@@ -206,9 +210,16 @@ async def _settle(admission: _core.Admission | OverriddenAdmission, outcome: str
 
 
 async def _record_failure(
-    peer: Peer, admission: _core.Admission | OverriddenAdmission, error: Exception, delay: float | None
+    peer: Peer,
+    admission: _core.Admission | OverriddenAdmission,
+    error: Exception,
+    delay: float | None,
+    is_outdated: bool,
 ) -> bool:
-    """Tell the breaker of a failed attempt. Return whether to retry: not once the breaker has opened."""
+    """Tell the breaker of a failed attempt. Return whether to retry: not once the breaker has opened.
+
+    A failure `is_outdated` if the breaker has learned of a later success already.
+    """
     from peercore.pool import errors
 
     # Errors that this side causes do not count against the peer. Those in `theirs` are ValueErrors too, but the peer's
@@ -216,7 +227,7 @@ async def _record_failure(
     ours = (errors.PoolSaturated, errors.AnswerTooLarge, errors.BodyIsGone, ValueError, TypeError)
     theirs = (json.JSONDecodeError, UnicodeDecodeError, errors.InvalidRedirect)
     blameless = isinstance(error, ours) and not isinstance(error, theirs)
-    outcome = "neutral" if blameless or peer.closed else "failure"
+    outcome = "neutral" if blameless or is_outdated or peer.closed else "failure"
     if isinstance(error, errors.TooManyRequests):
         outcome = "success"  # as for every 4xx: the peer is alive
     if peer.options.breaker_per_attempt:

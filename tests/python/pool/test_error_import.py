@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+import itertools
 import subprocess
 import sys
 
 import pytest
+from waiting import until
 
+from peercore.pool.error_import import import_errors
+from peercore.services.connection_pool import PooledConnectionManager
 from tests.servers.scripted import ScriptedServer, answer, forever, request, send
 
 CHILD = """
@@ -60,3 +65,27 @@ def test_imported_when_needed_and_beside_the_loop(way: str) -> None:
             check=False,
         )
     assert (done.returncode, done.stderr) == (0, "")
+
+
+async def test_failures_that_wait_for_the_import_do_not_open_a_healthy_peers_breaker(monkeypatch) -> None:
+    waiting, is_imported = [], asyncio.Event()
+
+    async def import_slowly():
+        waiting.append(asyncio.current_task())
+        await is_imported.wait()
+        return await import_errors()
+
+    monkeypatch.setattr("peercore.pool.attempts.import_errors", import_slowly)
+    responses = itertools.cycle([send(answer(status=500)), send(answer())])
+    with ScriptedServer([forever(request(), lambda connection: next(responses)(connection))]) as server:
+        async with PooledConnectionManager() as pool:
+            pool.register_peer("peer", server.url, max_retries=1, failure_threshold=2)
+            failing = []
+            for _ in range(3):
+                failing.append(asyncio.create_task(pool.get("peer", "/")))
+                await until(lambda: len(waiting) == len(failing))
+                await pool.get("peer", "/")
+            is_imported.set()
+            errors = await asyncio.gather(*failing, return_exceptions=True)
+            assert [error.status for error in errors] == [500] * 3
+            assert await pool.get_circuit_states() == {"peer": "closed"}
