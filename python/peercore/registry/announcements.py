@@ -8,7 +8,6 @@ next batch. Nobody forwards or repeats an announcement, because the rounds repai
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable
 
 from peercore import _core
@@ -85,6 +84,8 @@ class Announcements:
         if not changed or not (nodes := self._recipients()):
             return
         if len(nodes) > MAX_RECIPIENTS:
+            import random  # slow to import
+
             nodes = random.sample(nodes, MAX_RECIPIENTS)
         self._signatures.renew(changed)
         stored = [self._table.live(entity_id) for entity_id in changed if self._table.contains(entity_id)]
