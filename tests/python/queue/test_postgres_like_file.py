@@ -25,6 +25,8 @@ ABOUT_THE_FILE = {
     "test_full_disk_is_an_error_and_nothing_more",
     "test_a_queue_that_has_filled_the_disk_is_emptied",
     "test_no_file_descriptor_left_is_an_error_of_sqlite",
+    "test_a_value_has_the_same_result_with_and_without_the_codec",
+    "test_plain_arguments_skip_the_codec_on_every_loop",
     "test_results_are_collected",  # counts objects, among which are cancelled timers that asyncio keeps for a while
 }
 
