@@ -38,6 +38,9 @@ target_link_libraries(peercore_ratelimit PUBLIC peercore_base PRIVATE peercore_f
 add_component(queue)
 target_link_libraries(peercore_queue PUBLIC peercore_base peercore_wire PRIVATE peercore_flags)
 
+add_component(outbox)
+target_link_libraries(peercore_outbox PUBLIC peercore_base PRIVATE peercore_flags)
+
 add_component(pool)
 target_link_libraries(peercore_pool PUBLIC peercore_base PRIVATE peercore_flags)
 
@@ -87,8 +90,8 @@ target_precompile_headers(peercore_dht REUSE_FROM peercore_base)
 target_precompile_headers(
   peercore_base PRIVATE <algorithm> <array> <chrono> <cstdint> <functional> <memory> <optional> <span> <string>
                         <string_view> <unordered_map> <utility> <vector>)
-foreach(component crypto crdt registry ratelimit queue pool routing storage wire bandwidth link members spaces onion net
-                  node)
+foreach(component crypto crdt registry ratelimit queue outbox pool routing storage wire bandwidth link members spaces
+                  onion net node)
   target_precompile_headers(peercore_${component} REUSE_FROM peercore_base)
 endforeach()
 

@@ -15,7 +15,6 @@ BINDINGS := $(sort $(notdir $(shell find cpp/bindings -mindepth 1 -maxdepth 1 -t
 TESTS_OF_base := base metrics
 TESTS_OF_dht := dht http_dht
 TESTS_OF_node := bandwidth nat node transports
-TESTS_OF_queue := outbox queue
 TESTS_OF_spaces := spaces/state
 tests_of = $(addprefix tests/python/,$(or $(TESTS_OF_$(1)),$(1)))
 export NATIVE_TESTS := $(foreach each,$(BINDINGS),$(call tests_of,$(each)))

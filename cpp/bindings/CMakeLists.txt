@@ -22,7 +22,7 @@ target_include_directories(c_api_bindings PUBLIC .)
 target_link_libraries(
   c_api_bindings PUBLIC peercore_ratelimit peercore_storage peercore_crypto peercore_registry peercore_pool
                         peercore_routing peercore_wire peercore_net peercore_node peercore_onion peercore_dht
-                        peercore_members peercore_spaces peercore_flags OpenSSL::SSL pybind11::module)
+                        peercore_members peercore_spaces peercore_outbox peercore_flags OpenSSL::SSL pybind11::module)
 # Here and not in a header: whichever include reaches Python.h first, pybind11's too, has to find it defined.
 target_compile_definitions(c_api_bindings PUBLIC PY_SSIZE_T_CLEAN)
 target_precompile_headers(
@@ -38,7 +38,7 @@ elseif(CMAKE_BUILD_TYPE STREQUAL "Development")
   target_compile_options(_core PRIVATE -O0)  # these units take the longest to compile, and hold no hot loop
 endif()
 # pybind11 puts 100 KB of code of its own into every unit, so several folders are compiled as one.
-foreach(folders "pool|wire|crypto" "queue|ratelimit" "registry|routing" "node|onion")
+foreach(folders "pool|wire|crypto" "queue|ratelimit" "registry|routing" "node|onion" outbox)
   set(group ${pybind11_sources})
   list(FILTER group INCLUDE REGEX "^(${folders})/")
   list(REMOVE_ITEM pybind11_sources ${group})

@@ -25,6 +25,7 @@ PYBIND11_MODULE(_core, module) {
   pc::register_loop_io(module);
   pc::register_http_peer(module);
   pc::register_breaker_state(module);
+  pc::register_schedule(module);
   pc::register_websocket_handshake(module);
   pc::register_multi_hop(module);
   pc::register_node(module);

@@ -91,6 +91,7 @@ void enable_gc(PyHeapTypeObject* heap_type) {
 void register_runtime(pybind11::module_& module);
 void register_queue_messages(pybind11::module_& module);
 void register_queue_engine(pybind11::module_& module);
+void register_schedule(pybind11::module_& module);
 void register_database_guard(pybind11::module_& module);
 void register_identity(pybind11::module_& module);
 void register_entry_verifier(pybind11::module_& module);

@@ -145,7 +145,8 @@ bool resumes_task(PyObject* callback) noexcept {
     PyErr_Clear();  // an interpreter without it has no such Tasks
   }
   PyObject* self = PyCFunction_CheckExact(callback) != 0 ? PyCFunction_GET_SELF(callback) : nullptr;
-  return self != nullptr && reinterpret_cast<PyObject*>(Py_TYPE(self)) == task_type;
+  return self != nullptr && task_type != nullptr &&
+         PyObject_TypeCheck(self, reinterpret_cast<PyTypeObject*>(task_type));
 }
 
 }  // namespace

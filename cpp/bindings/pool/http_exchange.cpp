@@ -135,6 +135,9 @@ void Exchange::send(std::string_view bytes, bool last) {
 
 // A future may be done already, if its Task was cancelled.
 void Exchange::wake() noexcept {
+  if (listener != nullptr && ready()) {
+    listener->on_ready(*this);
+  }
   const bool over = submission.future && http_.done();
   const Ref waiting = over ? Ref() : std::move(future);
   const Ref uploading = drain && (http_.done() || http_.unsent() == 0) ? std::move(drain) : Ref();

@@ -50,6 +50,19 @@ struct PoolCall {
 /// reference to itself. Thread safety: the GIL, on its loop's thread.
 class Exchange final : private net::HttpExchange::Observer {
  public:
+  /// Native code that waits for an exchange in place of a Task.
+  class Listener {
+   public:
+    /// Called on the loop's thread while the exchange is `ready`, until `listener` is reset.
+    virtual void on_ready(Exchange& exchange) noexcept = 0;
+
+   protected:
+    Listener() = default;
+    Listener(const Listener&) = default;
+    Listener& operator=(const Listener&) = default;
+    ~Listener() = default;
+  };
+
   Exchange(PyObject* self, std::shared_ptr<HttpPeer> peer, net::HttpRequest request, std::string target,
            double connect_timeout, double total_timeout);
   Exchange(const Exchange&) = delete;
@@ -93,6 +106,7 @@ class Exchange final : private net::HttpExchange::Observer {
   Ref future;                      ///< what the awaiting Task waits for
   Ref drain;                       ///< what the source of an upload waits for
   Wakeup submission;               ///< the callback and the future of `submit`
+  Listener* listener = nullptr;    ///< not owned
   bool chunked = false;            ///< an upload of unknown length
   Ref body;                        ///< the bytes or the str that `HttpRequest::body` views
   Ref lease;                       ///< owns the HttpLease of `http`

@@ -286,7 +286,8 @@ Step run_post_once(NativeCall& call, PyObject** result) {
                          .keywords = nullptr,
                          .options = {.data = body, .headers = headers},
                          .reuse_idle = reuse_idle == Py_True};
-  return begin(call.self, post, result);
+  const Step begun = begin(call.self, post, result);
+  return begun == Step::await ? Step::returned : begun;
 }
 
 Step run_post_json(NativeCall& call, PyObject** result) {
@@ -347,6 +348,7 @@ constexpr NativeOperation kPostOnce{
     .parameters = {"peer_id", "body", "headers", "path", "reuse_idle"},
     .required = 2,
     .positional = 3,
+    .synchronous = true,
 };
 constexpr NativeOperation kPostJson{
     .name = "http_pool.post_json",

@@ -9,6 +9,7 @@
 
 #include "base/bindings.hpp"
 #include "base/gil.hpp"
+#include "outbox/lease.hpp"
 #include "peercore/net/fork_guard.hpp"
 #include "peercore/queue/retry_policy.hpp"
 #include "peercore/storage/ofd_locks.hpp"
@@ -140,6 +141,17 @@ queue::Filter filter_of(const py::dict& given) {
 
 std::optional<queue::Lease> lease_of(const std::string& owner, double lease_s, Instant now) {
   return owner.empty() ? std::nullopt : std::optional(queue::Lease{owner, queue::to_text(now + duration_of(lease_s))});
+}
+
+std::vector<queue::Delivery> deliveries_of(const py::list& leases) {
+  std::vector<queue::Delivery> deliveries;
+  deliveries.reserve(leases.size());
+  for (const py::handle each : leases) {
+    const BoundLease& lease = bound_lease(each);
+    deliveries.push_back({lease.message_id, py::cast<std::string>(lease.object->owner),
+                          lease.row ? std::optional(queue::to_state(*lease.row)) : std::nullopt});
+  }
+  return deliveries;
 }
 
 // ---- calls
@@ -306,14 +318,8 @@ using Class = py::class_<Engine>;
       return queue.renew(owner, ids, duration_of(lease_s), now, mark);
     });
   });
-  type.def("complete", [](Engine& engine, LoopIo& io, std::vector<std::pair<std::string, std::string>> leases,
-                          const MaybeTime& at) {
-    std::vector<queue::Delivery> deliveries;
-    deliveries.reserve(leases.size());
-    for (auto& [message_id, owner] : leases) {
-      deliveries.push_back({std::move(message_id), std::move(owner)});
-    }
-    return engine.write(io, [deliveries = std::move(deliveries), now = instant_of(at)](Queue& queue) {
+  type.def("complete", [](Engine& engine, LoopIo& io, const py::list& leases, const MaybeTime& at) {
+    return engine.write(io, [deliveries = deliveries_of(leases), now = instant_of(at)](Queue& queue) {
       return queue.complete(deliveries, now);
     });
   });

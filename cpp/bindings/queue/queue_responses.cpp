@@ -6,6 +6,7 @@
 
 #include "base/datetime.hpp"
 #include "peercore/queue/timestamp.hpp"
+#include "queue/claimed_rows.hpp"
 #include "wire/json_reader.hpp"
 
 namespace peercore::bindings {
@@ -190,13 +191,13 @@ struct ResponseConverter {
     return dict;
   }
 
-  py::object operator()(const queue::Claim& claim) const {
+  py::object operator()(queue::Claim& claim) const {
     std::optional<double> next_due_s;
     if (const auto instant = claim.next_due ? queue::parse_instant(*claim.next_due) : std::nullopt) {
       next_due_s = std::chrono::duration<double>(instant->time_since_epoch()).count();
     }
-    return py::make_tuple((*this)(claim.messages), text_of(claim.cursor), next_due_s, (*this)(claim.unreadable),
-                          (*this)(claim.suspects), (*this)(claim.repeat_suspects));
+    return py::make_tuple(ClaimedRows{std::move(claim.messages), context}, text_of(claim.cursor), next_due_s,
+                          (*this)(claim.unreadable), (*this)(claim.suspects), (*this)(claim.repeat_suspects));
   }
 
   py::object operator()(const queue::Stats& stats) const {
@@ -207,9 +208,11 @@ struct ResponseConverter {
 
 }  // namespace
 
-py::object response_to_python(const storage::Response& response, const py::object& context) {
+py::object response_to_python(storage::Response response, const py::object& context) {
   return std::visit(ResponseConverter{context}, response);
 }
+
+py::object message_to_python(const Message& row, const py::object& factory) { return ResponseConverter{factory}(row); }
 
 queue::RawValue raw_value_of(py::handle value) {
   using Kind = queue::RawValue::Kind;
@@ -253,6 +256,11 @@ queue::RawValue raw_value_of(py::handle value) {
            }),
            py::arg("message_type"), py::arg("status_type"), py::arg("stats_type"), py::arg("scan"),
            py::arg("text_timestamps"));
+  py::class_<ClaimedRows>(module, "ClaimedRows", "The messages of a claim from a file, until a schedule takes them.")
+      .def("__len__", [](const ClaimedRows& self) { return self.rows.size(); })
+      .def("__getitem__", [](const ClaimedRows& self, std::size_t index) {
+        return message_to_python(Message(self.rows.at(index)), self.factory);  // a copy, since Python code runs
+      });
 }
 
 }  // namespace peercore::bindings

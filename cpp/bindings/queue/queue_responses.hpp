@@ -10,7 +10,7 @@ namespace peercore::bindings {
 /// - records: a tuple of the column names;
 /// - a failure: True to get "retry", "dead" or "lost", False for v1.2's bool;
 /// - no value: what to return.
-[[nodiscard]] pybind11::object response_to_python(const storage::Response& response, const pybind11::object& context);
+[[nodiscard]] pybind11::object response_to_python(storage::Response response, const pybind11::object& context);
 
 /// The reverse for one value of a record. Raises TypeError for what SQLite cannot store.
 [[nodiscard]] queue::RawValue raw_value_of(pybind11::handle value);

@@ -21,8 +21,9 @@ from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
 from peercore.node.errors import LinkLost, NodeClosed, NodeError
 from peercore.outbox.memory import Entry, MemoryStore
-from peercore.outbox.outbox import Outbox, Settings
+from peercore.outbox.outbox import Outbox
 from peercore.outbox.sender import Sender
+from peercore.outbox.settings import Settings
 from peercore.outbox.store import SendResult
 
 logger = get_logger("peercore.groups")

@@ -22,7 +22,7 @@ from peercore.mailbox.backlog import Backlog, Mail
 from peercore.mailbox.envelope import REQUEST_TYPE
 from peercore.mailbox.errors import MailboxFull
 from peercore.node.errors import MessageTooLarge
-from peercore.outbox.schedule import to_epoch
+from peercore.outbox.store import to_epoch
 from peercore.queue.errors import PayloadTooLarge, QueueFull, is_disk_full
 from peercore.queue.internals import QueueInternals
 from peercore.queue.records import Record, pages

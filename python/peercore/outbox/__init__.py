@@ -8,13 +8,14 @@ it without a disk.
 A message takes these steps:
 
 1. The store tells the `outbox` about the new message, or the outbox finds it by polling.
-2. `schedule` decides which recipients to claim messages for, and which claimed message to send next. It does no I/O and
-   reads no clock, nor do its helpers `holds`, `isolation`, `prefetch` and `rounds`. `outbox` carries out its decisions
-   on an event loop, and renews each `lease` in the meantime.
+2. The native `Schedule` decides which recipients to claim messages for, and which claimed message to send next. It
+   does no I/O and reads no clock. `outbox` carries out its decisions on an event loop, as the `settings` say, and
+   renews each lease in the meantime.
 3. `sender` calls the application's send function, which may be synchronous or async. The function can raise one of the
-   `errors` to postpone the message or to rule out a retry.
+   `errors` to postpone the message or to rule out a retry. A webhook that simply succeeds needs no Python at all: the
+   native `HttpSender` sends it.
 4. The store records the result, and returns a *verdict*, such as delivered, retry or dead. Deliveries that no hook
-   waits for can be recorded in a `batch`.
+   waits for are recorded in batches. `store_calls` repeats the calls that fail.
 
 Terms:
 

@@ -23,7 +23,9 @@ class Entry:
 
     __slots__ = ("due", "in_flight", "lane", "message_id", "next", "position", "previous", "recipient_id", "removed")
 
+    created_at = None  # a schedule reads these three of every message
     expires_at = None
+    next_retry_at = None
     message_id: int
     recipient_id: Hashable  # the key of its lane
     position: int  # in the order of all entries

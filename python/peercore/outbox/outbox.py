@@ -2,7 +2,10 @@
 
 `Schedule` makes the decisions, and this module runs the tasks that carry them out. `_keep_claiming` fetches messages.
 After each change, `_advance` starts a `_deliver` task for every message that may be sent. That task records its own
-result, unless it can add a delivery to a `Batch`.
+result, unless it can add a delivery to the schedule's batch, which `_record_batch` records.
+
+Webhooks go to an `HttpSender` instead, which needs no task for a delivery. It *hands over* every other attempt, and a
+`_deliver` task continues that attempt from where it is.
 
 A shutdown has two stages. *Stopping* starts no more sends, and releases the waiting messages. *Aborting* also cancels
 the sends in progress. Every task is a `GuardedTask`, which ignores cancellation unless `cancellable` is set.
@@ -19,24 +22,20 @@ import logging
 import math
 import os
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from typing import Any
 
 from peercore import _core
+from peercore._core import HttpSender, Lease, Outcome, Schedule
 from peercore.base import randomness
-from peercore.base.backoff import backoff_delay
-from peercore.outbox import prefetch
-from peercore.outbox.batch import Batch
-from peercore.outbox.holds import Health
-from peercore.outbox.lease import Lease, Outcome, Phase
-from peercore.outbox.schedule import Schedule, by_owner
-from peercore.outbox.sender import GuardedTask, NotStarted, Sender, SendTimer, ends_task
+from peercore.outbox import store_calls
+from peercore.outbox.sender import GuardedTask, NotStarted, Sender, SendTimer
+from peercore.outbox.settings import Health, Settings
 from peercore.outbox.store import (
     ALONE,
     SUSPECT,
+    Claim,
     ClaimRequest,
-    Delivery,
     Expiry,
     LeaseMark,
     Message,
@@ -44,10 +43,7 @@ from peercore.outbox.store import (
     SendResult,
     Store,
     Storing,
-    Verdict,
 )
-
-_T = TypeVar("_T")
 
 _OUTCOMES = {
     "delivered": Outcome.DONE,
@@ -57,56 +53,35 @@ _OUTCOMES = {
     "lost": Outcome.LOST,
 }
 _MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
-# The loop iterations that the caller of an enqueue gets to resume before its message is sent. Each `wait_for`, `gather`
-# or `shield` around the call delays its result by up to two.
-_RESUME_ITERATIONS = 8
 _SUSPECT_RECHECK_S = 0.5  # between checks whether a wait that a suspect causes is over
+_FAST_SEND_S = 0.01
+"""While sends take less than this, claims may prefetch."""
+_MAX_PREFETCH_WAIT_S = 0.25
+"""How long a prefetched recipient may wait for a slot. After that, its leases are released for other workers."""
+_MAX_BATCH_WAIT_S = 0.005
+"""How long a batch waits for more deliveries, because a commit costs more than a fast send. A crash repeats the
+deliveries of this period, and `per_recipient` bounds their number."""
 _EXPIRED = SendResult(_core.MESSAGE_EXPIRED, final=True)
-_HEALTHY = Health(is_stalled=False)
-_store_backoff_s = functools.partial(backoff_delay, initial=0.05, maximum=5.0)
 
-
-@dataclass(frozen=True)
-class Settings:
-    """How an outbox works. Times are in seconds."""
-
-    name: str  # in leases and logs
-    logger: logging.Logger
-    on_result: Callable[[Message, Verdict, SendResult], Awaitable[None]]  # after an attempt was recorded
-    concurrency: int  # this and the next two: see Schedule
-    per_recipient: int = 1
-    in_order: bool = True
-    # Records deliveries in batches, in place of `Store.record` and `on_result`. The next send does not wait for it.
-    record_deliveries: Callable[[list[Delivery]], Awaitable[None]] | None = None
-    lease_s: float = math.inf
-    poll_s: float | None = None  # between scans for changes that the store does not announce
-    cleanup_s: float | None = None
-    send_timeout_s: float | None = None
-    drain_timeout_s: float | None = None  # the grace period of `stop`
-    claim_next: Callable[[str, Any], Message | None] | None = None  # see MemoryStore; for leases that never expire
-    # Given a message, its send's exception and the time, returns the seconds to postpone it, or None for a failure.
-    postponement: Callable[[Message, BaseException, float], float | None] | None = None
-    health: Callable[[SendResult], Health] | None = None  # given the result of a failed send; see `holds`
-    expiry: Expiry | None = None  # its dead letters go to `on_result`
-    on_idle: Callable[[], None] | None = None  # called whenever nothing is claimed or due
+_HandedOver = tuple[Lease, Awaitable[Any] | BaseException | None, contextvars.Context | None, float]
+"""An attempt's lease, its request if it was begun, the context in which that was, and its age in seconds."""
 
 
 class Outbox:
     """Delivers from a store on the running loop, from its construction until it is stopped.
 
-    One task claims. There is one for each send (or run of sends, with `claim_next`), for each batch of deliveries, and
-    for each release or renewal of leases. Only a send or a hook can be cancelled, so no lease is left behind.
-    Cancelling the claiming task, as a loop that shuts down does, aborts.
+    One task claims. There is one for each send (or run of sends, with `claim_next`), one for all native sends, one for
+    each batch of deliveries, and one for each release or renewal of leases. Only a send or a hook can be cancelled, so
+    no lease is left behind. Cancelling the claiming task, as a loop that shuts down does, aborts.
 
-    Calls of the store are repeated while it fails. An outage is logged once as it begins and once as it ends.
     Events are counted in `counters`. `request_stop`, `abort` and `wait` may be used from any thread.
     """
 
     def __init__(self, store: Store, sender: Sender, settings: Settings, counters: Counter[str]) -> None:
         self.loop = asyncio.get_running_loop()
-        self.schedule = Schedule(
-            concurrency=settings.concurrency, per_recipient=settings.per_recipient, in_order=settings.in_order
-        )
+        self._records_in_batches = settings.record_deliveries is not None
+        fast_send_s = _FAST_SEND_S if self._records_in_batches else 0.0
+        self.schedule = Schedule(settings.concurrency, settings.per_recipient, settings.in_order, fast_send_s)
         self._store = store
         self._sender = sender
         self._settings = settings
@@ -117,7 +92,7 @@ class Outbox:
         self._scan_s = 0.0  # how long the last scan took
         self._tasks: set[GuardedTask] = set()  # the tasks that a shutdown waits for
         self._sends: dict[Lease, GuardedTask] = {}
-        self._open_batch: Batch | None = None  # the batch that still takes deliveries
+        self._batch_due: asyncio.Future[None] | None = None  # set while a task waits to record the schedule's batch
         self._incoming_recalls: list[Recall] = []  # added on any thread, and removed once the schedule has them
         self._idle_waiters: list[asyncio.Future[None]] = []
         self._wakeup: asyncio.Future[None] | None = None
@@ -129,10 +104,16 @@ class Outbox:
         self._suspect_timer: asyncio.TimerHandle | None = None
         self._expiring: GuardedTask | None = None
         self._is_expiry_due = False  # whether `_expiring` has to go on, or to begin again
-        self._failing: set[str] = set()  # the store operations whose last call failed
+        self._calls = store_calls.StoreCalls(counters, self._log, self._aborted)
         self._early_messages: list[Storing] = []  # uncommitted messages whose transaction the next claim joins
         self._claiming_early: list[Storing] = []  # the messages whose transaction the running claim has joined
         self._error: Exception | None = None
+        self._http: HttpSender | None = None
+        self._is_collecting = False  # whether `_collect_responses` runs
+        if settings.http_route is not None and self._records_in_batches and settings.send_timeout_s is None:
+            self._http = HttpSender(
+                self.schedule, self._context, self._incoming_recalls, store.now, settings.http_route
+            )
         self._watching = True
         store.watch(self._on_store_change)
         if settings.expiry is not None:
@@ -231,6 +212,8 @@ class Outbox:
             self._aborted.set_result(None)
             for task in self._sends.values():
                 task.cancel()
+            if self._http is not None:
+                self._http.close()
             if self._expiring is not None:
                 self._expiring.cancel()
 
@@ -266,9 +249,16 @@ class Outbox:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self.loop.call_soon_threadsafe(function, *arguments)
 
-    def _spawn(self, work: Coroutine[Any, Any, None], then: Callable[[], None], *, tracked: bool = True) -> GuardedTask:
-        """Run `work` in a copy of the starter's context, and call `then` however it ends."""
-        task = self._context.run(GuardedTask, work, loop=self.loop)
+    def _spawn(
+        self,
+        work: Coroutine[Any, Any, None],
+        then: Callable[[], None],
+        *,
+        tracked: bool = True,
+        context: contextvars.Context | None = None,
+    ) -> GuardedTask:
+        """Run `work` in a copy of `context`, or else of the starter's, and call `then` however it ends."""
+        task = (self._context if context is None else context).run(GuardedTask, work, loop=self.loop)
         task.on_end = then
         task.add_done_callback(self._task_ended)
         if tracked:
@@ -321,7 +311,7 @@ class Outbox:
     def _is_recalled(self, lease: Lease) -> bool:
         """Whether a send must not start. Thread-safe, because `_recall` sets the flag before it removes the entry."""
         for recall in self._incoming_recalls.copy():
-            if recall.matches(lease.message):
+            if self.schedule.selects(recall, lease):
                 return True
         return lease.recalled
 
@@ -330,17 +320,17 @@ class Outbox:
             self.schedule.rescan()
             if not self.is_stopping:
                 self.expire_soon()
-        else:
-            (self.schedule.came_online if online else self.schedule.changed)(recipient_id)
-            if self.schedule.is_blocked(recipient_id):  # until its leases end, which calls `_advance`
-                return
+        elif online:
+            self.schedule.came_online(recipient_id)
+        elif not self.schedule.changed(recipient_id):  # no claim can name it until its leases end, and `_advance` runs
+            return
         self._wake_if_needed()
 
     async def _keep_claiming(self) -> None:
         failures = 0
         while not self.is_stopping:
             if not await self._claim():
-                await asyncio.wait([self._stopping], timeout=_store_backoff_s(failures))
+                await asyncio.wait([self._stopping], timeout=store_calls.backoff_s(failures))
                 failures += 1
                 continue
             failures = 0
@@ -367,46 +357,45 @@ class Outbox:
         settings = self._settings
         began = self.loop.time()
         now = self._store.now()
-        named = {recipient_id: mark > 0 for recipient_id, mark in plan.named.items()}
-        request = ClaimRequest(
-            settings.lease_s,
-            plan.recipients,
-            plan.per_recipient,
-            plan.after,
-            named,
-            settings.in_order,
-            excluded=() if named else self.schedule.excluded(),
-            due_by=self.schedule.rounds.due_by(named),
-        )
-        if (claim := await self._try("claim messages", self._store.claim(owner, request))) is None:
+        request = ClaimRequest(settings.lease_s, *plan)
+        if (claim := await self._calls.attempt("claim messages", self._store.claim(owner, request))) is None:
             self.schedule.claim_failed()
             return False
-        if not plan.named:
-            self._scan_s = self.loop.time() - began + (self._scan_s if plan.after else 0.0)
+        if not request.named:
+            self._scan_s = self.loop.time() - began + (self._scan_s if request.after else 0.0)
         if self._claiming_early:
-            # The enqueue ended together with this claim. Its caller must get the id before the message is sent.
-            for _ in range(_RESUME_ITERATIONS):
-                await asyncio.sleep(0)
-            self._claiming_early = []
-        self._counters["claimed"] += self.schedule.claimed(claim, owner=owner, until=now + settings.lease_s, now=now)
+            await self._let_enqueues_return(owner, claim)
+        self._counters["claimed"] += self.schedule.claimed(claim, owner, now + settings.lease_s, now)
         self._counters["corrupt"] += len(claim.corrupt)
         self._limit_prefetch_wait()
         return True
+
+    async def _let_enqueues_return(self, owner: str, claim: Claim) -> None:
+        """After a claim that has shared their commit, wait until the callers of the enqueues have their ids.
+
+        The store completes calls in order, so the enqueuing tasks have resumed already. But if one has ended with that,
+        as in `wait_for` or `gather`, its result is still on the way. The message then takes a commit of its own, as it
+        would have without sharing one.
+        """
+        if any(each.awaited_task is not None and each.awaited_task.done() for each in self._claiming_early):
+            renewal = self._store.renew(owner, list(claim.messages), self._settings.lease_s)
+            await self._calls.attempt("renew leases", renewal)
+        self._claiming_early = []
 
     def _limit_prefetch_wait(self) -> None:
         """Sends can turn slow after a claim. The recipients that wait for them must then be free for other workers."""
         if self._prefetch_timer is not None:
             self._prefetch_timer.cancel()
             self._prefetch_timer = None
-        if self._settings.record_deliveries is not None and self.schedule.has_prefetched:
-            self._prefetch_timer = self.loop.call_later(prefetch.MAX_WAIT_S, self._release_prefetched)
+        if self._records_in_batches and self.schedule.has_prefetched():
+            self._prefetch_timer = self.loop.call_later(_MAX_PREFETCH_WAIT_S, self._release_prefetched)
 
     def _release_prefetched(self) -> None:
         self._release_soon(self.schedule.withdraw_prefetched())
 
     def _wake(self) -> None:
-        if self._wakeup is not None and not self._wakeup.done():
-            self._wakeup.set_result(None)
+        if self._wakeup is not None:
+            _resolve(self._wakeup)
 
     def _wake_if_needed(self) -> None:
         if self._wakeup is not None and not self._wakeup.done() and (self.is_stopping or self.schedule.wants_claim()):
@@ -423,7 +412,7 @@ class Outbox:
     async def _keep_cleaning(self, interval: float) -> None:
         while True:
             await asyncio.sleep(interval)
-            cleaned = await self._try("clean up", self._store.cleanup())
+            cleaned = await self._calls.attempt("clean up", self._store.cleanup())
             self._counters["cleaned"] += cleaned or 0
 
     # -- expiry
@@ -441,10 +430,10 @@ class Outbox:
         try:
             while self._is_expiry_due and not self.is_aborted:
                 self._is_expiry_due = False
-                if not self.is_stopping and await self._try("expire messages", expiry.scan()):
+                if not self.is_stopping and await self._calls.attempt("expire messages", expiry.scan()):
                     self._is_expiry_due = True
-                while not self.is_aborted and (message := await self._try("read dead letters", expiry.take())):
-                    await self._report_expired(message)
+                while not self.is_aborted and (dead := await self._calls.attempt("read dead letters", expiry.take())):
+                    await self._report_expired(dead)
         finally:
             self._expiring = None
 
@@ -474,26 +463,53 @@ class Outbox:
         self._wake_if_needed()
 
     def _start_sends(self) -> None:
-        started = self.schedule.start(self._store.now())
-        for lease in started.cleared:  # first, so that this write precedes the marks of the new suspects
+        now = self._store.now()
+        send, release, expired, cleared, is_waiting = self.schedule.start(now)
+        for lease in cleared:  # first, so that this write precedes the marks of the new suspects
             self._spawn(self._mark_suspect(lease), self._advance)
-        deliver = self._deliver if self._settings.claim_next is None else self._deliver_run
-        for lease in started.send:
-            self._sends[lease] = self._spawn(deliver(lease), functools.partial(self._finished, lease))
-        if started.release:
-            self._counters["expired"] += started.expired
-            self._release_soon(started.release)
-        if started.is_waiting and self._suspect_timer is None:
+        if release:
+            self._counters["expired"] += expired
+            self._release_soon(release)
+        if is_waiting and self._suspect_timer is None:
             self._suspect_timer = self.loop.call_later(_SUSPECT_RECHECK_S, self._recheck_suspects)
+        if self._http is None:
+            deliver = self._deliver if self._settings.claim_next is None else self._deliver_run
+            for lease in send:
+                self._sends[lease] = self._spawn(deliver(lease), functools.partial(self._finished, lease))
+        elif send:
+            self._take_over(self._http.start(send, now))
+            if not self._is_collecting and self._http.has_attempts():
+                self._is_collecting = True
+                self._spawn(self._collect_responses(self._http), self._advance)
 
     def _recheck_suspects(self) -> None:
         self._suspect_timer = None
         self._advance()
 
+    async def _collect_responses(self, http: HttpSender) -> None:
+        """Run while native sends are in flight, and act once on all responses that have come together."""
+        try:
+            while http.has_attempts():
+                await http.wait()
+                self._take_over(http.collect(self._may_overlap()))
+                self._note_deliveries()
+        finally:
+            self._is_collecting = False
+
+    def _take_over(self, attempts: Iterable[_HandedOver]) -> None:
+        """Continue each attempt that the native sender has handed over in a task."""
+        route = self._settings.http_route
+        assert route is not None
+        for lease, request, context, age_s in attempts:
+            rest = None if request is None else Sender(functools.partial(route.finish, request))
+            work = self._deliver(lease, rest, age_s)
+            self._sends[lease] = self._spawn(work, functools.partial(self._finished, lease), context=context)
+
     def _finished(self, lease: Lease) -> None:
         del self._sends[lease]
-        self._release_soon(self.schedule.finished(lease, lease.outcome))
-        self._advance()
+        if not lease.batched:  # else it is finished when its batch is recorded
+            self._release_soon(self.schedule.finished(lease, lease.outcome))
+            self._advance()
 
     async def _deliver_run(self, lease: Lease) -> None:
         """Deliver a message, and the recipient's next ones while `claim_next` has any: a task and a claim cost more."""
@@ -511,37 +527,38 @@ class Outbox:
             self._counters["claimed"] += 1
             await self._deliver(lease)
 
-    async def _deliver(self, lease: Lease) -> None:
-        """Send a message, record the result and report it. Sets `lease.outcome`."""
-        if lease.until <= self._store.now():  # the loop was blocked since this task was made
+    async def _deliver(self, lease: Lease, rest: Sender | None = None, age_s: float = 0.0) -> None:
+        """Send a message, record the result and report it. `rest` finishes an attempt that began `age_s` ago."""
+        began = self.loop.time() - age_s
+        if rest is not None:
+            result = await self._finish_send(lease, rest)
+        elif lease.until <= self._store.now():  # the loop was blocked since this task was made
             return
-        records_in_batches = self._settings.record_deliveries is not None
-        may_prefetch = records_in_batches and not lease.suspect
-        began = self.loop.time() if may_prefetch else 0.0
-        result = SendResult(_core.WORKER_DIED, final=True) if lease.give_up else await self._send(lease)
-        if may_prefetch:
-            self.schedule.prefetch.sent(self.loop.time() - began)
-        lease.phase = Phase.RECORDING
+        elif lease.give_up:
+            result = SendResult(_core.WORKER_DIED, final=True)
+        else:
+            result = await self._send(lease)
+        delivered = result is not None and result.error is None
+        self.schedule.sent(lease, self.loop.time() - began, delivered)
         if result is None:
             if lease.lost:
-                lease.outcome = Outcome.LOST
-            return
+                lease.end(Outcome.LOST)
+        elif delivered and self._records_in_batches:
+            self.schedule.add_to_batch(lease, self._may_overlap())
+            self._note_deliveries()
+        else:
+            await self._record(lease, result if delivered else self._judge_failure(lease.message, result))
+
+    async def _record(self, lease: Lease, result: SendResult) -> None:
+        """Record the result of a send by itself, and report it."""
         message = lease.message
         delivered = result.error is None
-        if not delivered:
-            result = self._judge_failure(message, result)
-        elif message.recipient_id in self.schedule.holds.stalled:
-            self.note_health(message.recipient_id, _HEALTHY)
-        if delivered and records_in_batches:
-            self._add_to_batch(lease)
-            return
         operation = "record a delivery" if delivered else "record a failure"
-        verdict = await self._retry(operation, lambda: self._store.record(lease.owner, message, result))
+        verdict = await self._calls.retry(operation, lambda: self._store.record(lease.owner, message, result))
         if verdict is None:
             self._warn_of_unrecorded(message, "delivered" if delivered else "tried")
             return
-        lease.phase = Phase.REPORTING
-        lease.outcome = _OUTCOMES[verdict]
+        lease.end(_OUTCOMES[verdict])
         if verdict == "lost":
             self._counters["lost_leases"] += not lease.lost
             return
@@ -586,14 +603,23 @@ class Outbox:
             return None
         if self._incoming_recalls and self._is_recalled(lease):
             return None
-        is_recalled = functools.partial(self._is_recalled, lease) if self._sender.in_thread else None
+        return await self._call_sender(lease, self._sender)
+
+    async def _finish_send(self, lease: Lease, rest: Sender) -> SendResult | None:
+        """Finish an attempt that has begun. Even one that has to be cancelled may have its response already."""
+        if lease.lost or self.is_aborted:
+            self.loop.call_soon(self._sends[lease].cancel)
+        return await self._call_sender(lease, rest)
+
+    async def _call_sender(self, lease: Lease, sender: Sender) -> SendResult | None:
+        is_recalled = functools.partial(self._is_recalled, lease) if sender.in_thread else None
         task = self._sends[lease]
         timer = None
         if (seconds := self._settings.send_timeout_s) is not None:
             timer = SendTimer(task, seconds, functools.partial(self._is_being_cancelled, lease))
         task.cancellable = True
         try:
-            return await self._sender(lease.message, None if timer is None else timer.start, is_recalled)
+            return await sender(lease.message, None if timer is None else timer.start, is_recalled)
         except NotStarted:
             return None
         except asyncio.CancelledError:
@@ -602,7 +628,7 @@ class Outbox:
             self._counters["timed_out"] += 1
             return SendResult(f"send took longer than {timer.seconds:g} s", timed_out=True)
         except SystemExit:
-            lease.outcome = Outcome.LOST  # the lease expires as after a crash, so that this death is counted
+            lease.end(Outcome.LOST)  # the lease expires as after a crash, so that this death is counted
             raise
         finally:
             task.guard()
@@ -614,44 +640,55 @@ class Outbox:
 
     # -- recording deliveries in batches
 
-    def _add_to_batch(self, lease: Lease) -> None:
-        """Pass a delivered lease on to a batch, and its slot to a waiting message. The send's task must end next."""
-        overlaps = not self._failing and self.schedule.overlap(lease)
-        if (batch := self._open_batch) is None:
-            batch = self._open_batch = Batch(self.loop)
-            self._spawn(self._record_batch(batch), functools.partial(self._records_ended, batch.leases))
-        batch.add(lease, is_urgent=self.schedule.awaits_record(lease))
-        if overlaps and not self.is_stopping:
+    def _may_overlap(self) -> bool:
+        """Whether a recipient's next message may be sent before its last delivery is recorded."""
+        return not self._calls.failing
+
+    def _note_deliveries(self) -> None:
+        """Have the schedule's batch recorded, and use the slots that its deliveries have given up."""
+        if not self.schedule.has_batch():
+            return
+        if self._batch_due is None:
+            self._batch_due = self.loop.create_future()
+            leases: list[Lease] = []
+            self._spawn(self._record_batch(self._batch_due, leases), functools.partial(self._records_ended, leases))
+        if self.schedule.is_batch_urgent():
+            _resolve(self._batch_due)
+        if not self.is_stopping and self.schedule.can_start():
             self._start_sends()  # claims need no attention, because the leases are the same
-        task = self._sends.pop(lease)
-        task.remove_done_callback(self._task_ended)
-        self._tasks.remove(task)
 
-    async def _record_batch(self, batch: Batch) -> None:
-        """Try once. One message may be the cause of a failure, so each then leaves the batch for a task of its own."""
-        await batch.wait_until_due()
-        self._open_batch = None
-        if not await self._try("record a delivery", self._record_deliveries(batch.leases)):
-            for lease in batch.leases:
-                self._spawn(self._record_alone(lease), functools.partial(self._records_ended, [lease]))
-            batch.leases.clear()
+    async def _record_batch(self, due: asyncio.Future[None], leases: list[Lease]) -> None:
+        """Take the batch into `leases` when it is `due`, and try once to record it."""
+        if not due.done():
+            timer = self.loop.call_later(_MAX_BATCH_WAIT_S, _resolve, due)
+            await due
+            timer.cancel()
+        self._batch_due = None
+        leases += self.schedule.take_batch()
+        self._wake_if_needed()  # a claim for these recipients can share the commit
+        if not await self._calls.attempt("record a delivery", self._record_deliveries(leases)):
+            for lease in leases:  # one message may be the cause of the failure
+                alone = [lease]
+                self._spawn(self._record_alone(alone), functools.partial(self._records_ended, alone))
+            leases.clear()
 
-    async def _record_alone(self, lease: Lease) -> None:
-        if self.is_aborted or not await self._retry("record a delivery", lambda: self._record_deliveries([lease])):
-            self._warn_of_unrecorded(lease.message, "delivered")
+    async def _record_alone(self, alone: list[Lease]) -> None:
+        record = functools.partial(self._record_deliveries, alone)
+        if self.is_aborted or not await self._calls.retry("record a delivery", record):
+            self._warn_of_unrecorded(alone[0].message, "delivered")
 
     async def _record_deliveries(self, leases: list[Lease]) -> bool:
-        """Return True, which `_try` tells from a failure."""
+        """Record and finish the leases, and empty the list. Returns True, which tells a success from a failure."""
         assert self._settings.record_deliveries is not None
-        await self._settings.record_deliveries([(lease.owner, lease.message) for lease in leases])
-        for lease in leases:
-            lease.phase = Phase.REPORTING
-            lease.outcome = Outcome.DONE
+        await self._settings.record_deliveries(leases)
+        self.schedule.recorded(leases)
         self._counters["delivered"] += len(leases)
+        leases.clear()
         return True
 
-    def _records_ended(self, leases: list[Lease]) -> None:
-        self._release_soon([each for lease in leases for each in self.schedule.finished(lease, lease.outcome)])
+    def _records_ended(self, unrecorded: list[Lease]) -> None:
+        for lease in unrecorded:
+            self._release_soon(self.schedule.finished(lease, Outcome.UNSENT))
         self._advance()
 
     # -- leases
@@ -659,75 +696,65 @@ class Outbox:
     async def _mark_suspect(self, lease: Lease) -> None:
         """Tell the next worker how a suspect is being sent, in case this process dies."""
         mark: LeaseMark = ALONE if lease.alone else SUSPECT
-        marking = self._store.renew(lease.owner, [lease.message], self._settings.lease_s, mark)
-        kept = await self._try("renew leases", marking)
-        if kept is not None and not kept and lease.phase is Phase.SENDING:
-            lease.lost = True
+        owner = lease.owner
+        marking = self._store.renew(owner, [lease.message], self._settings.lease_s, mark)
+        if (kept := await self._calls.attempt("renew leases", marking)) is not None:
+            self.schedule.renewed(owner, [lease], kept, lease.until)  # sets `lost` if need be
 
     async def _keep_renewing(self, interval: float) -> None:
         failures = 0
         while True:
-            await asyncio.sleep(min(interval, _store_backoff_s(failures - 1)) if failures else interval)
+            await asyncio.sleep(min(interval, store_calls.backoff_s(failures - 1)) if failures else interval)
             failed: list[str] = []
-            if groups := by_owner(self.schedule.active()):
+            if groups := _by_owner(self.schedule.active()):
                 # All in one loop iteration, so that they share a transaction.
                 await asyncio.wait([self._spawn(self._renew(*each, failed), self._advance) for each in groups.items()])
             else:
-                self._failing.discard("renew leases")
+                self._calls.failing.discard("renew leases")
             failures = failures + 1 if failed else 0
 
     async def _renew(self, owner: str, leases: list[Lease], failed: list[str]) -> None:
         """Renew the leases of one claim. If the store fails, append `owner` to `failed`."""
         lease_s = self._settings.lease_s
         until = self._store.now() + lease_s
-        kept = await self._try("renew leases", self._store.renew(owner, [each.message for each in leases], lease_s))
-        if kept is None:
+        renewal = self._store.renew(owner, [each.message for each in leases], lease_s)
+        if (kept := await self._calls.attempt("renew leases", renewal)) is None:
             failed.append(owner)
             return
-        cancel, release, lost = self.schedule.renewed(owner, leases, set(kept), until)
+        cancel, release, lost = self.schedule.renewed(owner, leases, kept, until)
         self._counters["lost_leases"] += lost
         if not self._sender.in_thread:  # a thread would go on, and its delivery would not be recorded
             for lease in cancel:
-                self._sends[lease].cancel()
+                self._cancel_send(lease)
         self._release_soon(release)
+
+    def _cancel_send(self, lease: Lease) -> None:
+        if lease in self._sends:
+            self._sends[lease].cancel()
+        elif self._http is not None:
+            self._http.interrupt(lease)  # `_finish_send` cancels it
 
     def _release_soon(self, leases: list[Lease]) -> None:
         if leases:
             self._spawn(self._release(leases), self._advance)
 
     async def _release(self, leases: list[Lease]) -> None:
-        for owner, group in by_owner(leases).items():
+        for owner, group in _by_owner(leases).items():
             release = functools.partial(self._store.release, owner, [lease.message for lease in group])
-            if (count := await self._retry("release leases", release)) is None:
+            if (count := await self._calls.retry("release leases", release)) is None:
                 self._log(logging.WARNING, "%d leases were not released and will run out", len(group), count=len(group))
             self._counters["released"] += count or 0
         self.schedule.released(leases)
 
-    # -- a store that fails
 
-    async def _try(self, operation: str, call: Awaitable[_T]) -> _T | None:
-        """Return the result of a call of the store, or None if it failed."""
-        try:
-            result = await call
-        except (Exception, asyncio.CancelledError) as error:
-            if ends_task(error):
-                raise
-            self._counters["queue_errors"] += 1
-            if not self._failing:
-                text = "the queue cannot %s (%s: %s); trying again until it can"
-                self._log(logging.WARNING, text, operation, type(error).__name__, error)
-            self._failing.add(operation)
-            return None
-        if operation in self._failing:
-            self._failing.remove(operation)
-            if not self._failing:
-                self._log(logging.WARNING, "the queue works again")
-        return result
+def _by_owner(leases: Iterable[Lease]) -> dict[str, list[Lease]]:
+    """Group leases by their claim."""
+    groups: dict[str, list[Lease]] = {}
+    for lease in leases:
+        groups.setdefault(lease.owner, []).append(lease)
+    return groups
 
-    async def _retry(self, operation: str, call: Callable[[], Awaitable[_T]]) -> _T | None:
-        """Repeat a call of the store until it succeeds; None if the outbox is aborted first."""
-        failures = 0
-        while (result := await self._try(operation, call())) is None and not self.is_aborted:
-            await asyncio.wait([self._aborted], timeout=_store_backoff_s(failures))
-            failures += 1
-        return result
+
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

@@ -144,7 +144,7 @@ class Sender:
         self._arguments = arguments
         self._may_use_loop = may_use_loop
         self._thread_grace_s = thread_grace_s
-        self.in_thread = in_thread and not _is_async(send)
+        self.in_thread = in_thread and not is_async(send)
 
     async def __call__(
         self,
@@ -230,7 +230,8 @@ class Sender:
         return value
 
 
-def _is_async(function: Any) -> bool:
+def is_async(function: Any) -> bool:
+    """Return whether a call of `function` is known to return a coroutine."""
     while isinstance(function, functools.partial):
         function = function.func
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)

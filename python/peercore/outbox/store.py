@@ -7,8 +7,9 @@ store reports changes to a `Watcher`. `MemoryStore` and the persistent queue's `
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timezone
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 Message = Any
@@ -33,6 +34,18 @@ def generation(message: Message) -> Generation:
     return getattr(message, "created_at", None), message.expires_at
 
 
+def to_epoch(when: datetime | str | None) -> float | None:
+    """Return the epoch seconds of a datetime or its ISO text, in UTC if it has no zone; None for anything else."""
+    if isinstance(when, str):
+        try:
+            when = datetime.fromisoformat(when)
+        except ValueError:
+            return None
+    if not isinstance(when, datetime):
+        return None
+    return (when if when.tzinfo is not None else when.replace(tzinfo=timezone.utc)).timestamp()
+
+
 class Recall(NamedTuple):
     """Selects claimed messages whose sends must not start, because they were purged or their recipient is offline.
 
@@ -44,17 +57,13 @@ class Recall(NamedTuple):
     offline: bool = False
     early_only: bool = False  # applies only while a claim that shares an enqueue's commit has not started its sends
 
-    def matches(self, message: Message) -> bool:
-        """Whether the message is selected."""
-        matches_id = self.message_ids is None or message.message_id in self.message_ids
-        return matches_id and self.recipient_id in (None, message.recipient_id)
-
 
 class Storing(NamedTuple):
     """Announces a message whose transaction is still open. The usual notification follows the commit."""
 
     recipient_id: str
     priority: float
+    awaited_task: asyncio.Task[Any] | None  # the task that stores it, if another one waits for that task's result
 
 
 Watcher = Callable[[str | Recall | Storing | None, bool], bool | None]
@@ -80,9 +89,6 @@ class SendResult(NamedTuple):
 
 DELIVERED: Final = SendResult()
 
-Delivery = tuple[str, Message]
-"""A delivered message, after the owner of its lease."""
-
 
 class ClaimRequest(NamedTuple):
     """What `Store.claim` is to lease."""
@@ -95,14 +101,14 @@ class ClaimRequest(NamedTuple):
     named: dict[str, bool]
     in_order: bool  # stop at a recipient's first message that is not due, and skip recipients with a leased message
     excluded: Sequence[str] = ()  # a scan may skip these recipients, whose messages the outbox cannot send now
-    # Without order: leave out these recipients' retries that became due after the given time. See `rounds`.
+    # Without order: leave out these recipients' retries that became due after the given time. See ``rounds.hpp``.
     due_by: Mapping[str, float] = {}
 
 
 class Claim(NamedTuple):
     """What `Store.claim` found."""
 
-    messages: list[Message]  # leased to the caller, in sending order
+    messages: Sequence[Message]  # leased to the caller, in sending order
     cursor: str  # where a scan goes on; "" after the last recipient
     next_due: float | None  # when the earliest future retry is due
     corrupt: Sequence[str] = ()  # ids of unreadable messages, now dead letters
@@ -114,7 +120,8 @@ class Store(Protocol):
     """Messages with their order, retry times and leases. Several outboxes may share one.
 
     A leased message is claimed by no other owner until the lease is released or expires. The store decides when a
-    failed message is due again, and when it is dead. Any call may raise, and must be safe to repeat.
+    failed message is due again, and when it is dead. Any call may raise, and must be safe to repeat. Calls should take
+    effect in the order in which they are made: a claim may directly follow the record that makes way for it.
 
     The tasks that call a store ignore `cancel()`, so that no lease is left behind. A store that enforces a timeout by
     cancellation has to run the operation in a task of its own.

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import weakref
-from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import fields
 from functools import cached_property
@@ -42,7 +42,7 @@ from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults, read_defaults
 from peercore.pool.pool_metrics import breaker_figures, http_metrics
 from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
 from peercore.pool.response import FullResponse, RequestInfo, full_response
-from peercore.pool.single_post import PostResponse, finish_single_post, read_single_post
+from peercore.pool.single_post import PostResponse, perform_single_post, read_single_post
 from peercore.pool.tls import client_tls
 
 _CONFIG = frozenset(field.name for field in fields(PeerConnectionPool) if field.name not in ("peer_id", "base_url"))
@@ -502,7 +502,7 @@ class PooledConnectionManager(_core.HttpPool):
         return full_response(exchange, exchange.take(), RequestInfo(method, exchange.url, own))
 
     @native("http_pool.post_once")
-    async def _post_once(
+    def _post_once(
         self,
         peer_id: str,
         body: bytes,
@@ -510,8 +510,11 @@ class PooledConnectionManager(_core.HttpPool):
         *,
         path: str = "",
         reuse_idle: bool = False,
-    ) -> PostResponse | None:
-        """Send one POST. Return None after a 2xx, or else the response. For `HttpDeliveryWorker`.
+    ) -> Awaitable[PostResponse | None]:
+        """Return an awaitable that sends one POST. It gives None after a 2xx, or else the response.
+
+        This is for `HttpDeliveryWorker`. The request goes to the URL that the peer has now, however late it is awaited.
+        An error may come from this call or from the awaitable.
 
         The request is neither retried nor redirected, and no status raises an error, whatever the pool's options are.
         The response's body may be malformed, truncated or endless: at most its beginning is read. The peer's circuit
@@ -554,7 +557,7 @@ class PooledConnectionManager(_core.HttpPool):
         registration = peer.registration
         call = read_single_post(peer, registration, registration.post_targets[path], body, headers)
         call.reuse_idle = reuse_idle
-        return await finish_single_post(peer, call, perform_maybe_traced(peer, call))
+        return perform_single_post(peer, call)
 
     @native("http_pool.post_json")
     async def _post_json(self, peer_id: str, payload: Any) -> Any:
@@ -642,8 +645,7 @@ class PooledConnectionManager(_core.HttpPool):
         """Finish a call of `_post_once` whose request the fast path has sent."""
         peer = published.peer
         call = read_single_post(peer, published.registration, target, body, headers)
-        first = FirstAttempt(exchange, admission, published.metrics)
-        return await finish_single_post(peer, call, perform(peer, call, first))
+        return await perform_single_post(peer, call, FirstAttempt(exchange, admission, published.metrics))
 
     def _peer(self, peer_id: str) -> Peer:
         peer = self._find_peer(peer_id)

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Mapping
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from peercore.base.url import origin_for_log, scheme_of
+from peercore.pool.attempts import FirstAttempt, perform, perform_maybe_traced
 from peercore.pool.body import json_body
 from peercore.pool.call import Call, read_call
 from peercore.pool.error_import import import_errors
@@ -21,7 +22,6 @@ from peercore.pool.headers import Headers
 from peercore.pool.peer import Peer
 from peercore.pool.refusals import ConnectionPoolError
 from peercore.pool.registration import Registration
-from peercore.pool.response import FullResponse
 
 
 class PostResponse(NamedTuple):
@@ -60,10 +60,10 @@ def read_single_post(
     return call
 
 
-async def finish_single_post(peer: Peer, call: Call, performing: Awaitable[FullResponse]) -> PostResponse | None:
-    """Await the `perform` of such a call, and convert its outcome."""
+async def perform_single_post(peer: Peer, call: Call, first: FirstAttempt | None = None) -> PostResponse | None:
+    """Perform such a call, or continue it after the fast path has made its `first` attempt, and convert the outcome."""
     try:
-        response = await performing
+        response = await (perform_maybe_traced(peer, call) if first is None else perform(peer, call, first))
     except Exception as error:
         errors = await import_errors()
         if isinstance(error, errors.ServerError):

@@ -12,17 +12,17 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from peercore._core import Lease, Phase, Schedule
 from peercore.base import life_cycle, tracing
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int, check_seconds, read_flag
 from peercore.outbox.errors import RetryLater
-from peercore.outbox.lease import Phase
-from peercore.outbox.outbox import Outbox, Settings
-from peercore.outbox.schedule import Schedule
+from peercore.outbox.outbox import Outbox
 from peercore.outbox.sender import Sender, call_hook
-from peercore.outbox.store import Delivery, SendResult, Verdict
+from peercore.outbox.settings import Settings
+from peercore.outbox.store import SendResult, Verdict
 from peercore.queue.expiry import WorkerExpiry
 from peercore.queue.full_disk import FullDiskStore
 from peercore.queue.postponement import postponement
@@ -309,11 +309,11 @@ class DeliveryWorker:
 
     def _claimed(self) -> list[QueuedMessage]:
         """Return the messages that this worker holds, so that `FullDiskStore` does not claim them a second time."""
-        leases = self._outbox.schedule.leases if self._outbox is not None else {}
+        leases = self._outbox.schedule.leases() if self._outbox is not None else []
         return [lease.message for lease in leases if lease.phase is not Phase.REPORTING]
 
-    async def _record_deliveries(self, deliveries: list[Delivery]) -> None:
-        await self._store.record_deliveries(deliveries)
+    async def _record_deliveries(self, leases: list[Lease]) -> None:
+        await self._store.record_deliveries(leases)
 
     async def _report(self, message: QueuedMessage, verdict: Verdict, result: SendResult) -> None:
         """Log a result that the store has recorded, and call its hook."""

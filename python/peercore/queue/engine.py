@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Iterable, Sequence
 from typing import Any, NamedTuple, Protocol, TypedDict, TypeVar
 
+from peercore._core import Lease
 from peercore.outbox.store import ClaimRequest, Generation, LeaseMark, Verdict
 from peercore.queue.messages import QueuedMessage, QueueStats
 from peercore.queue.records import Record
@@ -16,7 +17,9 @@ Call = tuple[Awaitable[_T_co], Any]
 Messages = list[QueuedMessage]
 Deleted = tuple[int, int, int | None]
 """A slice's number of rows, how many of them were pending, and the next slice's `after_row`, or None at the end."""
-ClaimFields = tuple[Messages, str, float | None, Sequence[str], Sequence[tuple[str, bool]], Sequence[str]]
+ClaimFields = tuple[
+    Sequence[QueuedMessage], str, float | None, Sequence[str], Sequence[tuple[str, bool]], Sequence[str]
+]
 Attempts = dict[str, list[tuple[str, str]]]
 """The time and the error of each failed attempt, by message id."""
 
@@ -86,10 +89,10 @@ class Engine(Protocol):
         ends with the stored one, if that is another.
         """
 
-    def complete(self, deliveries: list[tuple[str, str]], at: int | None, /) -> Call[list[str]]:
-        """Mark each ``(message_id, owner)`` delivered if it has that owner's lease, expired or not.
+    def complete(self, leases: list[Lease], at: int | None, /) -> Call[list[str]]:
+        """Mark each lease's message delivered if it still has that owner's lease, expired or not.
 
-        Returns the ids of the messages that lacked the lease. `deliveries` must not be empty.
+        Returns the ids of the messages that lacked the lease. `leases` must not be empty.
         """
 
     def postpone(

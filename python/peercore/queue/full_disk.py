@@ -15,22 +15,22 @@ import functools
 import itertools
 import sqlite3
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 
+from peercore._core import Lease
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
-from peercore.outbox.schedule import to_epoch
 from peercore.outbox.store import (
     DELIVERED,
     Claim,
     ClaimRequest,
-    Delivery,
     Generation,
     LeaseMark,
     Message,
     SendResult,
     Verdict,
     generation,
+    to_epoch,
 )
 from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
@@ -139,19 +139,19 @@ class FullDiskStore:
         self._unleased.pop(message_id, None)
         return verdict
 
-    async def record_deliveries(self, deliveries: list[Delivery]) -> None:
+    async def record_deliveries(self, leases: list[Lease]) -> None:
         """Record deliveries together. While the disk is full, record or defer each by itself."""
         is_normal = not (self.is_failing or self._unleased)
         if is_normal:
             try:
-                await self._store.record_deliveries(deliveries)
+                await self._store.record_deliveries(leases)
             except sqlite3.Error as error:
                 self._defer_or_raise(error)
             else:
                 if self.is_failing:  # since this call began
-                    self._ended.update(message.message_id for _, message in deliveries)
+                    self._ended.update(lease.message.message_id for lease in leases)
                 return
-        await asyncio.gather(*(self.record(owner, message, DELIVERED) for owner, message in deliveries))
+        await asyncio.gather(*(self.record(lease.owner, lease.message, DELIVERED) for lease in leases))
 
     async def flush(self) -> int:
         """Make the deferred writes until one fails, and return how many are left."""
@@ -171,7 +171,7 @@ class FullDiskStore:
         result = SendResult("the queue could not be written", postpone_s=min(max(0.0, due - self.now()), MAX_DELAY_S))
         await self._store.record_unleased(message_id, sent, result)
 
-    def _forget_unleased(self, messages: list[Message]) -> None:
+    def _forget_unleased(self, messages: Iterable[Message]) -> None:
         for message in messages:
             self._unleased.pop(message.message_id, None)
 

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 from peercore import _core
 from peercore.base.options import check_text, read_flag
 from peercore.outbox.errors import DoNotRetry, RetryLater
-from peercore.outbox.holds import Health
-from peercore.outbox.sender import call_hook
+from peercore.outbox.sender import call_hook, is_async
+from peercore.outbox.settings import Health, HttpRoute
 from peercore.outbox.store import SendResult
 from peercore.queue import codec
 from peercore.queue.delivery import DeliveryWorker
@@ -65,12 +65,15 @@ class _PoolResponse(Response, Protocol):
         """The origin that the ``Location`` header leads to, or an empty string."""
 
 
+_Request = Awaitable[_PoolResponse | None]
+
+
 class Pool(Protocol):
     """The part of `PooledConnectionManager` that the worker uses."""
 
-    async def _post_once(
+    def _post_once(
         self, peer_id: str, body: bytes, headers: Mapping[str, str], *, path: str, reuse_idle: bool
-    ) -> _PoolResponse | None: ...
+    ) -> _Request: ...
 
 
 class UnexpectedStatus(Exception):
@@ -89,7 +92,8 @@ class HttpDeliveryWorker(DeliveryWorker):
     - 429, 502 to 504, 520 to 524, 530 and a failure to connect postpone the message, under `DeliveryWorker`'s rule for
       an open circuit breaker. A ``Retry-After`` in such a response pauses this worker's sends to the whole recipient,
       for 1 to 300 s. With ``order="none"``, a postponement after a failure to connect or an open circuit breaker also
-      pauses the recipient, for 1 s, except during `idle`. ``queue.mark_peer_online`` ends a pause.
+      pauses the recipient, for 1 s, except during `idle`. A delivery ends a pause that a failure to connect has
+      caused, and ``queue.mark_peer_online`` ends any.
     - Everything else is a failed attempt. That includes an unregistered recipient, and a redirect.
 
     Errors name only the origin of a recipient's URL or of a redirect, because any other part may hold a token.
@@ -170,21 +174,40 @@ class HttpDeliveryWorker(DeliveryWorker):
             dead_letter_expired=dead_letter_expired,
             **options,
         )
-        self._settings = dataclasses.replace(self._settings, health=self._health)
+        route = HttpRoute(self._begin, self._finish, pool if headers is None else None, path)
+        needs_task = headers is not None and is_async(headers)
+        self._settings = dataclasses.replace(
+            self._settings, health=self._health, http_route=None if needs_task else route
+        )
 
     async def _post(self, message: QueuedMessage) -> bool:
+        return await self._finish(self._begin(message), message)
+
+    def _begin(self, message: QueuedMessage) -> _Request:
+        """Return the request for a message. Without `headers`, the native sender builds the same one by itself."""
         body = codec.payload_text(message.payload).encode()
+        added: Any = {} if self._headers is None else self._headers(message, body)
+        if type(added) is not dict and inspect.isawaitable(added):
+            return self._request_later(message, body, added)
+        return self._request(message, body, added)
+
+    async def _request_later(self, message: QueuedMessage, body: bytes, added: Awaitable[Any]) -> _PoolResponse | None:
+        return await self._request(message, body, await added)
+
+    def _request(self, message: QueuedMessage, body: bytes, added: Any) -> _Request:
+        """Look up the peer. Call this as soon as `headers` has returned, since that may have registered the peer."""
         headers = {"Idempotency-Key": _idempotency_key(message.message_id)}
-        if self._headers is not None:
-            added: Any = self._headers(message, body)
-            if type(added) is not dict and inspect.isawaitable(added):
-                added = await added
-            # No await may come between here and the request, since `headers` may have registered the peer.
-            _add_headers(headers, added)
+        _add_headers(headers, added)
+        return self._pool._post_once(
+            message.recipient_id, body, headers, path=self._path, reuse_idle=_has_attempt_left(message)
+        )
+
+    async def _finish(self, request: _Request | BaseException, message: QueuedMessage) -> bool:
+        """Await what `_begin` has returned, or raise what it has raised. Returns only after a delivery."""
+        if isinstance(request, BaseException):
+            raise request
         try:
-            response = await self._pool._post_once(
-                message.recipient_id, body, headers, path=self._path, reuse_idle=_has_attempt_left(message)
-            )
+            response = await request
         except Exception as error:
             if is_instance(error, "peercore.pool.single_post", "ConnectFailedError"):
                 raise PeerUnavailable(str(error)) from error
@@ -220,7 +243,9 @@ class HttpDeliveryWorker(DeliveryWorker):
         if error is not None and was_rejected_by_pool(error):  # no request was made
             return Health(pause_s, is_pause_optional=True)
         if isinstance(error, PeerUnavailable):
-            return Health(pause_s, is_stalled=getattr(error.__cause__, "timed_out", False), is_pause_optional=True)
+            is_stalled = getattr(error.__cause__, "timed_out", False)
+            # A delivery shows that connections can be made. It does not show that a rate limit has room.
+            return Health(pause_s, is_stalled, is_pause_optional=True, ends_with_delivery=error.status is None)
         return Health(is_stalled=result.timed_out or isinstance(error, asyncio.TimeoutError))
 
     def _concerns_all_messages(self, error: BaseException | None) -> bool:

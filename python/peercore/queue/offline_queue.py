@@ -14,12 +14,12 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, cast
 
+from peercore._core import Lease
 from peercore.base.monitored import monitored
 from peercore.outbox.store import (
     DELIVERED,
     Claim,
     ClaimRequest,
-    Delivery,
     Generation,
     LeaseMark,
     Message,
@@ -508,16 +508,15 @@ class QueueStore:
     async def record(self, owner: str, message: Message, result: SendResult) -> Verdict:
         if result.error is not None:
             return await self._record_failure(message.message_id, result, owner, None)
-        await self.record_deliveries([(owner, message)])
+        await self.record_deliveries([Lease(owner, message)])
         return "delivered"
 
-    async def record_deliveries(self, deliveries: list[Delivery]) -> None:
+    async def record_deliveries(self, leases: list[Lease]) -> None:
         """Do what `record` does for each of these delivered messages, in one call of the engine."""
         now = self._now_us()
-        leases = [(message.message_id, owner) for owner, message in deliveries]
         if unleased := set(await self._write(lambda engine: engine.complete(leases, now))):
             # These messages have arrived, so their deliveries count even though their leases were lost.
-            for _, message in deliveries:
+            for message in (lease.message for lease in leases):
                 if message.message_id in unleased:
                     await self.record_unleased(message.message_id, generation(message), DELIVERED)
 

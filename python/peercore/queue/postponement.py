@@ -14,8 +14,7 @@ from typing import Any
 from peercore import _core
 from peercore.base.retry_after import parse_retry_after
 from peercore.outbox.errors import RetryLater
-from peercore.outbox.schedule import to_epoch
-from peercore.outbox.store import SendResult
+from peercore.outbox.store import SendResult, to_epoch
 from peercore.queue.backoff import MIN_DELAY_S
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import REPLAY_LIFETIME_S

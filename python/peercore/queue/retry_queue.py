@@ -31,10 +31,10 @@ from peercore.base.waiting import end_task, wait_for
 from peercore.compat import check_compat
 from peercore.outbox.errors import RetryLater
 from peercore.outbox.memory import Lane, MemoryStore
-from peercore.outbox.outbox import Outbox, Settings
-from peercore.outbox.schedule import to_epoch
+from peercore.outbox.outbox import Outbox
 from peercore.outbox.sender import Sender, Undeliverable, call_hook
-from peercore.outbox.store import SendResult
+from peercore.outbox.settings import Settings
+from peercore.outbox.store import SendResult, to_epoch
 from peercore.queue.backoff import MIN_DELAY_S, ExponentialBackoff
 from peercore.queue.postponement import requested_delay
 from peercore.queue.retry_messages import DeadLetter, MessageEntry, QueuedMessage, WaitingView

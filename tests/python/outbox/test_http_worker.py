@@ -29,6 +29,13 @@ def queue_path(request, queue_path):
     return request.getfixturevalue("queue_url") if getattr(request, "param", "file") == "postgres" else queue_path
 
 
+@pytest.fixture(autouse=True, params=["native", "tasks"])
+def sender(request, monkeypatch):
+    """Run each test with the native sender, and with a task for every send."""
+    if request.param == "tasks":
+        monkeypatch.setattr("peercore.queue.http_delivery.HttpRoute", lambda *_: None)
+
+
 @pytest_asyncio.fixture
 async def bob():
     async with Receiver() as receiver:
@@ -428,6 +435,35 @@ async def test_without_order_idle_tries_every_due_message_despite_an_outage(queu
             await until_paused(worker)
         await worker.idle()
     assert worker.stats()["postponed"] == 40
+
+
+@pytest.mark.parametrize(("failure", "is_lifted"), [("no connection", True), ("429", False), ("Retry-After", False)])
+async def test_a_delivery_lifts_only_a_pause_that_a_failure_to_connect_caused(queue, pool, bob, failure, is_lifted):
+    may_accept = asyncio.Event()
+
+    async def respond(request):
+        if request.path == "/failing":
+            return await responding(429, **({"Retry_After": "1"} if failure == "Retry-After" else {}))(request)
+        await may_accept.wait()
+        return await accept(request)
+
+    def register(message, body):
+        url = down.url if message.payload == "failing" and failure == "no connection" else bob.url
+        pool.register_peer("carol", f"{url}/{message.payload}", failure_threshold=1000)
+        return {}
+
+    bob.handler = respond
+    async with Receiver() as down:
+        await down.stop()
+        async with HttpDeliveryWorker(queue, pool, order="none", headers=register, pause_after_429=True) as worker:
+            await put(queue, "carol", "slow")
+            await until(lambda: bob.requests)
+            await put(queue, "carol", "failing")
+            await until(lambda: worker.stats()["postponed"])
+            await put(queue, "carol", "next")
+            may_accept.set()
+            await until(lambda: worker.stats()["delivered"] and worker._outbox.schedule.is_idle())
+    assert worker.stats()["delivered"] == 1 + is_lifted
 
 
 async def test_idle_keeps_a_retry_after_that_arrives_during_a_pause(queue, pool, bob):

@@ -8,9 +8,8 @@ from typing import NamedTuple
 
 import pytest
 
-from peercore.outbox.lease import Outcome, Phase
-from peercore.outbox.schedule import ClaimPlan, Schedule, by_owner
-from peercore.outbox.store import Claim
+from peercore._core import Outcome, Phase, Schedule
+from peercore.outbox.store import Claim, ClaimRequest
 
 NOW = 1000.0
 UNTIL = 1030.0
@@ -23,7 +22,24 @@ class FakeMessage(NamedTuple):
 
 
 def make(concurrency=4, per_recipient=3, in_order=True):
-    return Schedule(concurrency=concurrency, per_recipient=per_recipient, in_order=in_order)
+    return Schedule(concurrency, per_recipient, in_order, fast_send_s=0.0)
+
+
+class Started(NamedTuple):
+    send: list
+    release: list
+    expired: int
+    cleared: list
+    is_waiting: bool
+
+
+def begin_claim(schedule):
+    plan = schedule.begin_claim()
+    return plan and ClaimRequest(30.0, *plan)
+
+
+def scan(after, recipients, per_recipient):
+    return ClaimRequest(30.0, recipients, per_recipient, after, {}, True, [], {})
 
 
 def messages(**counts):
@@ -32,11 +48,11 @@ def messages(**counts):
 
 
 def claimed(schedule, found, owner="me", cursor="", next_due=None, until=UNTIL, now=NOW, suspects=()):
-    return schedule.claimed(Claim(found, cursor, next_due, (), suspects), owner=owner, until=until, now=now)
+    return schedule.claimed(Claim(found, cursor, next_due, (), suspects), owner, until, now)
 
 
 def claim(schedule, found, **fields):
-    assert schedule.begin_claim() is not None
+    assert begin_claim(schedule) is not None
     return claimed(schedule, found, **fields)
 
 
@@ -45,7 +61,7 @@ def ids(leases):
 
 
 def start(schedule, now=NOW):
-    started = schedule.start(now)
+    started = Started(*schedule.start(now))
     assert started.release == []
     return started.send
 
@@ -137,9 +153,9 @@ def test_draining_leaves_what_is_in_flight():
 
 def test_a_claim_takes_no_more_recipients_than_there_are_free_slots():
     schedule = make(concurrency=3)
-    assert schedule.begin_claim() == ClaimPlan({}, "", 3, 3)
+    assert begin_claim(schedule) == scan("", 3, 3)
     claimed(schedule, messages(a=1, b=1), cursor="b")
-    assert schedule.begin_claim() == ClaimPlan({}, "b", 1, 3)
+    assert begin_claim(schedule) == scan("b", 1, 3)
     claimed(schedule, messages(c=1), cursor="c")
     start(schedule)
     assert not schedule.wants_claim()
@@ -161,14 +177,14 @@ def test_a_scan_in_the_middle_goes_to_the_end_and_once_through():
     claim(schedule, [], cursor="m")
     schedule.rescan()
     claim(schedule, [])
-    assert schedule.begin_claim() == ClaimPlan({}, "", 4, 3)
+    assert begin_claim(schedule) == scan("", 4, 3)
     claimed(schedule, [])
     assert not schedule.wants_claim()
 
 
 def test_what_is_stored_during_a_claim_is_looked_for_afterwards():
     schedule = make()
-    assert schedule.begin_claim() is not None
+    assert begin_claim(schedule) is not None
     schedule.changed("new")
     claimed(schedule, [])
     assert schedule.wants_claim()
@@ -176,10 +192,10 @@ def test_what_is_stored_during_a_claim_is_looked_for_afterwards():
 
 def test_a_claim_that_failed_stays_wanted():
     schedule = make()
-    first = schedule.begin_claim()
+    first = begin_claim(schedule)
     assert not schedule.wants_claim(), "one at a time"
     schedule.claim_failed()
-    assert schedule.begin_claim() == first
+    assert begin_claim(schedule) == first
 
 
 def test_a_full_batch_is_followed_by_a_scan_and_a_short_one_is_not():
@@ -229,7 +245,7 @@ def test_a_busy_recipient_starves_no_other():
     names = ["busy", "c", "d"]
     served = []
     for _ in range(12):
-        request = schedule.begin_claim()
+        request = begin_claim(schedule)
         if request is None:
             schedule.rescan()
             continue
@@ -263,9 +279,9 @@ def test_what_is_due_is_looked_for_however_many_changes_there_are():
     for _ in range(3):
         schedule.changed("a")
         assert schedule.sleep_s(NOW + 5) == 0.0
-        asked.append(schedule.begin_claim().named)
+        asked.append(begin_claim(schedule).named)
         claimed(schedule, [], until=UNTIL, now=NOW + 5)
-    assert asked == [{"a": 0}, {}, {"a": 0}]
+    assert asked == [{"a": False}, {}, {"a": False}]
 
 
 def test_a_due_time_that_passes_while_there_is_no_room_is_no_reason_to_stay_awake():
@@ -289,7 +305,7 @@ def test_a_due_time_is_known_until_the_next_scan_from_the_start():
 def test_a_message_whose_lease_ran_out_before_its_turn_is_not_sent():
     schedule = make()
     claim(schedule, messages(a=2, b=1))
-    started = schedule.start(UNTIL)
+    started = Started(*schedule.start(UNTIL))
     assert started.send == []
     assert ids(started.release) == ["a1", "a2", "b1"]
     assert started.expired == 0
@@ -307,7 +323,7 @@ def test_a_message_whose_lease_ran_out_before_its_turn_is_not_sent():
 def test_a_message_that_expired_before_its_turn_is_not_sent(expires):
     schedule = make()
     claim(schedule, [FakeMessage("a1", "a", expires_at=expires), FakeMessage("a2", "a")])
-    started = schedule.start(NOW + 5)
+    started = Started(*schedule.start(NOW + 5))
     assert (ids(started.send), ids(started.release), started.expired) == (["a2"], ["a1"], 1)
 
 
@@ -322,8 +338,8 @@ def test_no_expiry_or_one_that_the_queue_overlooked_on_purpose(expires):
 
 
 def claim_for(schedule, found=()):
-    """The recipients that the next claim names and their marks; it brings `found`."""
-    request = schedule.begin_claim()
+    """The recipients that the next claim names and whether each has come online; it brings `found`."""
+    request = begin_claim(schedule)
     claimed(schedule, found)
     return request.named
 
@@ -333,8 +349,8 @@ def test_only_recipients_that_something_was_stored_for_are_looked_at():
     claim(schedule, [])
     for name in "aabcd":
         schedule.changed(name)
-    assert claim_for(schedule) == {"a": 0, "b": 0, "c": 0}, "no more than there are free slots"
-    assert claim_for(schedule) == {"d": 0}
+    assert claim_for(schedule) == {"a": False, "b": False, "c": False}, "no more than there are free slots"
+    assert claim_for(schedule) == {"d": False}
     assert not schedule.wants_claim()
 
 
@@ -343,20 +359,20 @@ def test_the_names_of_a_claim_that_failed_are_kept():
     claim(schedule, [])
     schedule.changed("a")
     schedule.came_online("b")
-    schedule.begin_claim()
+    begin_claim(schedule)
     schedule.came_online("a")
     schedule.claim_failed()
-    assert claim_for(schedule) == {"a": 2, "b": 1}
+    assert claim_for(schedule) == {"a": True, "b": True}
 
 
 def test_what_is_stored_while_its_recipient_is_claimed_for_is_not_forgotten():
     schedule = make()
-    assert schedule.begin_claim() is not None
+    assert begin_claim(schedule) is not None
     schedule.changed("a")
     claimed(schedule, messages(a=1))
     assert not schedule.wants_claim(), "the store would skip it now"
     schedule.finished(*start(schedule), Outcome.DONE)
-    assert claim_for(schedule) == {"a": 0}
+    assert claim_for(schedule) == {"a": False}
 
 
 def test_constant_changes_do_not_starve_the_others():
@@ -365,9 +381,9 @@ def test_constant_changes_do_not_starve_the_others():
     for number in range(6):
         schedule.came_online(f"peer{number}")
         schedule.changed(f"other{number}")
-        asked.append(schedule.begin_claim().named)
+        asked.append(begin_claim(schedule).named)
         claimed(schedule, [], cursor="m")
-    assert asked == [{"peer0": 1}, {}, {"other0": 0}, {}, {"peer1": 2}, {}]
+    assert asked == [{"peer0": True}, {}, {"other0": False}, {}, {"peer1": True}, {}]
 
 
 def test_a_poll_does_not_prolong_a_scan():
@@ -384,10 +400,10 @@ def test_a_peer_that_came_online_is_due_until_a_batch_is_short():
     schedule = make(per_recipient=2)
     claim(schedule, [])
     schedule.came_online("a")
-    assert claim_for(schedule, messages(a=2)) == {"a": 1}
+    assert claim_for(schedule, messages(a=2)) == {"a": True}
     for _ in range(2):
         schedule.finished(*start(schedule), Outcome.DONE)
-    assert claim_for(schedule, messages(a=1)) == {"a": 1}, "a full batch: there may be more in back-off"
+    assert claim_for(schedule, messages(a=1)) == {"a": True}, "a full batch: there may be more in back-off"
     schedule.finished(*start(schedule), Outcome.DONE)
     assert not schedule.wants_claim()
 
@@ -395,11 +411,11 @@ def test_a_peer_that_came_online_is_due_until_a_batch_is_short():
 def test_a_peer_that_fails_after_coming_online_is_left_to_its_back_off():
     schedule = make(per_recipient=1)
     schedule.came_online("a")
-    assert claim_for(schedule, messages(a=1)) == {"a": 1}
+    assert claim_for(schedule, messages(a=1)) == {"a": True}
     (a1,) = start(schedule)
     schedule.finished(a1, Outcome.RETRY)
     claim(schedule, [])
-    assert claim_for(schedule) == {"a": 0}
+    assert claim_for(schedule) == {"a": False}
 
 
 def test_a_peer_that_comes_online_during_a_send_that_fails_is_tried_again():
@@ -409,17 +425,17 @@ def test_a_peer_that_comes_online_during_a_send_that_fails_is_tried_again():
     schedule.came_online("a")
     assert not schedule.wants_claim(), "its turn is not over"
     schedule.finished(a1, Outcome.RETRY)
-    assert claim_for(schedule) == {"a": 1}
+    assert claim_for(schedule) == {"a": True}
 
 
 def test_a_peer_that_comes_online_once_more_during_its_claim_is_claimed_for_again():
     schedule = make()
     claim(schedule, [])
     schedule.came_online("a")
-    assert schedule.begin_claim().named == {"a": 1}
+    assert begin_claim(schedule).named == {"a": True}
     schedule.came_online("a")
     claimed(schedule, [])
-    assert claim_for(schedule) == {"a": 2}
+    assert claim_for(schedule) == {"a": True}
 
 
 def test_claimed_needs_a_claim():
@@ -434,17 +450,18 @@ def test_claimed_needs_a_claim():
 @pytest.mark.parametrize("seed", range(5))
 def test_random_events_keep_the_invariants(seed, in_order):
     chance = random.Random(seed)
-    schedule = make(concurrency=chance.randint(1, 4), per_recipient=chance.randint(1, 4), in_order=in_order)
+    concurrency, per_recipient = chance.randint(1, 4), chance.randint(1, 4)
+    schedule = make(concurrency, per_recipient, in_order)
     flying, releasing, number, now = [], [], 0, NOW
     for _ in range(400):
         now += chance.random()
         action = chance.randrange(7)
-        if action == 0 and (request := schedule.begin_claim()) is not None:
+        if action == 0 and (request := begin_claim(schedule)) is not None:
             names = list(request.named) or chance.sample("abcdef", k=request.recipients % 6)
-            busy = {lease.message.recipient_id for lease in schedule.leases} if in_order else set()
+            busy = {lease.message.recipient_id for lease in schedule.leases()} if in_order else set()
             found = []
             for name in (name for name in names if name not in busy):
-                for _ in range(chance.randint(1, schedule.per_recipient)):
+                for _ in range(chance.randint(1, per_recipient)):
                     number += 1
                     found.append(FakeMessage(f"{name}{number}", name))
             claimed(schedule, found, cursor=chance.choice(["", "c"]), until=now + 20, now=now)
@@ -462,25 +479,25 @@ def test_random_events_keep_the_invariants(seed, in_order):
             kept = {lease.message.message_id for lease in leases if chance.random() < 0.9}
             _, back, _ = schedule.renewed("me", leases, kept, now + 20)
             releasing.extend(back)
-        started = schedule.start(now)
+        started = Started(*schedule.start(now))
         flying.extend(started.send)
         releasing.extend(started.release)
-        check_invariants(schedule, flying, releasing)
+        check_invariants(schedule, flying, releasing, in_order, per_recipient)
     for lease in flying:
         releasing.extend(schedule.finished(lease, Outcome.DONE))
     schedule.released([*releasing, *schedule.drain()])
-    assert (list(schedule.leases), schedule.in_flight, schedule.recipients_active) == ([], 0, 0)
+    assert (schedule.leases(), schedule.in_flight, schedule.recipients_active) == ([], 0, 0)
 
 
-def check_invariants(schedule, flying, releasing):
+def check_invariants(schedule, flying, releasing, in_order, max_per_recipient):
     assert schedule.in_flight == len(flying) <= schedule.concurrency
     per_recipient = [lease.message.recipient_id for lease in flying]
-    most = 1 if schedule.in_order else schedule.per_recipient
+    most = 1 if in_order else max_per_recipient
     assert all(per_recipient.count(name) <= most for name in set(per_recipient))
-    held = schedule.leases
+    held = schedule.leases()
     assert set(flying) | set(releasing) <= set(held)
     assert len(held) == len(set(held))
-    for name in {entry.message.recipient_id for entry in flying} if schedule.in_order else ():
+    for name in {entry.message.recipient_id for entry in flying} if in_order else ():
         line = [int(entry.message.message_id[1:]) for entry in held if entry.message.recipient_id == name]
         first = next(entry for entry in flying if entry.message.recipient_id == name)
         waiting = [
@@ -494,7 +511,7 @@ def check_invariants(schedule, flying, releasing):
 
 def test_a_suspect_is_sent_alone_but_a_send_that_hangs_blocks_nothing():
     schedule = make()
-    schedule.begin_claim()
+    begin_claim(schedule)
     found = messages(a=1, b=1, c=1)
     claimed(schedule, found, suspects=[("b1", False)])
     (first,) = start(schedule)
@@ -510,8 +527,8 @@ def recover(schedule, count, now=NOW, repeat_suspects=()):
     found = [FakeMessage(str(number), str(number)) for number in range(count)]
     suspects = [(each.message_id, False) for each in found]
     schedule.rescan()
-    schedule.begin_claim()
-    schedule.claimed(Claim(found, "", None, (), suspects, repeat_suspects), owner="me", until=now + 30, now=now)
+    begin_claim(schedule)
+    schedule.claimed(Claim(found, "", None, (), suspects, repeat_suspects), "me", now + 30, now)
     groups = []
     while sent := start(schedule, now):
         groups.append(sent)
@@ -579,7 +596,7 @@ def test_a_renewal_that_comes_after_the_end_changes_nothing():
     claim(schedule, messages(a=1))
     leases = schedule.active()
     (a1,) = start(schedule)
-    a1.phase = Phase.RECORDING
+    schedule.sent(a1, 0.0, True)
     assert schedule.renewed("me", leases, set(), UNTIL) == ([], [], 0)
     schedule.finished(a1, Outcome.DONE)
     assert schedule.renewed("me", leases, set(), UNTIL) == ([], [], 0)
@@ -592,14 +609,14 @@ def test_a_renewal_for_an_earlier_lease_of_the_same_message_changes_nothing():
     leases = schedule.active()
     (a1,) = start(schedule)
     schedule.rescan()
-    schedule.begin_claim()
+    begin_claim(schedule)
     again = claimed(schedule, messages(a=2), owner="me/2", until=UNTIL + 60, now=UNTIL)
     assert again == 0, "they are held already, and go on under the new lease"
     assert schedule.renewed("me", leases, set(), UNTIL) == ([], [], 0)
     assert {lease.owner for lease in schedule.active()} == {"me/2"}
     schedule.finished(a1, Outcome.DONE)
     assert ids(start(schedule, UNTIL + 59)) == ["a2"], "each is sent once"
-    assert schedule.start(UNTIL + 59).send == []
+    assert Started(*schedule.start(UNTIL + 59)).send == []
 
 
 @pytest.mark.parametrize("order", ["claimed, done", "done, claimed"])
@@ -610,14 +627,14 @@ def test_a_message_that_is_done_is_not_sent_again_for_having_been_claimed_twice(
     (first,) = start(schedule)
     schedule.renewed("me", [first], set(), UNTIL)
     schedule.rescan()
-    schedule.begin_claim()
+    begin_claim(schedule)
     if order == "done, claimed":
         assert schedule.finished(first, Outcome.DONE) == []
     claimed(schedule, messages(a=1), owner="me/2", until=UNTIL + 60, now=UNTIL)
     if order == "claimed, done":
         assert schedule.finished(first, Outcome.DONE) == []
     assert start(schedule) == []
-    assert (list(schedule.leases), schedule.recipients_active) == ([], 0)
+    assert (schedule.leases(), schedule.recipients_active) == ([], 0)
 
 
 def test_a_message_that_is_claimed_again_while_it_is_released_is_another_one():
@@ -626,10 +643,9 @@ def test_a_message_that_is_claimed_again_while_it_is_released_is_another_one():
     (first,) = start(schedule)
     (back,) = schedule.finished(first, Outcome.UNSENT)
     schedule.rescan()
-    schedule.begin_claim()
+    begin_claim(schedule)
     assert claimed(schedule, messages(a=1), owner="me/2") == 1
     (second,) = start(schedule)
     assert (second.owner, back.owner) == ("me/2", "me")
-    assert set(by_owner([second, back])) == {"me", "me/2"}
     schedule.released([back])
     assert schedule.active() == [second]

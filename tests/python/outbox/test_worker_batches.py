@@ -9,7 +9,6 @@ from opentelemetry.sdk.trace import TracerProvider
 from queue_files import HOUR, execute, put
 from waiting import until
 
-from peercore.outbox import batch
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 
 
@@ -18,7 +17,7 @@ async def test_fast_deliveries_share_a_record_that_the_last_one_starts(queue, mo
     async def send(message):
         return True
 
-    monkeypatch.setattr(batch, "_MAX_WAIT_S", HOUR)
+    monkeypatch.setattr("peercore.outbox.outbox._MAX_BATCH_WAIT_S", HOUR)
     await asyncio.gather(*(put(queue, f"peer {number % recipients}") for number in range(16)))
     engine, sizes = queue._ensure_engine(), []
     complete = engine.complete

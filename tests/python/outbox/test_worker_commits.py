@@ -7,14 +7,13 @@ import sqlite3
 import subprocess
 import sys
 import time
-from collections import Counter
 
 import pytest
 from queue_files import HOUR, TIMEOUT_S, execute, pending, put, row_of, write_lock
 from small_disk import small_disk
 from waiting import until
 
-from peercore.outbox import prefetch
+from peercore.outbox import outbox
 from peercore.services.persistent_offline_queue import DeliveryWorker
 
 both_engines = pytest.mark.parametrize(
@@ -30,8 +29,8 @@ def queue_path(request, queue_path):
 @pytest.fixture(autouse=True)
 def all_sends_are_fast(monkeypatch):
     """Keep the machine's load from deciding whether a worker prefetches."""
-    monkeypatch.setattr(prefetch, "_FAST_SEND_S", math.inf)
-    monkeypatch.setattr(prefetch, "MAX_WAIT_S", HOUR)
+    monkeypatch.setattr(outbox, "_FAST_SEND_S", math.inf)
+    monkeypatch.setattr(outbox, "_MAX_PREFETCH_WAIT_S", HOUR)
 
 
 class Receiver:
@@ -98,8 +97,8 @@ async def test_nothing_is_sent_while_the_enqueue_cannot_commit(queue, queue_path
 
 @pytest.mark.parametrize(
     "wrap",
-    [lambda call: call, asyncio.create_task, lambda call: asyncio.gather(asyncio.wait_for(asyncio.shield(call), 60))],
-    ids=["directly", "in a task", "in three wrappers"],
+    [lambda call: call, asyncio.create_task, asyncio.gather, asyncio.shield, lambda call: asyncio.wait_for(call, 60)],
+    ids=["directly", "in a task", "in gather", "in shield", "in wait_for"],
 )
 async def test_the_caller_of_enqueue_resumes_before_the_send(queue, wrap):
     events = []
@@ -271,17 +270,6 @@ async def test_fast_sends_take_few_claims(queue):
     assert worker._outbox._claims <= 15  # 30 without prefetching
 
 
-def test_an_empty_claim_ends_prefetching_only_if_the_backlog_is_gone():
-    sizing = prefetch.Prefetch(per_recipient=16)
-    sizing.claimed(Counter(bob=1), has_backlog=True)
-    for _ in range(100):
-        sizing.sent(0.0)
-    sizing.claimed(Counter(), has_backlog=True)
-    assert sizing.recipients(free_slots=16, free_leases=256) == 64
-    sizing.claimed(Counter(), has_backlog=False)
-    assert sizing.recipients(free_slots=16, free_leases=256) == 16
-
-
 async def test_a_slot_is_free_while_its_delivery_is_recorded(queue, queue_path):
     await put_one_each(queue, 20)
     receiver = Receiver(fast=1)
@@ -336,7 +324,7 @@ async def test_slow_sends_are_not_prefetched_so_a_second_worker_gets_the_rest(qu
 
 @both_engines
 async def test_a_second_worker_gets_the_prefetched_messages_when_sends_turn_slow(queue, open_queue, monkeypatch):
-    monkeypatch.setattr(prefetch, "MAX_WAIT_S", 0.01)
+    monkeypatch.setattr(outbox, "_MAX_PREFETCH_WAIT_S", 0.01)
     ids = await put_one_each(queue, 20)
     slow = Receiver(fast=1)
     other = Receiver()
@@ -349,7 +337,7 @@ async def test_a_second_worker_gets_the_prefetched_messages_when_sends_turn_slow
 
 
 async def test_released_recipients_are_claimed_again_and_coming_online_still_ends_their_backoff(queue, monkeypatch):
-    monkeypatch.setattr(prefetch, "MAX_WAIT_S", 0.01)
+    monkeypatch.setattr(outbox, "_MAX_PREFETCH_WAIT_S", 0.01)
     ids = await put_one_each(queue, 10)
     await asyncio.gather(*(queue.mark_failed(message_id, "offline") for message_id in ids))
     receiver = Receiver(fast=1)

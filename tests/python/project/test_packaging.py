@@ -27,6 +27,9 @@ ALLOWED = """
 peercore._core.NativeCoroutine.__class__
 peercore._core.NativeMethod.__class__
 peercore._core.DatabaseGuard
+peercore._core.ClaimedRows
+peercore._core.Schedule
+peercore._core.HttpSender
 peercore._core.ExpiryWatch
 peercore._core.IdleConnection
 peercore._core.MessageFactory

@@ -159,10 +159,10 @@ class FakeDeliveryQueue:
         await asyncio.sleep(0)
         return verdict
 
-    async def record_deliveries(self, deliveries):
+    async def record_deliveries(self, leases):
         await self._turn("complete")
-        for _, message in deliveries:
-            row = self.rows[message.message_id]
+        for lease in leases:
+            row = self.rows[lease.message.message_id]
             row.status, row.owner = "delivered", None
         await asyncio.sleep(0)
 

@@ -20,7 +20,7 @@ LOGGER = "services.persistent_offline_queue"
 
 @pytest.fixture(autouse=True)
 def _short_store_backoff(monkeypatch):
-    monkeypatch.setattr("peercore.outbox.outbox._store_backoff_s", lambda failures: 0.002)
+    monkeypatch.setattr("peercore.outbox.store_calls.backoff_s", lambda failures: 0.002)
 
 
 @pytest.fixture
@@ -318,7 +318,7 @@ async def test_renewals_that_failed_until_nothing_was_left_do_not_hide_the_next_
         await until(lambda: "cannot renew leases" in caplog.text)
         gate.open()
         await worker.idle()
-        await until(lambda: not worker._outbox._failing)
+        await until(lambda: not worker._outbox._calls.failing)
         queue.fail["claim"] = locked(1)
         await worker.idle()
     assert "cannot claim messages" in caplog.text

@@ -14,13 +14,13 @@ from delivery_waiting import TIMEOUT_S, Gate, assert_nothing_left
 from fake_delivery_queue import FakeDeliveryQueue, locked
 from waiting import until
 
-from peercore.outbox.lease import Lease
+from peercore._core import Lease
 from peercore.queue.delivery import DeliveryWorker
 
 
 @pytest.fixture(autouse=True)
 def _short_store_backoff(monkeypatch):
-    monkeypatch.setattr("peercore.outbox.outbox._store_backoff_s", lambda failures: 0.002)
+    monkeypatch.setattr("peercore.outbox.store_calls.backoff_s", lambda failures: 0.002)
 
 
 @pytest.fixture
@@ -232,7 +232,7 @@ async def test_a_run_that_ends_on_a_fault_of_its_own_says_so(queue, caplog, monk
     worker = DeliveryWorker(queue, accept)
     await worker.start()
     await worker.idle()
-    monkeypatch.setattr(worker._outbox.schedule, "claimed", lambda *args, **kwargs: 1 / 0)
+    monkeypatch.setattr(worker._outbox, "_limit_prefetch_wait", lambda: 1 / 0)
     queue.put("a")
     with pytest.raises(ZeroDivisionError):
         await worker.run()

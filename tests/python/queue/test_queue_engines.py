@@ -2,9 +2,11 @@
 
 import random
 from datetime import datetime, timezone
+from types import SimpleNamespace
 
 import pytest
 
+from peercore._core import Lease
 from peercore.outbox.store import ALONE, SUSPECT, Claim, ClaimRequest
 from peercore.postgres.libpq import parse_url
 from peercore.queue.engine import Engine, Filter, NewMessage
@@ -72,7 +74,8 @@ class Program:
         await self.engine.promote(self.at)[0]
 
     async def deliver(self):
-        had_lease = not await self.engine.complete([(self.id, self.owner)], self.at)[0]
+        message = SimpleNamespace(message_id=self.id, recipient_id="", expires_at=None)
+        had_lease = not await self.engine.complete([Lease(self.owner, message)], self.at)[0]
         if not had_lease:
             await self.engine.mark_delivered(self.id, self.at)[0]
         return had_lease

@@ -24,7 +24,7 @@ from peercore.base.owners import hand_over
 from peercore.base.platform.files import enable_full_sync
 from peercore.mailbox.replays import ReplayGuard
 from peercore.mesh.mail.letter import Serial
-from peercore.outbox.schedule import to_epoch
+from peercore.outbox.store import to_epoch
 
 logger = get_logger("peercore.mesh")
 

@@ -175,7 +175,8 @@ class PostgresEngine:
         stored = admission.to_stored(self._options, time.time() if at is None else at / 1e6, message_id, message)
         return self._start(_PendingCall(_Kind.BATCH, admission.enqueue, (stored, at), message_id, len(message.payload)))
 
-    def complete(self, deliveries: list[tuple[str, str]], at: int | None) -> Call[list[str]]:
+    def complete(self, leases: list[_core.Lease], at: int | None) -> Call[list[str]]:
+        deliveries = [(lease.message.message_id, lease.owner) for lease in leases]
         first_id, _ = deliveries[0]
         return self._start(_PendingCall(_Kind.BATCH, writes.complete, (deliveries, at), first_id))
 

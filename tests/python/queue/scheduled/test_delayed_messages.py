@@ -112,7 +112,7 @@ async def test_a_message_that_becomes_due_during_its_recipients_send_needs_no_po
         await until(lambda: sent)
         wall_clock.advance(10)
         ids.insert(1, await put(queue, "carol"))  # its claim moves the delayed message into the queue
-        await until(lambda: len(sent) == 2 and not worker._outbox.schedule._scans_left)
+        await until(lambda: len(sent) == 2 and not worker._outbox._wakeup.done())  # its scan has ended
         may_finish.set()
         await until(lambda: len(sent) == 3)
     assert sent == ids
