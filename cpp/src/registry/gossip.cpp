@@ -455,6 +455,10 @@ void Gossip::on_overflow(Registry& registry, std::string_view from, std::int64_t
   // Neither a heartbeat nor a removal changes the version of a signed entry, and an empty list would ask for nothing.
   const auto is_signed = [&](Slot slot) { return registry.entry(slot).is_signed(); };
   if (!shared.empty() && std::none_of(shared.begin(), shared.end(), is_signed)) {
+    // An agent that has moved can have a lower version than the peer's old copy, which lives for a lifetime at most.
+    const std::int64_t recent_us = saturating_add(now_us, -registry.config().expire_after_us);
+    const auto is_recent = [&](Slot slot) { return registry.entry(slot).view().registered_at.us > recent_us; };
+    send_entries(from, entries_to_gossip(registry, now_us, is_recent), out);
     out.push_back(digest_to(registry, from, true, std::nullopt));  // not a `reply`, so the peer can send its versions
     return;
   }

@@ -105,14 +105,24 @@ TEST(GossipSketch, SizesThatCannotDoAreLeftOut) {
   EXPECT_EQ(shared(self), shared(other));
 }
 
+/// Gives both nodes 9,000 agents that were registered an hour ago. Each node has a third of them in a newer version.
+void store_beyond_the_largest_sketch(GossipNode& a, GossipNode& b) {
+  const auto agent = [](std::size_t number, bool is_newer) {
+    Values made = values(test::numbered("agent", number), is_newer ? 2 : 1, "third");
+    made.registered_at.us -= 3600 * kSecond;
+    return made;
+  };
+  for (std::size_t i = 0; i < 9000; ++i) {
+    store(a, agent(i, i % 3 == 0));
+    store(b, agent(i, i % 3 == 1));
+  }
+}
+
 TEST(GossipSketch, BeyondTheLargestVersionsFindWhatIsNewer) {
   GossipNode self = node();
   GossipNode other = node("other");
   other.ignore_heartbeat_lists();
-  for (std::size_t i = 0; i < 9000; ++i) {
-    store(self, values(test::numbered("agent", i), i % 3 == 0 ? 2 : 1, "third"));
-    store(other, values(test::numbered("agent", i), i % 3 == 1 ? 2 : 1, "third"));
-  }
+  store_beyond_the_largest_sketch(self, other);
   const Traffic traffic = exchange(other, self);
   EXPECT_EQ(traffic.digests, 3U) << "the sketch, and the versions of each";
   EXPECT_EQ(traffic.entries, 6000U);
@@ -121,6 +131,19 @@ TEST(GossipSketch, BeyondTheLargestVersionsFindWhatIsNewer) {
   for (const Message& digest : self.round(kNow, numbers.function())) {
     EXPECT_EQ(digest.versions.empty(), digest.to == "other") << "its reply had no stamps, but it understands them";
   }
+}
+
+TEST(GossipSketch, BeyondTheLargestAMoveArrivesDespiteItsLowerVersion) {
+  GossipNode self = node();
+  GossipNode other = node("other");
+  other.ignore_heartbeat_lists();
+  store_beyond_the_largest_sketch(self, other);
+  store(other, values("moved", 500, "third"));
+  Values moved = values("moved", 1, "fourth");
+  moved.hlc = {kNow / 1000, 0};
+  store(self, moved);
+  static_cast<void>(exchange(other, self));
+  EXPECT_EQ(shared(self), shared(other));
 }
 
 TEST(GossipSketch, BeyondTheLargestAnEmptyNodeAsksForEverything) {

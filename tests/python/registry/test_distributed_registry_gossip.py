@@ -266,8 +266,8 @@ def test_a_sketch_of_noise_costs_one_answer_at_the_most():
     noise = make("noise")
     fill(noise, range(5000, 9000))
     sent = answers(registry, stamps={"sketch": sketch_of(noise)})
-    # Asked for everything first: what is sent after it would come back.
-    assert [message["type"] for _, message in sent] in (["gossip_digest"], ["gossip_digest", "gossip_entries"])
+    # The entries that were registered just now, and then the versions of all.
+    assert [message["type"] for _, message in sent] == ["gossip_entries", "gossip_digest"]
     check(registry)
 
 
