@@ -234,7 +234,7 @@ class DistributedRegistry(_core.DistributedRegistry):
     ) -> RegistryEntry:
         """Register an agent of this node, and return its stored entry.
 
-        The entry replaces any earlier entry with that id. A started registry sends it to the known nodes within a
+        The entry replaces any earlier entry with that id. A started registry sends it to its direct peers within a
         second.
 
         Raises
@@ -266,7 +266,7 @@ class DistributedRegistry(_core.DistributedRegistry):
     def unregister_local(self, entity_id: str) -> bool:
         """Remove an agent of this node, and return whether this node had such an agent.
 
-        The entry becomes a tombstone, which a started registry sends to the known nodes within a second, or in `stop`.
+        The entry becomes a tombstone, which a started registry sends to its direct peers within a second, or in `stop`.
         Queries do not show a tombstone. It keeps older copies of the entry from coming back, and is deleted after
         `tombstone_ttl` seconds. It does not remove a newer registration of the agent at another node. After this call,
         `update_heartbeat` does not restore the agent, even if the result was False.
@@ -508,7 +508,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         seed = _seed()
         messages = [(self.node_id, {})] if self._to_self else self._table.round(now, seed)
         # A node that responds in Python reads neither sketches nor heartbeat lists, so it must not ask for them.
-        if self._to_self or _METHODS.overridden(self, "get_digest", "_request_updates", "get_entries_since"):
+        if self._to_self or self._responds_in_python() or _METHODS.overridden(self, "get_digest"):
             messages = [
                 (node_id, {"type": "gossip_digest", "digest": self.get_digest(), "round": 0}) for node_id, _ in messages
             ]
@@ -623,8 +623,14 @@ class DistributedRegistry(_core.DistributedRegistry):
         node.on(TYPE, lambda message: self.on_gossip(message.sender, message.payload))
         return links
 
+    def _responds_in_python(self) -> bool:
+        """Return whether the application's overrides choose the entries that other nodes get."""
+        return _METHODS.overridden(self, "_request_updates", "get_entries_since")
+
     def _nodes_to_tell(self) -> list[str]:
         """Return the recipients of an announcement: the known nodes, or else this node's id for a broadcast."""
+        if self._responds_in_python():  # an announcement would give away what the application withholds
+            return []
         if self._links is not None:
             self._links.note_new_peers()
         return self._table.nodes() or ([self.node_id] if self._can_broadcast else [])
@@ -644,8 +650,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         plain = message or {"type": ""}
         kind = plain["type"]
         wire = plain.get("entries")
-        responds_in_python = _METHODS.overridden(self, "_request_updates", "get_entries_since")
-        digest = plain_digest(plain.get("digest")) if responds_in_python else None
+        digest = plain_digest(plain.get("digest")) if self._responds_in_python() else None
         if kind == "gossip_entries" and wire is not None:
             self._table.note_node(from_node, self._clock())
             self._take_entries(from_node, wire)

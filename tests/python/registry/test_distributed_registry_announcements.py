@@ -126,6 +126,16 @@ async def test_with_compat_changes_wait_for_their_round(clock):
     assert sent.take() == []
 
 
+@pytest.mark.parametrize("method", ["get_entries_since", "_request_updates"])
+async def test_a_registry_that_chooses_the_entries_to_share_announces_none(method):
+    withholding = type("Withholding", (DistributedRegistry,), {method: lambda *_: []})
+    registry = withholding("here", bootstrap=["seed"])
+    sent = Recorder(registry)
+    async with registry:
+        await register(registry, "private")
+    assert batches(sent) == []
+
+
 @in_virtual_time
 async def test_a_node_that_knows_no_other_broadcasts(clock):
     registry = make("alone", clock)
