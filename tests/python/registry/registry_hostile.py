@@ -179,6 +179,8 @@ STAMP_KEYS = st.fixed_dictionaries(
     {},
     optional={
         "sketch": VALUES | st.text("ABCabc0123+/=", max_size=20),
+        "accepts_heartbeats": VALUES | st.just(True),
+        "heartbeats": VALUES | st.text("ABab0+/=", min_size=39, max_size=41) | st.just("A" * 40),
         "want": VALUES | st.lists(st.text("0123456789abcdefg", min_size=15, max_size=17), max_size=3),
         "all": VALUES | st.just(True),
     },
