@@ -17,7 +17,7 @@ using std::chrono::steady_clock;
 constexpr std::chrono::milliseconds kBlockedRetryInterval{50};
 /// How long the writer spins before it sleeps until the end of a burst.
 constexpr std::chrono::microseconds kSpinDuringBurst{50};
-/// How long the writer spins after a transaction. A caller that enqueues one message after another has its next one
+/// How long the writer may spin after a transaction. A caller that enqueues one message after another has its next one
 /// ready by then, and waking a thread would take half as long.
 constexpr std::chrono::microseconds kSpinAfterCommit{100};
 /// During a burst, the writer is woken for the first queued job and then once for this many.
@@ -56,6 +56,9 @@ JobPtr QueueEngine::write(Work work, std::shared_ptr<CompletionSink> sink, std::
     const MutexLock lock(mutex_);
     if (state_ == State::open) {
       start_writer();
+      if (idle_since_) {
+        is_spin_useful_ = steady_clock::now() - *std::exchange(idle_since_, std::nullopt) < kSpinAfterCommit;
+      }
       writes_.push_back(job);
       writes_empty_ = false;
       if (writer_awaits_jobs_ && (writes_.size() == 1 || writes_.size() % kWakeEvery == 0)) {
@@ -272,8 +275,17 @@ void QueueEngine::spin_during_burst() {
   }
 }
 
+// Spins only if that would have paid the last time. A worker's next write usually has to wait for a response.
 void QueueEngine::spin_after_commit() {
-  const auto until = steady_clock::now() + kSpinAfterCommit;
+  const auto now = steady_clock::now();
+  {
+    const MutexLock lock(mutex_);
+    idle_since_ = writes_.empty() ? std::optional(now) : std::nullopt;
+    if (!is_spin_useful_) {
+      return;
+    }
+  }
+  const auto until = now + kSpinAfterCommit;
   while (writes_empty_ && steady_clock::now() < until) {
     std::this_thread::yield();
   }

@@ -129,6 +129,9 @@ class QueueEngine {
   std::size_t pauses_ PEERCORE_GUARDED_BY(mutex_) = 0;  ///< several threads may fork at once
   State state_ PEERCORE_GUARDED_BY(mutex_) = State::open;
   bool writer_awaits_jobs_ PEERCORE_GUARDED_BY(mutex_) = false;
+  /// When the last transaction ended, until the next job comes.
+  std::optional<std::chrono::steady_clock::time_point> idle_since_ PEERCORE_GUARDED_BY(mutex_);
+  bool is_spin_useful_ PEERCORE_GUARDED_BY(mutex_) = true;  ///< the last such wait was shorter than a spin
   std::vector<JobPtr> close_jobs_ PEERCORE_GUARDED_BY(mutex_);
   EngineCounters counters_ PEERCORE_GUARDED_BY(mutex_);
   queue::Counters queue_counters_ PEERCORE_GUARDED_BY(mutex_);
