@@ -207,7 +207,7 @@ void Schedule::begin_send(RecipientId recipient, Seconds now, Started& started) 
   ++in_flight_;
   lease.phase = Phase::sending;
   lease.online_mark = online_mark_;
-  last_start_ = now;
+  lease.started_at = last_start_ = now;
   if (Lease* const earlier = lease.suspect ? isolation_.started(lease, now) : nullptr) {
     started.cleared.push_back(earlier);
   }
@@ -287,7 +287,19 @@ void Schedule::add_to_batch(Lease& lease, bool may_overlap) {
   }
   lease.batched = true;
   batch_.push_back(&lease);
-  is_batch_urgent_ = is_batch_urgent_ || !lease.overlapped || state.waiting.empty();
+  is_batch_awaited_ = is_batch_awaited_ || !lease.overlapped || state.waiting.empty();
+}
+
+// Recipients with a backlog end their claims at about the same time. While sends are fast, the first one waits for the
+// others, so that all share one commit. Otherwise they would drift apart, and each would soon have commits of its own.
+bool Schedule::is_batch_urgent() const {
+  const auto is_worth_waiting_for = [this](const auto& each) {
+    const Lease& lease = *each.first;
+    return lease.phase == Phase::sending && last_start_ - lease.started_at < config_.fast_send &&
+           (!recipients_.at(lease.recipient).waiting.empty() || changed_.contains(lease.recipient));
+  };
+  return is_batch_awaited_ &&
+         !(prefetch_.are_sends_fast() && std::any_of(leases_.begin(), leases_.end(), is_worth_waiting_for));
 }
 
 Leases Schedule::take_batch() {
@@ -295,7 +307,7 @@ Leases Schedule::take_batch() {
     lease->acknowledging = true;
     ++recipients_.at(lease->recipient).acknowledging;
   }
-  is_batch_urgent_ = false;
+  is_batch_awaited_ = false;
   return std::exchange(batch_, {});
 }
 

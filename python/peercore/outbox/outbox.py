@@ -55,7 +55,7 @@ _OUTCOMES = {
 _MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
 _SUSPECT_RECHECK_S = 0.5  # between checks whether a wait that a suspect causes is over
 _FAST_SEND_S = 0.01
-"""While sends take less than this, claims may prefetch."""
+"""While sends take less than this, claims may prefetch, and the recipients of a batch wait for each other."""
 _MAX_PREFETCH_WAIT_S = 0.25
 """How long a prefetched recipient may wait for a slot. After that, its leases are released for other workers."""
 _MAX_BATCH_WAIT_S = 0.005
@@ -648,14 +648,14 @@ class Outbox:
         """Have the schedule's batch recorded, and use the slots that its deliveries have given up."""
         if not self.schedule.has_batch():
             return
-        if self._batch_due is None:
-            self._batch_due = self.loop.create_future()
+        if (due := self._batch_due) is None:
+            due = self._batch_due = self.loop.create_future()
             leases: list[Lease] = []
-            self._spawn(self._record_batch(self._batch_due, leases), functools.partial(self._records_ended, leases))
-        if self.schedule.is_batch_urgent():
-            _resolve(self._batch_due)
+            self._spawn(self._record_batch(due, leases), functools.partial(self._records_ended, leases))
         if not self.is_stopping and self.schedule.can_start():
             self._start_sends()  # claims need no attention, because the leases are the same
+        if not due.done() and self.schedule.is_batch_urgent():
+            due.set_result(None)
 
     async def _record_batch(self, due: asyncio.Future[None], leases: list[Lease]) -> None:
         """Take the batch into `leases` when it is `due`, and try once to record it."""

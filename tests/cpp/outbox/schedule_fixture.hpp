@@ -13,8 +13,10 @@ namespace peercore::outbox {
 /// A schedule with the leases that it refers to. tests/python/outbox/test_outbox_schedule.py has further tests.
 struct ScheduleRig {
   static constexpr Seconds kNow{1000.0};
+  static constexpr Seconds kFastSend{0.01};
 
-  explicit ScheduleRig(bool in_order = true) : schedule({.concurrency = 4, .per_recipient = 2, .in_order = in_order}) {}
+  explicit ScheduleRig(bool in_order = true)
+      : schedule({.concurrency = 4, .per_recipient = 2, .in_order = in_order, .fast_send = kFastSend}) {}
 
   /// Ends the claim in progress with one message for each of these recipients.
   void claimed(const std::vector<RecipientId>& recipients, std::vector<Claim::Suspect> suspects = {}) {

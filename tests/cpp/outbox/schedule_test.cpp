@@ -16,6 +16,29 @@ TEST(Schedule, ABatchIsUrgentOnceARecipientHasNothingElseToSend) {
   EXPECT_FALSE(rig.schedule.has_batch() || rig.schedule.is_batch_urgent());
 }
 
+// Recipient 1 has one message, and recipient 2 has `others`. Returns whether the first one's delivery is urgent.
+bool is_urgent_beside(std::size_t others, Seconds took, Seconds head_start_of_other = {}) {
+  ScheduleRig rig;
+  rig.begin_claim();
+  rig.claimed(std::vector<RecipientId>(others, 2));
+  static_cast<void>(rig.schedule.start(ScheduleRig::kNow - head_start_of_other));
+  rig.schedule.changed(1);
+  rig.begin_claim();
+  rig.claimed({1});
+  Lease& lease = *rig.schedule.start(ScheduleRig::kNow).send.at(0);
+  rig.schedule.sent(lease, took, /*is_delivered=*/true);
+  rig.schedule.add_to_batch(lease, /*may_overlap=*/true);
+  return rig.schedule.is_batch_urgent();
+}
+
+TEST(Schedule, ABatchWaitsOnlyForFastSendsToRecipientsWithABacklog) {
+  constexpr Seconds kSlow = 2 * ScheduleRig::kFastSend;
+  EXPECT_FALSE(is_urgent_beside(2, Seconds{}));
+  EXPECT_TRUE(is_urgent_beside(1, Seconds{}));
+  EXPECT_TRUE(is_urgent_beside(2, kSlow));
+  EXPECT_TRUE(is_urgent_beside(2, Seconds{}, kSlow)) << "the other send hangs";
+}
+
 TEST(Schedule, ReturnsEachLeaseOnceAndForgetsItsRecipient) {
   ScheduleRig rig;
   rig.begin_claim();

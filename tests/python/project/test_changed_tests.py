@@ -21,7 +21,7 @@ def choose():
     [
         ("python/peercore/mesh/tasks/worker.py", ["tasks/test_tasks", "mesh/test_task_ledger"], "spaces/"),
         ("python/peercore/registry/merge.py", ["registry/test_journal", "test_service_registry_parity"], "tasks/"),
-        ("python/peercore/outbox/schedule.py", ["outbox/", "queue/test_delivery_worker"], "topics/"),
+        ("python/peercore/outbox/outbox.py", ["outbox/", "queue/test_delivery_worker"], "topics/"),
         ("cpp/src/storage/deleted.cpp", ["queue/test_delivery_worker", "test_offline_queue_parity"], "test_cbor"),
         ("tests/support/agents.py", ["registry/test_registry_file"], "tasks/"),
         ("tests/python/registry/test_journal.py", ["registry/test_journal"], "registry/test_registry_file"),

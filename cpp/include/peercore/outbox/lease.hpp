@@ -56,6 +56,7 @@ struct Lease {
 
   Seconds until{};                   ///< when the lease expires
   std::optional<Seconds> expires{};  ///< when the message must no longer be sent
+  Seconds started_at{};              ///< when its send began
   Phase phase = Phase::gone;
   Outcome outcome = Outcome::unsent;
   OnlineMark online_mark = 0;   ///< the schedule's latest online mark when the send began

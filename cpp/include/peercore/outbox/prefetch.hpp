@@ -20,6 +20,7 @@ class Prefetch {
   /// Notes what a claim has found, and whether more recipients are waiting to be claimed.
   void claimed(Count messages, Count recipients, bool has_backlog) noexcept;
   void sent(bool was_fast) noexcept { fast_sends_ = was_fast ? fast_sends_ + 1 : 0; }
+  [[nodiscard]] bool are_sends_fast() const noexcept { return fast_sends_ > 0; }
   /// How many recipients to claim.
   [[nodiscard]] Count recipients(Count free_slots, Count free_leases) const noexcept;
 

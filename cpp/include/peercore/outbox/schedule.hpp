@@ -21,7 +21,7 @@ struct Config {
   Count concurrency = 1;    ///< max sends at once
   Count per_recipient = 1;  ///< max messages claimed for one recipient, and without order also its max sends at once
   bool in_order = true;     ///< one send at a time to a recipient; a failed message holds back the later ones
-  Seconds fast_send{};      ///< shorter sends let claims prefetch; with 0, none does
+  Seconds fast_send{};      ///< while sends are shorter, claims prefetch and batches wait for each other
 };
 
 /// Claim for the `named` recipients, or else scan for up to `recipients` after the cursor `after`.
@@ -182,8 +182,8 @@ class Schedule {
   /// Adds a delivery to the batch. With `may_overlap`, a waiting message can have its slot before it is recorded.
   void add_to_batch(Lease& lease, bool may_overlap);
   [[nodiscard]] bool has_batch() const noexcept { return !batch_.empty(); }
-  /// Whether the batch has a delivery whose recipient has nothing else to send until it is recorded.
-  [[nodiscard]] bool is_batch_urgent() const noexcept { return is_batch_urgent_; }
+  /// Whether the batch should be recorded at once. Otherwise the caller should wait a moment for more deliveries.
+  [[nodiscard]] bool is_batch_urgent() const;
   /// Returns the batch, which the caller must pass to the store before its next claim. That claim can then name the
   /// batch's recipients, and share the commit.
   [[nodiscard]] Leases take_batch();
@@ -265,7 +265,7 @@ class Schedule {
   Count overlapped_ = 0;
   Seconds last_start_{};
   Leases batch_;
-  bool is_batch_urgent_ = false;
+  bool is_batch_awaited_ = false;  ///< one of its recipients has nothing else to send until it is recorded
 
   LinkedMap<RecipientId, OnlineMark> changed_;  ///< the recipients that may have unclaimed messages
   OnlineMark online_mark_ = 0;
