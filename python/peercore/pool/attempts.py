@@ -548,7 +548,12 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
         return full_response(exchange, content, info)
     if (status >= CLIENT_ERROR and check is None) or (call.json_post and not 200 <= status < 300):
         return await _refuse_by_default(call, full_response(exchange, content, info))
-    return body_value(content, exchange.content_type)
+    try:
+        return body_value(content, exchange.content_type)
+    except (json.JSONDecodeError, UnicodeDecodeError) as error:
+        if call.json_post:  # the agent has taken the message, and its reply may not be needed
+            return _Refusal(error)
+        raise
 
 
 async def _refuse_by_default(call: Call, response: FullResponse) -> _Refusal:

@@ -11,6 +11,8 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from peercore.routing.http_service import HttpPeerService
+
 
 def is_node(service: Any) -> bool:
     """Recognize a `Node` by a class attribute, without importing the class."""
@@ -42,7 +44,10 @@ class AddressParameter:
         if method != self._inspected:  # `peer_messaging` or a test may replace it at any time
             self._inspected = method
             try:
-                self._exists = _takes_address(inspect.unwrap(method, stop=_ends_search))
+                function = inspect.unwrap(method, stop=_ends_search)
+                # An override with ``**kwargs`` passes the address on, like a decorator.
+                is_forwarding = isinstance(service, HttpPeerService) and _takes_any_keyword(function)
+                self._exists = is_forwarding or _takes_address(function)
             except (TypeError, ValueError):
                 self._exists = False
         return self._exists
@@ -52,7 +57,11 @@ def _takes_address(function: Callable[..., Any]) -> bool:
     return "registry_address" in inspect.signature(function, follow_wrapped=False).parameters
 
 
+def _takes_any_keyword(function: Callable[..., Any]) -> bool:
+    parameters = inspect.signature(function, follow_wrapped=False).parameters.values()
+    return any(each.kind is each.VAR_KEYWORD for each in parameters)
+
+
 def _ends_search(wrapper: Callable[..., Any]) -> bool:
     """Return whether a decorator's own signature decides. One with ``**kwargs`` passes the address on."""
-    parameters = inspect.signature(wrapper, follow_wrapped=False).parameters.values()
-    return _takes_address(wrapper) or not any(each.kind is each.VAR_KEYWORD for each in parameters)
+    return _takes_address(wrapper) or not _takes_any_keyword(wrapper)

@@ -9,7 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +31,9 @@ SWEEP_INTERVAL_S = 120.0
 
 # The router tries another agent instead of retrying. The pool's 30 s would leave a restarted agent idle for too long.
 _DEFAULT_PEER_OPTIONS: PeerKeywords = {"max_retries": 1, "recovery_timeout": 2.0}
+_OPTIONAL_TIMEOUTS = ("connect_timeout", "total_timeout")
 _service_numbers = itertools.count(1)
+_replies: ContextVar[dict[str, Any] | None] = ContextVar("peercore_replies", default=None)  # see `collect_replies`
 
 
 @dataclass(slots=True)
@@ -49,6 +55,9 @@ class HttpPeerService:
 
     The service registers agents with the pool under ids of its own, follows their changes of address, and removes
     those that it has not used for two to four minutes.
+
+    You can override or wrap `send_message`, to log or sign messages for example. Pass ``registry_address`` on. If your
+    method returns True, `MessageRouter.call` still returns the response's body.
 
     Parameters
     ----------
@@ -74,15 +83,10 @@ class HttpPeerService:
     """
 
     def __init__(self, pool: PooledConnectionManager, path: str = "", **peer_options: Unpack[PeerKeywords]) -> None:
-        from peercore.pool.peer_defaults import read_defaults  # slow to import, unless the application has a pool
-
         if not hasattr(pool, "_post_json"):
             raise TypeError(f"pool must be a PooledConnectionManager, not {type(pool).__name__}")
         check_text(path=path)
-        for name in peer_options:
-            if name not in PeerKeywords.__annotations__:
-                raise TypeError(f"HttpPeerService() got an unexpected keyword argument {name!r}")
-        read_defaults("", peer_options, trust_env=False, ignore_invalid=False)  # fail now, and not at each send
+        _check_peer_options(peer_options)
         self.peers: dict[str, str] = {}
         self._pool = pool
         self._path = path
@@ -97,11 +101,19 @@ class HttpPeerService:
     async def send_message(
         self, peer: str, message_type: str, payload: Any, registry_address: str | None = None
     ) -> bool:
-        """POST `payload` to an agent, and return True. A failure raises the pool's exception.
+        """POST `payload` to an agent, and return True after a 2xx. A failure raises the pool's exception.
 
         `message_type` is not sent, because the router takes it from the payload's ``msg_type``.
         """
-        await self._post(peer, payload, registry_address)
+        replies = _replies.get()
+        try:
+            reply = await self._post(peer, payload, registry_address)
+        except (json.JSONDecodeError, UnicodeDecodeError):
+            if replies is None:  # the message has arrived, and nobody needs the reply
+                return True
+            raise
+        if replies is not None:
+            replies[peer] = reply
         return True
 
     async def _post(self, agent_id: str, payload: Any, registry_address: object) -> Any:
@@ -123,7 +135,10 @@ class HttpPeerService:
         from peercore.pool.registration import append_path
 
         if not address or not isinstance(address, str):  # a registry can hold anything
-            text = f"agent {agent_id!r} has no address; add its URL to the HttpPeerService's peers"
+            advice = "add its URL to the HttpPeerService's peers"
+            if not returns_replies(self):
+                advice += ", or let your send_message take registry_address and pass it on"
+            text = f"agent {agent_id!r} has no address; {advice}"
             raise unsent.mark(PeerNotRegisteredError(text))
         agent = self._pooled.get(agent_id) or _PooledAgent(f"{agent_id}{self._id_suffix}")
         try:
@@ -153,6 +168,38 @@ class HttpPeerService:
             self._schedule_sweep()
         else:
             self._sweeping_loop = None
+
+
+def _check_peer_options(options: PeerKeywords) -> None:
+    """Raise TypeError or ValueError now. The pool would raise at each send, which looks like an outage."""
+    # These are slow to import, unless the application has a pool.
+    from peercore.pool.config import PeerConnectionPool
+    from peercore.pool.peer_defaults import read_defaults
+    from peercore.pool.tls import client_tls
+
+    for name, value in options.items():
+        if name not in PeerKeywords.__annotations__:
+            raise TypeError(f"HttpPeerService() got an unexpected keyword argument {name!r}")
+        if value is None and name in _OPTIONAL_TIMEOUTS:
+            continue
+        if name in PeerConnectionPool.__dataclass_fields__ and not isinstance(value, (int, float)):
+            raise TypeError(f"{name} must be a number, not {value!r}")
+    read_defaults("", options, trust_env=False, ignore_invalid=False)
+    client_tls(dict(options))
+
+
+@contextmanager
+def collect_replies() -> Iterator[dict[str, Any]]:
+    """Yield a dict in which `HttpPeerService.send_message` stores each agent's reply, by the agent's id.
+
+    That method returns only True, as a peer service does. This lets the reply pass an application's wrapper of it.
+    """
+    replies: dict[str, Any] = {}
+    token = _replies.set(replies)
+    try:
+        yield replies
+    finally:
+        _replies.reset(token)
 
 
 def is_saturation(error: Exception) -> bool:

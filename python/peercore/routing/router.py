@@ -48,7 +48,7 @@ from peercore.routing.delivery import (
 )
 from peercore.routing.errors import NoAgentAvailable
 from peercore.routing.fan_out import OnWait, fan_out
-from peercore.routing.http_service import HttpPeerService, is_saturation, returns_replies
+from peercore.routing.http_service import HttpPeerService, collect_replies, is_saturation, returns_replies
 from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
@@ -285,7 +285,8 @@ class MessageRouter(_core.MessageRouter):
         peercore.errors.NoAgentAvailable
             No agent has the capability, or none got the message.
         ConnectionError
-            The result of another peer service's ``send_message`` is false. The agent may have got the message.
+            The result of another peer service's ``send_message`` is false, or a local handler has raised
+            `NoAgentAvailable`. The agent may have got the message.
         TypeError
             `message` is not a dict, or `capability` is not a string.
         Exception
@@ -327,6 +328,8 @@ class MessageRouter(_core.MessageRouter):
                 has_replied = True
                 return reply
             except Exception as error:
+                if is_local and isinstance(error, NoAgentAvailable):  # the caller would send the message again
+                    raise ConnectionError(f"agent {peer!r} took the message, and then failed: {error}") from error
                 if not self._was_not_taken(error, is_local=is_local):
                     raise
                 # After a saturated pool, each further agent would make the caller wait as long again.
@@ -348,12 +351,13 @@ class MessageRouter(_core.MessageRouter):
         if returns_replies(service):
             return await service._post(next_hop, message, address)
         keywords = {"registry_address": address} if address else {}
-        sent = service.send_message(next_hop, message.get("msg_type", "message"), message, **keywords)
-        reply = await sent if inspect.isawaitable(sent) else sent
-        if not reply:
-            error = ConnectionError(f"sending to {peer!r} failed: send_message returned {reply!r}")
+        with collect_replies() as replies:
+            sent = service.send_message(next_hop, message.get("msg_type", "message"), message, **keywords)
+            result = await sent if inspect.isawaitable(sent) else sent
+        if not result:
+            error = ConnectionError(f"sending to {peer!r} failed: send_message returned {result!r}")
             raise unsent.mark(error, unsent.was_reported(service.send_message))
-        return reply
+        return replies.get(next_hop, True) if result is True else result
 
     # -- local agents
 
@@ -620,8 +624,9 @@ class MessageRouter(_core.MessageRouter):
         """Return whether the agent certainly did not take the message of the send that has just ended in this task."""
         if isinstance(outcome, bool):
             return not outcome and unsent.was_reported(self._peer_service.send_message)
-        # A local handler may have done its work before a request of its own failed.
-        return isinstance(outcome, RetryLater) or (not is_local and unsent.is_marked(outcome))
+        if is_local:  # a handler may have done its work before a request or a `call` of its own failed
+            return isinstance(outcome, RetryLater) and not isinstance(outcome, NoAgentAvailable)
+        return isinstance(outcome, RetryLater) or unsent.is_marked(outcome)
 
     def _update_registry_peers(self, service: Any) -> None:
         """Follow the departures, returns and moves of the peers whose addresses came from the registry."""

@@ -151,6 +151,15 @@ async def test_a_job_that_is_not_json_and_a_reply_that_is_not_raise_their_own_er
     assert len(agents.requests) == 1
 
 
+@pytest.mark.usefixtures("either_path")
+@pytest.mark.parametrize("content_type", ["image/png", "application/json"])
+async def test_a_routed_message_arrives_whatever_the_body_of_the_2xx_is(agents, pool, content_type):
+    agents.respond = lambda: web.Response(body=b"\x89PNG", content_type=content_type)
+    router = router_at(HttpPeerService(pool, failure_threshold=1), agents.url)
+    for _ in range(2):  # the breaker stays closed
+        assert (await router.route_message({}, "anycast", capability="cap")).recipients == ["a"]
+
+
 # -- failover
 
 
@@ -272,13 +281,65 @@ async def test_an_override_of_send_message_is_not_bypassed(agents, pool):
         async def send_message(self, peer, message_type, payload, registry_address=None):
             return await super().send_message(peer, message_type, payload, f"{registry_address}/signed")
 
-    assert await call(router_at(Signing(pool), agents.url)) is True
-    assert agents.targets == ["/signed"]
+    assert (await call(router_at(Signing(pool), agents.url)))["at"] == "/signed"
+
+
+class Forwarding(HttpPeerService):
+    async def send_message(self, *args, **kwargs):
+        return await super().send_message(*args, **kwargs)
+
+
+class Delegating:
+    def __init__(self, pool):
+        self.inner = HttpPeerService(pool)
+        self.peers = self.inner.peers
+
+    async def send_message(self, peer, message_type, payload, registry_address=None):
+        await asyncio.create_task(self.inner.send_message(peer, message_type, payload, registry_address))
+        return True
+
+
+@pytest.mark.parametrize("wrapper", [Forwarding, Delegating])
+async def test_a_wrapper_of_send_message_changes_no_outcome(agents, pool, wrapper):
+    router = router_at(wrapper(pool), DOWN, agents.url)
+    replies = await asyncio.gather(*(call(router, number=number) for number in range(4)))
+    assert [reply["job"]["number"] for reply in replies] == [0, 1, 2, 3]
+    assert (await router.route_message({}, "anycast", capability="cap")).recipients == ["b"]
+    agents.respond = lambda: web.json_response({})
+    assert await call(router) == {}
+    agents.respond = lambda: web.Response(text="<html>", content_type="application/json")
+    with pytest.raises(json.JSONDecodeError):
+        await call(router)
+
+
+async def test_an_override_may_return_a_reply_of_its_own(agents, pool):
+    class Replying(HttpPeerService):
+        async def send_message(self, *args, **kwargs):
+            return {"sent": await super().send_message(*args, **kwargs)}
+
+    assert await call(router_at(Replying(pool), agents.url)) == {"sent": True}
+
+
+async def test_an_override_that_drops_the_address_is_told_so(agents, pool):
+    class Dropping(HttpPeerService):
+        async def send_message(self, peer, message_type, payload):
+            return await super().send_message(peer, message_type, payload)
+
+    with pytest.raises(NoAgentAvailable, match="take registry_address"):
+        await call(router_at(Dropping(pool), agents.url))
 
 
 @pytest.mark.parametrize(
     ("arguments", "text"),
-    [({"timeout": 5}, "'timeout'"), ({"path": None}, "path"), ({"headers": "x"}, "headers"), ({"pool": {}}, "pool")],
+    [
+        ({"timeout": 5}, "'timeout'"),
+        ({"path": None}, "path"),
+        ({"headers": "x"}, "headers"),
+        ({"pool": {}}, "pool"),
+        ({"total_timeout": "30"}, "total_timeout"),
+        ({"connect_timeout": None, "recovery_timeout": None}, "recovery_timeout"),
+        ({"spki_pins": [None]}, "bytes"),
+    ],
 )
 async def test_a_wrong_argument_raises_at_once(pool, arguments, text):
     with pytest.raises(TypeError, match=text):

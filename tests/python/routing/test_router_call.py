@@ -69,6 +69,16 @@ async def test_a_local_handler_whose_own_request_was_not_sent_may_have_done_its_
         await router.call({}, capability="cap")
 
 
+async def test_a_local_handler_whose_own_call_finds_no_agent_may_have_done_its_work():
+    router = router_for(service := Peers("b"), "a", "b", anycast="round_robin")
+    router.register_agent("a", lambda message: router.call(message, capability="other"))
+    with pytest.raises(ConnectionError, match=r"'a' took the message.*'other'"):
+        await router.call({}, capability="cap")
+    assert service.targets == []
+    router.register_agent("b", lambda message: router.call(message, capability="other"))
+    assert len((await router.route_message({}, "anycast", capability="cap")).failed_recipients) == 1
+
+
 async def test_a_node_moves_on_from_an_agent_that_it_cannot_reach():
     async with Node(identity(1), give_up_after=0.05) as node:
         router = router_for(node, identity(2).peer_id, "no peer id")
