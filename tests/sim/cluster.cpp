@@ -16,6 +16,7 @@ using test::numbered;
 
 constexpr std::int64_t kStart = 1'767'323'045 * kSecond;
 constexpr std::size_t kBatch = 200;
+constexpr std::size_t kForwarders = 2;
 
 std::int64_t generation_of(const crdt::Entry& entry) {
   const std::string_view endpoint = entry.view().endpoint;
@@ -153,15 +154,35 @@ void Cluster::handle(const Event& event) {
       schedule(conditions_.cleanup_interval, Kind::cleanup, event.node);
       break;
     case Kind::deliver:
+    case Kind::deliver_and_forward:
       if (peers_[by_name_.find(event.message->from)->second].group == peer.group) {
-        send(event.node, peer.software == Software::v1_2 ? receive_as_v1_2(*peer.node, *event.message, clock)
-                                                         : peer.node->receive(*event.message, clock));
+        deliver(event);
       }
       break;
   }
 }
 
-void Cluster::send(std::size_t from, std::vector<Message> messages) {
+void Cluster::deliver(const Event& event) {
+  Peer& peer = peers_[event.node];
+  const Message& message = *event.message;
+  if (peer.software == Software::v1_2) {
+    send(event.node, receive_as_v1_2(*peer.node, message, clock_of(peer)));
+    return;
+  }
+  if (event.kind == Kind::deliver || peer.software != Software::defaults) {
+    send(event.node, peer.node->receive(message, clock_of(peer)));
+    return;
+  }
+  for (const crdt::Entry& entry : message.entries) {
+    const auto merged = peer.node->merge(entry, clock_of(peer));
+    if (merged.change == Registry::Change::added || merged.change == Registry::Change::changed) {
+      push(event.node, entry.entity_id(), 0);
+    }
+  }
+  peer.node->gossip().note_node(message.from, clock_of(peer));
+}
+
+void Cluster::send(std::size_t from, std::vector<Message> messages, Kind kind) {
   for (Message& message : messages) {
     check_bounds(message);
     sent_entries_ += message.entries.size();
@@ -170,18 +191,18 @@ void Cluster::send(std::size_t from, std::vector<Message> messages) {
     if (shared->to.empty()) {
       for (std::size_t to = 0; to < peers_.size(); ++to) {
         if (to != from) {
-          transmit(from, to, shared);
+          transmit(from, to, shared, kind);
         }
       }
     } else if (const auto to = by_name_.find(shared->to); to != by_name_.end()) {
-      transmit(from, to->second, shared);
+      transmit(from, to->second, shared, kind);
     } else {
       faults_.push_back("message to an unknown node " + shared->to);
     }
   }
 }
 
-void Cluster::transmit(std::size_t from, std::size_t to, const std::shared_ptr<const Message>& message) {
+void Cluster::transmit(std::size_t from, std::size_t to, const std::shared_ptr<const Message>& message, Kind kind) {
   if (cut_.contains(std::minmax(from, to))) {
     return;
   }
@@ -189,7 +210,7 @@ void Cluster::transmit(std::size_t from, std::size_t to, const std::shared_ptr<c
   for (std::size_t copy = 0; copy < copies; ++copy) {
     if (peers_[from].group == peers_[to].group && below(100) >= conditions_.lost_percent) {
       const auto delay = 1 + below(static_cast<std::uint64_t>(conditions_.max_delay));
-      schedule(static_cast<std::int64_t>(delay), Kind::deliver, to, message);
+      schedule(static_cast<std::int64_t>(delay), kind, to, message);
     }
   }
 }
@@ -231,18 +252,22 @@ void Cluster::unregister_entity(std::size_t index) {
 
 // What python/peercore/registry/announcements.py does, without its batching.
 void Cluster::announce(const Entity& entity) {
-  const Peer& peer = peers_[entity.owner];
-  if (!conditions_.announces || peer.software != Software::defaults) {
-    return;
+  if (conditions_.announces && peers_[entity.owner].software == Software::defaults) {
+    push(entity.owner, entity.id, std::min(kForwarders, conditions_.bootstrap_nodes));
   }
-  std::vector<Gossip::Effect> effects;
+}
+
+// Sends a stored entry to all known nodes, and asks the first `forwarders` nodes of the cluster to forward it.
+void Cluster::push(std::size_t from, std::string_view entity_id, std::size_t forwarders) {
+  const Peer& peer = peers_[from];
   for (const std::string& node : peer.node->gossip().known_nodes()) {
-    Gossip::Effect& effect = effects.emplace_back();
+    Gossip::Effect effect;
     effect.to = node;
     effect.kind = Gossip::Effect::Kind::entries;
-    effect.slots = {peer.node->registry().find(key_of(entity.id))};
+    effect.slots = {peer.node->registry().find(key_of(entity_id))};
+    const Kind kind = by_name_.at(node) < forwarders ? Kind::deliver_and_forward : Kind::deliver;
+    send(from, peer.node->messages({effect}, clock_of(peer)), kind);
   }
-  send(entity.owner, peer.node->messages(effects, clock_of(peer)));
 }
 
 void Cluster::heartbeat(const Entity& entity) {

@@ -8,6 +8,7 @@
 #include <random>
 #include <set>
 #include <string>
+#include <string_view>
 #include <utility>
 #include <vector>
 
@@ -42,7 +43,8 @@ struct Conditions {
   unsigned listless_percent = 0;
   /// Nodes that take heartbeats only in whole entries.
   unsigned checking_percent = 0;
-  /// Nodes send their registrations and removals to all known nodes at once, and begin with a round.
+  /// Nodes send their registrations and removals to all known nodes at once, and begin with a round. The first two
+  /// seeds forward what is new to them.
   bool announces = false;
   /// 0: no anti-entropy. v1.2 never runs it.
   std::int64_t anti_entropy_interval = 0;
@@ -126,7 +128,7 @@ class Cluster {
     std::size_t group = 0;
     std::map<std::string, std::int64_t, std::less<>> deleted;  ///< generation of each tombstone seen in this life
   };
-  enum class Kind : std::uint8_t { round, anti_entropy, heartbeat, cleanup, deliver };
+  enum class Kind : std::uint8_t { round, anti_entropy, heartbeat, cleanup, deliver, deliver_and_forward };
   struct Event {
     std::int64_t time;
     std::uint64_t order;
@@ -143,10 +145,12 @@ class Cluster {
   void start(std::size_t node);
   void schedule(std::int64_t delay, Kind kind, std::size_t node, std::shared_ptr<const Message> message = {});
   void handle(const Event& event);
-  void send(std::size_t from, std::vector<Message> messages);
-  void transmit(std::size_t from, std::size_t to, const std::shared_ptr<const Message>& message);
+  void send(std::size_t from, std::vector<Message> messages, Kind kind = Kind::deliver);
+  void transmit(std::size_t from, std::size_t to, const std::shared_ptr<const Message>& message, Kind kind);
+  void deliver(const Event& event);
   void heartbeat(const Entity& entity);
   void announce(const Entity& entity);
+  void push(std::size_t from, std::string_view entity_id, std::size_t forwarders);
   void check_bounds(const Message& message);
   void check_deleted(std::size_t node);
   [[nodiscard]] std::int64_t clock_of(const Peer& peer) const noexcept { return now_ + peer.skew; }

@@ -236,6 +236,47 @@ TEST(Announcements, AChangeAndARestartTakeEffectWithinASecond) {
   }
 }
 
+/// Twenty nodes that reach only the two seeds, over links that keep the order of messages.
+Cluster behind_two_seeds(std::uint64_t seed) {
+  Conditions conditions = three_hosts(seed % 2 == 1);
+  conditions.nodes = 20;
+  conditions.bootstrap_nodes = 2;
+  conditions.max_delay = 1;
+  conditions.software = Software::defaults;
+  conditions.announces = true;
+  Cluster cluster(conditions, seed);
+  for (std::size_t one = conditions.bootstrap_nodes; one < conditions.nodes; ++one) {
+    for (std::size_t other = one + 1; other < conditions.nodes; ++other) {
+      cluster.cut(one, other);
+    }
+  }
+  return cluster;
+}
+
+TEST(Announcements, EitherSeedForwardsAChangeToAllNodesAndOnlyOnce) {
+  for (const std::uint64_t seed : seeds_of(0)) {
+    SCOPED_TRACE("PEERCORE_SIM_SEED=" + std::to_string(seed));
+    Cluster cluster = behind_two_seeds(seed);
+    cluster.run(90 * kSecond);
+    for (int step = 0; step < 100; ++step) {
+      if (step == 50) {
+        cluster.isolate(cluster.below(2));
+      }
+      const std::size_t owner = 2 + cluster.below(cluster.size() - 2);
+      const bool registers = cluster.below(2) == 0;
+      const std::size_t sent = cluster.sent_entries();
+      registers ? cluster.register_entity(owner) : cluster.unregister_entity(owner);
+      cluster.run(10);  // microseconds: time for ten hops, but hardly for a round
+      ASSERT_LE(cluster.sent_entries() - sent, 3 * cluster.size());
+      for (std::size_t node = 2; node < cluster.size(); ++node) {
+        ASSERT_EQ(cluster.finds(node, owner), registers);
+      }
+      cluster.run(kSecond);
+    }
+    EXPECT_THAT(cluster.faults(), IsEmpty());
+  }
+}
+
 // ---- many agents with heartbeats
 
 Conditions busy_hosts(std::uint64_t seed, std::size_t entities_per_node) {

@@ -2,27 +2,38 @@
 
 A round comes only every 30 s. Until then, other nodes would miss a new agent and keep calling a removed one. A change
 is therefore *announced* at once, in an ordinary ``gossip_entries`` message. Further changes within a second form the
-next batch. Nobody forwards or repeats an announcement, because the rounds repair any loss.
+next batch. Nobody repeats an announcement, because the rounds repair any loss.
+
+Nodes that only share a seed cannot reach each other. Two recipients, seeds if possible, are therefore asked to
+*forward* the batch. A forwarder puts the entries that were new to it into its own next batch, and asks nobody to
+forward those.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from typing import Any
 
 from peercore import _core
 from peercore.registry.callbacks import ENTRIES_PER_MESSAGE, GossipCallback, GossipCallbacks
+from peercore.registry.entry import RegistryEntry
 from peercore.registry.signing import OwnSignatures
 
 BATCH_INTERVAL_S = 1.0
 MAX_RECIPIENTS = 256
 """Received entries can name any number of owners, and each of them becomes a known node."""
+FORWARDERS = 2
+"""One may be down. Each sends a change to every node once more, so a fixed number keeps the traffic linear."""
+MAX_FORWARDED = ENTRIES_PER_MESSAGE
+"""How many entries of other nodes a batch holds. This bounds what remote input can make a node send."""
 
 
 class Announcements:
     """Collects the ids of changed agents between `start` and `stop`, and sends their entries in batches.
 
-    `recipients` returns the ids of the nodes to tell. Any thread may call `add`.
+    `recipients` returns the ids of the nodes to tell. `linked` returns those with an open link, or None if the
+    transport is the application's. Any thread may call `add` and `forward`.
     """
 
     def __init__(
@@ -31,6 +42,8 @@ class Announcements:
         signatures: OwnSignatures,
         callbacks: list[GossipCallback],
         recipients: Callable[[], list[str]],
+        linked: Callable[[], Collection[str] | None],
+        seeds: Collection[str],
         emit_public_key: bool,
     ) -> None:
         self._table = table
@@ -38,8 +51,11 @@ class Announcements:
         # The calls have their own limit, so that those which hang on dead nodes cannot crowd out the rounds.
         self.callbacks = GossipCallbacks(callbacks)
         self._recipients = recipients
+        self._linked = linked
+        self._seeds = frozenset(seeds)
         self._emit_public_key = emit_public_key
         self._changed: dict[str, None] = {}  # an ordered set
+        self._to_forward: dict[str, None] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_changes = asyncio.Event()
         self._is_waking = False
@@ -59,9 +75,29 @@ class Announcements:
 
     def add(self, entity_id: str) -> None:
         """Put an agent's entry into the next batch."""
+        self._collect(self._changed, entity_id)
+
+    def forward(self, from_node: str, merged: list[RegistryEntry]) -> None:
+        """Put entries into the next batch that a node asked to have forwarded, and that have changed the table."""
+        for entry in merged:
+            # Only the owner may ask, so no request can make an entry travel a third hop.
+            if entry.node_id == from_node and len(self._to_forward) < MAX_FORWARDED:
+                self._collect(self._to_forward, entry.entity_id)
+
+    def mark_early_copy(self, node_id: str, message: dict[str, Any]) -> None:
+        """Ask a seed to forward a round's message, if it has a change that still waits for its batch.
+
+        The batch will not be new to that seed any more. This is common during the round at the start.
+        """
+        if not self._changed or node_id not in self._seeds:
+            return
+        if any(entry["entity_id"] in self._changed for entry in message.get("entries", ())):
+            message["forward"] = True
+
+    def _collect(self, batch: dict[str, None], entity_id: str) -> None:
         if (loop := self._loop) is None:
             return
-        self._changed[entity_id] = None
+        batch[entity_id] = None
         if not self._is_waking:
             self._is_waking = True
             try:
@@ -78,19 +114,45 @@ class Announcements:
         await asyncio.sleep(BATCH_INTERVAL_S)
 
     def _send_batch(self) -> None:
-        changed = list(self._changed)
-        for entity_id in changed:  # one by one, because another thread may be adding more
-            self._changed.pop(entity_id, None)
-        if not changed or not (nodes := self._recipients()):
+        changed, to_forward = _take_all(self._changed), _take_all(self._to_forward)
+        if not changed and not to_forward:
             return
+        linked = self._linked()
+        nodes = self._choose_recipients(linked or ())
+        own, others = self._to_wire(changed), self._to_wire(to_forward)
+
+        forwarders = [each for each in nodes[:FORWARDERS] if each in self._seeds or each in (linked or ())]
+        for at in range(0, len(own), ENTRIES_PER_MESSAGE):
+            for node_id in nodes:
+                self._send(node_id, own[at : at + ENTRIES_PER_MESSAGE], forward=node_id in forwarders)
+
+        for node_id in nodes:
+            # A seed remembers many nodes that have left. Calls that wait for them would crowd out the others.
+            if linked is None or node_id in linked:
+                self._send(node_id, [entry for entry in others if entry["node_id"] != node_id], forward=False)
+
+    def _choose_recipients(self, linked: Collection[str]) -> list[str]:
+        """Return the recipients of a batch: the seeds, then the others, and in each group the linked nodes first."""
+        nodes = self._recipients()
         if len(nodes) > MAX_RECIPIENTS:
             import random  # slow to import
 
-            nodes = random.sample(nodes, MAX_RECIPIENTS)
-        self._signatures.renew(changed)
-        stored = [self._table.live(entity_id) for entity_id in changed if self._table.contains(entity_id)]
-        entries = [_core.entry_to_wire(entry, self._emit_public_key) for entry in stored]
-        for at in range(0, len(entries), ENTRIES_PER_MESSAGE):
-            for node_id in nodes:
-                message = {"type": "gossip_entries", "entries": entries[at : at + ENTRIES_PER_MESSAGE]}
-                self.callbacks.emit(node_id, message)
+            random.shuffle(nodes)
+        return sorted(nodes, key=lambda each: (each not in self._seeds, each not in linked))[:MAX_RECIPIENTS]
+
+    def _to_wire(self, entity_ids: list[str]) -> list[dict[str, Any]]:
+        self._signatures.renew(entity_ids)
+        stored = [self._table.live(entity_id) for entity_id in entity_ids if self._table.contains(entity_id)]
+        return [_core.entry_to_wire(entry, self._emit_public_key) for entry in stored]
+
+    def _send(self, node_id: str, entries: list[dict[str, Any]], *, forward: bool) -> None:
+        if entries:
+            message = {"type": "gossip_entries", "entries": entries}
+            self.callbacks.emit(node_id, {**message, "forward": True} if forward else message)
+
+
+def _take_all(batch: dict[str, None]) -> list[str]:
+    entity_ids = list(batch)
+    for entity_id in entity_ids:  # one by one, because another thread may be adding more
+        batch.pop(entity_id, None)
+    return entity_ids

@@ -32,7 +32,7 @@ from peercore.registry.options import Validator, check_bootstrap, resolve_option
 from peercore.registry.own_agents import OwnAgents
 from peercore.registry.own_expiry import ScanningQueries
 from peercore.registry.ownership import Owners
-from peercore.registry.received import plain_digest, plain_message
+from peercore.registry.received import asks_to_forward, plain_digest, plain_message
 from peercore.registry.refusals import RefusalLog
 from peercore.registry.service_registry import ServiceRegistry
 from peercore.registry.signing import OwnSignatures
@@ -211,7 +211,13 @@ class DistributedRegistry(_core.DistributedRegistry):
         self._signatures = OwnSignatures(self._table, node_id, identity, validator)
         self._own_agents = OwnAgents(self._table, node_id, self._signatures)
         self._announcements = Announcements(
-            self._table, self._signatures, self._gossip_callbacks, self._nodes_to_tell, options["emit_public_key"]
+            self._table,
+            self._signatures,
+            self._gossip_callbacks,
+            recipients=self._nodes_to_tell,
+            linked=lambda: None if transport is None else transport.links,
+            seeds=set(options["bootstrap"]) - {node_id},
+            emit_public_key=options["emit_public_key"],
         )
         self._copy_on_read = copy_on_read
         self._v1_2 = options["v1_2"]
@@ -234,8 +240,8 @@ class DistributedRegistry(_core.DistributedRegistry):
     ) -> RegistryEntry:
         """Register an agent of this node, and return its stored entry.
 
-        The entry replaces any earlier entry with that id. A started registry sends it to its direct peers within a
-        second.
+        The entry replaces any earlier entry with that id. A started registry sends it out within a second, and the
+        seeds forward it to the other nodes.
 
         Raises
         ------
@@ -266,7 +272,7 @@ class DistributedRegistry(_core.DistributedRegistry):
     def unregister_local(self, entity_id: str) -> bool:
         """Remove an agent of this node, and return whether this node had such an agent.
 
-        The entry becomes a tombstone, which a started registry sends to its direct peers within a second, or in `stop`.
+        The entry becomes a tombstone, which a started registry sends out within a second, or in `stop`.
         Queries do not show a tombstone. It keeps older copies of the entry from coming back, and is deleted after
         `tombstone_ttl` seconds. It does not remove a newer registration of the agent at another node. After this call,
         `update_heartbeat` does not restore the agent, even if the result was False.
@@ -427,7 +433,11 @@ class DistributedRegistry(_core.DistributedRegistry):
         `max_message_entries`, may wait for that check. Further entries are rejected.
         """
         refused = self._table.rejected()
-        if self._gate.enabled or _METHODS.overridden(self, "merge_entry", "_request_updates", "get_entries_since"):
+        if (
+            self._gate.enabled
+            or _METHODS.overridden(self, "merge_entry", "_request_updates", "get_entries_since")
+            or (asks_to_forward(message) and not self._v1_2)  # the table does not tell which entries were new
+        ):
             self._on_gossip_in_python(from_node, plain_message(message))
         else:
             self._send(self._table.on_gossip(from_node, message, self._clock(), None))
@@ -643,6 +653,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         for node_id, message in messages:
             if "round" in message:
                 message["round"] = self._gossip_round
+            self._announcements.mark_early_copy(node_id, message)
             self._callbacks.emit(node_id, message)
 
     def _on_gossip_in_python(self, from_node: str, message: dict[str, Any] | None) -> None:
@@ -653,7 +664,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         digest = plain_digest(plain.get("digest")) if self._responds_in_python() else None
         if kind == "gossip_entries" and wire is not None:
             self._table.note_node(from_node, self._clock())
-            self._take_entries(from_node, wire)
+            self._take_entries(from_node, wire, forward=asks_to_forward(plain))
         elif kind == "gossip_digest" and digest is not None:
             self._table.note_node(from_node, self._clock())
             for _ in range(dict.__len__(plain["digest"]) - len(digest)):  # the items that `plain_digest` has dropped
@@ -673,26 +684,32 @@ class DistributedRegistry(_core.DistributedRegistry):
         with self._trusted_heartbeats() as trusted:
             return self._table.decode(wire, self._clock(), trusted)
 
-    def _take_entries(self, from_node: str, wire: list[Any]) -> None:
+    def _take_entries(self, from_node: str, wire: list[Any], *, forward: bool) -> None:
         """Merge received entries. If their signatures must be checked, do that in a background task."""
         size = max(1, list.__len__(wire))  # a subclass could report any length
         if not self._gate.enabled:
-            self._merge_each(self._decode(wire))
+            merged = self._merge_each(self._decode(wire))
+            if forward:
+                self._announcements.forward(from_node, merged)
         # The table's size is extra allowance. Otherwise copies of known entries would crowd out new ones.
         elif self._checks.has_room(size - self._table.size()):
             if entries := self._decode(wire):
-                self._checks.run(self._verify_and_merge(from_node, entries), len(entries))
+                self._checks.run(self._verify_and_merge(from_node, entries, forward=forward), len(entries))
         else:
             self._table.count_rejected("too_many_entries")
 
-    def _merge_each(self, entries: list[RegistryEntry]) -> None:
+    def _merge_each(self, entries: list[RegistryEntry]) -> list[RegistryEntry]:
+        """Merge entries through `merge_entry`, and return those that changed the table."""
+        merged = []
         for entry in entries:
             try:
-                self.merge_entry(entry)
+                if self.merge_entry(entry):
+                    merged.append(entry)
             except Exception as error:  # raised by an overriding method
                 logger.error("Entry %r not merged: %s", entry.entity_id, error, extra={"entity_id": entry.entity_id})
+        return merged
 
-    async def _verify_and_merge(self, from_node: str, entries: list[RegistryEntry]) -> None:
+    async def _verify_and_merge(self, from_node: str, entries: list[RegistryEntry], *, forward: bool) -> None:
         for start in range(0, len(entries), _VERIFY_BATCH):
             some = entries[start : start + _VERIFY_BATCH]
             try:
@@ -702,13 +719,15 @@ class DistributedRegistry(_core.DistributedRegistry):
                 self._table.count_rejected("too_many_entries")
                 raise
             refused = self._table.rejected()
+            checked = zip(some, found, strict=True)
             if _METHODS.overridden(self, "merge_entry"):
-                self._merge_each([entry for entry, valid in zip(some, found, strict=True) if valid is not False])
+                merged = self._merge_each([entry for entry, valid in checked if valid is not False])
                 for _ in range(found.count(False)):
                     self._table.count_rejected("bad_signature")
             else:
-                for entry, valid in zip(some, found, strict=True):
-                    self._check_and_merge(entry, valid)
+                merged = [entry for entry, valid in checked if self._check_and_merge(entry, valid)]
+            if forward:
+                self._announcements.forward(from_node, merged)
             self._refusals.log_new(from_node, refused)
 
 

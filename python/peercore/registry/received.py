@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-_KEYS = {"type": str, "entries": list, "digest": dict, "stamps": object, "reply": object}
+_KEYS = {"type": str, "entries": list, "digest": dict, "stamps": object, "reply": object, "forward": bool}
 
 
 def plain_message(message: Any) -> dict[str, Any] | None:
@@ -26,6 +26,14 @@ def plain_message(message: Any) -> dict[str, Any] | None:
     plain = {key: value for key, value in found.items() if _is(value, _KEYS[key])}
     plain["type"] = str.__str__(plain.get("type", ""))
     return plain
+
+
+def asks_to_forward(message: Any) -> bool:
+    """Return whether a message has ``"forward": true``. This costs much less than `plain_message`."""
+    try:
+        return dict.get(message, "forward") is True
+    except Exception:  # it is no dict, or a key's own __eq__ raised
+        return False
 
 
 def plain_digest(digest: Any) -> dict[str, int] | None:

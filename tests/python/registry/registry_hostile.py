@@ -190,6 +190,13 @@ MESSAGES = st.one_of(
     st.fixed_dictionaries({"type": st.just("gossip_entries"), "entries": VALUES | st.lists(entries(), max_size=4)}),
     st.fixed_dictionaries({"type": st.just("gossip_entries"), "entries": st.lists(entries(), max_size=3).map(OddList)}),
     st.fixed_dictionaries(
+        {
+            "type": st.just("gossip_entries"),
+            "entries": st.lists(entries(), max_size=4),
+            "forward": st.just(True) | VALUES,
+        }
+    ),
+    st.fixed_dictionaries(
         {"type": st.just("gossip_digest") | VALUES},
         optional={
             "digest": VALUES | st.dictionaries(st.sampled_from("xyz"), NUMBERS) | CLOCKS,
