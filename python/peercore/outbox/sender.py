@@ -14,9 +14,10 @@ import inspect
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
+from peercore.base.error_text import describe_error, safe_text
 from peercore.base.loop_thread import user_errors
 from peercore.outbox.errors import DoNotRetry
 from peercore.outbox.store import DELIVERED, Message, SendResult
@@ -171,14 +172,14 @@ class Sender:
                 value = await value
             if (delivered := bool(value)) and not cancelled:
                 return DELIVERED
-            text = None if delivered else _storable(f"send returned {_describe(repr, value)}")
+            text = None if delivered else _storable(f"send returned {safe_text(repr, value)}")
             return SendResult(text, cancelled=cancelled)
         except NotStarted:
             raise
         except BaseException as error:
             if ends_task(error):
                 raise
-            return SendResult(_storable(_error_text(error)), error, isinstance(error, DoNotRetry), cancelled)
+            return SendResult(_storable(describe_error(error)), error, isinstance(error, DoNotRetry), cancelled)
 
     async def _run_in_thread(
         self, arguments: tuple[Any, ...], on_start: Callable[[], None] | None, is_recalled: Callable[[], bool] | None
@@ -245,43 +246,7 @@ def _raised_by_asyncio(error: BaseException) -> bool:
     return trace is not None and trace.tb_frame.f_code.co_filename.startswith(_ASYNCIO_FOLDER)
 
 
-def _error_text(error: BaseException) -> str:
-    """Return the type and the text of an error. An exception group's text only counts its errors, so add those."""
-    text = _type_and_text(error)
-    if not _is_group(error):
-        return text
-    distinct = dict.fromkeys(map(_type_and_text, _leaves(error)))
-    return f"{text}: {'; '.join(distinct)}"
-
-
-def _type_and_text(error: BaseException) -> str:
-    text = _describe(str, error)
-    return f"{type(error).__name__}: {text}" if text else type(error).__name__
-
-
-def _is_group(error: BaseException) -> bool:
-    # By name, because on Python 3.10 the class comes from the `exceptiongroup` package.
-    return any(base.__name__ == "BaseExceptionGroup" for base in type(error).__mro__)
-
-
-def _leaves(group: BaseException) -> Iterator[BaseException]:
-    """Yield the errors in a group and in its nested groups, in order."""
-    unvisited: list[Any] = [group]
-    while unvisited:
-        if _is_group(error := unvisited.pop()):
-            unvisited.extend(reversed(error.exceptions))
-        else:
-            yield error
-
-
 def _storable(text: str) -> str:
     """Return `text` as a database column can hold it: of bounded length, without lone surrogates and NULs."""
     text = text if len(text) <= _MAX_ERROR_LENGTH else f"{text[:_MAX_ERROR_LENGTH]}... ({len(text)} characters)"
     return text.encode("utf-8", "backslashreplace").decode("utf-8").replace("\0", "\\x00")
-
-
-def _describe(to_text: Callable[[Any], str], value: object) -> str:
-    try:
-        return to_text(value)
-    except Exception as error:  # a broken __str__ must not hide the failure
-        return f"<{type(value).__name__} whose {to_text.__name__}() raised {type(error).__name__}>"

@@ -8,6 +8,7 @@ import time
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 
+import anyio
 import pytest
 from mesh_commands import ending, error_of, output_of, own_folders  # noqa: F401
 from small_disk import small_disk
@@ -55,6 +56,21 @@ def test_invalid_options_are_named(kind):
             mesh.on("note", **{name: value})
     with pytest.raises(ValueError, match="max_backlog"):
         kind(None, create=True, max_backlog=0)
+
+
+async def test_the_error_of_a_task_group_names_the_errors_inside():
+    mesh = Mesh(None, create=True, name="ann", listen=None)
+
+    @mesh.on("note", retries=0)
+    async def note(message):
+        async with anyio.create_task_group():
+            raise KeyError("k")
+
+    async with mesh:
+        await mesh.send("ann", "note")
+        await until(lambda: dead_count(mesh))
+        (letter,) = await mesh.dead_letters()
+    assert letter.error.endswith("(1 sub-exception): KeyError: 'k'")
 
 
 async def test_a_sync_mesh_retries_lists_replays_and_discards():

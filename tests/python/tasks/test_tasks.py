@@ -8,6 +8,7 @@ import threading
 from contextlib import aclosing
 from dataclasses import dataclass, field
 
+import anyio
 import pytest
 from task_steps import Step
 from waiting import until
@@ -133,6 +134,18 @@ async def test_whatever_a_task_does_ends_its_job(team):
     for act in acts:
         with pytest.raises(TaskFailed, match=f"^{act}"):
             await (await team.tasks.submit(Odd(act))).result()
+
+
+@pytest.mark.integration
+async def test_the_error_of_a_task_group_names_the_errors_inside(team):
+    class Grouped(Task):
+        async def process(self):
+            async with anyio.create_task_group():
+                raise KeyError("k")
+
+    await team.worker(cls=Grouped)
+    with pytest.raises(TaskFailed, match=r"^ExceptionGroup.*\(1 sub-exception\): KeyError: 'k'"):
+        await (await team.tasks.submit(Grouped())).result()
 
 
 @pytest.mark.integration

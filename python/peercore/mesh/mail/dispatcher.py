@@ -28,6 +28,7 @@ from peercore import cbor
 from peercore.base import clock, randomness
 from peercore.base.blocking import warning_if_blocking
 from peercore.base.eager_task import start_eagerly
+from peercore.base.error_text import describe_error
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.loop_thread import user_errors
 from peercore.base.waiting import is_set_within, poll_until
@@ -519,10 +520,5 @@ class Dispatcher:
 
 def _describe(error: BaseException) -> Failure:
     """Return what a dead letter records about an exception that has just been raised."""
-    try:
-        text = str(error)
-    except Exception:  # the application's `__str__` is broken
-        text = ""
-    description = f"{type(error).__name__}: {text}" if text else type(error).__name__
-    description = description.encode(errors="backslashreplace").decode()  # SQLite rejects surrogates
+    description = describe_error(error).encode(errors="backslashreplace").decode()  # SQLite rejects surrogates
     return Failure(description[:_MAX_ERROR_LENGTH], clock.wall())

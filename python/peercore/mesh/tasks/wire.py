@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from peercore import cbor
+from peercore.base.error_text import error_text
 from peercore.members import Members
 from peercore.mesh.member_list import MemberList, logger
 from peercore.mesh.tasks.room import Demand, read_needs
@@ -247,14 +248,10 @@ def encode_error(kind: str, text: str, traceback_text: str = "") -> bytes:
 
 def encode_exception(error: BaseException) -> bytes:
     """As `encode_error`, for any exception."""
-    try:
-        text = str(error)
-    except Exception:
-        text = "the exception has no text"
     parts = traceback.format_exception(error)
     if sum(map(len, parts)) > _MAX_ERROR_CHARACTERS:  # one long message must not displace the frames and the causes
         parts = [each[:_MAX_TRACEBACK_PART_CHARACTERS].removesuffix("\n") + "\n" for each in parts]
-    return encode_error(type(error).__name__, text, "".join(parts))
+    return encode_error(type(error).__name__, error_text(error), "".join(parts))
 
 
 def read_error(outcome: bytes) -> tuple[str, str, str]:
