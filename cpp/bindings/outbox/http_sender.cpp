@@ -213,6 +213,8 @@ class HttpSender final : private Exchange::Listener {
       throw_unless(exchange_of(attempt.request.ptr()).start());
       return true;
     } catch (py::error_already_set& error) {
+      // The attempt's task will end the loop with these two. A second one would then interrupt the program's cleanup.
+      is_closed_ = is_closed_ || error.matches(PyExc_SystemExit) || error.matches(PyExc_KeyboardInterrupt);
       error.restore();
       attempt.fail();
       return false;

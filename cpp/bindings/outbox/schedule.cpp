@@ -105,12 +105,12 @@ std::vector<py::object> new_leases(Self& self, py::handle owner, const py::objec
   std::vector<py::object> leases;
   if (py::isinstance<ClaimedRows>(messages)) {
     auto& claimed = messages.cast<ClaimedRows&>();
-    py::str key;
+    py::object key;
     std::optional<std::string> key_text;  // a recipient's rows are adjacent, and share one key
     for (queue::Message& row : std::exchange(claimed.rows, {})) {
       if (key_text != row.recipient_id) {
         key_text = row.recipient_id;
-        key = row.recipient_id;
+        key = recipient_to_python(row);
       }
       leases.push_back(new_lease(owner, std::move(row), key, claimed.factory));
     }

@@ -16,5 +16,7 @@ struct ClaimedRows {
 
 /// Converts a row to the queue's `QueuedMessage`.
 [[nodiscard]] pybind11::object message_to_python(const queue::Message& row, const pybind11::object& factory);
+/// That message's `recipient_id`. Another program may have stored bytes that are not UTF-8.
+[[nodiscard]] pybind11::object recipient_to_python(const queue::Message& row);
 
 }  // namespace peercore::bindings

@@ -214,6 +214,8 @@ py::object response_to_python(storage::Response response, const py::object& cont
 
 py::object message_to_python(const Message& row, const py::object& factory) { return ResponseConverter{factory}(row); }
 
+py::object recipient_to_python(const Message& row) { return text_of(row.recipient_id); }
+
 queue::RawValue raw_value_of(py::handle value) {
   using Kind = queue::RawValue::Kind;
   queue::RawValue raw;

@@ -377,7 +377,7 @@ class Outbox:
         as in `wait_for` or `gather`, its result is still on the way. The message then takes a commit of its own, as it
         would have without sharing one.
         """
-        if any(each.awaited_task is not None and each.awaited_task.done() for each in self._claiming_early):
+        if any(each.has_task_returned() for each in self._claiming_early):
             renewal = self._store.renew(owner, list(claim.messages), self._settings.lease_s)
             await self._calls.attempt("renew leases", renewal)
         self._claiming_early = []

@@ -63,7 +63,11 @@ class Storing(NamedTuple):
 
     recipient_id: str
     priority: float
-    awaited_task: asyncio.Task[Any] | None  # the task that stores it, if another one waits for that task's result
+    task: asyncio.Task[Any] | None  # the one that stores it
+
+    def has_task_returned(self) -> bool:
+        """Whether the task has ended with a value, which may hold the message's id."""
+        return getattr(self.task, "_result", None) is not None  # `result` would silence an unretrieved exception
 
 
 Watcher = Callable[[str | Recall | Storing | None, bool], bool | None]

@@ -336,11 +336,9 @@ class QueueHandle:
         if not isinstance(engine, FileEngine):  # on PostgreSQL, every claim is a transaction of its own
             return
         task = asyncio.current_task()
-        waiters = _modules_waiting_for(task)
-        if "asyncio.futures" in waiters:  # `run_coroutine_threadsafe`: the worker cannot tell when that thread resumes
+        if _is_run_for_another_thread(task):  # the worker cannot tell when that thread has resumed
             return
-        awaited_task = task if "asyncio.tasks" in waiters else None
-        storing = Storing(recipient_id, priority if isinstance(priority, int | float) else math.inf, awaited_task)
+        storing = Storing(recipient_id, priority if isinstance(priority, int | float) else math.inf, task)
         here = asyncio.get_running_loop()
         for callback, loop in list(self._watchers.items()):
             if loop is here and callback(storing, False):
@@ -364,17 +362,10 @@ class QueueHandle:
         return f"<{type(self).__name__} {self._name!r} {state}>"
 
 
-def _modules_waiting_for(task: asyncio.Task[Any] | None) -> set[str | None]:
-    """Return the modules of a task's callbacks. Only they show who waits for its result.
-
-    The callbacks of `gather`, `wait_for` and `shield` are in ``asyncio.tasks``, and so is here that of an ``await``.
-    """
-    modules = set()
-    for callback, _ in getattr(task, "_callbacks", None) or ():
-        function = callback.func if isinstance(callback, functools.partial) else callback
-        is_await = isinstance(getattr(function, "__self__", None), asyncio.Task)
-        modules.add("asyncio.tasks" if is_await else getattr(function, "__module__", None))
-    return modules
+def _is_run_for_another_thread(task: asyncio.Task[Any] | None) -> bool:
+    """Whether `run_coroutine_threadsafe` started a task. Only the callback that passes on its result shows that."""
+    callbacks = getattr(task, "_callbacks", None) or ()
+    return any(getattr(callback, "__module__", None) == "asyncio.futures" for callback, _ in callbacks)
 
 
 def call_watchers(watchers: dict[Watcher, asyncio.AbstractEventLoop], name: str | None, online: bool = False) -> None:

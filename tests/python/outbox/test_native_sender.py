@@ -102,6 +102,13 @@ async def test_the_body_is_encoded_anew_whatever_the_stored_text(queue, queue_pa
     assert [request.body for request in bob.requests] == [json.dumps(json.loads(stored)).encode()]
 
 
+async def test_a_recipient_that_is_not_utf_8_fails_only_its_own_message(queue, queue_path, pool, bob):
+    odd, plain = await put_many(queue, 2)
+    execute(queue_path, "UPDATE messages SET recipient_id = CAST(x'ff' AS TEXT) WHERE message_id = ?", odd)
+    stats = await send_due(queue, pool)
+    assert (bob.accepted, stats["retried"]) == ([plain], 1)
+
+
 async def test_a_busy_recipients_record_shares_its_commit_with_the_next_claim(queue, pool, bob, monkeypatch):
     monkeypatch.setattr("peercore.outbox.outbox._MAX_BATCH_WAIT_S", HOUR)
     ids = await put_many(queue, 80)
@@ -344,6 +351,27 @@ def test_a_loop_that_ends_during_a_request_releases_its_message(queue_path):
         asyncio.run(start_only())
     assert (lease_count(queue_path), worker.stats()["released"]) == (0, 1)
     asyncio.run(queue.close())
+
+
+@pytest.mark.parametrize(("ending", "leases_left"), [(SystemExit, 1), (KeyboardInterrupt, 0)])
+def test_headers_that_end_the_program_are_called_once_and_let_it_clean_up(queue_path, ending, leases_left):
+    events = []
+
+    def headers(message, body):
+        events.append("headers")
+        raise ending
+
+    async def main():
+        try:
+            async with PersistentOfflineQueue(str(queue_path)) as queue, PooledConnectionManager() as pool:
+                await put_many(queue, 8)
+                await HttpDeliveryWorker(queue, pool, order="none", headers=headers).run()
+        finally:
+            events.append("cleaned up")
+
+    with pytest.raises(ending):
+        asyncio.run(main())
+    assert (events, lease_count(queue_path)) == (["headers", "cleaned up"], leases_left)
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")

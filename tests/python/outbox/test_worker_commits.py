@@ -95,10 +95,28 @@ async def test_nothing_is_sent_while_the_enqueue_cannot_commit(queue, queue_path
     assert receiver.ids == [await enqueue]
 
 
+async def in_task_group(call):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(call)
+
+
+async def awaited_after_its_start(call):
+    task = asyncio.create_task(call)
+    await asyncio.sleep(0)  # an eager task factory has the same effect
+    await task
+
+
 @pytest.mark.parametrize(
     "wrap",
-    [lambda call: call, asyncio.create_task, asyncio.gather, asyncio.shield, lambda call: asyncio.wait_for(call, 60)],
-    ids=["directly", "in a task", "in gather", "in shield", "in wait_for"],
+    [
+        pytest.param(lambda call: call, id="directly"),
+        asyncio.create_task,
+        asyncio.gather,
+        asyncio.shield,
+        pytest.param(lambda call: asyncio.wait_for(call, 60), id="wait_for"),
+        awaited_after_its_start,
+        pytest.param(in_task_group, marks=pytest.mark.skipif(sys.version_info < (3, 11), reason="needs TaskGroup")),
+    ],
 )
 async def test_the_caller_of_enqueue_resumes_before_the_send(queue, wrap):
     events = []
