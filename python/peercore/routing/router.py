@@ -83,10 +83,10 @@ class MessageRouter(_core.MessageRouter):
         The object that sends the messages, such as an `HttpPeerService` or a `Node`. By default, the router uses the
         process's peer service once there is one.
 
-        An object of your own needs the dict ``peers``, from peer ids to URLs. It also needs the methods
-        ``send_message(peer, type, payload)`` and ``broadcast_message(type, payload)``, which may be plain or async. If
-        ``send_message`` also has a parameter ``registry_address``, it gets the registry's URL of an agent that is not
-        in ``peers``.
+        An object of your own needs the dict ``peers``, from peer ids to URLs. It also needs the method
+        ``send_message(peer, type, payload)``, and may have ``broadcast_message(type, payload)``. Both may be
+        synchronous or async. If ``send_message`` also has a parameter ``registry_address``, it gets the registry's URL
+        of an agent that is not in ``peers``.
     dedup_failed
         Also remember the id of a message that reached no peer. A retry of that message is then refused.
     dedup_ttl
