@@ -60,7 +60,7 @@ Step post(NativeCall& call, PyObject** result) {
   const NodeCallsObject& self = *as_calls(call.self);
   const auto [peer_id, type, payload] = call.first<3>();
   node::Peer* const peer = self.spill == Py_None ? direct_peer(self, peer_id, type) : nullptr;
-  if (peer == nullptr) {
+  if (peer == nullptr || peer->connection == nullptr) {  // `stop` has to know of a post that waits for a link
     return Step::delegate;
   }
   const Ref core = Ref::share(self.core);  // encoding may run arbitrary code

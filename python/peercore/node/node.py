@@ -319,6 +319,7 @@ class Node(_core.NodeCalls):
             if self._spill is not None:
                 await self._spill.stop(timeout)
             await self._handlers.drain(end - loop.time())
+            await self._queues.drain(end - loop.time())
             if core.running:
                 await asyncio.wait([core.leave()], timeout=max(end - loop.time(), 0.0))
             self._protocols.report_links_down()

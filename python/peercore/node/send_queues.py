@@ -48,10 +48,11 @@ class SendQueues:
         self.waiters: dict[str, WaitQueue] = {}  # by `key_of`; a queue without waiters has no entry
         self.posting: Counter[str] = Counter()  # the number of background posts, by peer id
         self._tasks: dict[asyncio.Task[bool], str] = {}  # the loop holds tasks only weakly
+        self._queued_posts: set[_core.LoopFuture] = set()  # those that need no task, until they are acknowledged
 
     def clear(self) -> None:
         """Forget the waiters and tasks of a closed loop."""
-        for table in (self.waiters, self.posting, self._tasks):
+        for table in (self.waiters, self.posting, self._tasks, self._queued_posts):
             table.clear()
 
     def full(self, peer_id: str) -> SendQueueFull:
@@ -107,6 +108,19 @@ class SendQueues:
         task.add_done_callback(self._on_done)
         return task
 
+    def note_queued(self, post: _core.LoopFuture) -> _core.LoopFuture:
+        """Let `drain` wait for a post that the core has taken whole."""
+        self._queued_posts.add(post)
+        post.add_done_callback(self._queued_posts.discard)
+        return post
+
+    async def drain(self, timeout: float) -> None:
+        """Wait for the posts, which may have no caller left. A core that leaves sends only over its open links."""
+        if posts := {*self._queued_posts, *self._tasks}:
+            _, unfinished = await asyncio.wait(posts, timeout=max(timeout, 0.0))
+            if unfinished:
+                logger.warning("The node stops, although %d of its posts are not acknowledged", len(unfinished))
+
     def _on_done(self, task: asyncio.Task[bool]) -> None:
         peer_id = self._tasks.pop(task)
         self.posting[peer_id] -= 1
@@ -150,7 +164,9 @@ class Batch:
         if peer_id in queues.waiters:
             raise queues.full(peer_id)
         if self._attempt(waits=False):
-            return self._futures[0] if len(self._futures) == 1 else queues.in_background(peer_id, self._finish(None))
+            if len(self._futures) == 1:
+                return queues.note_queued(self._futures[0])
+            return queues.in_background(peer_id, self._finish(None))
         waiter = queues.add(peer_id)
         task = queues.in_background(peer_id, self._finish(waiter))
         task.add_done_callback(lambda _: queues.remove(peer_id, waiter))  # the task may never start

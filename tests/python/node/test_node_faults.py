@@ -231,6 +231,28 @@ async def test_stopping_lets_handlers_finish_and_messages_arrive():
     assert got == []
 
 
+@pytest.mark.parametrize("payloads", [["one"], ["one", "two"], [bytes(30_000)] * 20], ids=["one", "two", "too many"])
+async def test_posts_arrive_although_the_node_stops_during_their_dial(payloads):
+    got = []
+    async with Node(identity(2)) as right:
+        right.on("last", lambda message: got.append(message.payload))
+        async with Node(identity(1), max_queue_bytes=100_000) as left:
+            left.add_peer(right.peer_id, right.addresses[0])
+            left.post(right.peer_id, "last", *payloads)
+        await until(lambda: got == payloads)
+
+
+async def test_a_post_to_an_absent_peer_is_logged_at_the_stop(caplog):
+    node = Node(identity(1))
+    await node.start()
+    node.add_peer(identity(2).peer_id, "tcp://127.0.0.1:1")
+    post = node.post(identity(2).peer_id, "x", 1)
+    await node.stop(timeout=0.05)
+    with pytest.raises(ConnectionError):
+        await post
+    assert "1 of its posts are not acknowledged" in caplog.text
+
+
 async def test_what_waits_when_the_node_stops_fails():
     async with Node(identity(1)) as node:
         node.add_peer(identity(2).peer_id, "tcp://127.0.0.1:1")
