@@ -70,17 +70,16 @@ def _client_id(host: str, ipv6_prefix: int) -> str:
     return str(ipaddress.IPv6Network((int(address), ipv6_prefix), strict=False))
 
 
-def begins_with_address(text: str) -> bool:
-    """Return whether `text` is an IP address, or an IP address followed by a separator and anything else."""
-    text = text.removeprefix("[")
+def leading_address(text: str) -> str:
+    """Return the longest IP address at the start of `text` that a separator or the end follows, or else ``""``."""
     # A colon may be the separator or a part of an IPv6 address, so every possible end is tried.
-    for end in range(1, min(len(text), _MAX_ADDRESS_LENGTH) + 1):
+    for end in range(min(len(text), len("[") + _MAX_ADDRESS_LENGTH), 0, -1):
         at_separator = end == len(text) or not text[end].isalnum()
         if at_separator:
             with suppress(ValueError):
-                ipaddress.ip_address(text[:end])
-                return True
-    return False
+                ipaddress.ip_address(text[:end].removeprefix("["))
+                return text[:end]
+    return ""
 
 
 def checked_prefix(ipv6_prefix: int, v1_2: bool) -> int:

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import re
 import time
 from collections.abc import Callable
 
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
-from peercore.ratelimit.clients import begins_with_address
+from peercore.ratelimit.clients import leading_address
 
 logger = get_logger("services.rate_limiter")
 
 _MAX_SHOWN = 200
 _MAX_CLEAR_LENGTH = 20
 """Most user names are at most this long, and most API keys are longer."""
+_SHORT_PATH = re.compile(rf"[^A-Za-z/]*(/[^/]{{0,{_MAX_CLEAR_LENGTH}}})+")
+"""What may follow an address in the log: a port or separator, and a path without a long segment."""
 _DIGEST_LENGTH = 16
 
 
@@ -30,14 +33,19 @@ def printable(text: object, limit: int = _MAX_SHOWN) -> str:
 
 
 def _digest_if_secret(identity: object) -> str | None:
-    """Return a digest of a `key_func` result that may be a credential, or None if the result can be logged."""
+    """Return a digest of a `key_func` result that may be a credential, or None if the result can be logged.
+
+    An IP address at its start stays readable, before the digest.
+    """
     if isinstance(identity, bytes):
         identity = identity.decode("latin-1")  # as Starlette decodes headers
     text = identity if isinstance(identity, str) else repr(identity)
-    if len(text) <= _MAX_CLEAR_LENGTH or begins_with_address(text):
+    address = leading_address(text)
+    rest = text.removeprefix(address)
+    if len(rest) <= _MAX_CLEAR_LENGTH or (address and _SHORT_PATH.fullmatch(rest)):
         return None
     digest = hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()
-    return f"sha256:{digest[:_DIGEST_LENGTH]}"
+    return f"{address} sha256:{digest[:_DIGEST_LENGTH]}".lstrip()
 
 
 class DenialLog:

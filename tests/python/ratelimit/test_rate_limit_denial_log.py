@@ -122,6 +122,12 @@ async def test_a_long_result_of_key_func_is_logged_as_a_digest(caplog, identity)
     assert await logged_client(caplog, identity) == digest(identity)
 
 
+@pytest.mark.parametrize("address", ["192.0.2.1", "2001:db8::1"])
+@pytest.mark.parametrize("rest", [f":{API_KEY}", f":/chat:{API_KEY}", ":wJalrXUtnFEMI/K7MDENG/bPxRfiCY"])
+async def test_a_secret_after_an_address_is_logged_as_a_digest(caplog, address, rest):
+    assert await logged_client(caplog, address + rest) == f"{address} {digest(address + rest)}"
+
+
 @pytest.mark.parametrize(("identity", "text"), [(API_KEY.encode(), API_KEY), ((1, API_KEY), f"(1, '{API_KEY}')")])
 async def test_an_api_key_in_another_type_is_logged_as_a_digest(caplog, identity, text):
     assert await logged_client(caplog, identity) == digest(text)
