@@ -40,7 +40,7 @@ from peercore.node import Protocol
 from peercore.node.arguments import check_handler
 from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
 from peercore.node.gate import HandlerKind
-from peercore.outbox.errors import DoNotRetry
+from peercore.outbox.errors import DoNotRetry, ungrouped
 from peercore.outbox.sender import call_hook
 from peercore.roles import ADMIN, MEMBER, RANK
 from peercore.signed import Forged, fields
@@ -588,7 +588,7 @@ class Groups(Protocol):
         if (error := await call_hook(self._handler, message)) is None:
             return True
         self._counts["handlers_failed"] += 1
-        if isinstance(error, DoNotRetry):
+        if isinstance(ungrouped(error), DoNotRetry):
             logger.error("The handler of %s failed, and skips it", message, exc_info=error, extra={"peer_id": sender})
             return True
         if self._retry_throttle.admit() is not None:

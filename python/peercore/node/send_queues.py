@@ -116,7 +116,8 @@ class SendQueues:
 
     async def drain(self, timeout: float) -> None:
         """Wait for the posts, which may have no caller left. A core that leaves sends only over its open links."""
-        if posts := {*self._queued_posts, *self._tasks}:
+        posts: set[Any] = {*self._queued_posts, *self._tasks}
+        if posts:
             _, unfinished = await asyncio.wait(posts, timeout=max(timeout, 0.0))
             if unfinished:
                 logger.warning("The node stops, although %d of its posts are not acknowledged", len(unfinished))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
+
+from peercore.outbox.errors import errors_inside
 
 
 def describe_error(error: BaseException) -> str:
@@ -15,10 +17,8 @@ def describe_error(error: BaseException) -> str:
 def error_text(error: BaseException) -> str:
     """Return an error's text. That of an exception group only counts its errors, so add those."""
     text = safe_text(str, error)
-    if not _is_group(error):
-        return text
-    distinct = dict.fromkeys(map(describe_error, _leaves(error)))
-    return f"{text}: {'; '.join(distinct)}"
+    distinct = dict.fromkeys(map(describe_error, errors_inside(error)))
+    return f"{text}: {'; '.join(distinct)}" if distinct else text
 
 
 def safe_text(to_text: Callable[[Any], str], value: object) -> str:
@@ -27,18 +27,3 @@ def safe_text(to_text: Callable[[Any], str], value: object) -> str:
         return to_text(value)
     except Exception as error:
         return f"<{type(value).__name__} whose {to_text.__name__}() raised {type(error).__name__}>"
-
-
-def _is_group(error: BaseException) -> bool:
-    # By name, because on Python 3.10 the class comes from the `exceptiongroup` package.
-    return any(base.__name__ == "BaseExceptionGroup" for base in type(error).__mro__)
-
-
-def _leaves(group: BaseException) -> Iterator[BaseException]:
-    """Yield the errors in a group and in its nested groups, in order."""
-    unvisited: list[Any] = [group]
-    while unvisited:
-        if _is_group(error := unvisited.pop()):
-            unvisited.extend(reversed(error.exceptions))
-        else:
-            yield error

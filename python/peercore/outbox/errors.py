@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from typing import Any
 
 from peercore.base.options import read_number
 
@@ -39,3 +40,34 @@ class RetryLater(Exception):
 
 class DoNotRetry(Exception):
     """Raise this when no retry can succeed. The work fails at once, however many attempts it has left."""
+
+
+def ungrouped(error: BaseException) -> BaseException:
+    """Return the `RetryLater` or `DoNotRetry` on which all errors in an exception group agree, or else `error`.
+
+    A task group wraps even a single exception. Of several delays, the longest applies.
+    """
+    inside = errors_inside(error)
+    postponements = [each for each in inside if isinstance(each, RetryLater)]
+    if inside and len(postponements) == len(inside):
+        return max(postponements, key=lambda each: each.seconds)
+    if inside and all(isinstance(each, DoNotRetry) for each in inside):
+        return inside[0]
+    return error
+
+
+def errors_inside(error: BaseException) -> list[BaseException]:
+    """Return the errors in an exception group and in its nested groups, in order. Any other error has none."""
+    found: list[BaseException] = []
+    unvisited: list[Any] = [error] if _is_group(error) else []
+    while unvisited:
+        if _is_group(each := unvisited.pop()):
+            unvisited.extend(reversed(each.exceptions))
+        else:
+            found.append(each)
+    return found
+
+
+def _is_group(error: object) -> bool:
+    # By name, because on Python 3.10 the class comes from the `exceptiongroup` package.
+    return any(base.__name__ == "BaseExceptionGroup" for base in type(error).__mro__)

@@ -17,9 +17,9 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from peercore.base.error_text import describe_error, safe_text
 from peercore.base.loop_thread import user_errors
-from peercore.outbox.errors import DoNotRetry
+from peercore.outbox.error_text import describe_error, safe_text
+from peercore.outbox.errors import DoNotRetry, ungrouped
 from peercore.outbox.store import DELIVERED, Message, SendResult
 
 _MAX_ERROR_LENGTH = 1000
@@ -179,7 +179,8 @@ class Sender:
         except BaseException as error:
             if ends_task(error):
                 raise
-            return SendResult(_storable(describe_error(error)), error, isinstance(error, DoNotRetry), cancelled)
+            cause = ungrouped(error)
+            return SendResult(_storable(describe_error(error)), cause, isinstance(cause, DoNotRetry), cancelled)
 
     async def _run_in_thread(
         self, arguments: tuple[Any, ...], on_start: Callable[[], None] | None, is_recalled: Callable[[], bool] | None

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from peercore import _core
 from peercore.base.options import check_text, read_flag
-from peercore.outbox.errors import DoNotRetry, RetryLater
+from peercore.outbox.errors import DoNotRetry, RetryLater, ungrouped
 from peercore.outbox.sender import call_hook, is_async
 from peercore.outbox.settings import Health, HttpRoute
 from peercore.outbox.store import SendResult
@@ -222,10 +222,9 @@ class HttpDeliveryWorker(DeliveryWorker):
         if retry_after is not None and self._outbox is not None:
             pause_s = retry_after_delay(retry_after, self._store.now())
             self._outbox.note_health(message.recipient_id, Health(pause_s))
-        error = await call_hook(self._on_response, message, response)
-        if isinstance(error, DoNotRetry | RetryLater):
-            return error
-        if error is not None:
+        if (error := await call_hook(self._on_response, message, response)) is not None:
+            if isinstance(decision := ungrouped(error), DoNotRetry | RetryLater):
+                return decision
             self._log_hook_error(message, error)
         text = f"{response.status} {response.reason}".rstrip()
         if response.status in _UNAVAILABLE:

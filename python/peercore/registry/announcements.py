@@ -143,7 +143,7 @@ class Announcements:
     def _to_wire(self, entity_ids: list[str]) -> list[dict[str, Any]]:
         self._signatures.renew(entity_ids)
         stored = [self._table.live(entity_id) for entity_id in entity_ids if self._table.contains(entity_id)]
-        return [_core.entry_to_wire(entry, self._emit_public_key) for entry in stored]
+        return [wire for entry in stored if (wire := _core.entry_to_wire(entry, self._emit_public_key))]
 
     def _send(self, node_id: str, entries: list[dict[str, Any]], *, forward: bool) -> None:
         if entries:

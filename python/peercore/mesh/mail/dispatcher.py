@@ -28,7 +28,6 @@ from peercore import cbor
 from peercore.base import clock, randomness
 from peercore.base.blocking import warning_if_blocking
 from peercore.base.eager_task import start_eagerly
-from peercore.base.error_text import describe_error
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.loop_thread import user_errors
 from peercore.base.waiting import is_set_within, poll_until
@@ -41,7 +40,8 @@ from peercore.mesh.mail.retries import RetryPolicy, RetryState
 from peercore.mesh.mail.retry_file import Retrying
 from peercore.mesh.member_list import logger
 from peercore.node.handlers import DEFAULT_TYPE, Handler
-from peercore.outbox.errors import DoNotRetry, RetryLater
+from peercore.outbox.error_text import describe_error
+from peercore.outbox.errors import DoNotRetry, RetryLater, ungrouped
 
 if TYPE_CHECKING:
     from peercore.mailbox.envelope import MailMessage
@@ -379,7 +379,7 @@ class Dispatcher:
                 self._warn("The handler of %.300r was cancelled, so the message will be redelivered", message)
                 raise
             except user_errors() as error:
-                return await self._after_exception(delivery, error)
+                return await self._after_exception(delivery, ungrouped(error))
             if delivery.is_replay:
                 await self._finish_replay(message, None)
             elif not self._mark_handled(delivery):

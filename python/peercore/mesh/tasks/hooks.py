@@ -29,7 +29,7 @@ from peercore.mesh.tasks.retry_advice import clamp_delay
 from peercore.mesh.tasks.store import JobStore
 from peercore.mesh.tasks.values import build_task, is_typed
 from peercore.node.gate import HandlerKind
-from peercore.outbox.errors import RetryLater
+from peercore.outbox.errors import RetryLater, ungrouped
 
 MAX_RESTARTS = 3
 GRACE_S = 2.0
@@ -208,9 +208,9 @@ class Hooks:
             called = task.success(job.result()) if job.status == "done" else task.failure(job.error())
             if inspect.isawaitable(called):
                 await called
-        except RetryLater:
-            raise
         except (Exception, SystemExit, KeyboardInterrupt) as error:
+            if isinstance(request := ungrouped(error), RetryLater):
+                raise request from None
             if is_from_signal(error):
                 raise
             if self._host.is_removed():  # the removal from the mesh may have caused the error

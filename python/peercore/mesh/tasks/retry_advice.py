@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Literal, TypeAlias
 
-from peercore.outbox.errors import DoNotRetry, RetryLater
+from peercore.outbox.errors import DoNotRetry, RetryLater, ungrouped
 
 RetryAdvice: TypeAlias = float | Literal["never"] | None
 """The seconds of a `RetryLater`, "never" for a `DoNotRetry`, and None if the job's own options decide."""
@@ -24,6 +24,7 @@ def clamp_delay(seconds: float) -> float:
 
 def advice_for(error: BaseException) -> RetryAdvice:
     """Return what a task asks for by raising `error`."""
+    error = ungrouped(error)
     if isinstance(error, RetryLater):
         return clamp_delay(error.seconds)
     if isinstance(error, DoNotRetry):

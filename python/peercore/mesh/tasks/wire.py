@@ -19,7 +19,6 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from peercore import cbor
-from peercore.base.error_text import error_text
 from peercore.members import Members
 from peercore.mesh.member_list import MemberList, logger
 from peercore.mesh.tasks.room import Demand, read_needs
@@ -27,6 +26,7 @@ from peercore.node.errors import NodeError
 from peercore.node.node import Node
 from peercore.node.ordered import OrderedStream
 from peercore.node.protocol import Protocol
+from peercore.outbox.error_text import error_text
 
 SECTION = MESSAGE_TYPE = "peercore.tasks.1"
 """Names both the section of the membership record in which a worker announces itself, and the stream of frames."""
