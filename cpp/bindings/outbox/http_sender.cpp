@@ -2,6 +2,7 @@
 #include <algorithm>
 #include <array>
 #include <string>
+#include <unordered_set>
 #include <utility>
 #include <vector>
 
@@ -45,6 +46,12 @@ bool is_single_post(py::handle request) noexcept {
   }
   const PoolCall* const call = exchange_of(request.ptr()).call.get();
   return call != nullptr && call->kind == PoolCall::Kind::single_post;
+}
+
+// Whether a circuit breaker may count this outcome against the peer.
+bool is_failure_of_peer(const net::HttpExchange& http) noexcept {
+  constexpr int kServerError = 500;
+  return http.error.has_value() || http.response.status >= kServerError;
 }
 
 /// Begins the attempts that a schedule has started, and adds those that get a complete 2xx response to its batch.
@@ -109,14 +116,21 @@ class HttpSender final : private Exchange::Listener {
   py::list collect(bool may_overlap) {
     outbox::Schedule& schedule = outbox_.schedule.cast<BoundSchedule&>().core;
     py::list handed_over;
+    // A failure reaches the circuit breaker only in its task. If the successes that came after it were counted first,
+    // scattered failures would look consecutive. So those are handed over too, and their tasks run in order.
+    std::unordered_set<outbox::RecipientId> failed;
     for (Attempt& attempt : std::exchange(arrived_, {})) {
+      BoundLease& lease = bound_lease(attempt.lease);
       const Exchange& exchange = exchange_of(attempt.request.ptr());
       attempt.age = exchange.age();
+      if (is_failure_of_peer(exchange.http())) {
+        failed.insert(lease.recipient);
+      }
+      const bool may_finish = exchange.ready() && !failed.contains(lease.recipient);
       PyObject* result = nullptr;
-      const Step step = exchange.ready() ? finish_call(attempt.request.ptr(), &result) : Step::delegate;
+      const Step step = may_finish ? finish_call(attempt.request.ptr(), &result) : Step::delegate;
       if (step == Step::returned) {
         Py_DECREF(result);
-        BoundLease& lease = bound_lease(attempt.lease);
         schedule.sent(lease, attempt.age, /*is_delivered=*/true);
         schedule.add_to_batch(lease, may_overlap);
         continue;

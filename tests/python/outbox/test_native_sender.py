@@ -21,6 +21,7 @@ from webhook_receivers import Receiver, accept, responding, stall
 
 from peercore._core import Lease
 from peercore.outbox.outbox import Outbox
+from peercore.pool.error_import import import_errors
 from peercore.queue.messages import QueuedMessage
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.persistent_offline_queue import HttpDeliveryWorker, PersistentOfflineQueue
@@ -165,6 +166,31 @@ async def test_a_failure_continues_the_same_attempt_in_the_same_context(queue, p
     await send_due(queue, pool, order="none", headers=headers, on_response=lambda *_: seen.append(current.get()))
     assert (seen[:2], sorted(seen[2:]), sorted(tasks)) == (["none"] * 2, sorted(ids), sorted(ids))
     assert len(bob.requests) == (await pool.get_metrics("bob"))["total_requests"] == 2
+
+
+@pytest.mark.parametrize("failure", [503, "disconnect"])
+async def test_scattered_failures_that_arrive_together_do_not_open_the_breaker(queue, pool, failure):
+    await import_errors()  # failures that wait for this import are not counted
+    writers = []
+
+    async def serve(reader, writer):
+        await reader.readuntil(b"}")
+        writers.append(writer)
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        pool.register_peer("carol", f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", failure_threshold=3)
+        for _ in range(8):
+            await queue.enqueue("alice", "carol", "note", {}, max_retries=1)
+        async with HttpDeliveryWorker(queue, pool, order="none") as worker:
+            await until(lambda: len(writers) == 8)
+            for writer, status in zip(writers, [200, failure] * 4, strict=True):  # in one iteration of the loop
+                if status != "disconnect":
+                    writer.write(b"HTTP/1.1 %d X\r\nContent-Length: 0\r\n\r\n" % status)
+                writer.write_eof()  # unlike `close`, it acts at once
+                writer.close()
+            await worker.idle()
+    assert (worker.stats()["delivered"], worker.stats()["dead"]) == (4, 4)
+    assert (await pool.get_circuit_states())["carol"] == "closed"
 
 
 async def test_an_awaitable_from_a_synchronous_headers_function_is_awaited(queue, pool, bob):
