@@ -6,6 +6,7 @@ from functools import partial
 from types import ModuleType
 
 from benchmarks.curves import curve_rounds, scaling
+from benchmarks.distributed_registry import gossip
 from benchmarks.distributed_registry.dict_index import DictIndex
 from benchmarks.distributed_registry.reconcile import reconcile_rows
 from benchmarks.distributed_registry.saves import save_rows
@@ -103,5 +104,6 @@ PARTS: Parts = {
     "signatures": signature_rows,
     "memory per entry": memory_rows,
     "bytes to reconcile": reconcile_rows,
+    "gossip with heartbeats": lambda bench: gossip.measure(bench.scale, bench.loop),
     "saves of a ServiceRegistry": save_rows,
 }

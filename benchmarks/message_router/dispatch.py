@@ -22,7 +22,7 @@ from benchmarks.floors import run_with_floors
 from peercore.bench import nginx
 from peercore.bench.harness import PEERCORE
 from peercore.bench.report import Row, compared
-from peercore.bench.rounds import ResultsDiffer, Side, interleave
+from peercore.bench.rounds import ResultsDiffer, Side, divided, interleave
 from peercore.bench.scale import Scale
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.distributed_registry import DistributedRegistry
@@ -32,7 +32,7 @@ from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimit
 CONCURRENT, SINGLE = (f"a whole dispatch, 1,000 agents, {how}" for how in ("50 in flight", "one at a time"))
 FLOORS = {CONCURRENT: 4.5, SINGLE: 3.5}
 _IN_FLIGHT = {CONCURRENT: 50, SINGLE: 1}
-_CAREFUL = "careful Python"
+CAREFUL = "careful Python"
 
 _AGENTS, _CAPABILITIES, _TENANTS = 1000, 100, 100
 _PER_MINUTE = _BURST = 10**8  # no tenant has to wait
@@ -125,8 +125,9 @@ def measure(scale: Scale, loop: asyncio.AbstractEventLoop) -> list[Row]:
 
         rows = []
         for name, in_flight in _IN_FLIGHT.items():
-            sides = [side(PEERCORE, _peercore, in_flight), side(_CAREFUL, _careful_python, in_flight)]
-            rows.append(compared(name, _CAREFUL, interleave(sides, scale.wall_rounds)))
+            sides = [side(PEERCORE, _peercore, in_flight), side(CAREFUL, _careful_python, in_flight)]
+            samples = divided(interleave(sides, scale.wall_rounds), 1000)
+            rows.append(compared(name, CAREFUL, samples, unit="µs CPU"))
         return rows
 
 

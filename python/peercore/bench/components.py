@@ -32,7 +32,7 @@ SERVICES = (
 )
 """Components of which a v1.2 services folder has a module."""
 _ONLY_IN_CHECKOUT = (
-    *("webhooks", "methods", "replay_protection", "onion", "topics", "groups", "dht", "bandwidth"),
+    *("dispatch", "webhooks", "methods", "replay_protection", "onion", "topics", "groups", "dht", "bandwidth"),
     *("agents", "mesh", "gateway", "spaces", "tasks"),
 )
 COMPONENTS = (*SERVICES, "node", "cbor", *_ONLY_IN_CHECKOUT)
