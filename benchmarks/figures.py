@@ -1,4 +1,4 @@
-"""Writes the README's plot and table, and docs/reference/measurements.md, from one run: benchmarks/figures.json.
+"""Writes the README's figures and plot, and docs/reference/measurements.md, from one run: benchmarks/figures.json.
 
 python -m benchmarks.figures record       measure the main rows, record them, write the documents
 python -m benchmarks.figures REPORT.json  record a whole run of `make bench`, write the documents
@@ -11,16 +11,19 @@ import json
 import os
 import re
 import sys
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
 
 from benchmarks.connection_pool import epoll_server
 from benchmarks.measurements import SUBJECTS, page
+from benchmarks.message_router import dispatch
 from benchmarks.run_scale import run_scale
+from benchmarks.webhooks.parts import HANDWRITTEN
 from benchmarks.webhooks.workloads import LIVE
 from peercore.bench import components, plot
+from peercore.bench.baseline import OURS
 from peercore.bench.harness import installed
 from peercore.bench.report import Report, Row, Section
 from peercore.bench.report_page import markdown_table
@@ -33,21 +36,24 @@ FIGURES = Path("benchmarks/figures.json")
 README = Path("README.md")
 MEASUREMENTS = Path("docs/reference/measurements.md")
 PLOT = Path("docs/reference/services.png")
-START, END = "<!-- figures -->", "<!-- /figures -->"
-"""The README's table is between these lines."""
 
 
 def _bar(label: str, new_label: str) -> Headline:
     return next(bar for bar in BARS if bar.label == label)._replace(label=new_label)
 
 
-_WEBHOOK = Headline("**Whole webhook**: from a durable `enqueue` to its stored delivery", "webhooks", LIVE)
-_WEBHOOK_NOTE = """The webhooks go to 100 recipients, from SQLite in WAL mode. The hand-written outbox uses `sqlite3`
-and aiohttp, and has no leases or retries."""
+_DISPATCH = Headline(
+    "**Whole dispatch**: limit, choose among 1,000 agents, and call; 50 concurrent",
+    "dispatch",
+    dispatch.CONCURRENT,
+    dispatch.CAREFUL,
+)
+_WEBHOOK = Headline("**Whole webhook**: from a durable `enqueue` to its stored delivery", "webhooks", LIVE, HANDWRITTEN)
 _CHECK = _bar("check_rate_limit", "Rate limiter: `check_rate_limit`")
 HEADLINES = (
+    _DISPATCH,
     _WEBHOOK,
-    _bar("a whole FastAPI server", "**Whole FastAPI server**: a rate-limited registry lookup"),
+    _bar("a whole FastAPI server", "Whole FastAPI server: a rate-limited registry lookup"),
     _bar("find_by_capability among 10,000", "Registry: `find_by_capability`, 10,000 agents"),
     _bar("route_message to a peer", "Router: `route_message` to a peer"),
     _CHECK,
@@ -98,33 +104,46 @@ def _speedup(row: Row) -> float:
 
 
 def _over_fastest(report: Report, headline: Headline) -> str:
-    """Return the speedup over the fastest side besides the baseline, be it a library or hand-written code.
-
-    It has no times, because they are from other rounds than the row's.
-    """
+    """Return the speedup over the fastest side besides the baseline, be it a library or hand-written code."""
     name, remark = OTHER_CALLS.get(headline, (headline.row, ""))
-    rows = [row for row in report.rows if row.name == name and row.opponent not in ("", headline.opponent)]
+    rows = [row for row in report.rows if row.name == name and row.opponent not in ("", OURS)]
     if not rows:
         return "none measured"
     fastest = min(rows, key=_speedup)
     return f"{times(_speedup(fastest))}× ({fastest.opponent}{remark})"
 
 
-def _table(report: Report, components: Collection[str]) -> str:
-    headlines = [headline for headline in HEADLINES if headline.component in components]
+def _over_baseline(report: Report, headline: Headline) -> str:
+    if headline == _DISPATCH:  # v1.2's router does not return replies
+        return "no equivalent"
+    (row,) = _rows(report, [headline._replace(opponent=OURS)])
+    return f"{times(_speedup(row))}×"
+
+
+def _table(report: Report) -> str:
     lines = [
-        (
-            row.name,
-            figure(row.theirs, row.unit),
-            figure(row.ours, row.unit),
-            f"{times(_speedup(row))}×",
-            _over_fastest(report, headline),
-        )
-        for headline, row in zip(headlines, _rows(report, headlines), strict=True)
+        (row.name, figure(row.ours, row.unit), _over_fastest(report, headline), _over_baseline(report, headline))
+        for headline, row in zip(HEADLINES, _rows(report, HEADLINES), strict=True)
     ]
-    headings = ("Time per call", "Baseline", "peercore", "Speedup", "Over the fastest alternative measured")
-    table = markdown_table(headings, lines)
-    return f"{table}\n\n{_WEBHOOK_NOTE}" if _WEBHOOK in headlines else table
+    headings = ("Work", "Time per call", "Speedup over the fastest alternative measured", "Over the v1.2 baseline")
+    return markdown_table(headings, lines)
+
+
+def _summary(report: Report) -> str:
+    dispatches, webhooks = (times(_speedup(row)) for row in _rows(report, (_DISPATCH, _WEBHOOK)))
+    return (
+        "Compared with [hand-written Python on aiohttp](#speed), and in the same CPU time, peercore dispatches\n"
+        f"**{dispatches}×** as many jobs to agents, or delivers **{webhooks}×** as many durable webhooks."
+    )
+
+
+def _fill(readme: str, name: str, text: str) -> str:
+    """Replace what is between the README's two markers with this name. Raises ValueError unless they occur once."""
+    start, end = f"<!-- {name} -->", f"<!-- /{name} -->"
+    readme, places = re.subn(f"(?s){start}.*?{end}", lambda _: f"{start}\n{text}\n{end}", readme)
+    if places != 1:
+        raise ValueError(f"{README} must have {start} and {end} once, not {places} times")
+    return readme
 
 
 def caption(report: Report) -> str:
@@ -144,18 +163,15 @@ def draw(report: Report, path: Path) -> None:
 def update(root: Path, source: Path | None = None) -> Report:
     """Write the texts below `root` from the report `source`, which becomes the record, or else from the record.
 
-    A component that is newer than the record appears with the first report that has it, and is required from then on.
     Raises ValueError, and writes nothing, for a quick or incomplete report and for a README without the markers."""
     report = load(source or root / FIGURES)
     if report.quick:
         raise ValueError("a quick run's figures are not to be quoted")
     _rows(report, BARS)
-    shown = {section.component for each in (load(root / FIGURES), report) for section in each.sections}
-    table = f"{START}\n{_table(report, shown)}\n{END}"
-    readme, places = re.subn(f"(?s){START}.*?{END}", lambda _: table, (root / README).read_text(encoding="utf-8"))
-    if places != 1:
-        raise ValueError(f"{README} must have {START} and {END} once, not {places} times")
-    for path, text in {FIGURES: report.as_json(), README: readme, MEASUREMENTS: page(report, shown)}.items():
+    readme = (root / README).read_text(encoding="utf-8")
+    readme = _fill(readme, "summary", _summary(report))
+    readme = _fill(readme, "figures", _table(report))
+    for path, text in {FIGURES: report.as_json(), README: readme, MEASUREMENTS: page(report)}.items():
         (root / path).write_text(text, encoding="utf-8")
     return report
 

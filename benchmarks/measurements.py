@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -36,18 +35,39 @@ implementation of the v1.2 services. See [Benchmarks](../../benchmarks/README.md
 
 The ratio is their result divided by peercore's, so above 1 peercore is faster or uses less. The implementations
 alternate for several rounds, and each row shows the round with the median ratio. The machine's speed varies between
-rounds, so two rows can show different times for the same call. Compare times only within a row."""
+rounds, so two rows can show different times for the same call. Compare times only within a row.
+
+The rows use peercore's defaults. In a separate run on 0.13.0, each call in the README's table alternated with and
+without `--compat v1.2`, and the median times differed by less than 10%."""
+
+_DISPATCH = """Each row shows the dispatching process's CPU time for one job: checking the tenant's rate limit, choosing
+the least busy agent with a capability, sending it a POST, and decoding the reply. nginx on loopback plays 1,000 agents,
+of which ten have each capability. Connections are already open, and no job is queued, because every agent is up.
+
+The *careful Python* has a dict of token buckets, a dict from capability to agents, `min` over their running calls, and
+aiohttp. It does less than peercore: it has no expiry, failover or circuit breaker. There is no baseline, because v1.2's
+router does not return replies."""
 
 _WEBHOOKS = """Each row shows the sending process's CPU time for one message, from its durable `enqueue` until its
-delivery is stored. 100 concurrent producers enqueue payloads of 200 bytes, and the receiver is nginx on loopback.
-peercore runs an `HttpDeliveryWorker` with its defaults. All sides use SQLite in WAL mode, unless the row names another
-store. The backlog's rows exclude the enqueues.
+delivery is stored. The PostgreSQL rows add the database server's CPU time. Unless a row says otherwise, 100 concurrent
+producers enqueue payloads of 200 bytes, all sides use SQLite in WAL mode, and peercore runs an `HttpDeliveryWorker`
+with its defaults. The receiver is nginx on loopback. The backlog's rows exclude the enqueues.
 
 - The hand-written outbox has one `sqlite3` writer thread with group commit, batched reads, and one aiohttp request at a
   time for each recipient. It does less than peercore: it has no leases, no retries and no bound on duplicates.
 - v1.2 has no worker, so the baseline has a task for each recipient that fetches, posts and marks its messages. It
   commits each write separately, so both sides of those rows send a tenth of the messages.
-- *The plain live stream* is peercore's own, to 100 recipients."""
+- *The plain live stream* is peercore's own, to 100 recipients.
+- For plain HTTP, nginx also plays the proxy. *The manual's recipe* tunnels through Squid, whose CPU time is excluded,
+  and has `order="none"` and an `on_response` hook.
+- With one webhook every 4.5 s, each recipient first gets an untimed one, and nginx sends no `Keep-Alive` header."""
+
+_REGISTRY = """`on_gossip` benefits from batching. A message with a single new entry takes about as long as in the
+baseline.
+
+The rows with ten nodes are compared with peercore's own gossip for 1,000 unsigned agents. The nodes share a process and
+a virtual clock, and exchange JSON at the default intervals. Every agent sends a heartbeat every 30 s. Each result is
+the total of all nodes for one minute, divided by the number of agents."""
 
 _MESH = """Messages, streams and calls run between processes, over loopback TCP. The `mesh.send` rows show the CPU
 time of all processes until a message is handled. The receiver is online, so peercore does not store these messages.
@@ -84,6 +104,7 @@ ten lowest ratios, and `python -m benchmarks.methods` prints them all. The first
 function. In the second, peercore sends to ten targets concurrently, and the baseline sends sequentially."""
 
 SUBJECTS = {
+    "dispatch": Subject("A whole dispatch", note=_DISPATCH),
     "webhooks": Subject("A webhook's whole path", tuple(WEBHOOKS), _WEBHOOKS),
     "rate_limiter": Subject(
         "The rate limiter",
@@ -111,8 +132,8 @@ SUBJECTS = {
     ),
     "distributed_registry": Subject(
         "The registry",
-        ("find_by_capability", "index by hand", "ten agents", "on_gossip", "ServiceRegistry"),
-        "Gossip benefits from batching. A message with a single new entry takes about as long as in the baseline.",
+        ("find_by_capability", "index by hand", "ten agents", "on_gossip", "gossip with heartbeats", "ServiceRegistry"),
+        _REGISTRY,
     ),
     "connection_pool": Subject(
         "The connection pool",
@@ -179,15 +200,14 @@ def _shown(section: Section) -> list[Row]:
     return [replace(row, opponent="baseline over HTTP") if row.opponent == V1_2 else row for row in rows]
 
 
-def page(report: Report, components: Collection[str]) -> str:
-    """Return the page for these components. Raises ValueError if the report lacks one, or a figure to be shown."""
-    subjects = {component: subject for component, subject in SUBJECTS.items() if component in components}
+def page(report: Report) -> str:
+    """Return the page. Raises ValueError if the report lacks a component, or a figure to be shown."""
     sections = {section.component: section for section in report.sections if section.rows}
-    if missing := [component for component in subjects if component not in sections]:
+    if missing := [component for component in SUBJECTS if component not in sections]:
         raise ValueError(f"the report has no figure for {', '.join(missing)}")
     listed = "".join(f"| {name} | {text} |\n" for name, text in conditions(report).items())
     blocks = [_INTRODUCTION, f"| Condition | |\n| --- | --- |\n{listed}".rstrip()]
-    for component, subject in subjects.items():
+    for component, subject in SUBJECTS.items():
         rows = _shown(sections[component])
         if absent := [f"{row.name} ({row.opponent}: {row.absent})" for row in rows if row.absent]:
             raise ValueError(f"the report has no figure for {'; '.join(absent)}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import json
 import shutil
 from dataclasses import replace
@@ -10,13 +11,15 @@ from typing import Any
 
 import pytest
 
-from benchmarks.figures import FIGURES, MEASUREMENTS, PLOT, README, START, caption, load, update
+from benchmarks.figures import FIGURES, MEASUREMENTS, PLOT, README, caption, load, update
 from benchmarks.measurements import SUBJECTS
 from peercore.bench import components
 from peercore.bench.scale import QUICK
+from peercore.bench.table import times
 
 ROOT = Path(__file__).parents[3]
 DOCUMENTS = (FIGURES, README, MEASUREMENTS)
+FIRST_SCREEN = 30  # lines
 
 
 @pytest.fixture
@@ -51,7 +54,7 @@ def test_a_new_report_changes_its_rows_everywhere(copy: Path) -> None:
     update(copy, report(copy, rows=rows))
     figures, readme, measurements = texts(copy)
     assert row in json.loads(figures)["rows"]
-    assert " | 2.40 µs | 480 ns | 5.0× |" in readme
+    assert " | 480 ns | none measured | 5.0× |" in readme
     assert " | baseline | 2.40 µs | 480 ns | 5.0× (4.9–5.2) |" in measurements
 
 
@@ -65,23 +68,40 @@ def test_the_readme_names_the_fastest_alternative(copy: Path, opponent: str) -> 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("nginx_server")
-def test_measured_webhooks_lead_the_table_and_are_required_from_then_on(copy: Path) -> None:
+@pytest.mark.parametrize(
+    ("component", "line", "opponent"), [("dispatch", 3, "careful Python"), ("webhooks", 4, "hand-written outbox")]
+)
+def test_a_measured_whole_job_leads_the_readme_and_is_required(
+    copy: Path, component: str, line: int, opponent: str
+) -> None:
     recorded = load(ROOT / FIGURES)
-    others = [section for section in recorded.sections if section.component != "webhooks"]
-    (copy / FIGURES).write_text(replace(recorded, sections=others).as_json())
-    without_webhooks = shutil.copy(copy / FIGURES, copy / "without_webhooks.json")
-    measured = components.run({"webhooks": SUBJECTS["webhooks"].parts}, None, None, QUICK, print)
+    others = [section for section in recorded.sections if section.component != component]
     source = copy / "report.json"
-    source.write_text(replace(recorded, sections=[*others, *measured.sections]).as_json())
+    source.write_text(replace(recorded, sections=others).as_json())
+    with pytest.raises(ValueError, match=f"no figure for .*{component}"):
+        update(copy, source)
 
+    measured = components.run({component: SUBJECTS[component].parts}, None, None, QUICK, print)
+    source.write_text(replace(recorded, sections=[*others, *measured.sections]).as_json())
     update(copy, source)
+
     _, readme, measurements = texts(copy)
-    first_row = readme.partition(START)[2].splitlines()[3]
-    assert first_row.startswith("| **Whole webhook**")
-    assert first_row.endswith("× (hand-written outbox) |")
+    speedup = next(times(row.ratio.median) for row in measured.rows if row.ratio and row.opponent == opponent)
+    assert f"**{speedup}×**" in "".join(readme.splitlines()[:FIRST_SCREEN])
+    assert f" | {speedup}× ({opponent}) | " in readme.partition("<!-- figures -->")[2].splitlines()[line]
     assert all(f"| {row.name} | {row.opponent} |" in measurements for row in measured.rows)
-    with pytest.raises(ValueError, match=r"no figure for .*webhooks"):
-        update(copy, without_webhooks)
+
+
+@pytest.mark.parametrize("marker", ["<!-- summary -->", "<!-- figures -->"])
+def test_a_readme_without_a_marker_is_refused(copy: Path, marker: str) -> None:
+    (copy / README).write_text(texts(ROOT)[1].replace(marker, ""), encoding="utf-8")
+    with pytest.raises(ValueError, match=f"must have {marker}"):
+        update(copy)
+
+
+@pytest.mark.parametrize("component", SUBJECTS)
+def test_the_parts_to_record_exist(component: str) -> None:
+    assert set(SUBJECTS[component].parts) <= set(importlib.import_module(f"benchmarks.{component}.parts").PARTS)
 
 
 def test_the_plot_is_of_the_recorded_run() -> None:

@@ -50,6 +50,16 @@ def test_a_python_example_runs_without_a_warning(block: str, tmp_path: Path) -> 
     assert result.stderr == ""
 
 
+@pytest.mark.integration
+@pytest.mark.parametrize("block", programs_of(ROOT / "README.md"), ids=lambda block: block.split("\n")[1])
+def test_a_readme_example_prints_what_its_comments_say(block: str, tmp_path: Path) -> None:
+    expected = re.findall(r"print\(.*\) +# (.*)", block)
+    assert expected
+    command = [sys.executable, "-c", block]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True)
+    assert result.stdout.splitlines() == expected
+
+
 def test_the_example_with_two_processes_prints_what_its_comment_says() -> None:
     port = str(free_port())
     workers, client = ([sys.executable, "-W", "error", "-c", block.replace("8468", port)] for block in TWO_PROCESSES)
