@@ -28,6 +28,7 @@ peercore._core.NativeCoroutine.__class__
 peercore._core.NativeMethod.__class__
 peercore._core.DatabaseGuard
 peercore._core.ClaimedRows
+peercore._core.ClaimedRows.__init__
 peercore._core.Schedule
 peercore._core.HttpSender
 peercore._core.ExpiryWatch
@@ -36,6 +37,7 @@ peercore._core.MessageFactory
 peercore._core.QueueBurst
 peercore._core.QueueEngine
 peercore._core.EntryTable
+peercore._core.TrustedHeartbeats
 peercore._core.EntryVerifier
 peercore._core.SigningKey
 peercore._core.WebSocketHandshake

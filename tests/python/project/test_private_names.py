@@ -31,6 +31,7 @@ IN_PYTHON = [
     ("base/open_files.py", "_sockets", "Lets a server notice that it has no file descriptor left."),
     ("mesh/tasks/child.py", "_ready _scheduled", "Finds the callbacks that a job has left behind."),
     ("mesh/tasks/exits.py", "_context _exception", "Finds the job whose callback or task has raised SystemExit."),
+    ("outbox/store.py", "_result", "The public method would silence a task's unretrieved exception."),
     # The rest of the standard library
     ("pool/tls.py", "_sslobj", "The verified chain is public only from CPython 3.13 on."),
     ("__init__.py", "_sqlite3", "Loads Python's SQLite before the extension can load another."),
