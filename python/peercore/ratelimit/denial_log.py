@@ -17,7 +17,7 @@ logger = get_logger("services.rate_limiter")
 _MAX_SHOWN = 200
 _MAX_CLEAR_LENGTH = 20
 """Most user names are at most this long, and most API keys are longer."""
-_SHORT_PATH = re.compile(rf"[^A-Za-z/]*(/[^/]{{0,{_MAX_CLEAR_LENGTH}}})+")
+_SHORT_PATH = re.compile(rf"[^A-Za-z/]{{0,{_MAX_CLEAR_LENGTH}}}(/[^/]{{0,{_MAX_CLEAR_LENGTH}}})+")
 """What may follow an address in the log: a port or separator, and a path without a long segment."""
 _DIGEST_LENGTH = 16
 

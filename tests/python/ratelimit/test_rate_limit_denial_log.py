@@ -123,7 +123,9 @@ async def test_a_long_result_of_key_func_is_logged_as_a_digest(caplog, identity)
 
 
 @pytest.mark.parametrize("address", ["192.0.2.1", "2001:db8::1"])
-@pytest.mark.parametrize("rest", [f":{API_KEY}", f":/chat:{API_KEY}", ":wJalrXUtnFEMI/K7MDENG/bPxRfiCY"])
+@pytest.mark.parametrize(
+    "rest", [f":{API_KEY}", f":/chat:{API_KEY}", ":wJalrXUtnFEMI/K7MDENG/bPxRfiCY", f":{'1234567890' * 4}:/chat"]
+)
 async def test_a_secret_after_an_address_is_logged_as_a_digest(caplog, address, rest):
     assert await logged_client(caplog, address + rest) == f"{address} {digest(address + rest)}"
 
