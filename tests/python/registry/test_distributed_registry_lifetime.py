@@ -333,7 +333,7 @@ def test_a_patched_merge_entry_of_the_class_sees_what_arrives():
     registry = make()
     with unittest.mock.patch.object(DistributedRegistry, "merge_entry", autospec=True) as merge_entry:
         gossip(registry, wire("a"))
-    assert [call.args[1].entity_id for call in merge_entry.mock_calls] == ["a"]
+    assert [call.args[1].entity_id for call in merge_entry.call_args_list] == ["a"]
     assert len(registry._entries) == 0
     gossip(registry, wire("a"))
     assert len(registry._entries) == 1
