@@ -159,10 +159,12 @@ Schedule::Started Schedule::start(Seconds now) {
   }
   Started started;
   Decision decision = Decision::send;
+  const Count share = slots_for_each();
   while (!ready_.empty() && in_flight_ < config_.concurrency) {
     const RecipientId recipient = ready_.begin()->first;
-    Lease& lease = *recipients_.at(recipient).waiting.front();
-    decision = isolation_.decide(lease, now, in_flight_ > 0 ? std::optional(last_start_) : std::nullopt);
+    const Recipient& state = recipients_.at(recipient);
+    const std::optional<Seconds> last_start = in_flight_ > 0 ? std::optional(last_start_) : std::nullopt;
+    decision = state.in_flight < share ? isolation_.decide(*state.waiting.front(), now, last_start) : Decision::skip;
     if (decision == Decision::halt) {
       break;
     }
@@ -175,6 +177,14 @@ Schedule::Started Schedule::start(Seconds now) {
   }
   started.is_waiting = decision == Decision::halt || !skipped_.empty();
   return started;
+}
+
+// Every further send at once to a recipient needs a connection, and a TLS handshake costs as much as ten webhooks. So
+// the slots that are free for a moment are kept for the recipients that are about to be claimed.
+Count Schedule::slots_for_each() const noexcept {
+  const Count unclaimed = changed_.size() + (plan_ ? plan_->named.size() : 0);
+  const Count contenders = std::max({Count{1}, ready_.size(), unclaimed});
+  return (config_.concurrency + contenders - 1) / contenders;
 }
 
 bool Schedule::withdraw_if_barred(RecipientId recipient, Seconds now, Started& started) {

@@ -118,8 +118,11 @@ class MemoryStore(Generic[_Entry]):
         with self.lock:
             if entry.removed:
                 return
-            self._put_back(entry)
-            del self.waiting[entry.position]
+            if entry.in_flight:
+                entry.in_flight = False
+                self.in_flight -= 1
+            else:
+                del self.waiting[entry.position]
             lane = entry.lane
             previous = entry.previous
             following = entry.next

@@ -53,7 +53,7 @@ _OUTCOMES = {
     "lost": Outcome.LOST,
 }
 _MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
-_SUSPECT_RECHECK_S = 0.5  # between checks whether a wait that a suspect causes is over
+_RECHECK_S = 0.5  # between checks of the messages that wait although a slot is free, as behind a suspect
 _FAST_SEND_S = 0.01
 """While sends take less than this, claims may prefetch, and the recipients of a batch wait for each other."""
 _MAX_PREFETCH_WAIT_S = 0.25
@@ -101,7 +101,7 @@ class Outbox:
         self._ended: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._drain_timer: asyncio.TimerHandle | None = None
         self._prefetch_timer: asyncio.TimerHandle | None = None
-        self._suspect_timer: asyncio.TimerHandle | None = None
+        self._recheck_timer: asyncio.TimerHandle | None = None
         self._expiring: GuardedTask | None = None
         self._is_expiry_due = False  # whether `_expiring` has to go on, or to begin again
         self._calls = store_calls.StoreCalls(counters, self._log, self._aborted)
@@ -225,7 +225,7 @@ class Outbox:
 
     def _end(self) -> None:
         self._abort()
-        for timer in (self._drain_timer, self._prefetch_timer, self._suspect_timer):
+        for timer in (self._drain_timer, self._prefetch_timer, self._recheck_timer):
             if timer is not None:
                 timer.cancel()
         self.unwatch()
@@ -470,8 +470,8 @@ class Outbox:
         if release:
             self._counters["expired"] += expired
             self._release_soon(release)
-        if is_waiting and self._suspect_timer is None:
-            self._suspect_timer = self.loop.call_later(_SUSPECT_RECHECK_S, self._recheck_suspects)
+        if is_waiting and self._recheck_timer is None:
+            self._recheck_timer = self.loop.call_later(_RECHECK_S, self._recheck)
         if self._http is None:
             deliver = self._deliver if self._settings.claim_next is None else self._deliver_run
             for lease in send:
@@ -482,8 +482,8 @@ class Outbox:
                 self._is_collecting = True
                 self._spawn(self._collect_responses(self._http), self._advance)
 
-    def _recheck_suspects(self) -> None:
-        self._suspect_timer = None
+    def _recheck(self) -> None:
+        self._recheck_timer = None
         self._advance()
 
     async def _collect_responses(self, http: HttpSender) -> None:
@@ -516,13 +516,14 @@ class Outbox:
         claim_next = self._settings.claim_next
         assert claim_next is not None
         await self._deliver(lease)
+        task = self._sends[lease]
         for _ in range(_MAX_SENDS_PER_TASK - 1):
             # A stop from another thread has called `unwatch`, but sets `is_stopping` only in the next loop iteration.
             if self.is_stopping or not self._watching or not self.schedule.may_continue(lease):
                 return
             if (message := claim_next(lease.owner, lease.message)) is None:
                 return
-            self._sends[lease].guard()
+            task.guard()
             self.schedule.continue_with(lease, message)
             self._counters["claimed"] += 1
             await self._deliver(lease)
@@ -537,7 +538,9 @@ class Outbox:
         elif lease.give_up:
             result = SendResult(_core.WORKER_DIED, final=True)
         else:
-            result = await self._send(lease)
+            if lease.suspect:
+                await self._mark_suspect(lease)
+            result = await self._call_sender(lease, self._sender) if self._may_send(lease) else None
         delivered = result is not None and result.error is None
         self.schedule.sent(lease, self.loop.time() - began, delivered)
         if result is None:
@@ -595,15 +598,10 @@ class Outbox:
             self._log(logging.ERROR, "cannot inspect a %s; the attempt counts", type(error).__name__, exc_info=failure)
             return None
 
-    async def _send(self, lease: Lease) -> SendResult | None:
-        """Make one attempt; None if it was cancelled or not begun."""
-        if lease.suspect:
-            await self._mark_suspect(lease)
+    def _may_send(self, lease: Lease) -> bool:
         if lease.lost or lease.recalled or self.is_aborted:
-            return None
-        if self._incoming_recalls and self._is_recalled(lease):
-            return None
-        return await self._call_sender(lease, self._sender)
+            return False
+        return not (self._incoming_recalls and self._is_recalled(lease))
 
     async def _finish_send(self, lease: Lease, rest: Sender) -> SendResult | None:
         """Finish an attempt that has begun. Even one that has to be cancelled may have its response already."""
@@ -612,6 +610,7 @@ class Outbox:
         return await self._call_sender(lease, rest)
 
     async def _call_sender(self, lease: Lease, sender: Sender) -> SendResult | None:
+        """Return the result of an attempt, or None if it was cancelled or not begun."""
         is_recalled = functools.partial(self._is_recalled, lease) if sender.in_thread else None
         task = self._sends[lease]
         timer = None

@@ -53,6 +53,22 @@ TEST(Schedule, ReturnsEachLeaseOnceAndForgetsItsRecipient) {
   EXPECT_EQ(rig.schedule.max_known(), 0);
 }
 
+TEST(Schedule, ARecipientGetsItsShareOfTheSlotsUntilTheOthersTurnOutToNeedNone) {
+  ScheduleRig rig(/*in_order=*/false);
+  rig.begin_claim();
+  rig.claimed({1, 1});
+  for (const RecipientId other : {2U, 3U, 4U}) {
+    rig.schedule.changed(other);
+  }
+  const Schedule::Started started = rig.schedule.start(ScheduleRig::kNow);
+  EXPECT_EQ(started.send.size(), 1U);
+  EXPECT_TRUE(started.is_waiting);
+  EXPECT_EQ(rig.begin_claim().size(), 3U);
+  rig.claimed({});
+  EXPECT_TRUE(rig.schedule.can_start()) << "its first send may hang";
+  EXPECT_EQ(rig.schedule.start(ScheduleRig::kNow).send.size(), 1U);
+}
+
 TEST(Schedule, ADeliveryThatEndsAPauseLeadsToAClaim) {
   ScheduleRig rig(/*in_order=*/false);
   rig.begin_claim();

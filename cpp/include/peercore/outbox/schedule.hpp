@@ -95,7 +95,7 @@ class Schedule {
     Leases release;
     Count expired = 0;        ///< how many of the messages in `release` have expired
     Leases cleared;           ///< suspects in flight that are no longer sent alone
-    bool is_waiting = false;  ///< a message waits because of a suspect, which the passing of time can end
+    bool is_waiting = false;  ///< a message waits although a slot is free, which the passing of time can end
   };
 
   /// What follows from lost leases.
@@ -235,6 +235,8 @@ class Schedule {
   // schedule.cpp
   void mark_recalled(const Recall& recall);
   void withdraw_recalled(RecipientId recipient, Leases& release);
+  /// An equal share of the slots for the recipients that have messages to send, rounded up.
+  [[nodiscard]] Count slots_for_each() const noexcept;
   /// If the recipient's first waiting message must not be sent now, withdraws what follows from that and returns true.
   [[nodiscard]] bool withdraw_if_barred(RecipientId recipient, Seconds now, Started& started);
   void begin_send(RecipientId recipient, Seconds now, Started& started);
@@ -259,8 +261,9 @@ class Schedule {
   std::unordered_map<std::string, Lease*> latest_;  ///< the newest lease for each message id
   Leases gone_;
   LinkedMap<RecipientId, Recipient> recipients_;
-  LinkedMap<RecipientId> ready_;      ///< the recipients that can send now, in round-robin order
-  std::vector<RecipientId> skipped_;  ///< those that `start` took out of it, since their suspect has to wait
+  LinkedMap<RecipientId> ready_;  ///< the recipients that can send now, in round-robin order
+  std::vector<RecipientId>
+      skipped_;  ///< those that `start` took out of it, since they have their share or a suspect waits
   Count in_flight_ = 0;
   Count overlapped_ = 0;
   Seconds last_start_{};
