@@ -37,6 +37,7 @@ from peercore.outbox.errors import RetryLater
 from peercore.pool import unsent
 from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
+from peercore.routing.agent_groups import MIN_GROUP_SIZE, in_groups
 from peercore.routing.delivery import (
     Delivery,
     Outcome,
@@ -302,6 +303,12 @@ class MessageRouter(_core.MessageRouter):
             raise NoAgentAvailable(f"no agent has the capability {capability!r}")
         service = self.peer_service
         is_http = returns_replies(service)
+        reaches_all = is_http or self._takes_addresses()
+        untried = len(agents)
+        groups: Iterator[list[Any]] = iter(())  # the agents to try after those in `agents`
+        if untried >= 2 * MIN_GROUP_SIZE and reaches_all and self._call_anycast not in (ROUND_ROBIN, FIRST):
+            groups = in_groups(agents)
+            agents = next(groups)
         ids = list(map(_id_of, agents))
         order: Iterator[str] | None = None  # None: the least busy first
         round_robin = None
@@ -310,7 +317,7 @@ class MessageRouter(_core.MessageRouter):
             order = round_robin.attempts(ids.copy())
         elif self._call_anycast == FIRST:
             order = iter(ids.copy())
-        known = None if is_http or self._takes_addresses() else self._known_among(ids)
+        known = None if reaches_all else self._known_among(ids)
         while True:
             peer = self._choose(ids, known) if order is None else next(order, ids[0])
             position = ids.index(peer)
@@ -333,14 +340,18 @@ class MessageRouter(_core.MessageRouter):
                 if not self._was_not_taken(error, is_local=is_local):
                     raise
                 # After a saturated pool, each further agent would make the caller wait as long again.
-                if len(ids) == 1 or is_saturation(error):
+                if untried == 1 or is_saturation(error):
                     text = f"no agent with the capability {capability!r} took the message"
                     raise NoAgentAvailable(f"{text}; the last one tried was {peer!r} ({describe(error)})") from error
             finally:  # a send that the caller's timeout cancels has failed too
                 self._end_send(peer, has_replied, began_at)
                 if round_robin:
                     round_robin.record(peer, has_replied)
+            untried -= 1
             del ids[position], agents[position]
+            if not agents:
+                agents = next(groups)
+                ids = list(map(_id_of, agents))
 
     async def _call_through_service(self, peer: str, message: Message, endpoint: Any) -> Any:
         """Return the reply that the peer service gets. Raises ConnectionError if ``send_message`` returns none."""

@@ -2,6 +2,8 @@
 
 import asyncio
 import pickle
+import random
+from collections import Counter
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +12,7 @@ from router_peers import DecliningPeers, DiscoveringPeers, Peers, hang, refuse, 
 from waiting import until
 
 from peercore import Node
+from peercore.base import randomness
 from peercore.errors import NoAgentAvailable, RetryLater
 from peercore.pool import unsent
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
@@ -48,6 +51,27 @@ async def test_it_tries_every_agent_once(options):
     assert type(raised.value.__cause__) is RetryLater
     service.down.remove("e")
     assert await router.call({}, capability="cap") is True
+
+
+@ANY_OPTIONS
+async def test_it_tries_every_agent_of_a_large_fleet_once(options):
+    ids = [f"agent-{number}" for number in range(300)]
+    service = DiscoveringPeers(down=ids)
+    with pytest.raises(NoAgentAvailable):
+        await router_for(service, *ids, **options).call({}, capability="cap")
+    assert sorted(service.targets) == sorted(ids)
+
+
+async def test_a_large_fleet_shares_the_work_and_its_failed_agents_get_no_more(monkeypatch):
+    monkeypatch.setattr(randomness, "source", random.Random(1))
+    ids = [f"agent-{number}" for number in range(300)]
+    service = DiscoveringPeers(down=ids[:100])
+    router = router_for(service, *ids)
+    for _ in range(2000):
+        await router.call({}, capability="cap")
+    calls = Counter(service.targets)
+    assert {calls[each] for each in ids[:100]} == {1}
+    assert {calls[each] for each in ids[100:]} <= {9, 10, 11}
 
 
 @ANY_OPTIONS
