@@ -28,12 +28,15 @@ FORWARDERS = 2
 MAX_FORWARDED = ENTRIES_PER_MESSAGE
 """How many entries of other nodes a batch holds. This bounds what remote input can make a node send."""
 
+Recipients = Callable[[], list[str]]
+
 
 class Announcements:
     """Collects the ids of changed agents between `start` and `stop`, and sends their entries in batches.
 
-    `recipients` returns the ids of the nodes to tell. `linked` returns those with an open link, or None if the
-    transport is the application's. Any thread may call `add` and `forward`.
+    `linked` returns the nodes with an open link, or None if the transport is the application's. The methods that send
+    take `recipients`, which returns the ids of the nodes to tell: storing it would keep the registry in a reference
+    cycle. Any thread may call `add` and `forward`.
     """
 
     def __init__(
@@ -41,7 +44,6 @@ class Announcements:
         table: _core.EntryTable,
         signatures: OwnSignatures,
         callbacks: list[GossipCallback],
-        recipients: Callable[[], list[str]],
         linked: Callable[[], Collection[str] | None],
         seeds: Collection[str],
         emit_public_key: bool,
@@ -50,7 +52,6 @@ class Announcements:
         self._signatures = signatures
         # The calls have their own limit, so that those which hang on dead nodes cannot crowd out the rounds.
         self.callbacks = GossipCallbacks(callbacks)
-        self._recipients = recipients
         self._linked = linked
         self._seeds = frozenset(seeds)
         self._emit_public_key = emit_public_key
@@ -68,10 +69,10 @@ class Announcements:
         for entity_id in registered:
             self.add(entity_id)
 
-    def stop(self) -> None:
+    def stop(self, recipients: Recipients) -> None:
         """Send the last batch, and collect no more."""
         self._loop = None
-        self._send_batch()
+        self._send_batch(recipients)
 
     def add(self, entity_id: str) -> None:
         """Put an agent's entry into the next batch."""
@@ -105,20 +106,20 @@ class Announcements:
             except RuntimeError:  # the loop was closed without a `stop`
                 self._loop = None
 
-    async def send_next_batch(self) -> None:
+    async def send_next_batch(self, recipients: Recipients) -> None:
         """Wait for a change, send the batch, and return when the next batch may follow."""
         await self._has_changes.wait()
         self._has_changes.clear()
         self._is_waking = False
-        self._send_batch()
+        self._send_batch(recipients)
         await asyncio.sleep(BATCH_INTERVAL_S)
 
-    def _send_batch(self) -> None:
+    def _send_batch(self, recipients: Recipients) -> None:
         changed, to_forward = _take_all(self._changed), _take_all(self._to_forward)
         if not changed and not to_forward:
             return
         linked = self._linked()
-        nodes = self._choose_recipients(linked or ())
+        nodes = self._choose_recipients(recipients(), linked or ())
         own, others = self._to_wire(changed), self._to_wire(to_forward)
 
         forwarders = [each for each in nodes[:FORWARDERS] if each in self._seeds or each in (linked or ())]
@@ -131,9 +132,8 @@ class Announcements:
             if linked is None or node_id in linked:
                 self._send(node_id, [entry for entry in others if entry["node_id"] != node_id], forward=False)
 
-    def _choose_recipients(self, linked: Collection[str]) -> list[str]:
+    def _choose_recipients(self, nodes: list[str], linked: Collection[str]) -> list[str]:
         """Return the recipients of a batch: the seeds, then the others, and in each group the linked nodes first."""
-        nodes = self._recipients()
         if len(nodes) > MAX_RECIPIENTS:
             import random  # slow to import
 

@@ -214,7 +214,6 @@ class DistributedRegistry(_core.DistributedRegistry):
             self._table,
             self._signatures,
             self._gossip_callbacks,
-            recipients=self._nodes_to_tell,
             linked=lambda: None if transport is None else transport.links,
             seeds=set(options["bootstrap"]) - {node_id},
             emit_public_key=options["emit_public_key"],
@@ -483,7 +482,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         }
         if not self._v1_2:
             self._announcements.start(list(self._own_agents.entries))
-            schedule["announcements"] = (lambda: 0, self._announcements.send_next_batch)
+            schedule["announcements"] = (lambda: 0, lambda: self._announcements.send_next_batch(self._nodes_to_tell))
         self._upkeep.start(self.node_id, schedule)
 
     async def stop(self, *, timeout: float = 5.0) -> None:
@@ -493,7 +492,7 @@ class DistributedRegistry(_core.DistributedRegistry):
         Callbacks and signature checks in progress get `timeout` seconds to finish, and are then cancelled.
         """
         await self._upkeep.stop()
-        self._announcements.stop()
+        self._announcements.stop(self._nodes_to_tell)
         now = asyncio.get_running_loop().time()
         deadline = now + timeout
         if self._links is not None:
