@@ -163,6 +163,7 @@ _ROUTER = (
     _routed("BROADCAST", "", SCAN),
     _routed("MULTICAST", ", capability='skill-7'", 100),
     _routed("ANYCAST", ", capability='skill-7'", 100),
+    Call("await it.call(PAYLOAD, capability='skill-7')", 100, theirs=None),
     Call("it.add_route(key, 'neighbour')", fresh=True),
     Call("it.get_routing_table()", SCAN),
     Call("it.get_stats()"),
