@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import pytest
 from aiohttp import web
+from small_disk import small_disk
 from waiting import SAFETY_S
 from webhook_receivers import Receiver, accept, responding, stall
 
@@ -54,9 +55,14 @@ SHORT = Scale(3, 1.2, 0.1, {"total_timeout": 1, "recovery_timeout": 1}, {"lease_
 THREE_MINUTES = Scale(4, 45, 0.5, {}, {})
 
 
-@pytest.fixture(params=["file", "postgres"])
-def location(request, queue_path):
-    return request.getfixturevalue("queue_url") if request.param == "postgres" else str(queue_path)
+@pytest.fixture(params=["file", "full disk", "postgres"])
+def store(request, queue_path, tmp_path):
+    """The queue's location, and the disk that the test fills, if any."""
+    if request.param == "full disk":
+        with small_disk(tmp_path / "disk", megabytes=32) as disk:
+            yield str(disk.folder / "queue.db"), disk
+    else:
+        yield request.getfixturevalue("queue_url") if request.param == "postgres" else str(queue_path), None
 
 
 @contextlib.asynccontextmanager
@@ -108,7 +114,8 @@ async def wait_until_empty(queue):
         pytest.param(THREE_MINUTES, "none", marks=pytest.mark.soak, id="three minutes unordered"),
     ],
 )
-async def test_every_accepted_message_arrives_or_is_a_dead_letter(location, scale, order):
+async def test_every_accepted_message_arrives_or_is_a_dead_letter(store, scale, order):
+    location, disk = store
     accepted = defaultdict(set)
     async with contextlib.AsyncExitStack() as stack:
         queue = await stack.enter_async_context(PersistentOfflineQueue(location))
@@ -120,7 +127,12 @@ async def test_every_accepted_message_arrives_or_is_a_dead_letter(location, scal
                 for change in (receivers["restarting"].stop, receivers["restarting"].start):
                     await asyncio.sleep(scale.life_s / 3)
                     await change()
+                if disk:  # each sender dies with a full disk
+                    disk.fill()
                 await asyncio.sleep(scale.life_s / 3)
+            if disk:
+                disk.free()
+        assert bool(accepted.pop("rejected", None)) == bool(disk)
         assert receivers["healthy"].accepted
         assert all(receiver.requests for name, receiver in receivers.items() if name != "refusing")
 

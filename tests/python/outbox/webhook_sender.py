@@ -1,11 +1,14 @@
 """The obvious program that sends webhooks, for the ledger test. It prints the id of each message that it has accepted.
 
+For a message that a full disk rejects, it prints "rejected" and the customer instead.
+
 Its only argument is JSON: the queue's location, the customers' URLs, the seconds between orders (null for no orders),
 and the options for peers and the worker, with which a short test shortens their timeouts.
 """
 
 import asyncio
 import json
+import sqlite3
 import sys
 
 from peercore.services.connection_pool import PooledConnectionManager
@@ -19,7 +22,12 @@ async def main(location, urls, interval_s, peer_options, worker_options):
         async with HttpDeliveryWorker(queue, pool, **worker_options):
             while interval_s is not None:
                 for customer in urls:
-                    print(customer, await queue.enqueue("shop", customer, "order", {"for": customer}), flush=True)
+                    try:
+                        print(customer, await queue.enqueue("shop", customer, "order", {"for": customer}), flush=True)
+                    except sqlite3.OperationalError as error:
+                        if "disk is full" not in str(error):
+                            raise
+                        print("rejected", customer, flush=True)
                 await asyncio.sleep(interval_s)
             await asyncio.Event().wait()
 
