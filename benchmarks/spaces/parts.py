@@ -95,7 +95,8 @@ def _catch_up(bench: Bench, stack: ExitStack, near: Host, far: Host) -> Row:
 
     writer("open", "space", False)
     bytes_after(keys, 1)
-    extra = bytes_after(100, 997) - bytes_after(0, 1)
+    # Now and then a start takes more extra bytes than the changes do.
+    extra = statistics.median(bytes_after(100, 997) - bytes_after(0, 1) for _ in range(bench.scale.pick(9, 1)))
     return Row(f"bytes to catch up on 100 changes among {keys:,} keys", "kB", ours=extra / 1000)
 
 
