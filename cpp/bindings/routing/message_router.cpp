@@ -364,6 +364,10 @@ PyObject* choose(PyObject* object, PyObject* args) {
   return parsed ? as_router(object).state->choose(candidates, known).release() : nullptr;
 }
 
+PyObject* is_idle(PyObject* object, PyObject* peer) {
+  return Py_NewRef(as_router(object).state->is_idle(peer) ? Py_True : Py_False);
+}
+
 PyObject* begin_send(PyObject* object, PyObject* peer) {
   return PyFloat_FromDouble(as_router(object).state->begin_send(peer).count());
 }
@@ -397,6 +401,7 @@ PyMethodDef methods[] = {
     {"_sent_ages", Guarded<sent_ages>::call, METH_NOARGS, "Return a dict: id -> seconds since the message was begun."},
     {"_sent_count", sent_count, METH_NOARGS, "Return the number of known ids."},
     {"_choose", Guarded<choose>::call, METH_VARARGS, "_choose(candidates, known): the id to try next."},
+    {"_is_idle", Guarded<is_idle>::call, METH_O, "_is_idle(peer): whether it has no running send or recent failure."},
     {"_begin_send", Guarded<begin_send>::call, METH_O, "_begin_send(peer): count a send as running; return the time."},
     {"_end_send", Guarded<end_send>::call, METH_VARARGS, "_end_send(peer, delivered, began_at)."},
     {"_bind", bind, METH_VARARGS | METH_CLASS, "Called once, with DIRECT, MULTICAST, ANYCAST and `as_strategy`."}};

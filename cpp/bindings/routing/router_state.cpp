@@ -121,6 +121,11 @@ void RouterState::end_send(PyObject* peer, bool delivered, Seconds began_at) {
   }
 }
 
+bool RouterState::is_idle(PyObject* peer) {
+  KeyView key;
+  return KeyRing::is_text(peer) && object_keys_.resolve(peer, key) && scores_.is_idle(key, SystemClock().monotonic());
+}
+
 Ref RouterState::choose(PyObject* candidates, PyObject* known) {
   using routing::PeerScores;
   const Ref ids = Ref::steal(PySequence_Tuple(candidates));  // keeps the text of each key alive

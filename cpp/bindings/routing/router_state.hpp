@@ -37,6 +37,8 @@ class RouterState {
   /// The best id in `candidates`, an iterable that is not empty. Null with a Python error set. `known`: the container
   /// of the ids that the peer service can reach, or None if it can reach all.
   [[nodiscard]] Ref choose(PyObject* candidates, PyObject* known);
+  /// Whether the peer is known to have no load.
+  [[nodiscard]] bool is_idle(PyObject* peer);
 
   [[nodiscard]] int traverse(visitproc visit, void* arg) const { return object_keys_.traverse(visit, arg); }
 

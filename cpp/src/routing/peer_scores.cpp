@@ -57,6 +57,16 @@ std::size_t PeerScores::choose(std::span<const Candidate> candidates, Ranking ra
   return best;
 }
 
+bool PeerScores::is_idle(const KeyView& peer, Seconds now) {
+  const auto slot = table_.find(peer);
+  if (slot == table_.kNone) {
+    return true;
+  }
+  Score& score = table_.value(slot);
+  score.drop_expired(now);
+  return score.running == 0 && score.failures == 0;
+}
+
 void PeerScores::Score::drop_expired(Seconds now) noexcept {
   auto kept = expiries.begin();
   for (; kept != expiries.end() && kept->expiry <= now; ++kept) {

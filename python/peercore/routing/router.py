@@ -37,7 +37,6 @@ from peercore.outbox.errors import RetryLater
 from peercore.pool import unsent
 from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
-from peercore.routing.agent_groups import MIN_GROUP_SIZE, in_groups
 from peercore.routing.delivery import (
     Delivery,
     Outcome,
@@ -53,6 +52,7 @@ from peercore.routing.http_service import HttpPeerService, collect_replies, is_s
 from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
+from peercore.routing.sampling import MIN_FLEET, sample_of
 from peercore.routing.steps import Begun, finish
 
 logger = get_logger("services.message_router")
@@ -304,11 +304,11 @@ class MessageRouter(_core.MessageRouter):
         service = self.peer_service
         is_http = returns_replies(service)
         reaches_all = is_http or self._takes_addresses()
-        untried = len(agents)
-        groups: Iterator[list[Any]] = iter(())  # the agents to try after those in `agents`
-        if untried >= 2 * MIN_GROUP_SIZE and reaches_all and self._call_anycast not in (ROUND_ROBIN, FIRST):
-            groups = in_groups(agents)
-            agents = next(groups)
+        fleet = None  # all agents, while `agents` is only a sample
+        if len(agents) >= MIN_FLEET and reaches_all and self._call_anycast not in (ROUND_ROBIN, FIRST):
+            sample = sample_of(agents)
+            if any(map(self._is_idle, map(_id_of, sample))):
+                fleet, agents = agents, sample
         ids = list(map(_id_of, agents))
         order: Iterator[str] | None = None  # None: the least busy first
         round_robin = None
@@ -340,18 +340,18 @@ class MessageRouter(_core.MessageRouter):
                 if not self._was_not_taken(error, is_local=is_local):
                     raise
                 # After a saturated pool, each further agent would make the caller wait as long again.
-                if untried == 1 or is_saturation(error):
+                if len(ids) == 1 or is_saturation(error):
                     text = f"no agent with the capability {capability!r} took the message"
                     raise NoAgentAvailable(f"{text}; the last one tried was {peer!r} ({describe(error)})") from error
             finally:  # a send that the caller's timeout cancels has failed too
                 self._end_send(peer, has_replied, began_at)
                 if round_robin:
                     round_robin.record(peer, has_replied)
-            untried -= 1
-            del ids[position], agents[position]
-            if not agents:
-                agents = next(groups)
+            if fleet is not None:
+                agents, fleet = fleet, None
                 ids = list(map(_id_of, agents))
+                position = ids.index(peer)
+            del ids[position], agents[position]
 
     async def _call_through_service(self, peer: str, message: Message, endpoint: Any) -> Any:
         """Return the reply that the peer service gets. Raises ConnectionError if ``send_message`` returns none."""

@@ -74,6 +74,19 @@ async def test_a_large_fleet_shares_the_work_and_its_failed_agents_get_no_more(m
     assert {calls[each] for each in ids[100:]} <= {9, 10, 11}
 
 
+async def test_no_agent_of_a_large_fleet_gets_a_second_job_while_another_is_idle():
+    ids = [f"agent-{number}" for number in range(300)]
+
+    async def send_message(peer, *_, registry_address):
+        await asyncio.sleep(0)
+        return peer
+
+    router = router_for(SimpleNamespace(peers={}, send_message=send_message), *ids)
+    for _ in range(3):
+        replies = await asyncio.gather(*(router.call({}, capability="cap") for _ in ids))
+        assert sorted(replies) == sorted(ids)
+
+
 @ANY_OPTIONS
 @pytest.mark.parametrize(("act", "text"), [(refuse, "no way to a"), (None, "'a' failed: send_message returned False")])
 async def test_any_other_failure_ends_it(options, act, text):

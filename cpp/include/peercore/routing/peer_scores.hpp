@@ -39,6 +39,8 @@ class PeerScores {
   };
   /// Returns the position of the best of `candidates`, which must not be empty. That peer has then had its turn.
   [[nodiscard]] std::size_t choose(std::span<const Candidate> candidates, Ranking ranking, Seconds now);
+  /// Whether the peer has neither a running send nor a recent failure.
+  [[nodiscard]] bool is_idle(const KeyView& peer, Seconds now);
 
  private:
   struct Failures {
