@@ -16,7 +16,8 @@ from peercore.routing.http_service import HttpPeerService
 
 def is_node(service: Any) -> bool:
     """Recognize a `Node` by a class attribute, without importing the class."""
-    return hasattr(type(service), "speaks_links")
+    # A mock has every attribute, so the class decides. But an instance is much quicker to say that it lacks one.
+    return hasattr(service, "speaks_links") and hasattr(type(service), "speaks_links")
 
 
 def has_address(service: Any, peer: str) -> bool:
