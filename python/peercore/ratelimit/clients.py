@@ -73,11 +73,11 @@ def _client_id(host: str, ipv6_prefix: int) -> str:
 def leading_address(text: str) -> str:
     """Return the longest IP address at the start of `text` that a separator or the end follows, or else ``""``."""
     # A colon may be the separator or a part of an IPv6 address, so every possible end is tried.
-    for end in range(min(len(text), len("[") + _MAX_ADDRESS_LENGTH), 0, -1):
+    for end in range(min(len(text), len("[]") + _MAX_ADDRESS_LENGTH), 0, -1):
         at_separator = end == len(text) or not text[end].isalnum()
         if at_separator:
             with suppress(ValueError):
-                ipaddress.ip_address(text[:end].removeprefix("["))
+                ipaddress.ip_address(text[:end].removeprefix("[").removesuffix("]"))
                 return text[:end]
     return ""
 

@@ -122,7 +122,7 @@ async def test_a_long_result_of_key_func_is_logged_as_a_digest(caplog, identity)
     assert await logged_client(caplog, identity) == digest(identity)
 
 
-@pytest.mark.parametrize("address", ["192.0.2.1", "2001:db8::1"])
+@pytest.mark.parametrize("address", ["192.0.2.1", "2001:db8::1", "[2001:db8::1]"])
 @pytest.mark.parametrize(
     "rest", [f":{API_KEY}", f":/chat:{API_KEY}", ":wJalrXUtnFEMI/K7MDENG/bPxRfiCY", f":{'1234567890' * 4}:/chat"]
 )
