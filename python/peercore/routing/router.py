@@ -24,7 +24,6 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, 
 from datetime import datetime, timedelta, timezone
 from functools import partial
 from itertools import islice
-from operator import attrgetter
 from typing import Any, Optional
 from weakref import WeakSet
 
@@ -37,6 +36,7 @@ from peercore.outbox.errors import RetryLater
 from peercore.pool import unsent
 from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
+from peercore.routing.candidates import Candidates
 from peercore.routing.delivery import (
     Delivery,
     Outcome,
@@ -52,7 +52,6 @@ from peercore.routing.http_service import HttpPeerService, collect_replies, is_s
 from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
-from peercore.routing.sampling import MIN_FLEET, sample_of
 from peercore.routing.steps import Begun, finish
 
 logger = get_logger("services.message_router")
@@ -64,7 +63,6 @@ _MAX_ANYCAST_ATTEMPTS = 3
 _MAX_ROUND_ROBINS = 10_000
 _V1_2_STRATEGY_METHODS = ("_route_direct", "_route_broadcast", "_route_multicast", "_route_anycast")
 _checked_classes: WeakSet[type] = WeakSet()
-_id_of = attrgetter("entity_id")
 # Looking up an enum member is slow.
 _BROADCAST = RoutingStrategy.BROADCAST
 _MULTICAST = RoutingStrategy.MULTICAST
@@ -297,31 +295,28 @@ class MessageRouter(_core.MessageRouter):
             raise TypeError(f"message must be a dict, not {type(message).__name__}")
         if not isinstance(capability, str):
             raise TypeError(f"capability must be str, not {type(capability).__name__}")
-        # Reading every agent's endpoint, as an anycast does, would cost a tenth of an HTTP request.
-        agents = list(self.registry.find_by_capability(capability))
-        if not agents:
-            raise NoAgentAvailable(f"no agent has the capability {capability!r}")
         service = self.peer_service
         is_http = returns_replies(service)
         reaches_all = is_http or self._takes_addresses()
-        fleet = None  # all agents, while `agents` is only a sample
-        if len(agents) >= MIN_FLEET and reaches_all and self._call_anycast not in (ROUND_ROBIN, FIRST):
-            sample = sample_of(agents)
-            if any(map(self._is_idle, map(_id_of, sample))):
-                fleet, agents = agents, sample
-        ids = list(map(_id_of, agents))
+        may_sample = reaches_all and self._call_anycast not in (ROUND_ROBIN, FIRST)
+        candidates = Candidates(self.registry, capability, self._is_idle if may_sample else None)
+        if not candidates.ids:
+            raise NoAgentAvailable(f"no agent has the capability {capability!r}")
         order: Iterator[str] | None = None  # None: the least busy first
         round_robin = None
         if self._call_anycast == ROUND_ROBIN:
             round_robin = self._round_robin(capability)
-            order = round_robin.attempts(ids.copy())
+            order = round_robin.attempts(candidates.ids.copy())
         elif self._call_anycast == FIRST:
-            order = iter(ids.copy())
-        known = None if reaches_all else self._known_among(ids)
+            order = iter(candidates.ids.copy())
         while True:
-            peer = self._choose(ids, known) if order is None else next(order, ids[0])
-            position = ids.index(peer)
-            endpoint = getattr(agents[position], "endpoint", None)
+            ids = candidates.ids
+            if order is None:
+                known = None if reaches_all else self._known_among(ids)
+                peer = self._choose_at_random(ids, known) if candidates.was_slow else self._choose(ids, known)
+            else:
+                peer = next(filter(ids.__contains__, order), ids[0])
+            endpoint = candidates.endpoint_of(peer)
             is_local = peer in self._agents
             has_replied = False
             began_at = self._begin_send(peer)
@@ -339,19 +334,15 @@ class MessageRouter(_core.MessageRouter):
                     raise ConnectionError(f"agent {peer!r} took the message, and then failed: {error}") from error
                 if not self._was_not_taken(error, is_local=is_local):
                     raise
+                candidates.remove_failed(peer)
                 # After a saturated pool, each further agent would make the caller wait as long again.
-                if len(ids) == 1 or is_saturation(error):
+                if not candidates.ids or is_saturation(error):
                     text = f"no agent with the capability {capability!r} took the message"
                     raise NoAgentAvailable(f"{text}; the last one tried was {peer!r} ({describe(error)})") from error
             finally:  # a send that the caller's timeout cancels has failed too
                 self._end_send(peer, has_replied, began_at)
                 if round_robin:
                     round_robin.record(peer, has_replied)
-            if fleet is not None:
-                agents, fleet = fleet, None
-                ids = list(map(_id_of, agents))
-                position = ids.index(peer)
-            del ids[position], agents[position]
 
     async def _call_through_service(self, peer: str, message: Message, endpoint: Any) -> Any:
         """Return the reply that the peer service gets. Raises ConnectionError if ``send_message`` returns none."""
@@ -617,8 +608,19 @@ class MessageRouter(_core.MessageRouter):
         while len(tried) < _MAX_ANYCAST_ATTEMPTS and (choices := [each for each in candidates if each not in tried]):
             if len(tried) == _MAX_ANYCAST_ATTEMPTS - 1 and not any(each in known for each in tried):
                 choices = [each for each in choices if each in known] or choices
-            yield (peer := self._choose(choices, None if self._takes_addresses() else known))
+            choose = self._choose_at_random if tried else self._choose
+            yield (peer := choose(choices, None if self._takes_addresses() else known))
             tried += (peer,)
+
+    def _choose_at_random(self, candidates: list[str], known: Container[str] | None) -> str:
+        """Choose like `_choose`, but at random among idle agents. This is for a failover.
+
+        Agents that registered together have their turns together, and often fail together, as when their host does.
+        """
+        from peercore.base import randomness  # slow to import
+
+        idle = [each for each in filter(self._is_idle, candidates) if known is None or each in known]
+        return self._choose([randomness.source.choice(idle)] if idle else candidates, known)
 
     def _known_among(self, candidates: Iterable[str]) -> Container[str]:
         """Return a container that has those of the candidates that are local agents or the service's peers."""

@@ -88,7 +88,7 @@ async def test_the_second_agent_can_end_it_too():
 
     service = Peers(*"abc", act=act)
     await router_for(service, *"abc").route_message({}, "anycast", capability="cap")
-    assert service.targets == ["a", "b"]
+    assert service.targets in (["a", "b"], ["a", "c"])
 
 
 @pytest.mark.parametrize("error", [RetryLater(1), DoNotRetry(), LinkLost()], ids=repr)

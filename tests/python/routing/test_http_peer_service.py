@@ -167,12 +167,12 @@ async def test_a_routed_message_arrives_whatever_the_body_of_the_2xx_is(agents, 
 @pytest.mark.parametrize("compat", [None, "v1.2"])
 async def test_a_call_passes_every_agent_that_cannot_get_the_job(agents, pool, compat):
     unusable = [DOWN, f"{agents.url}/429", "tcp://127.0.0.1:1", "no URL", "", None, 7]
+    with pytest.raises(NoAgentAvailable):
+        await call(router_at(HttpPeerService(pool, "/run"), *unusable, compat=compat))
+    assert agents.targets == ["/429/run"]
     router = router_at(HttpPeerService(pool, "/run"), *unusable, agents.url, compat=compat)
     assert (await call(router))["at"] == "/run"
-    assert agents.targets == ["/429/run", "/run"]
-    router.registry.agents.pop()
-    with pytest.raises(NoAgentAvailable):
-        await call(router)
+    assert agents.targets.count("/run") == 1
 
 
 async def test_a_timeout_ends_the_call(agents, pool):

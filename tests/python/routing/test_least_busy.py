@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import random
 from collections import Counter
 
 import pytest
@@ -107,6 +108,13 @@ async def test_a_failover_goes_to_the_agent_that_is_least_busy_by_then(send):
         release.set()
         await asyncio.sleep(0)
         assert service.targets == [*"abc"]
+
+
+async def test_an_anycast_does_not_spend_its_attempts_on_agents_that_registered_together(monkeypatch):
+    monkeypatch.setattr("peercore.base.randomness.source", random.Random(1))
+    ids = [f"agent-{number}" for number in range(100)]
+    router = router_for(DiscoveringPeers(down=ids[:3]), *ids)
+    assert (await router.route_message({}, "anycast", capability="cap")).success
 
 
 async def test_a_node_that_has_the_capability_itself_skips_its_own_turn(send):

@@ -61,11 +61,13 @@ async def test_decision_anycast_choice() -> None:
 
 
 async def test_decision_anycast_choice_tries_three() -> None:
-    service = DecliningPeers("a", "b", "c", "d", down=("a", "b", "c"))
-    router = router_for(service, "a", "b", "c", "d")
+    service = DecliningPeers(*"abcd", down=tuple("abcd"))
+    router = router_for(service, *"abcd")
     result = await router.route_message({}, ANYCAST, capability="cap")
-    assert (result.success, result.failed_recipients, result.errors[0]) == (False, ["a", "b", "c"], "Send failed")
-    assert (await router.route_message({}, ANYCAST, capability="cap")).recipients == ["d"]
+    assert (result.success, result.failed_recipients, result.errors[0]) == (False, service.targets, "Send failed")
+    [untried] = service.down - set(service.targets)
+    service.down.clear()
+    assert (await router.route_message({}, ANYCAST, capability="cap")).recipients == [untried]
 
 
 async def test_decision_anycast_target() -> None:

@@ -68,7 +68,8 @@ async def test_anycast_avoids_an_agent_whose_error_reached_the_caller():
 
 async def test_anycast_prefers_a_registered_agent_to_failing_peers():
     router = router_for(DiscoveringPeers(*"abc", down=tuple("abc")), *"abcd")
-    await anycast(router)
+    for peer in "abc":
+        await router.route_message({}, target=peer)
     result = await anycast(router)
     assert (result.recipients, result.failed_recipients) == (["d"], [])
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import random
 import sys
 import weakref
 from collections.abc import Awaitable, Callable
@@ -476,7 +477,7 @@ class SlowName(str):
 @pytest.mark.parametrize("down", ["", "a", "b", "ab", "abc"])
 @pytest.mark.parametrize("waiting", ["", "a", "b", "abc"])
 async def test_the_native_start_of_a_delivery_gives_the_results_of_python(
-    strategy: RoutingStrategy, known: str, down: str, waiting: str, options: dict[str, Any]
+    strategy: RoutingStrategy, known: str, down: str, waiting: str, options: dict[str, Any], monkeypatch
 ) -> None:
     async def act(peer: str) -> None:
         if peer in waiting:
@@ -484,6 +485,7 @@ async def test_the_native_start_of_a_delivery_gives_the_results_of_python(
 
     seen = []
     for capability in ("cap", SlowName("cap")):
+        monkeypatch.setattr("peercore.base.randomness.source", random.Random(1))
         service = (Peers if "compat" in options else DecliningPeers)(*known, down=tuple(down), act=act)
         service.entity_id = "c" if options else "d"
         router = router_for(service, *"abc", **options)

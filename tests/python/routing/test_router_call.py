@@ -5,14 +5,15 @@ import pickle
 import random
 from collections import Counter
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from node_pairs import identity
-from router_peers import DecliningPeers, DiscoveringPeers, Peers, hang, refuse, router_for
+from router_peers import Agents, DecliningPeers, DiscoveringPeers, Peers, hang, refuse, router_for
 from waiting import until
 
 from peercore import Node
-from peercore.base import randomness
+from peercore.base import clock, randomness
 from peercore.errors import NoAgentAvailable, RetryLater
 from peercore.pool import unsent
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
@@ -20,6 +21,18 @@ from peercore.services.persistent_offline_queue import DeliveryWorker, Persisten
 ANY_OPTIONS = pytest.mark.parametrize(
     "options", [{}, {"compat": "v1.2"}, {"anycast": "round_robin"}, {"anycast": "first"}], ids=str
 )
+
+
+@pytest.fixture(autouse=True)
+def time_out(monkeypatch):
+    """Stop the router's clock, and return a send's `act` that takes five seconds on it."""
+    clock_time = SimpleNamespace(now=0.0)
+    monkeypatch.setattr(clock, "monotonic", lambda: clock_time.now)
+
+    async def act(_):
+        clock_time.now += 5
+
+    return act
 
 
 @pytest.mark.parametrize("reply", [{"sum": 3}, None, False])
@@ -72,6 +85,36 @@ async def test_a_large_fleet_shares_the_work_and_its_failed_agents_get_no_more(m
     calls = Counter(service.targets)
     assert {calls[each] for each in ids[:100]} == {1}
     assert {calls[each] for each in ids[100:]} <= {9, 10, 11}
+
+
+@pytest.mark.parametrize("size", [40, 400])
+async def test_a_call_does_not_wait_for_each_agent_of_a_silent_host_in_turn(monkeypatch, time_out, size):
+    monkeypatch.setattr(randomness, "source", random.Random(1))
+    ids = [f"agent-{number}" for number in range(size)]
+    service = DiscoveringPeers(down=ids[: size // 2], act=time_out)
+    for _ in range(100):
+        await router_for(service, *ids).call({}, capability="cap")
+    assert len(service.sent) < 350  # the first attempt fails, and then every other one
+
+
+@ANY_OPTIONS
+async def test_a_slow_failover_skips_the_agents_that_have_left_and_finds_new_ones(options, time_out):
+    async def act(peer):
+        await time_out(peer)
+        router.registry.agents = Agents("dead", "new").agents
+
+    service = DiscoveringPeers(down=("dead",), act=act)
+    router = router_for(service, "dead", "left", **options)
+    await router.call({}, capability="cap")
+    assert service.targets == ["dead", "new"]
+
+
+async def test_a_failover_lists_the_agents_only_once_while_they_fail_at_once():
+    router = router_for(DiscoveringPeers(down=tuple("abc")), *"abc")
+    lookup = router.registry.find_by_capability = Mock(wraps=router.registry.find_by_capability)
+    with pytest.raises(NoAgentAvailable):
+        await router.call({}, capability="cap")
+    assert lookup.call_count == 1
 
 
 async def test_no_agent_of_a_large_fleet_gets_a_second_job_while_another_is_idle():
