@@ -39,8 +39,9 @@ async def send(message: QueuedMessage) -> bool:
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    # One kind of job gets up to 16 of the 256 slots, so a slow kind blocks no other.
     # A shutdown waits for the running jobs, because a cancelled one would run again.
-    worker = DeliveryWorker(queue, send, order="none", drain_timeout=None, cleanup_interval=3600)
+    worker = DeliveryWorker(queue, send, order="none", concurrency=256, drain_timeout=None, cleanup_interval=3600)
     async with joined_registry() as registry:
         router.registry = registry
         async with limiter, pool, queue, worker:

@@ -5,9 +5,10 @@ import importlib.metadata
 import json
 import os
 import re
+import sqlite3
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from itertools import pairwise
 from pathlib import Path
 
@@ -58,6 +59,48 @@ def test_a_readme_example_prints_what_its_comments_say(block: str, tmp_path: Pat
     command = [sys.executable, "-c", block]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True)
     assert result.stdout.splitlines() == expected
+
+
+SLOW_JOBS_AND_SIGTERM = """
+async def run():
+    running, stopping = [], asyncio.Event()
+
+    async def call(job, capability):
+        if capability == "slow":
+            running.append(job)
+            await stopping.wait()
+            await asyncio.sleep(0.1)
+        elif capability == "quick":
+            signal.raise_signal(signal.SIGTERM)
+            stopping.set()
+
+    async def submit_jobs(*_):
+        await asyncio.gather(*(queue.enqueue("acme", "slow", "job", {}) for _ in range(40)))
+        while len(running) < 16:
+            await asyncio.sleep(0.01)
+        await queue.enqueue("acme", "quick", "job", {})
+        await asyncio.Event().wait()
+
+    globals().update(handle=submit_jobs, router=type("Router", (), {"call": call}))
+    try:
+        await main()
+    except asyncio.CancelledError:
+        print(len(running) + 1)
+
+asyncio.run(run())
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("page", ["README.md", "docs/services/message_router.md"])
+def test_in_the_short_dispatcher_a_slow_kind_blocks_no_other_and_sigterm_lets_jobs_finish(page, tmp_path):
+    program = programs_of(ROOT / page)[0].replace("asyncio.run(main())", SLOW_JOBS_AND_SIGTERM)
+    command = [sys.executable, "-c", program]
+    result = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=60, check=True)
+    [path] = tmp_path.rglob("jobs.db")
+    with closing(sqlite3.connect(path)) as database:
+        [delivered] = database.execute("SELECT count(*) FROM messages WHERE status = 'delivered'").fetchone()
+    assert delivered == int(result.stdout) > 16
 
 
 def test_the_example_with_two_processes_prints_what_its_comment_says() -> None:
