@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from peercore.ratelimit.paths import request_paths
 from peercore.ratelimit.route_index import IndexedRoute, RouteIndex, flat, index_of
 
 UNMATCHED = "*"
@@ -56,12 +57,12 @@ def route_template(router: Any, scope: Mapping[str, Any]) -> str:
 def mount_template(scope: Mapping[str, Any]) -> str:
     """Return the template of the mounts that a request has passed, as "/tenants/{id}", or "" if there are none."""
     root: str = scope.get("root_path", "")
-    outermost_root = scope.get("app_root_path", root)
-    mounts = root.removeprefix(outermost_root)
+    mounts = root.removeprefix(scope.get("app_root_path", root))
     if not mounts or not scope.get("path_params"):
         return mounts
     # The root path has the values of the mounts' parameters. The outermost router knows their names.
-    template = route_template(scope.get("router"), {**scope, "root_path": outermost_root})
+    _, path, _ = request_paths(scope)
+    template = route_template(scope.get("router"), {**scope, "root_path": "", "path": path})
     return "" if template == UNMATCHED else "/".join(template.split("/")[: mounts.count("/") + 1])
 
 
