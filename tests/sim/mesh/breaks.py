@@ -23,6 +23,7 @@ from tests.sim.mesh.plan import MANY_REPLICAS_SEED
 
 PACKAGE = Path(peercore.__file__).parent
 _SEEDS = range(1, 21)
+_SEEDS_FOR_A_RARE_DRILL = range(1, 101)
 
 
 class Break(NamedTuple):
@@ -143,7 +144,7 @@ BREAKS = {
         "topics/broadcast.py", "if entry.batch.first >= fields[1]:", "if False:", ("topics", "cut")
     ),
     "a-stop-hands-no-retained-messages-over": Break(
-        "topics/topics.py", "await self._hand_over_retained()", "pass", ("topics", "stop")
+        "topics/topics.py", "await self._hand_over_retained()", "pass", ("topics", "stop"), _SEEDS_FOR_A_RARE_DRILL
     ),
     "older-retained-messages-win": Break(
         "topics/retained.py", ".signature) > (last", ".signature) < (last", ("topics",)

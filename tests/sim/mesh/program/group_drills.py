@@ -31,11 +31,9 @@ class GroupDrills:
 
     async def run(self) -> None:
         drills = [self._end_tokens, self._try_roles, self._fill_the_backlog]
-        drills += (
-            [self._cross, self._fill_the_disk, self._pass_on_copies, self._restart_the_sender]
-            if self._program.plan.faults
-            else []
-        )
+        if self._program.plan.faults:
+            drills += [self._cross, self._fill_the_disk]
+            drills += [self._pass_on_copies, self._restart_the_sender, self._admit_from_an_outdated_list]
         for drill in drills:
             if 3 <= len(apps := cast(self._groups)) <= MAX_TEAM and (self._dice.random() < 0.5 or drill == self._cross):
                 self._chat = Chat(Step(apps[0]), apps[:3])
@@ -161,6 +159,29 @@ class GroupDrills:
                 Finding("group-arrives", each.is_handled_by(absent.peer_id), [each]) for each in messages
             )
         await self._program.until(lambda: holder.host.app.is_running, f"{holder.host} is back")
+        await asyncio.sleep(20)
+
+    async def _admit_from_an_outdated_list(self, sender: App, admin: App, guest: App) -> None:
+        """The guest's admission seems to precede a message that was not for it. It must get no copy."""
+        program = self._program
+
+        async def kill_the_sender(message: Message) -> None:
+            # Its next progress report would tell the admin that the guest needs no copy.
+            while not message.runs:
+                await asyncio.sleep(0.01)
+            with sender.host.kept_down(KILL):
+                await asyncio.sleep(30)
+
+        if not sender.host.folder:
+            return
+        await self._give(sender, admin, ADMIN)
+        await self._give(guest, guest, None)
+        async with away(admin):
+            await self._give(sender, admin, OWNER)
+            killing = asyncio.create_task(kill_the_sender(await self._post(sender)))
+            await self._give(admin, guest, MEMBER)
+        await program.until(killing.done, f"{admin} has handled the message")
+        await program.until(lambda: sender.host.app.is_running, f"{sender.host} is back")
         await asyncio.sleep(20)
 
     async def _fill_the_backlog(self, sender: App, quick: App, stuck: App) -> None:
