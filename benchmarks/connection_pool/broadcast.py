@@ -39,6 +39,7 @@ _MESSAGE = json.loads(json.dumps({"peers": MEDIUM["peers"] * 5}))
 _SMALL = {"type": "tick", "price": 101}
 _RECEIVERS = Path(__file__).with_name("broadcast_receivers.py")
 _TIMEOUT_S = 60.0
+_IDLE_TIMEOUT_S = 86_400.0  # in the guard, the connections wait while the other rows run
 _PER_MINUTE = 1_000_000  # a rate limit that is checked, but never reached
 
 Send = Callable[[dict[str, Any]], Awaitable[Any]]
@@ -106,7 +107,9 @@ def broadcast_rows(bench: Bench) -> list[Row]:
 
 
 def _new_pool() -> WebSocketConnectionPool:
-    return WebSocketConnectionPool(default_heartbeat_interval=0, max_messages_per_minute=_PER_MINUTE)
+    return WebSocketConnectionPool(
+        default_heartbeat_interval=0, max_messages_per_minute=_PER_MINUTE, idle_timeout=_IDLE_TIMEOUT_S
+    )
 
 
 async def _dial_with_pool(stack: AsyncExitStack, url: str, peers: int) -> Send:
