@@ -259,8 +259,12 @@ py::list gossip_round(EntryTable& table, double now, std::uint64_t seed) {
 }
 
 [[gnu::cold]] void bind_gossip(py::class_<EntryTable>& type) {
-  type.def("on_gossip", [](EntryTable& table, py::handle from, py::handle message, double now,
-                           TrustedHeartbeats* trusted) { return on_gossip(table, from, message, to_us(now), trusted); })
+  // For a plain pointer, pybind11 tries other conversions before it accepts None, which slows every small message.
+  type.def("on_gossip",
+           [](EntryTable& table, py::handle from, py::handle message, double now,
+              std::optional<TrustedHeartbeats*> trusted) {
+             return on_gossip(table, from, message, to_us(now), trusted.value_or(nullptr));
+           })
       .def("round", gossip_round<&registry::Gossip::round>)
       .def("anti_entropy", gossip_round<&registry::Gossip::anti_entropy>)
       .def("decode", [](EntryTable& table, const py::list& entries, double now,
