@@ -1,7 +1,7 @@
 """The agents among which one `MessageRouter.call` chooses.
 
-In a large fleet, they are at first a sample, if that has an idle agent. Ranking 1,000 agents costs several times as
-much as the HTTP request that follows, and no agent is less busy than an idle one.
+In a large fleet, the first attempt chooses from a random sample, provided that the sample has an idle agent. Ranking
+1,000 agents costs several times as much as the HTTP request that follows, and no agent is less busy than an idle one.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _id_of = attrgetter("entity_id")
 
 
 class Candidates:
-    """The agents with a capability that have not been tried. Without `is_idle`, they are never a sample.
+    """The agents that have a capability and have not been tried yet. `is_idle=None` disables sampling.
 
     Attributes
     ----------
