@@ -15,8 +15,8 @@ A message for any one agent with some capability takes these steps:
    through `fan_out`. `added_peers` makes such agents peers of a `Node`, until they leave.
 5. `delivery` turns the outcomes into lists of recipients and errors, which the caller gets as a `result`.
 
-`call` takes steps 2 to 4 in Python, and keeps its agents in `candidates`. It returns the agent's reply, or raises one
-of the `errors`.
+`call` takes steps 2 to 4 in Python, with `sampling` and `failover`. It returns the agent's reply, or raises one of the
+`errors`.
 
 Terms:
 

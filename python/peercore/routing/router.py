@@ -24,10 +24,12 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, 
 from datetime import datetime, timedelta, timezone
 from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import Any, Optional
 from weakref import WeakSet
 
 from peercore import _core
+from peercore.base import clock
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
@@ -36,7 +38,6 @@ from peercore.outbox.errors import RetryLater
 from peercore.pool import unsent
 from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
-from peercore.routing.candidates import Candidates
 from peercore.routing.delivery import (
     Delivery,
     Outcome,
@@ -47,11 +48,13 @@ from peercore.routing.delivery import (
     summarize_direct,
 )
 from peercore.routing.errors import NoAgentAvailable
+from peercore.routing.failover import Failover
 from peercore.routing.fan_out import OnWait, fan_out
 from peercore.routing.http_service import HttpPeerService, collect_replies, is_saturation, returns_replies
 from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
+from peercore.routing.sampling import MIN_FLEET, sample_if_idle
 from peercore.routing.steps import Begun, finish
 
 logger = get_logger("services.message_router")
@@ -63,6 +66,7 @@ _MAX_ANYCAST_ATTEMPTS = 3
 _MAX_ROUND_ROBINS = 10_000
 _V1_2_STRATEGY_METHODS = ("_route_direct", "_route_broadcast", "_route_multicast", "_route_anycast")
 _checked_classes: WeakSet[type] = WeakSet()
+_id_of = attrgetter("entity_id")
 # Looking up an enum member is slow.
 _BROADCAST = RoutingStrategy.BROADCAST
 _MULTICAST = RoutingStrategy.MULTICAST
@@ -295,28 +299,33 @@ class MessageRouter(_core.MessageRouter):
             raise TypeError(f"message must be a dict, not {type(message).__name__}")
         if not isinstance(capability, str):
             raise TypeError(f"capability must be str, not {type(capability).__name__}")
+        listed_at = clock.monotonic()
+        agents = fleet = list(self.registry.find_by_capability(capability))
+        if not fleet:
+            raise NoAgentAvailable(f"no agent has the capability {capability!r}")
         service = self.peer_service
         is_http = returns_replies(service)
         reaches_all = is_http or self._takes_addresses()
-        may_sample = reaches_all and self._call_anycast not in (ROUND_ROBIN, FIRST)
-        candidates = Candidates(self.registry, capability, self._is_idle if may_sample else None)
-        if not candidates.ids:
-            raise NoAgentAvailable(f"no agent has the capability {capability!r}")
+        if len(fleet) >= MIN_FLEET and reaches_all and self._call_anycast not in (ROUND_ROBIN, FIRST):
+            agents = sample_if_idle(fleet, self._is_idle)
+        ids = list(map(_id_of, agents))
         order: Iterator[str] | None = None  # None: the least busy first
         round_robin = None
         if self._call_anycast == ROUND_ROBIN:
             round_robin = self._round_robin(capability)
-            order = round_robin.attempts(candidates.ids.copy())
+            order = round_robin.attempts(ids)
         elif self._call_anycast == FIRST:
-            order = iter(candidates.ids.copy())
+            order = iter(ids)
+        failover = None
         while True:
-            ids = candidates.ids
             if order is None:
                 known = None if reaches_all else self._known_among(ids)
-                peer = self._choose_at_random(ids, known) if candidates.was_slow else self._choose(ids, known)
+                choose = self._choose_at_random if failover and failover.was_slow else self._choose
+                peer = choose(ids, known)
             else:
                 peer = next(filter(ids.__contains__, order), ids[0])
-            endpoint = candidates.endpoint_of(peer)
+            # Reading every agent's endpoint, as an anycast does, would cost a tenth of an HTTP request.
+            endpoint = getattr(agents[ids.index(peer)], "endpoint", None)
             is_local = peer in self._agents
             has_replied = False
             began_at = self._begin_send(peer)
@@ -334,9 +343,11 @@ class MessageRouter(_core.MessageRouter):
                     raise ConnectionError(f"agent {peer!r} took the message, and then failed: {error}") from error
                 if not self._was_not_taken(error, is_local=is_local):
                     raise
-                candidates.remove_failed(peer)
+                failover = failover or Failover(self.registry, capability, fleet, listed_at)
+                failover.remove_failed(peer)
+                agents, ids = failover.agents, failover.ids
                 # After a saturated pool, each further agent would make the caller wait as long again.
-                if not candidates.ids or is_saturation(error):
+                if not ids or is_saturation(error):
                     text = f"no agent with the capability {capability!r} took the message"
                     raise NoAgentAvailable(f"{text}; the last one tried was {peer!r} ({describe(error)})") from error
             finally:  # a send that the caller's timeout cancels has failed too

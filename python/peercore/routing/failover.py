@@ -1,0 +1,49 @@
+"""The agents that remain for one `MessageRouter.call` after an agent did not take its message."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from peercore.base import clock
+
+_SLOW_S = 0.1
+"""After failures that took this long, the agents are listed again. Doing so after each open breaker would block the
+event loop while a large fleet is down."""
+
+
+class Failover:
+    """The agents that have a capability and have not been tried yet.
+
+    `agents` is the registry's list at the monotonic time `listed_at`. A call makes this object only at its first
+    failure, because that costs a few percent of a successful call.
+
+    Attributes
+    ----------
+    agents, ids
+        The remaining agents and their ids, in the registry's order.
+    was_slow
+        The last failures took long, as when a host does not respond.
+    """
+
+    def __init__(self, registry: Any, capability: str, agents: list[Any], listed_at: float) -> None:
+        self._registry = registry
+        self._capability = capability
+        self._listed_at = listed_at
+        self._tried: set[str] = set()
+        self.was_slow = False
+        self._keep_untried(agents)
+
+    def remove_failed(self, agent_id: str) -> None:
+        """Remove an agent that did not take the message. Other agents may have left or joined during a slow attempt."""
+        self._tried.add(agent_id)
+        self.was_slow = clock.monotonic() - self._listed_at > _SLOW_S
+        if self.was_slow:
+            self._keep_untried(self._registry.find_by_capability(self._capability))
+            self._listed_at = clock.monotonic()
+        else:
+            position = self.ids.index(agent_id)
+            del self.ids[position], self.agents[position]
+
+    def _keep_untried(self, agents: list[Any]) -> None:
+        self.agents = [each for each in agents if each.entity_id not in self._tried]
+        self.ids: list[str] = [each.entity_id for each in self.agents]
