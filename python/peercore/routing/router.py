@@ -50,7 +50,7 @@ from peercore.routing.delivery import (
 from peercore.routing.errors import NoAgentAvailable
 from peercore.routing.failover import Failover
 from peercore.routing.fan_out import OnWait, fan_out
-from peercore.routing.http_service import HttpPeerService, collect_replies, is_saturation, returns_replies
+from peercore.routing.http_service import HttpPeerService, collect_replies, returns_replies
 from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
@@ -274,7 +274,7 @@ class MessageRouter(_core.MessageRouter):
         """Send a message to one agent with a capability, and return the agent's reply.
 
         The agent is chosen as for an ``ANYCAST``. If it certainly did not take the message, the router tries another,
-        until it has tried them all or the connection pool is saturated. The message is not checked for duplicates, and
+        until it has tried them all or two had no free connection. The message is not checked for duplicates, and
         ``compat`` has no effect.
 
         Returns
@@ -344,10 +344,9 @@ class MessageRouter(_core.MessageRouter):
                 if not self._was_not_taken(error, is_local=is_local):
                     raise
                 failover = failover or Failover(self.registry, capability, fleet, listed_at)
-                failover.remove_failed(peer)
+                failover.remove_failed(peer, error)
                 agents, ids = failover.agents, failover.ids
-                # After a saturated pool, each further agent would make the caller wait as long again.
-                if not ids or is_saturation(error):
+                if failover.is_exhausted:
                     text = f"no agent with the capability {capability!r} took the message"
                     raise NoAgentAvailable(f"{text}; the last one tried was {peer!r} ({describe(error)})") from error
             finally:  # a send that the caller's timeout cancels has failed too

@@ -182,16 +182,26 @@ async def test_a_timeout_ends_the_call(agents, pool):
     assert "/" not in agents.targets
 
 
-async def test_a_saturated_pool_ends_the_search(agents, pool):
+async def test_two_saturated_agents_end_the_search(agents, pool):
     router = router_at(HttpPeerService(pool, max_connections=1, connect_timeout=0.3), *[f"{agents.url}/hold"] * 3)
     busy = asyncio.gather(*(call(router) for _ in range(3)))
     await until(lambda: len(agents.requests) == 3)
     with pytest.raises(NoAgentAvailable) as raised:
         await call(router)
     assert isinstance(raised.value.__cause__, errors.PoolSaturated)
-    assert sum(each["failed_requests"] for each in (await pool.get_metrics()).values()) == 1
+    assert sum(each["failed_requests"] for each in (await pool.get_metrics()).values()) == 2
     agents.release.set()
     await busy
+
+
+async def test_one_saturated_agent_does_not_end_the_search(agents, pool):
+    service = HttpPeerService(pool, max_connections=1, connect_timeout=0.5)
+    router = router_at(service, f"{agents.url}/hold", agents.url, anycast="first")
+    held = asyncio.ensure_future(call(router))
+    await until(lambda: agents.requests)
+    assert (await call(router))["at"] == "/"
+    agents.release.set()
+    await held
 
 
 async def test_an_agent_whose_breaker_has_opened_is_used_again_within_seconds(agents):
