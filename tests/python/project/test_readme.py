@@ -61,46 +61,47 @@ def test_a_readme_example_prints_what_its_comments_say(block: str, tmp_path: Pat
     assert result.stdout.splitlines() == expected
 
 
-SLOW_JOBS_AND_SIGTERM = """
-async def run():
-    running, stopping = [], asyncio.Event()
+SERVER_COMMENT = "# A server would now `await stop.wait()`, and then its running calls of `handle`."
+SLOW_JOBS_AND_SIGNALS = """
+running, signalled = [], asyncio.Event()
 
-    async def call(job, capability):
-        if capability == "slow":
-            running.append(job)
-            await stopping.wait()
-            await asyncio.sleep(0.1)
-        elif capability == "quick":
-            signal.raise_signal(signal.SIGTERM)
-            stopping.set()
+async def call(job, capability):
+    if capability == "quick":
+        for number in signal.SIGTERM, signal.SIGINT, signal.SIGTERM:
+            signal.raise_signal(number)
+            await asyncio.sleep(0.02)
+        signalled.set()
+    elif capability in ("slow", "direct"):
+        running.append(capability)
+        await signalled.wait()
+        await asyncio.sleep(0.3 if capability == "slow" else 0)
+    return "done"
 
-    async def submit_jobs(*_):
-        await asyncio.gather(*(queue.enqueue("acme", "slow", "job", {}) for _ in range(40)))
-        while len(running) < 16:
-            await asyncio.sleep(0.01)
-        await queue.enqueue("acme", "quick", "job", {})
-        await asyncio.Event().wait()
+async def serve(stop):
+    direct = asyncio.create_task(handle("acme", {"kind": "direct"}))
+    await asyncio.gather(*(queue.enqueue("acme", "slow", "job", {}) for _ in range(40)))
+    while running.count("slow") < 16:
+        await asyncio.sleep(0.01)
+    await queue.enqueue("acme", "quick", "job", {})
+    await stop.wait()
+    assert await direct == "done"
 
-    globals().update(handle=submit_jobs, router=type("Router", (), {"call": call}))
-    try:
-        await main()
-    except asyncio.CancelledError:
-        print(len(running) + 1)
-
-asyncio.run(run())
+router = type("Router", (), {"call": call})
+asyncio.run(main())
+print(running.count("slow") + 1)
 """
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("page", ["README.md", "docs/services/message_router.md"])
-def test_in_the_short_dispatcher_a_slow_kind_blocks_no_other_and_sigterm_lets_jobs_finish(page, tmp_path):
-    program = programs_of(ROOT / page)[0].replace("asyncio.run(main())", SLOW_JOBS_AND_SIGTERM)
-    command = [sys.executable, "-c", program]
+def test_in_the_short_dispatcher_a_slow_kind_blocks_no_other_and_signals_let_jobs_finish(page, tmp_path):
+    program = programs_of(ROOT / page)[0].replace(SERVER_COMMENT, "await serve(stop)")
+    command = [sys.executable, "-c", program.replace("asyncio.run(main())", SLOW_JOBS_AND_SIGNALS)]
     result = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=60, check=True)
     [path] = tmp_path.rglob("jobs.db")
     with closing(sqlite3.connect(path)) as database:
         [delivered] = database.execute("SELECT count(*) FROM messages WHERE status = 'delivered'").fetchone()
-    assert delivered == int(result.stdout) > 16
+    assert delivered == int(result.stdout.split()[-1]) > 16
 
 
 def test_the_example_with_two_processes_prints_what_its_comment_says() -> None:
