@@ -33,7 +33,7 @@ class Checkpoint(NamedTuple):
     depth: int
     view: View
     seen: dict[str, int]  # member -> the depth of its last change that is included
-    barred: dict[str, int]  # peer or invitation -> the depth of the first checkpoint after its last revocation
+    barred: dict[str, int]  # peer or invitation -> the depth of the first checkpoint after its last revocation, or 0
     promotions: list[Change]  # promotions to owner, oldest first; they prove the author's role to a returning member
 
     @classmethod

@@ -354,7 +354,10 @@ class History:
         view = self.view
         chain = _with_bases(view.latest[peer] for peer, role in view.roles.items() if role == OWNER)
         new = [each for each in self.changes.values() if each in chain and each.role == OWNER and each.group]
-        barred = self.root.barred | dict.fromkeys(self.barred(), depth)
+        # Members show the checkpoint to the peers in `barred`, so those whose admission is void learn of that from it.
+        # The depth 0 ends none of their tokens.
+        overruled = {each.target: 0 for each in self.changes.values() if each.role and each.target not in view.latest}
+        barred = overruled | self.root.barred | dict.fromkeys(self.barred(), depth)
         record = write_checkpoint(identity, self.id, depth, view, self._seen(), barred, [*self.root.promotions, *new])
         return History(self.first, Checkpoint.read(record, self.id))
 

@@ -8,6 +8,7 @@ from node_pairs import identity
 
 from peercore.groups import GroupError, NotPermitted, history
 from peercore.groups.history import BackDated, History
+from peercore.groups.invitation import read_token, write_token
 from tests.python.groups.members import sign
 
 OWNER, ANN, BEN, CAT, DAN, EVE = PEOPLE = [identity(number) for number in range(1, 7)]
@@ -189,6 +190,15 @@ def test_a_change_from_before_a_checkpoint_cannot_be_replayed_after_it(team):
     for record in (records_of(added)[-1], records_of(fork(team, (BEN, EVE, "admin")))[-1]):
         with pytest.raises((ValueError, NotPermitted)):
             owners.add(record)
+
+
+def test_a_checkpoint_is_shown_to_an_overruled_peer_and_ends_none_of_its_tokens(team):
+    token = read_token(write_token(BEN, team, "member", 1e12, []))
+    both = History.of(records_of(fork(team, (OWNER, ANN, None))) + records_of(fork(team, (ANN, DAN, "member"))))
+    for each in (compacted(both), compacted(compacted(both))):
+        assert each.missing(DAN.peer_id, team.generation, team.heads) == records_of(each)
+        assert each.missing(EVE.peer_id, team.generation, team.heads) == []
+        token.check(each, DAN.peer_id, 0.0)
 
 
 def test_a_checkpoint_counts_only_if_an_owner_has_made_it(team):

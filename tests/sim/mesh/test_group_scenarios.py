@@ -1,6 +1,7 @@
 """Groups on bare nodes, where their timers matter, and the groups of a removed member."""
 
 import asyncio
+from contextlib import ExitStack
 
 import pytest
 
@@ -207,6 +208,68 @@ async def test_changes_on_both_sides_of_a_partition_meet_when_it_heals(team):
         await until(lambda: not any(each.team._session.contacts for each in everybody), within=300)
         assert ann.team.members != cat.team.members
     await until(lambda: all(each.team.members == ann.team.members for each in everybody))
+
+
+async def overrule(team, everybody, how, *, checkpoints, is_heard_by_owner):
+    """Overrule the admission of the last member while it is cut off. Return the receipt of its message."""
+    ann, ben, cat, dan = everybody
+    group = await ann.create(ben, cat)
+    await group.add(ben.id, "admin")
+    token, replica = ben.team.invite(), group._replica
+
+    async def make_checkpoints():
+        for _ in range(checkpoints):
+            replica.commit(replica.history._with_checkpoint(replica.identity, replica.history.depth + 1))
+            await group.add(ann.id, "owner")  # changes nothing, but stores and announces the checkpoint
+
+    left, right = ["host1"], ["host2", "host4"]
+    (right if is_heard_by_owner else left).append("host3")
+    with ExitStack() as away:
+        with team.network.dropping(left, right), team.network.dropping(right, left):
+            if how == "revoked":
+                await group.revoke(token)
+            else:
+                await (group.add(ben.id, "member") if how == "demoted" else group.remove(ben.id))
+            await dan.groups.join(token)
+            await asyncio.sleep(3)
+            away.enter_context(team.network.cut("host4"))
+            receipt = await dan.team.send("unaware")
+            if not is_heard_by_owner:
+                await make_checkpoints()
+        await until(lambda: all(dan.id not in group.members for each in (ben, cat) for group in each.groups.all()))
+        if is_heard_by_owner:
+            await until(lambda: any(each.target == dan.id for each in replica.history.changes.values()))
+            await make_checkpoints()
+        await asyncio.sleep(30)
+        assert cat.team._replica.history.generation == replica.history.generation
+        assert set(receipt.status.values()) == {"pending"}
+    return receipt
+
+
+@pytest.mark.parametrize("how", ["revoked", "demoted", "removed"])
+@pytest.mark.parametrize("checkpoints", [0, 1, 2])
+@simulated
+async def test_a_peer_learns_that_its_admission_was_overruled(team, how, checkpoints):
+    *_, dan = everybody = [await start(team, number, keeps=True) for number in range(1, 5)]
+    receipt = await overrule(team, everybody, how, checkpoints=checkpoints, is_heard_by_owner=True)
+    await until(lambda: not dan.groups.all())
+    assert list(receipt.status.values()) == ["failed"] * 3
+    assert not any(each.got for each in everybody)
+
+
+@simulated
+async def test_an_overruled_peer_learns_of_it_from_a_stored_checkpoint_and_can_join_again(team):
+    ann, ben, cat, dan = everybody = [await start(team, number, keeps=True) for number in range(1, 5)]
+    addresses = {each: each.node.addresses[0] for each in everybody}
+    await overrule(team, everybody, "removed", checkpoints=2, is_heard_by_owner=True)
+    with team.network.cut("host4"):
+        await ben.stop()
+        ann, cat, dan = [await team.restart(each, listen=addresses[each]) for each in (ann, cat, dan)]
+        assert dan.groups.get_stats()["backlog_bytes"]
+    await until(lambda: not dan.groups.all())
+    assert not dan.groups.get_stats()["backlog_bytes"]
+    await dan.groups.join(ann.team.invite())
+    assert await delivered(await dan.team.send("back")) == {ann.id, cat.id}
 
 
 def make_distant(monkeypatch, member):
