@@ -389,8 +389,11 @@ class History:
             past |= self.changes[each].past if each in self.changes else 0
         return past
 
-    def missing(self, peer: str, generation: bytes, heads: Iterable[bytes]) -> list[bytes]:
-        """Return the records that a peer with these heads lacks; for a former member, no change after its removal."""
+    def missing(self, peer: str, generation: bytes, heads: Iterable[bytes], *, was_listed: bool = False) -> list[bytes]:
+        """Return the records that a peer with these heads lacks; for a former member, no change after its removal.
+
+        `was_listed` means that the peer is no stranger, although this history may have no trace of it.
+        """
         if generation > self.generation:
             return []
         start = [] if generation == self.generation else self._start()
@@ -401,7 +404,10 @@ class History:
             return []
         if (latest := self.view.latest.get(peer)) is None:
             if all(change.target != peer for change in self.changes.values()):
-                return start if peer in self.root.barred else []
+                if peer in self.root.barred:
+                    return start
+                if not was_listed:
+                    return []
         elif latest.role is None:
             wanted &= sum(each.bit for each in self.changes.values() if each is latest or not each.past & latest.bit)
         return [*start, *(change.record for change in self.changes.values() if change.bit & wanted)]

@@ -65,6 +65,7 @@ class Replica:
         self.inboxes: dict[str, Inbox] = {}
         self._run = randomness.token(16)
         self._peers: dict[str, _Peer] = defaultdict(_Peer)
+        self._overruled: set[str] = set()  # peers that have vanished from the list in this run, without a removal
         self._generation = b""  # this and `_heads` identify the history that `_update` last applied
         self._heads: list[bytes] = []
         self._update()
@@ -124,6 +125,7 @@ class Replica:
         self._generation = self.history.generation  # a late change can be the head before and after a checkpoint
         view = self.history.view
         self._heads = self.history.heads
+        self._overruled |= self.roles.keys() - view.latest.keys()
         self.roles = view.roles
         if self.me in self.roles:
             recipients = [peer for peer in self.roles if peer != self.me]
@@ -134,6 +136,10 @@ class Replica:
         epoch = records.epoch_of(self._generation, self._heads, self.roles)
         self.log.begin_epoch(epoch, self.history.depth, recipients)
         self.copies.members = {peer: view.latest[peer].since for peer in recipients if self.me in self.roles}
+
+    def _missing(self, peer: str, generation: bytes, heads: list[bytes]) -> list[bytes]:
+        """Return the records to show to a peer, even if its overruled admission was dropped from the history."""
+        return self.history.missing(peer, generation, heads, was_listed=peer in self._overruled)
 
     # -- sending requests
 
@@ -153,7 +159,7 @@ class Replica:
             group=self.history.id,
             generation=self.history.generation,
             heads=self._heads,
-            changes=[] if state.heads is None else self.history.missing(peer, state.generation, state.heads),
+            changes=[] if state.heads is None else self._missing(peer, state.generation, state.heads),
             run=state.run,
             stream=pieces[0][0].stream if sent else stream,
             progress=self.progress if state.progress != self.progress and peer in self.roles else b"",
@@ -243,7 +249,7 @@ class Replica:
             in_sync=in_sync,
             generation=history.generation,
             heads=self._heads,
-            changes=history.missing(peer, request.generation, request.heads) if tells else [],
+            changes=self._missing(peer, request.generation, request.heads) if tells else [],
             back_dated=back_dated,
             position=inbox.positions.get(request.stream, 0),
             next_piece=len(inbox.parts),

@@ -248,10 +248,11 @@ async def overrule(team, everybody, how, *, checkpoints, is_heard_by_owner):
 
 @pytest.mark.parametrize("how", ["revoked", "demoted", "removed"])
 @pytest.mark.parametrize("checkpoints", [0, 1, 2])
+@pytest.mark.parametrize("is_heard_by_owner", [True, False])
 @simulated
-async def test_a_peer_learns_that_its_admission_was_overruled(team, how, checkpoints):
+async def test_a_peer_learns_that_its_admission_was_overruled(team, how, checkpoints, is_heard_by_owner):
     *_, dan = everybody = [await start(team, number, keeps=True) for number in range(1, 5)]
-    receipt = await overrule(team, everybody, how, checkpoints=checkpoints, is_heard_by_owner=True)
+    receipt = await overrule(team, everybody, how, checkpoints=checkpoints, is_heard_by_owner=is_heard_by_owner)
     await until(lambda: not dan.groups.all())
     assert list(receipt.status.values()) == ["failed"] * 3
     assert not any(each.got for each in everybody)
