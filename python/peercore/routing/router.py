@@ -273,9 +273,9 @@ class MessageRouter(_core.MessageRouter):
     async def call(self, message: dict[str, Any], *, capability: str) -> Any:
         """Send a message to one agent with a capability, and return the agent's reply.
 
-        The agent is chosen as for an ``ANYCAST``. If it certainly did not take the message, the router tries another,
-        until it has tried them all or two had no free connection. The message is not checked for duplicates, and
-        ``compat`` has no effect.
+        The agent is chosen as for an ``ANYCAST``. If it certainly did not take the message, the router tries another.
+        It gives up when no agent is left, or when two have had no free connection. The message is not checked for
+        duplicates, and ``compat`` has no effect.
 
         Returns
         -------
