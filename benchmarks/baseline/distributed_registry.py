@@ -15,7 +15,7 @@ import logging
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from enum import Enum
 from typing import Any, Dict, List, Optional, Tuple  # noqa: UP035  # v1.2's annotations
 
@@ -126,12 +126,12 @@ class RegistryEntry:
     def is_expired(self, timeout_sec: int = 120) -> bool:
         if self.status == EntryStatus.TOMBSTONE:
             return False
-        return (datetime.now(timezone.utc) - self.last_heartbeat).total_seconds() > timeout_sec
+        return (datetime.now(UTC) - self.last_heartbeat).total_seconds() > timeout_sec
 
     def is_alive(self, timeout_sec: int = 60) -> bool:
         if self.status == EntryStatus.TOMBSTONE:
             return False
-        return (datetime.now(timezone.utc) - self.last_heartbeat).total_seconds() < timeout_sec
+        return (datetime.now(UTC) - self.last_heartbeat).total_seconds() < timeout_sec
 
     def merge(self, other: RegistryEntry) -> RegistryEntry:
         """Return the winner of the two; with three of them it depends on the order."""
@@ -187,7 +187,7 @@ class DistributedRegistry:
     ) -> RegistryEntry:
         """Store an agent of this node; return what is stored, which may be another node's."""
         async with self._lock:
-            now = datetime.now(timezone.utc)
+            now = datetime.now(UTC)
             self._local_version += 1
             self._vector_clock = self._vector_clock.increment(self.node_id)
             entry = RegistryEntry(
@@ -215,7 +215,7 @@ class DistributedRegistry:
         entry = self._entries.get(entity_id)
         if entry is None:
             return False
-        entry.last_heartbeat = datetime.now(timezone.utc)
+        entry.last_heartbeat = datetime.now(UTC)
         entry.version += 1
         if self.local_registry:
             self.local_registry.heartbeat(entity_id)

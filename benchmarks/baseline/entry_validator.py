@@ -14,7 +14,7 @@ import logging
 import time
 from collections import OrderedDict
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, Dict, List, Optional, Set, Tuple  # noqa: UP035  # v1.2's annotations
 
 try:
@@ -196,7 +196,7 @@ def create_signed_entry(
     private_key = key_manager.get_private_key(entity_id)
     if private_key is None:
         private_key, _ = key_manager.generate_keypair(entity_id)
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     entry = RegistryEntry(entity_id, entity_name, endpoint, capabilities, now, now, version=1, node_id=node_id)
     return validator.sign_entry(entry, private_key)
 

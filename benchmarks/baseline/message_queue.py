@@ -15,7 +15,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any, Optional
 
 logger = logging.getLogger(__name__)
@@ -34,7 +34,7 @@ class QueuedMessage:
     message_type: str
     payload: dict
     retry_count: int = 0
-    created_at: datetime = field(default_factory=lambda: datetime.now(timezone.utc))
+    created_at: datetime = field(default_factory=lambda: datetime.now(UTC))
     next_retry_at: Optional[datetime] = None  # noqa: UP045  # v1.2's annotation
 
 
@@ -112,7 +112,7 @@ class MessageQueue:
 
     async def _process_queue(self, send_func: SendFunc) -> Optional[float]:  # noqa: UP045
         """Send every due message, one by one; return when the first of those not due yet is (epoch seconds)."""
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         due, next_retry = [], None
         async with self._lock:
             for _ in range(len(self._queue)):
@@ -144,6 +144,6 @@ class MessageQueue:
             logger.warning("Message to %s discarded after %d attempts", message.target_id, message.retry_count)
             return
         delay_s = self.backoff.get_delay(message.retry_count)
-        message.next_retry_at = datetime.now(timezone.utc) + timedelta(seconds=delay_s)
+        message.next_retry_at = datetime.now(UTC) + timedelta(seconds=delay_s)
         async with self._lock:
             self._queue.append(message)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from enum import Enum
 from typing import Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
 
@@ -67,7 +67,7 @@ class MessageRouter:
         message_id = message.get("msg_id") or message.get("nonce") or f"msg_{time.time()}"
         if message_id in self._sent_messages:
             return _refused(message_id, "Duplicate message")
-        self._sent_messages[message_id] = datetime.now(timezone.utc)
+        self._sent_messages[message_id] = datetime.now(UTC)
         if strategy == RoutingStrategy.DIRECT:
             return await self._route_direct(message, target)
         if strategy == RoutingStrategy.BROADCAST:
@@ -83,12 +83,10 @@ class MessageRouter:
         if not target:
             return _refused(message_id, "Target required for direct routing")
         if not self.peer_service:
-            return RoutingResult(
-                False, message_id, [], [target], datetime.now(timezone.utc), ["PeerService not available"]
-            )
+            return RoutingResult(False, message_id, [], [target], datetime.now(UTC), ["PeerService not available"])
         if await self.peer_service.send_message(target, message.get("msg_type", "message"), message):
-            return RoutingResult(True, message_id, [target], [], datetime.now(timezone.utc), [])
-        return RoutingResult(False, message_id, [], [target], datetime.now(timezone.utc), ["Send failed"])
+            return RoutingResult(True, message_id, [target], [], datetime.now(UTC), [])
+        return RoutingResult(False, message_id, [], [target], datetime.now(UTC), ["Send failed"])
 
     async def _route_broadcast(self, message: dict[str, Any]) -> RoutingResult:
         message_id = message.get("msg_id", "unknown")
@@ -98,7 +96,7 @@ class MessageRouter:
         recipients = [peer for peer, success in answers.items() if success]
         failed = [peer for peer, success in answers.items() if not success]
         errors = [] if recipients else ["All sends failed"]
-        return RoutingResult(bool(recipients), message_id, recipients, failed, datetime.now(timezone.utc), errors)
+        return RoutingResult(bool(recipients), message_id, recipients, failed, datetime.now(UTC), errors)
 
     async def _route_multicast(self, message: dict[str, Any], capability: str | None) -> RoutingResult:
         message_id = message.get("msg_id", "unknown")
@@ -109,7 +107,7 @@ class MessageRouter:
             return _refused(message_id, f"No agents found with capability: {capability}")
         if not self.peer_service:
             failed = [agent.entity_id for agent in agents]
-            return RoutingResult(False, message_id, [], failed, datetime.now(timezone.utc), [])
+            return RoutingResult(False, message_id, [], failed, datetime.now(UTC), [])
         recipients, failed, errors = [], [], []
         for agent in agents:
             if await self.peer_service.send_message(agent.entity_id, message.get("msg_type", "message"), message):
@@ -117,7 +115,7 @@ class MessageRouter:
             else:
                 failed.append(agent.entity_id)
                 errors.append(f"Failed to send to {agent.entity_id}")
-        return RoutingResult(bool(recipients), message_id, recipients, failed, datetime.now(timezone.utc), errors)
+        return RoutingResult(bool(recipients), message_id, recipients, failed, datetime.now(UTC), errors)
 
     async def _route_anycast(
         self, message: dict[str, Any], target: str | None, capability: str | None
@@ -134,7 +132,7 @@ class MessageRouter:
         self._routing_table[destination] = {
             "next_hop": next_hop,
             "metric": metric,
-            "updated_at": datetime.now(timezone.utc).isoformat(),
+            "updated_at": datetime.now(UTC).isoformat(),
         }
 
     def get_routing_table(self) -> Dict[str, Any]:  # noqa: UP006
@@ -149,7 +147,7 @@ class MessageRouter:
 
 
 def _refused(message_id: str, error: str) -> RoutingResult:
-    return RoutingResult(False, message_id, [], [], datetime.now(timezone.utc), [error])
+    return RoutingResult(False, message_id, [], [], datetime.now(UTC), [error])
 
 
 _router: Optional[MessageRouter] = None  # noqa: UP045

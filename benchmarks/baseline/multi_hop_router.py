@@ -18,7 +18,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from enum import Enum
 from pathlib import Path
 from typing import Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
@@ -78,7 +78,7 @@ class QueuedMessage:
     confirmation_received_at: Optional[datetime] = None  # noqa: UP045
 
     def is_expired(self) -> bool:
-        return datetime.now(timezone.utc) > self.expires_at
+        return datetime.now(UTC) > self.expires_at
 
     def should_retry(self) -> bool:
         return self.status != MessageStatus.DELIVERED and self.retry_count < self.max_retries and not self.is_expired()
@@ -144,7 +144,7 @@ class MultiHopRouter:
         known = self._routing_table.get(destination)
         if known is None or metric < known.metric:
             self._routing_table[destination] = RoutingEntry(
-                destination, next_hop, metric, len(path), path, datetime.now(timezone.utc), is_direct
+                destination, next_hop, metric, len(path), path, datetime.now(UTC), is_direct
             )
 
     def remove_route(self, destination: str) -> None:
@@ -171,7 +171,7 @@ class MultiHopRouter:
             logger.warning("Message queue is full")
             return None
         message_id = self._generate_message_id(destination, payload)
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         self._message_queue[message_id] = QueuedMessage(
             message_id=message_id,
             original_sender=self.entity_id,
@@ -214,7 +214,7 @@ class MultiHopRouter:
         hop_count, max_hops = forward.get("hop_count", 0), forward.get("max_hops", 10)
         if hop_count >= max_hops or not self.get_route(destination):
             return True
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         self._message_queue[message_id] = QueuedMessage(  # type: ignore[index]
             message_id=message_id,  # type: ignore[arg-type]
             original_sender=forward.get("original_sender", sender),
@@ -269,7 +269,7 @@ class MultiHopRouter:
             self._stats["messages_failed"] += 1
             return False
         message.status = MessageStatus.FORWARDING
-        message.last_attempt = datetime.now(timezone.utc)
+        message.last_attempt = datetime.now(UTC)
         message.retry_count += 1
         sent = await self._send_to_peer(
             route.next_hop,
@@ -329,7 +329,7 @@ class MultiHopRouter:
         for message_id, message in list(self._message_queue.items()):
             if message.is_expired() or message.status in over:
                 del self._message_queue[message_id]
-        oldest = datetime.now(timezone.utc) - timedelta(seconds=_REMEMBERED_S)
+        oldest = datetime.now(UTC) - timedelta(seconds=_REMEMBERED_S)
         for message_id, at in list(self._forwarded_messages.items()):
             if at < oldest:
                 del self._forwarded_messages[message_id]

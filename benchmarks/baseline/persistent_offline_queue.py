@@ -20,7 +20,7 @@ import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from enum import Enum
 from pathlib import Path
 from typing import Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
@@ -150,7 +150,7 @@ class PersistentOfflineQueue:
         """Store a message; return its id. Raises TypeError when `payload` is no JSON, OverflowError for a huge ttl."""
         await self.initialize()
         message_id = str(uuid.uuid4())
-        expires_at = datetime.now(timezone.utc) + timedelta(hours=ttl_hours)
+        expires_at = datetime.now(UTC) + timedelta(hours=ttl_hours)
         row = (
             message_id,
             sender_id,
@@ -197,7 +197,7 @@ class PersistentOfflineQueue:
                 logger.warning("Message %s failed for good after %d attempts: %s", message_id, retry_count + 1, error)
                 return False
             delay_s = min(300, 2**retry_count)
-            next_retry_at = datetime.now(timezone.utc) + timedelta(seconds=delay_s)
+            next_retry_at = datetime.now(UTC) + timedelta(seconds=delay_s)
             await asyncio.to_thread(self._retry_later, message_id, retry_count + 1, next_retry_at)
             return True
 
@@ -307,7 +307,7 @@ class PersistentOfflineQueue:
         return [_message(row) for row in rows]
 
     def _delete_old(self, max_age_days: int) -> int:
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         with self._connection() as connection:
             expired = connection.execute(
                 "DELETE FROM messages WHERE status = 'pending' AND expires_at < ?", (_text(now),)
@@ -344,7 +344,7 @@ def _text(moment: datetime) -> str:
 
 
 def _now() -> str:
-    return _text(datetime.now(timezone.utc))
+    return _text(datetime.now(UTC))
 
 
 def _message(row: sqlite3.Row) -> QueuedMessage:

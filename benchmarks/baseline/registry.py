@@ -12,7 +12,7 @@ import copy
 import json
 import logging
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
 
@@ -35,7 +35,7 @@ class ServiceInfo:
 
     def is_alive(self, timeout_sec: int = 60) -> bool:
         """Tell whether the last heartbeat is recent: by the seconds part of its age, without the days."""
-        return (datetime.now(timezone.utc) - self.last_heartbeat).seconds < timeout_sec
+        return (datetime.now(UTC) - self.last_heartbeat).seconds < timeout_sec
 
     def to_dict(self) -> dict[str, Any]:
         return {
@@ -122,7 +122,7 @@ class ServiceRegistry:
         service = self._services.get(entity_id)
         if service is None:
             return False
-        service.last_heartbeat = datetime.now(timezone.utc)
+        service.last_heartbeat = datetime.now(UTC)
         return True
 
     async def heartbeat_async(self, entity_id: str) -> bool:
@@ -180,7 +180,7 @@ class ServiceRegistry:
     def force_save_sync(self) -> bool:
         document = {
             "services": [each.to_dict() for each in self._services.values()],
-            "saved_at": datetime.now(timezone.utc).isoformat(),
+            "saved_at": datetime.now(UTC).isoformat(),
             "count": len(self._services),
         }
         temporary = self.data_file.with_suffix(".tmp")
@@ -212,7 +212,7 @@ class ServiceRegistry:
     def _store(
         self, entity_id: str, name: str, endpoint: str, capabilities: list[str], solana_address: str | None
     ) -> None:
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         self._services[entity_id] = ServiceInfo(entity_id, name, endpoint, capabilities, now, now, solana_address)
 
     def _load(self) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
@@ -33,7 +33,7 @@ def frame_rows(bench: Bench) -> list[Row]:
     modules = {PEERCORE: binary_protocol}
     if installed("cbor2"):
         modules[theirs] = load_file(Path(__file__).parents[1] / "baseline" / "binary_protocol.py")
-    now, calls = datetime.now(timezone.utc), bench.scale.pick(1_000, 500)
+    now, calls = datetime.now(UTC), bench.scale.pick(1_000, 500)
     sides: dict[str, list[Side]] = {"encode": [], "decode": []}
     frames = set()
     for name, module in modules.items():

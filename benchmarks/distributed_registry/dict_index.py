@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 _EXPIRE_AFTER = timedelta(seconds=120)
@@ -38,6 +38,6 @@ class DictIndex:
 
     def find_by_capability(self, capability: str) -> list[Any]:
         """Return the entries that have the capability and have not expired."""
-        oldest = datetime.now(timezone.utc) - _EXPIRE_AFTER
+        oldest = datetime.now(UTC) - _EXPIRE_AFTER
         having = self._having.get(capability)
         return [] if having is None else [entry for entry in having.values() if entry.last_heartbeat >= oldest]

@@ -163,7 +163,7 @@ def _alike(ours: Any, theirs: Any) -> bool:
     if isinstance(theirs, dict):
         return isinstance(ours, dict) and ours.keys() >= theirs.keys()
     if isinstance(theirs, (list, tuple)):
-        return len(ours) == len(theirs) and all(map(_alike, ours, theirs))
+        return len(ours) == len(theirs) and all(map(_alike, ours, theirs, strict=False))
     if theirs is None or isinstance(theirs, int):
         return bool(ours == theirs)
     return type(ours).__name__ == type(theirs).__name__

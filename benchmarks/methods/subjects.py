@@ -6,7 +6,7 @@ import json
 import shutil
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
@@ -61,7 +61,7 @@ def _skills(number: int, skills: int = SKILLS) -> list[str]:
 
 def _write_agents(folder: Path, keys: Sequence[str], skills: int = SKILLS) -> str:
     """Make a registry's folder as v1.2 leaves it."""
-    now = datetime.now(timezone.utc).isoformat()
+    now = datetime.now(UTC).isoformat()
     common = {"registered_at": now, "last_heartbeat": now, "solana_address": None}
     agents = [
         {

@@ -57,7 +57,7 @@ def large_rows(bench: NodeBench) -> list[Row]:
             if library := ctypes.util.find_library("crypto"):
                 sides.append(Side(_CIPHER, _cipher(ctypes.CDLL(library))))
             samples = interleave(sides, *bench.scale.pick((9, 10), (1, 1)))
-    samples[_SLOWER] = list(map(max, samples[_SOCKET], samples.get(_CIPHER, samples[_SOCKET])))
+    samples[_SLOWER] = list(map(max, samples[_SOCKET], samples.get(_CIPHER, samples[_SOCKET]), strict=False))
     note = f"in {_MESSAGES} messages"
     return [
         compared("64 MB between processes, shared memory, one batch", _SLOWER, samples, unit="ms", note=note),

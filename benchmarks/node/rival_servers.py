@@ -62,7 +62,7 @@ async def serve_streams(host: str) -> None:
         try:
             while True:
                 writer.write(await reader.readexactly(BYTES))
-        except (OSError, EOFError):
+        except OSError, EOFError:
             writer.close()
 
     server = await asyncio.start_server(echo, "127.0.0.1", 0)

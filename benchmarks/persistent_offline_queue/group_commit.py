@@ -14,7 +14,7 @@ import json
 import sqlite3
 import threading
 from contextlib import closing
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any
@@ -55,7 +55,7 @@ class GroupCommitQueue:
     ) -> asyncio.Future[str]:
         """Store a message; the future holds its id once it is on disk."""
         future = self._loop.create_future()
-        expires_at = (datetime.now(timezone.utc) + timedelta(hours=ttl_hours)).isoformat(" ")
+        expires_at = (datetime.now(UTC) + timedelta(hours=ttl_hours)).isoformat(" ")
         row = (str(uuid4()), sender_id, recipient_id, message_type, json.dumps(payload), priority, expires_at)
         if not self._turn:
             self._loop.call_soon(self._hand_over)

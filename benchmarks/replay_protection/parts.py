@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from random import Random
 from time import thread_time_ns
 from types import SimpleNamespace
@@ -43,7 +43,7 @@ class Server:
         messages = []
         for number in range(self._count, self._count + count):
             now = START + number * WINDOW_S / NONCES
-            sent = datetime.fromtimestamp(now + self._random.uniform(-1, 1), timezone.utc)  # senders' clocks differ
+            sent = datetime.fromtimestamp(now + self._random.uniform(-1, 1), UTC)  # senders' clocks differ
             messages.append((now, self._random.randbytes(16).hex(), sent.isoformat()))
         self._count += count
         return messages

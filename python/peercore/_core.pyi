@@ -2,13 +2,13 @@
 
 import asyncio
 import enum
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Buffer, Callable, Coroutine, Generator, Iterable, Mapping, Sequence
 from contextvars import Context
 from datetime import datetime
 from types import CodeType, CoroutineType, FrameType, FunctionType, TracebackType
-from typing import Any, Generic, Literal, TypeAlias, TypeVar, final, overload
+from typing import Any, Literal, TypeVar, final, overload
 
-from typing_extensions import Buffer, disjoint_base
+from typing_extensions import disjoint_base
 
 __version__: str
 ASSERTIONS_ENABLED: bool
@@ -226,14 +226,14 @@ def plain_json(value: Any, compact: bool, /) -> str | None: ...
 _T = TypeVar("_T")
 _M = TypeVar("_M")  # a queue's class of messages
 _S = TypeVar("_S")  # and that of its statistics
-_Call: TypeAlias = tuple[asyncio.Future[_T], int]  # a LoopFuture, and the ticket for `withdraw_queue_call`
-_Factory: TypeAlias = MessageFactory[_M, Any]
-_Filter: TypeAlias = Mapping[str, object]
-_Generation: TypeAlias = list[str | None] | None  # created_at and expires_at
-_Records: TypeAlias = list[dict[str, Any]]
-_Deleted: TypeAlias = tuple[int, int, int | None]
+type _Call[_T] = tuple[asyncio.Future[_T], int]  # a LoopFuture, and the ticket for `withdraw_queue_call`
+type _Factory[_M] = MessageFactory[_M, Any]
+type _Filter = Mapping[str, object]
+type _Generation = list[str | None] | None  # created_at and expires_at
+type _Records = list[dict[str, Any]]
+type _Deleted = tuple[int, int, int | None]
 
-class MessageFactory(Generic[_M, _S]):
+class MessageFactory[M, S]:
     def __init__(
         self,
         message_type: type[_M],
@@ -289,8 +289,8 @@ class Lease:
     def batched(self) -> bool: ...
 
 # The fields of a `ClaimRequest` after `lease_s`.
-_ClaimPlan: TypeAlias = tuple[int, int, str, dict[str, bool], bool, list[str], dict[str, float]]
-_HandedOver: TypeAlias = list[tuple[Lease, Awaitable[Any] | BaseException | None, Context | None, float]]
+type _ClaimPlan = tuple[int, int, str, dict[str, bool], bool, list[str], dict[str, float]]
+type _HandedOver = list[tuple[Lease, Awaitable[Any] | BaseException | None, Context | None, float]]
 
 @final
 class Schedule:

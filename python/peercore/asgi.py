@@ -96,7 +96,7 @@ class MessageApplication(Application):
             return
         try:
             data = _core.read_json_body(body)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             await self._answer(send, 400, {"detail": "Not JSON"})
             return
         taken = await self.take(data)

@@ -11,7 +11,7 @@ import dataclasses
 import inspect
 import pickle
 import random
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -28,9 +28,9 @@ ZEROES = {"queued": 0, "sent": 0, "failed": 0, "discarded": 0}
 def test_queued_message_is_the_dataclass_of_v1_2(message_queue: Side) -> None:
     cls = message_queue.module.QueuedMessage
     assert tuple(field.name for field in dataclasses.fields(cls)) == FIELDS
-    before = datetime.now(timezone.utc)
+    before = datetime.now(UTC)
     one = cls("t", "m", {"n": 1})
-    assert before <= one.created_at <= datetime.now(timezone.utc)
+    assert before <= one.created_at <= datetime.now(UTC)
     assert (one.target_id, one.message_type, one.payload, one.retry_count, one.next_retry_at) == (
         "t",
         "m",
@@ -144,7 +144,7 @@ async def test_truthy_answers_are_successes(answer: Any, message_queue: Side) ->
 async def test_falsy_answers_and_exceptions_are_retried(answer: Any, message_queue: Side) -> None:
     queue = message_queue.queue()
     await queue.enqueue("t", "m", {"n": 0})
-    before = datetime.now(timezone.utc)
+    before = datetime.now(UTC)
     assert await queue._process_queue(Peer(answer)) is None
     (message,) = queue._queue
     assert message.retry_count == 1
@@ -173,7 +173,7 @@ def test_max_retries_is_the_number_of_attempts(max_retries: int, sends: int, mes
 
 async def test_a_message_with_a_date_waits_for_it(message_queue: Side) -> None:
     queue, peer = message_queue.queue(), Peer()
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     for number, hours in enumerate((2, -1, 1)):
         date = now + timedelta(hours=hours)
         queue._queue.append(message_queue.module.QueuedMessage(f"t{number}", "m", {"n": number}, next_retry_at=date))

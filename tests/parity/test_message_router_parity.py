@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -61,11 +61,11 @@ async def test_direct(message_router: Side, target: Any) -> None:
 
 async def test_time_of_a_result(message_router: Side) -> None:
     router = message_router.router(Peers("b"))
-    before = datetime.now(timezone.utc)
+    before = datetime.now(UTC)
     result = await router.route_message(MESSAGE, target="b")
     # A datetime has whole microseconds.
-    assert before - timedelta(microseconds=1) <= result.timestamp <= datetime.now(timezone.utc)
-    assert result.timestamp.tzinfo is timezone.utc
+    assert before - timedelta(microseconds=1) <= result.timestamp <= datetime.now(UTC)
+    assert result.timestamp.tzinfo is UTC
     assert result.timestamp is result.timestamp
 
 
@@ -130,7 +130,7 @@ async def test_duplicates(message_router: Side) -> None:
         assert fields_of(again) == (False, used, [], [], ["Duplicate message"])
     assert router.get_stats() == {"routing_table_size": 0, "sent_messages": 4, "peers": 1}
     assert list(router._sent_messages) == ["m", "n", 7, (1, 2)]
-    assert all(abs(datetime.now(timezone.utc) - when) < timedelta(seconds=5) for when in router._sent_messages.values())
+    assert all(abs(datetime.now(UTC) - when) < timedelta(seconds=5) for when in router._sent_messages.values())
 
 
 async def test_ids_that_are_no_keys(message_router: Side) -> None:

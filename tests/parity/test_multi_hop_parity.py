@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from dataclasses import asdict
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -65,7 +65,7 @@ def test_routes(multi_hop: Side) -> None:
     router.add_route("d", "d", 1, ["d"], is_direct=True)
     route = router.get_route("d")
     assert (route.next_hop, route.is_direct, type(route).__name__) == ("d", True, "RoutingEntry")
-    assert abs((datetime.now(timezone.utc) - route.last_updated).total_seconds()) < 60
+    assert abs((datetime.now(UTC) - route.last_updated).total_seconds()) < 60
     assert router.remove_route("d") is router.remove_route("d") is None
     assert router.get_route("d") is None
     assert stats(router)["routing_table_size"] == 0

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 from unittest import mock
 
@@ -96,7 +96,7 @@ def test_methods(registry: Side, name: str) -> None:
 
 
 async def test_register_local(registry: Side) -> None:
-    made, before, before_ms = registry.registry(), datetime.now(timezone.utc), now_ms()
+    made, before, before_ms = registry.registry(), datetime.now(UTC), now_ms()
     entry = await made.register_local("x", "X", "http://x", ["a", "b"])
     assert type(entry) is registry.distributed.RegistryEntry
     assert entry is made.get_entry("x") is made._entries["x"]
@@ -106,7 +106,7 @@ async def test_register_local(registry: Side) -> None:
         "http://x",
         ["a", "b"],
     ]
-    assert before <= entry.registered_at == entry.last_heartbeat <= datetime.now(timezone.utc)
+    assert before <= entry.registered_at == entry.last_heartbeat <= datetime.now(UTC)
     assert entry.registered_at.utcoffset().total_seconds() == 0
     assert (entry.version, entry.node_id, entry.signature) == (1, "here", None)
     assert entry.status is registry.distributed.EntryStatus.ACTIVE

@@ -12,7 +12,7 @@ import itertools
 import pickle
 import sys
 import weakref
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
 from unittest import mock
 
@@ -149,7 +149,7 @@ def test_entry_wire_form(registry: Side) -> None:
     assert [type(value) for value in made.values()] == [type(value) for value in WIRE.values()]
     assert over_the_wire(made) == WIRE
     assert fields_of(one)["hlc"] == (1767323045678, 2)
-    assert one.registered_at == datetime(2026, 1, 2, 3, 4, 5, 678900, tzinfo=timezone.utc)
+    assert one.registered_at == datetime(2026, 1, 2, 3, 4, 5, 678900, tzinfo=UTC)
     assert one.status is registry.distributed.EntryStatus.TOMBSTONE
     made["vector_clock"]["node-a"] = 0
     assert one.vector_clock.clocks["node-a"] == 7
@@ -202,7 +202,7 @@ def test_entry_times_with_a_z(registry: Side, text: str) -> None:
             registry.distributed.RegistryEntry.from_dict(data)
     else:
         found = registry.distributed.RegistryEntry.from_dict(data).registered_at
-        assert found.replace(microsecond=0) == datetime(2026, 1, 2, 3, 4, 5, tzinfo=timezone.utc)
+        assert found.replace(microsecond=0) == datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 
 
 def test_entry_expiry_and_life(registry: Side) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import json
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -51,7 +51,7 @@ def document(made: Any) -> dict[str, Any]:
 
 def info(registry: Side, **fields: Any) -> Any:
     values = {"entity_id": "x", "entity_name": "X", "endpoint": "http://x", "capabilities": ["cap"]}
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     return registry.local.ServiceInfo(**{**values, "registered_at": now, "last_heartbeat": now, **fields})
 
 
@@ -131,13 +131,13 @@ def test_methods(registry: Side, name: str) -> None:
 
 
 def test_register_and_find(registry: Side) -> None:
-    made, before = registry.service_registry(), datetime.now(timezone.utc)
+    made, before = registry.service_registry(), datetime.now(UTC)
     assert made.register("x", "X", "http://x", ["a", "b"]) is True
     assert made.register(entity_id="y", name="Y", endpoint="e", capabilities=["b"], solana_address="s") is True
     one = made.find_by_id("x")
     assert type(one) is registry.local.ServiceInfo
     assert (one.entity_name, one.endpoint, one.capabilities, one.solana_address) == ("X", "http://x", ["a", "b"], None)
-    assert before <= one.registered_at == one.last_heartbeat <= datetime.now(timezone.utc)
+    assert before <= one.registered_at == one.last_heartbeat <= datetime.now(UTC)
     assert made.find_by_id(entity_id="y").solana_address == "s"
     assert made.find_by_id("nobody") is None
     assert ids(made.find_by_capability("b")) == ids(made.list_all()) == ["x", "y"]
@@ -255,7 +255,7 @@ def test_file(registry: Side) -> None:
     assert found["services"] == [each.to_dict() for each in made.list_all()]
     assert [list(each) for each in found["services"]] == [list(FIELDS)] * 2
     assert found["count"] == 2
-    assert abs((datetime.now(timezone.utc) - datetime.fromisoformat(found["saved_at"])).total_seconds()) < 60
+    assert abs((datetime.now(UTC) - datetime.fromisoformat(found["saved_at"])).total_seconds()) < 60
     assert text.rstrip("\n") == json.dumps(found, indent=2, ensure_ascii=False)
     assert "Ägent ✓" in text
 

@@ -26,7 +26,7 @@ async def ask(url: str, requests: int, timeout_s: float) -> Counter[str]:
                     seen[str(response.status)] += 1
                     if response.status == 200:
                         seen["right"] += (await response.json()) == {"token": f"t{token}"}
-            except (aiohttp.ClientError, asyncio.TimeoutError, json.JSONDecodeError) as error:
+            except (TimeoutError, aiohttp.ClientError, json.JSONDecodeError) as error:
                 seen[type(error).__name__] += 1
 
     async with aiohttp.ClientSession(timeout=limits) as session:

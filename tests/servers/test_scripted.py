@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import socket
 import threading
@@ -49,7 +48,7 @@ async def test_aiohttp_and_misbehaviours(misbehaviour: Misbehaviour) -> None:
         async with aiohttp.ClientSession() as session:
             try:
                 found: bytes | None = await fetch(session, server.url)
-            except (aiohttp.ClientError, asyncio.TimeoutError):
+            except TimeoutError, aiohttp.ClientError:
                 found = None
     if misbehaviour.answered is not None:
         assert found == (BODY if misbehaviour.answered else None)

@@ -95,7 +95,7 @@ class Process:
         answer.cancel()
         if self._process.returncode is None:
             self._process.send_signal(signal.SIGUSR1)  # its log then says where it stands
-            raise asyncio.TimeoutError(f"{self.name} does not answer to {order}; see {self._log}")
+            raise TimeoutError(f"{self.name} does not answer to {order}; see {self._log}")
         raise OSError(f"{self.name} ended by itself with {self._process.returncode}; see {self._log}")
 
     def signal(self, number: signal.Signals) -> None:
@@ -116,7 +116,7 @@ class Process:
         self._process.terminate()
         try:
             await asyncio.wait_for(self._process.wait(), _STOP_S)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             self._wrong(f"{self.name} does not end within {_STOP_S:g} s; see {self._log}")
             self._process.send_signal(signal.SIGUSR1)
             await asyncio.sleep(1)

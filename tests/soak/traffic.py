@@ -131,7 +131,7 @@ class Traffic:
             answer = await self._agent.node.request(self._agent.id_of(peer), TALK, message)
         except _NOT_TAKEN:
             return REFUSED
-        except (NodeError, asyncio.TimeoutError):
+        except TimeoutError, NodeError:
             return UNSURE
         return self._answered("request", message, answer)
 
@@ -164,7 +164,7 @@ class Traffic:
             answer = await self._agent.pool.request_full(peer, "POST", f"/{TALK}", json=message)
         except CircuitBreakerOpenError:
             return REFUSED
-        except (ClientError, asyncio.TimeoutError):
+        except TimeoutError, ClientError:
             return UNSURE
         if answer.status == _LIMITED:
             if not int(answer.headers["retry-after"]) >= 1:
@@ -197,9 +197,9 @@ class Traffic:
         assert self._agent.member.mail is not None
         try:
             await self._agent.member.mail.send(self._agent.id_of(peer), TALK, message)
-        except (MailboxFull, UnknownRecipient):
+        except MailboxFull, UnknownRecipient:
             return REFUSED
-        except (NodeError, asyncio.TimeoutError):
+        except TimeoutError, NodeError:
             return UNSURE
         return ACCEPTED
 

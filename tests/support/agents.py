@@ -3,7 +3,7 @@
 import asyncio
 import json
 import os
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from peercore.base import atomic_file
@@ -26,12 +26,12 @@ class Clock:
 
 def at(seconds):
     """Return the time so many seconds after `NOW`."""
-    return datetime.fromtimestamp(NOW, timezone.utc) + timedelta(seconds=seconds)
+    return datetime.fromtimestamp(NOW, UTC) + timedelta(seconds=seconds)
 
 
 def ago(**age):
     """Return the time that lies so far back."""
-    return datetime.now(timezone.utc) - timedelta(**age)
+    return datetime.now(UTC) - timedelta(**age)
 
 
 def made(folder, *ids, auto_save=True, **options):

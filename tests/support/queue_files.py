@@ -4,7 +4,7 @@ import contextlib
 import os
 import sqlite3
 import uuid
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 TIMEOUT_S = 60  # a safety net; every wait ends on a condition
 NOW = 1_800_000_000.0  # 2027-01-15 08:00:00 UTC
@@ -50,17 +50,17 @@ class WallClock:
 
 def text_of(epoch_s):
     """The time as v1.2's adapter writes it."""
-    return datetime.fromtimestamp(epoch_s, timezone.utc).isoformat(" ")
+    return datetime.fromtimestamp(epoch_s, UTC).isoformat(" ")
 
 
 def created_text_of(epoch_s):
     """The time as CURRENT_TIMESTAMP writes it."""
-    return datetime.fromtimestamp(epoch_s, timezone.utc).strftime("%Y-%m-%d %H:%M:%S")
+    return datetime.fromtimestamp(epoch_s, UTC).strftime("%Y-%m-%d %H:%M:%S")
 
 
 def moment(epoch_s):
     """The time as an aware datetime."""
-    return datetime.fromtimestamp(epoch_s, timezone.utc)
+    return datetime.fromtimestamp(epoch_s, UTC)
 
 
 def execute(path, sql, *parameters):

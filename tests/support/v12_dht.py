@@ -3,7 +3,7 @@ before it stores. It shares no code with ours, and has aiohttp's default limits.
 """
 
 import os
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import aiohttp
 from aiohttp import web
@@ -16,7 +16,7 @@ async def request(port, route, host="127.0.0.1", /, **query):
 
 
 def _now():
-    return datetime.now(timezone.utc).replace(tzinfo=None).isoformat()
+    return datetime.now(UTC).replace(tzinfo=None).isoformat()
 
 
 class OldNode:

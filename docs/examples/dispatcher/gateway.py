@@ -1,6 +1,5 @@
 """Passes each tenant's jobs to the least busy agent, and queues them while no agent is up."""
 
-import asyncio
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -62,7 +61,7 @@ async def submit(job: Job, tenant: Annotated[str, Header(alias="X-Tenant")]) -> 
         return await handle(tenant, job.model_dump())
     except (RateLimitExceeded, QueueFull) as error:
         raise HTTPException(429, "too many jobs are waiting") from error
-    except (ClientError, asyncio.TimeoutError) as error:
+    except (TimeoutError, ClientError) as error:
         logger.warning("A job of %r failed: %r", tenant, error)
         raise HTTPException(502, "the agent failed, and may have run the job") from error
 

@@ -89,7 +89,7 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
 app = FastAPI(lifespan=lifespan)
 
 
-async def get_or_404(session: AsyncSession, table: type[Row], row_id: int) -> Row:
+async def get_or_404[Row](session: AsyncSession, table: type[Row], row_id: int) -> Row:
     if (row := await session.get(table, row_id)) is None:
         raise HTTPException(404)
     return row

@@ -7,7 +7,6 @@ clients. The SDK is optional, so `Host`, `P2PNode` and `Mesh` import this module
 
 from __future__ import annotations
 
-import asyncio
 import copy
 import dataclasses
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -203,7 +202,7 @@ class _Transport(JsonRpcTransport):
 
     async def _send_stream_request(
         self, rpc_request_payload: dict[str, Any], context: ClientCallContext | None = None
-    ) -> AsyncGenerator[types.StreamResponse, None]:
+    ) -> AsyncGenerator[types.StreamResponse]:
         try:
             stream = await _with_timeout(self._open_session(self._target), context)
         except RpcError as error:
@@ -241,7 +240,7 @@ async def _with_timeout(work: Awaitable[Any], context: ClientCallContext | None)
         return await work
     try:
         return await wait_for(work, context.timeout)
-    except asyncio.TimeoutError:
+    except TimeoutError:
         raise A2AClientTimeoutError(f"no response within {context.timeout:g} s") from None
 
 
@@ -250,7 +249,7 @@ async def card_of(call: _Call, target: str) -> types.AgentCard:
     response = await call(target, _GET_CARD, None)
     try:
         card: types.AgentCard = ParseDict(response["result"], types.AgentCard(), ignore_unknown_fields=True)
-    except (KeyError, TypeError, ParseError):
+    except KeyError, TypeError, ParseError:
         reason = response["error"]["message"] if "error" in response else "the response is not a card"
         raise A2AClientError(f"{target} returned no A2A card: {reason}") from None
     return card

@@ -207,7 +207,7 @@ class FunctionAgent(Agent):
                 f"the agent {self.name!r} has returned a {type(items).__name__}, not a stream: use `call`"
             )
 
-    async def _as_async_generator(self, items: Generator[Any, None, object]) -> AsyncGenerator[Any, None]:
+    async def _as_async_generator(self, items: Generator[Any, None, object]) -> AsyncGenerator[Any]:
         with closing(items):
             while (item := self._next(items, _END)) is not _END:
                 yield item

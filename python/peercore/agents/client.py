@@ -315,7 +315,7 @@ class Client(Protocol):
         try:
             if response[0] == rpc.RESULT and type(response) is list:  # the common case, without the checks below
                 return rpc.decode_body(response[1])
-        except (TypeError, ValueError, LookupError):
+        except TypeError, ValueError, LookupError:
             pass
 
         try:

@@ -67,7 +67,7 @@ class Writer:
         self._changed = asyncio.Event()
         self._failure: str | None = None
 
-    async def run(self, items: AsyncGenerator[Any, None], shares_frames: bool) -> None:
+    async def run(self, items: AsyncGenerator[Any], shares_frames: bool) -> None:
         """Send all items, and wait until they have arrived. Then raise the generator's error, if any.
 
         With `shares_frames`, items that are yielded in quick succession are batched into one frame.
@@ -98,7 +98,7 @@ class Writer:
         self._end_acknowledged |= kind == END
         self._changed.set()
 
-    async def _pump(self, items: AsyncGenerator[Any, None], shares_frames: bool, call: object) -> None:
+    async def _pump(self, items: AsyncGenerator[Any], shares_frames: bool, call: object) -> None:
         """Run the generator, and send its items. `call` is the task that awaits this one."""
         work_for(call)
         encode: Callable[[Any], bytes] = cbor.encode
@@ -114,7 +114,7 @@ class Writer:
                         if room >= 0:
                             batch.append(data)
                             continue
-                    except (TypeError, ValueError):
+                    except TypeError, ValueError:
                         encode = encode_item  # the item may be a model; `_begin_frame` reports other causes
 
                 self._flush()
@@ -237,7 +237,7 @@ class Reader:
                 self._post(0, END, None)
         self._changed.set()
 
-    async def read(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> AsyncGenerator[Any, None]:
+    async def read(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> AsyncGenerator[Any]:
         """Make the call, and yield its items. Raises RpcError."""
         task = self._context.run(asyncio.create_task, call())
         task.add_done_callback(_ignore_exception)
@@ -342,7 +342,7 @@ class _Iteration(AsyncIterator[Any]):
     A closed generator raises StopAsyncIteration, so a truncated stream would otherwise look complete.
     """
 
-    def __init__(self, reader: Reader, generator: AsyncGenerator[Any, None]) -> None:
+    def __init__(self, reader: Reader, generator: AsyncGenerator[Any]) -> None:
         self._reader = reader
         self._next = generator.__anext__
         self.aclose = generator.aclose

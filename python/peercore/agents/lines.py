@@ -135,7 +135,7 @@ def _response_in(text: str) -> dict[str, Any] | None:
             continue
         try:
             value, end = _read_value(text, start)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             if _MESSAGE_START.match(text, start):  # nor is a part of a damaged message
                 return None
             continue

@@ -205,7 +205,7 @@ class Process(asyncio.SubprocessProtocol):
         """Signal the process group, and return whether that succeeded. Signal 0 only checks that the group exists."""
         try:
             os.killpg(self._transport.get_pid(), number)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             return False
         return True
 

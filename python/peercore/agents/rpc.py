@@ -280,7 +280,7 @@ def salvage(data: bytes) -> dict[str, Any]:
     """Return what can be read of a damaged message, so that whoever waits for its id can get a response."""
     try:
         message = json.loads(data.decode(errors="replace"), strict=False)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return message if isinstance(message, dict) else {}
 
@@ -351,7 +351,7 @@ def unpack(response: Any, node_id: str) -> Any:
         if type(response) is list and type(status) is int and status > STOPPING:
             raise NotUnderstood(f"the node {node_id} sent a response of the unknown kind {status}: upgrade peercore")
         value = decode_body(body)
-    except (TypeError, ValueError, LookupError):
+    except TypeError, ValueError, LookupError:
         status = value = None
 
     if status == RESULT:

@@ -108,7 +108,7 @@ class StdioAgent(Agent):
         shared = self._shared
         try:
             client = await self._connect(handshake, _ROOM_WAIT_S + 2 * self._start_duration_s)
-        except (OSError, RpcError):
+        except OSError, RpcError:
             return None
         self._allows_second_process = shared is not None and shared.process.ending is None
         return client

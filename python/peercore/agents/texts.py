@@ -80,6 +80,6 @@ def unpack(body: bytes) -> Any:
             if container[key] is not None:
                 raise ValueError("the position of a string attached to the JSON already has a value")
             container[key] = str(text, "utf-8")
-    except (TypeError, LookupError):
+    except TypeError, LookupError:
         raise ValueError("the strings attached to the JSON are malformed") from None
     return root[0]

@@ -16,7 +16,7 @@ _Owner = TypeVar("_Owner")
 _resets: dict[int, tuple[ref[Any], Callable[[Any], object]]] = {}
 
 
-def reset_after_fork(owner: _Owner, reset: Callable[[_Owner], object]) -> None:
+def reset_after_fork[Owner](owner: _Owner, reset: Callable[[_Owner], object]) -> None:
     """Have a forked child call `reset(owner)` while `owner` is alive. Each owner can have one such function.
 
     `reset` must not refer to `owner`, as a bound method does, or it would keep the owner alive.

@@ -15,7 +15,7 @@ _Self = TypeVar("_Self", bound=_Service)
 
 
 # These are functions, because a mixin class could conflict with users' base classes and with the native ones.
-async def enter(self: _Self) -> _Self:
+async def enter[Self: _Service](self: _Self) -> _Self:
     """Start the service and return it. A class assigns this function to `__aenter__`."""
     await self.start()
     return self

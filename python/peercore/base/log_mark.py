@@ -41,7 +41,7 @@ def check_log(database: Path) -> None:
         # The mark is read again, since another process may be opening the database.
         if _number_in(database) == number or mark.read_bytes() != content:
             return
-    except (OSError, struct.error, sqlite3.Error):
+    except OSError, struct.error, sqlite3.Error:
         return
     raise OSError(
         f"{log} is the write-ahead log of another copy of {database.name}, "

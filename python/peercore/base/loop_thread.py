@@ -168,7 +168,7 @@ class LoopThread:
             while self._is_serving:
                 try:
                     self._loop.run_forever()
-                except (SystemExit, KeyboardInterrupt):  # on this thread neither can end the program
+                except SystemExit, KeyboardInterrupt:  # on this thread neither can end the program
                     logger.exception("An agent or a handler has tried to exit; the mesh keeps running")
             self._loop.run_until_complete(_end_tasks())
         except RuntimeError as error:  # as under gevent, where all loops share one thread

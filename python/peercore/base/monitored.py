@@ -16,7 +16,7 @@ COLLECTOR = "PEERCORE_METRICS_COLLECTOR"
 _Class = TypeVar("_Class", bound=type[Any])
 
 
-def monitored(component: _Class) -> _Class:
+def monitored[Class: type[Any]](component: _Class) -> _Class:
     """Decorate a class so that its instances report their metrics under ``run --metrics``."""
     if collector := os.environ.get(COLLECTOR):
         construct = component.__init__

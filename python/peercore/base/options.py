@@ -13,9 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 # ``**options: Unpack[SomeTypedDict]`` lets type checkers check options too. The name must also exist at run time, or
 # `typing.get_type_hints` would fail, but typing_extensions is not a dependency.
-if TYPE_CHECKING:
-    from typing_extensions import Unpack as Unpack
-elif sys.version_info >= (3, 11):
+if TYPE_CHECKING or sys.version_info >= (3, 11):
     from typing import Unpack as Unpack
 else:
 
@@ -51,7 +49,7 @@ def check_seconds(name: str, value: object, *, allow_zero: bool = False, allow_i
     return float(value)
 
 
-def check_choice(name: str, value: _Choice, choices: Collection[_Choice]) -> _Choice:
+def check_choice[Choice](name: str, value: _Choice, choices: Collection[_Choice]) -> _Choice:
     """Return `value`. Raises ValueError unless it is one of `choices`."""
     if value not in tuple(choices):  # a set would raise TypeError for a value that cannot be hashed
         raise ValueError(f"{name} must be one of {', '.join(map(repr, choices))}, got {value!r}")
@@ -71,7 +69,7 @@ def read_number(name: str, value: Any, low: float = -math.inf, high: float = mat
         number = float(value)
     except TypeError:
         raise TypeError(f"{name} must be a number, not {value!r}") from None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(f"{name} must be a number without a unit, not {value!r}") from None
     if not low <= number <= high:
         bounds = f"at least {low:g}" if high == math.inf else f"from {low:g} to {high:g}"

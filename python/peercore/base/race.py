@@ -17,7 +17,7 @@ _Candidate = TypeVar("_Candidate")
 _Result = TypeVar("_Result")
 
 
-async def first_success(
+async def first_success[Candidate, Result](
     candidates: Iterable[_Candidate],
     attempt: Callable[[_Candidate], Coroutine[Any, Any, _Result | None]],
     head_start_s: float,

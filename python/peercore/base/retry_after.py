@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import timezone
+from datetime import UTC
 
 
 def parse_retry_after(value: str, now: float) -> float:
@@ -17,6 +17,6 @@ def parse_retry_after(value: str, now: float) -> float:
 
     try:
         date = parsedate_to_datetime(value)
-    except (ValueError, OverflowError, IndexError):
+    except ValueError, OverflowError, IndexError:
         return 0.0
-    return max(date.replace(tzinfo=date.tzinfo or timezone.utc).timestamp() - now, 0.0)
+    return max(date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now, 0.0)

@@ -43,7 +43,7 @@ if sys.version_info >= (3, 12):
     wait_for = asyncio.wait_for
 else:
 
-    async def wait_for(work: Awaitable[_Result], timeout: float | None) -> _Result:
+    async def wait_for[Result](work: Awaitable[_Result], timeout: float | None) -> _Result:
         """Do what `asyncio.wait_for` does.
 
         Before CPython 3.12 that one loses its caller's cancellation when `work` ends in the same iteration of the
@@ -58,10 +58,10 @@ else:
         if not task.done():
             await _end(task)
             if task.cancelled():
-                raise asyncio.TimeoutError
+                raise TimeoutError
         return task.result()
 
-    async def _end(task: asyncio.Future[_Result]) -> None:
+    async def _end[Result](task: asyncio.Future[_Result]) -> None:
         """Cancel a task, wait until it has finished, and mark its exception as retrieved."""
         task.cancel()
         await asyncio.wait((task,))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -35,7 +35,7 @@ class Authority:
         self._folder = folder
         self._name = _name(name)
         self._key = ec.generate_private_key(ec.SECP256R1())
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         builder = _builder(self._name, self._name, self._key.public_key(), now - _DAY, now + 30 * _DAY)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         builder = builder.add_extension(
@@ -53,7 +53,7 @@ class Authority:
         The files are ``<stem>.pem`` and ``<stem>.key``. With `expired`, the certificate expired yesterday.
         """
         key = ec.generate_private_key(ec.SECP256R1())
-        end = datetime.now(timezone.utc) + (-_DAY if expired else 29 * _DAY)
+        end = datetime.now(UTC) + (-_DAY if expired else 29 * _DAY)
         builder = _builder(_name(hosts[0]), self._name, key.public_key(), end - 20 * _DAY - 10 * _DAY, end)
         builder = builder.add_extension(x509.SubjectAlternativeName([_host(host) for host in hosts]), critical=False)
         builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)

@@ -8,7 +8,7 @@ import platform
 import sqlite3
 import sys
 import sysconfig
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from importlib.metadata import PackageNotFoundError
 from importlib.metadata import version as distribution_version
 from typing import Any
@@ -54,7 +54,7 @@ def describe(opponent: str) -> dict[str, Any]:
     """Return the circumstances of a run as plain data; `opponent` says what the native side is compared with."""
     core: Any = importlib.import_module("peercore._core")
     return {
-        "date": datetime.now(timezone.utc).isoformat(timespec="seconds"),
+        "date": datetime.now(UTC).isoformat(timespec="seconds"),
         "opponent": opponent,
         "python": platform.python_version(),
         "python_build": python_build(),

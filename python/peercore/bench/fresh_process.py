@@ -24,7 +24,7 @@ _RETURNED = "returned"
 _RAISED = "raised"
 
 
-def call(work: Callable[..., Result], *callbacks: Callable[..., object]) -> Result:
+def call[Result](work: Callable[..., Result], *callbacks: Callable[..., object]) -> Result:
     """Return what `work(*callbacks)` returns in a new process, or raise what it raises. The callbacks run in this one.
 
     `work`, its result and the arguments of callbacks have to be picklable. When this process is interrupted or
@@ -40,7 +40,7 @@ def call(work: Callable[..., Result], *callbacks: Callable[..., object]) -> Resu
             here.send((work, len(callbacks)))
             while (message := here.recv())[0] not in (_RETURNED, _RAISED):
                 callbacks[message[0]](*message[1])
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             raise ChildProcessError(f"the process that measures has died, with code {child.wait()}") from None
         except BaseException:
             here.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Sequence
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
@@ -72,7 +72,7 @@ def message_id(number: int) -> str:
 
 def fill(path: Path, count: int, recipients: int) -> None:
     """Store `count` pending messages for `recipients` peers in a queue file, as v1.2 would have over a day."""
-    start = datetime.now(timezone.utc).replace(microsecond=0) - timedelta(days=1)
+    start = datetime.now(UTC).replace(microsecond=0) - timedelta(days=1)
 
     def row(number: int) -> tuple[Any, ...]:
         at = start + timedelta(seconds=number * 80_000 // count)
@@ -186,7 +186,7 @@ def _plain(one: Any) -> dict[str, Any]:
     for name in ("created_at", "expires_at", "next_retry_at"):
         if isinstance(fields[name], str):
             at = datetime.fromisoformat(fields[name])
-            fields[name] = at if at.tzinfo else at.replace(tzinfo=timezone.utc)
+            fields[name] = at if at.tzinfo else at.replace(tzinfo=UTC)
     return fields
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import gc
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from time import thread_time_ns
 from types import ModuleType
 from typing import Any
@@ -45,7 +45,7 @@ class Agents:
         self.count = count
         self._nodes = nodes
         self._skills = max(1, count // HITS)
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         self._registered = (now - timedelta(hours=1)).isoformat()
         self._heartbeat = (now + timedelta(seconds=_LEAD_S)).isoformat()
         self._ms = int((now - timedelta(hours=1)).timestamp() * 1000)

@@ -74,7 +74,7 @@ def quiet_gc(collect: bool = True) -> Iterator[None]:
             gc.enable()
 
 
-def own_code(driver: Driver) -> Driver:
+def own_code[Driver: Callable[..., Any]](driver: Driver) -> Driver:
     """Return a copy of `driver` with a code object of its own.
 
     The interpreter specialises the code it runs (from 3.11 on). Sides that shared a driver would keep undoing each

@@ -101,7 +101,7 @@ def curve_cells(curve: Curve) -> list[list[str]]:
     for point in curve.points:
         cells = [figure(spread.median, curve.unit) for spread in point.times.values()]
         shares = ["", *(f", {times(spread.median)}×" for spread in point.ratios.values())]
-        lines.append([place(curve, point.at), *map(str.__add__, cells, shares)])
+        lines.append([place(curve, point.at), *map(str.__add__, cells, shares, strict=False)])
     return lines
 
 

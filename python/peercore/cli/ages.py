@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import typer
 
@@ -26,7 +26,7 @@ def moment_ago(age: str, option: str) -> datetime:
         )
     try:
         length = sum((timedelta(**{_UNITS[unit.lower()]: float(number)}) for number, unit in parts), timedelta())
-        return datetime.now(timezone.utc) - length
+        return datetime.now(UTC) - length
     except OverflowError:
         raise typer.BadParameter(
             f"{age!r} is too large: the cutoff would be before the year 1", param_hint=option

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import importlib.util
 import json
 import os
@@ -83,7 +82,7 @@ def demo(
         raise typer.Exit(_INTERRUPTED) from None
     except BrokenPipeError:  # a closed standard output, which the caller handles
         raise
-    except (ProcessFailed, ResultsDiffer, OSError, EOFError, asyncio.TimeoutError) as error:
+    except (TimeoutError, ProcessFailed, ResultsDiffer, OSError, EOFError) as error:
         reason = str(error) or type(error).__name__
         typer.echo(f"peercore demo: a child process failed: {reason}", err=True)
         raise typer.Exit(_CHECK_FAILED) from None

@@ -76,5 +76,5 @@ def _links_in(health: Any, visitor: str) -> dict[str, float | None] | None:
         nodes = [each for each in health["components"].values() if each["component"] == "node"]
         links = {str(peer): took for each in nodes for peer, took in each["figures"]["links"].items()}
         return {peer: None if took is None else float(took) for peer, took in links.items() if peer != visitor}
-    except (LookupError, TypeError, AttributeError, ValueError, OverflowError):
+    except LookupError, TypeError, AttributeError, ValueError, OverflowError:
         return None

@@ -392,7 +392,7 @@ async def _check(relays: list[str], key_file: Path | None) -> None:
 def _about_relay(address: str) -> Iterator[None]:
     try:
         yield
-    except (OSError, asyncio.TimeoutError) as error:
+    except (TimeoutError, OSError) as error:
         reason = "connection refused" if isinstance(error, ConnectionRefusedError) else str(error) or "no response"
         raise ConnectionError(f"{address}: {reason}") from None
 

@@ -148,7 +148,7 @@ def show_message(record: Mapping[str, Any], attempts: Iterable[Mapping[str, Any]
 def _payload(text: Any) -> str:
     try:
         laid_out = json.dumps(json.loads(text), indent=2, ensure_ascii=False)
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return f"{_plain(text)}\n(not JSON: readers skip this message)"
     return "\n".join(map(printable, laid_out.split("\n")))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from rich.cells import cell_len
@@ -55,7 +55,7 @@ def _total(widths: dict[str, int]) -> int:
 
 def _time(when: datetime) -> str:
     try:
-        return when.astimezone(timezone.utc).isoformat(" ")[:19]  # to the second
+        return when.astimezone(UTC).isoformat(" ")[:19]  # to the second
     except OverflowError:  # in UTC, the year would be out of range
         return when.isoformat(" ")[:19]
 

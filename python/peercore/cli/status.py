@@ -123,7 +123,7 @@ async def _over_http(target: str, timeout: float) -> tuple[int, dict[str, Any]]:
         await pool.stop()
     try:
         health = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         health = body.decode(errors="replace").strip()
     try:
         return code, _checked(health)
@@ -136,7 +136,7 @@ async def _over_link(own: Node, address: str, peer_id: str | None, timeout: floa
         peer = await own.dial(address, peer_id)
         try:
             return _checked(await own.request(peer, _TYPE, timeout=timeout))
-        except (RequestFailed, ValueError):
+        except RequestFailed, ValueError:
             raise ValueError(
                 f"the node does not show its status to {own.peer_id}: allow it there with --status-for"
             ) from None
@@ -154,7 +154,7 @@ def _checked(health: Any) -> dict[str, Any]:
 def _show(health: Mapping[str, Any]) -> None:
     try:
         lines = [_table(health), *map(printable, health["reasons"])]
-    except (LookupError, TypeError, AttributeError):  # the report did not come from a peercore Monitor
+    except LookupError, TypeError, AttributeError:  # the report did not come from a peercore Monitor
         lines = [printable(str(health["status"]))]
         lines += [printable(f"{name}: {value}") for name, value in health.items() if name != "status"]
     out = console()

@@ -115,7 +115,7 @@ async def _keep_calling(pool: PooledConnectionManager, name: str, tally: Tally, 
             response = await pool.get(name, "/name")
         except CircuitBreakerOpenError:
             tally.refused += 1
-        except (ClientError, ConnectionPoolError, asyncio.TimeoutError):
+        except TimeoutError, ClientError, ConnectionPoolError:
             tally.failed += 1
         else:
             last_response = time.monotonic()
@@ -136,7 +136,7 @@ async def _serve(name: str, reader: asyncio.StreamReader, writer: asyncio.Stream
         while await reader.readuntil(b"\r\n\r\n"):
             writer.write(head + body)
             await writer.drain()
-    except (OSError, EOFError):
+    except OSError, EOFError:
         pass  # the client is gone
     finally:
         writer.close()

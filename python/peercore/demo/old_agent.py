@@ -13,7 +13,7 @@ import secrets
 import socket
 import sys
 from dataclasses import asdict, dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from http.client import HTTPConnection
 from typing import Any
 from urllib.parse import urlsplit
@@ -51,7 +51,7 @@ def application(reports: list[int]) -> Any:
 
     @app.post("/message")
     async def message(data: Message) -> dict[str, str]:
-        if data.nonce in nonces or (datetime.now(timezone.utc) - data.timestamp).total_seconds() > _MAX_AGE_S:
+        if data.nonce in nonces or (datetime.now(UTC) - data.timestamp).total_seconds() > _MAX_AGE_S:
             raise HTTPException(400, "Replay protection failed")
         nonces.add(data.nonce)
         if data.version != "0.3" or data.msg_type == "capability_query":
@@ -68,7 +68,7 @@ def send_requests(url: str, count: int, correct: list[bool]) -> None:
     parts = urlsplit(url)
     connection = HTTPConnection(str(parts.hostname), parts.port, timeout=_TIMEOUT_S)
     for number in range(count):
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         nonce = secrets.token_hex(16)
         message = asdict(Message("0.3", CHECK, "archive", "checker", {"n": number}, now, nonce))
         body = json.dumps(message, default=datetime.isoformat)

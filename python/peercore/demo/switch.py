@@ -172,7 +172,7 @@ def _serving(stage: Stage, arguments: str) -> Iterator[int]:
             server.wait_for("loaded", _TIMEOUT_S)
             try:
                 yield port
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 server.check()  # its log says more
                 raise
 

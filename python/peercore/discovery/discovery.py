@@ -217,7 +217,7 @@ class Discovery(Protocol):
         timeout = self.node.transport_host.connection_timeout / 2  # the DHT's addresses must still be in time
         try:
             return await wait_for(self.addresses_behind(endpoints[0], peer_id), timeout)
-        except (asyncio.TimeoutError, ImportError, ValueError) as error:
+        except (TimeoutError, ImportError, ValueError) as error:
             logger.warning("The registry's endpoint of %s is skipped: %r", peer_id, error)
             return []
 

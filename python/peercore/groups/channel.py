@@ -77,7 +77,7 @@ class Channel:
         ):
             try:
                 response = await self._request_through(forwarder, group, peer, payload)
-            except (NodeError, ValueError, asyncio.TimeoutError):
+            except TimeoutError, NodeError, ValueError:
                 continue
             self._forwarders[group, peer] = forwarder
             return response
@@ -165,7 +165,7 @@ class Channel:
             group, target, *forwarded = fields(message.payload, bytes, str, bytes, bytes)
             if target in self.linked and self._may_forward(group, message.sender, target):
                 return await self._node.request(target, _FORWARDED, forwarded, timeout=_TIMEOUT_S)
-        except (NodeError, ValueError, asyncio.TimeoutError):
+        except TimeoutError, NodeError, ValueError:
             pass  # the sender tries another way
         return None
 

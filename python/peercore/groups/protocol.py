@@ -221,7 +221,7 @@ class Groups(Protocol):
             raise InvalidToken(f"{refusal!s:.300}")
         await self._delivery.until(lambda: self.get(invitation.group.hex()) is not None, end - clock.monotonic())
         if (group := self.get(invitation.group.hex())) is None:
-            raise asyncio.TimeoutError(f"the inviter has not sent the group within {timeout:g} s")
+            raise TimeoutError(f"the inviter has not sent the group within {timeout:g} s")
         await group._session.settle([invitation.inviter])
         return group
 

@@ -45,7 +45,7 @@ def load(path: Path, readers: Mapping[str, Callable[[Any], object]], logger: log
                     read(item)
                 except MALFORMED as error:
                     problem = error
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return
     except (OSError, *MALFORMED) as error:
         problem = error

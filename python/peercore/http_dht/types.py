@@ -10,7 +10,7 @@ import builtins
 import hashlib
 import os
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
 K = 20  # contacts per bucket, and per lookup response
@@ -25,12 +25,12 @@ _Info = TypeVar("_Info", bound="NodeInfo")
 
 def utc_now() -> datetime:
     """Return the time in UTC, without an offset."""
-    return datetime.now(timezone.utc).replace(tzinfo=None)
+    return datetime.now(UTC).replace(tzinfo=None)
 
 
 def naive(time: datetime) -> datetime:
     """Return a time in UTC, without an offset. One that has none is UTC already."""
-    return time.astimezone(timezone.utc).replace(tzinfo=None) if time.tzinfo else time
+    return time.astimezone(UTC).replace(tzinfo=None) if time.tzinfo else time
 
 
 def read_time(text: str | None) -> datetime | None:

@@ -104,7 +104,7 @@ class Box:
         else:
             try:
                 return base64.b64decode(json.loads(rows[0]["payload"])["sealed"])
-            except (KeyError, TypeError, ValueError, RecursionError):
+            except KeyError, TypeError, ValueError, RecursionError:
                 self.end(mail, "dead", "it is not a message of a mailbox")
         return None
 

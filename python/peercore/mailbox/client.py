@@ -214,7 +214,7 @@ class MailboxClient(Protocol):
                 try:
                     await self._register()
                     break
-                except (NodeError, OSError, asyncio.TimeoutError) as error:
+                except (TimeoutError, NodeError, OSError) as error:
                     if not attempt.failures:
                         logger.warning("Cannot register at the mailbox %s; retrying: %r", self.mailbox_peer_id, error)
 

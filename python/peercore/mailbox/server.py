@@ -16,7 +16,7 @@ import sqlite3
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
 from peercore.base import clock
@@ -223,7 +223,7 @@ class Mailbox(Protocol):
                 if client := self._clients.get(recipient):
                     client.wakeup.set()
             if stats.failed:  # the queue would keep them, and their share of the quota, for a week
-                oldest = datetime.fromtimestamp(clock.wall(), timezone.utc) - timedelta(seconds=self._ttl)
+                oldest = datetime.fromtimestamp(clock.wall(), UTC) - timedelta(seconds=self._ttl)
                 await self._queue.purge(status="failed", older_than=oldest)
         except sqlite3.Error as error:
             self._note_outage(error)
@@ -344,7 +344,7 @@ class Mailbox(Protocol):
             return
         try:
             response = await self.node.request(peer_id, delivery_type(self.node.peer_id), sealed, timeout=None)
-        except (NodeError, OSError):
+        except NodeError, OSError:
             response = None
         match response:
             case ["ok"]:

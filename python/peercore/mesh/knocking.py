@@ -103,7 +103,7 @@ class Knocker(Protocol):
                 if error.answered not in contacts:
                     try:
                         found |= await self._identify(Roster(invitation.mesh_id), error.answered, address, invitation)
-                    except (OSError, ValueError):
+                    except OSError, ValueError:
                         raise error from None
             return await _first_of(found, apply)
 
@@ -236,7 +236,7 @@ class Knocker(Protocol):
         return fields(cbor.decode(response), str, (str, list))
 
 
-async def _first_of(contacts: Contacts, attempt: Callable[[str, str], Coroutine[Any, Any, _Result]]) -> _Result:
+async def _first_of[Result](contacts: Contacts, attempt: Callable[[str, str], Coroutine[Any, Any, _Result]]) -> _Result:
     """Return the first result of ``attempt(peer_id, address)``. Raises InvalidTicket at once, or ConnectionError."""
     # Try every member's first address before anybody's second.
     by_member = [[(peer_id, address) for address in addresses] for peer_id, addresses in contacts.items()]

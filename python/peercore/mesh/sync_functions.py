@@ -132,12 +132,12 @@ def _call_guarded(function: Callable[..., Any], *arguments: Any) -> Any:
     """
     try:
         return function(*arguments)
-    except (Exception, SystemExit, KeyboardInterrupt):
+    except Exception, SystemExit, KeyboardInterrupt:
         raise
     except BaseException as error:
         raise RuntimeError(f"the function has raised {error!r}") from error
 
 
-async def _iterate_on_thread(items: Generator[Any, None, object], thread: Lease) -> AsyncGenerator[Any, None]:
+async def _iterate_on_thread(items: Generator[Any, None, object], thread: Lease) -> AsyncGenerator[Any]:
     while (item := await thread.call(_call_guarded, next, items, _END)) is not _END:
         yield item

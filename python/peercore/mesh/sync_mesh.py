@@ -45,7 +45,7 @@ _Handler = TypeVar("_Handler", bound=Handler)
 _Self = TypeVar("_Self", bound="SyncMesh")
 
 
-def _with_signature_of(
+def _with_signature_of[**Arguments](
     source: Callable[Concatenate[Any, _Arguments], None],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, _Arguments], None]]:
     """Give a method another's signature, for type checkers and for `help`."""

@@ -165,16 +165,14 @@ class SyncTasks:
     @overload
     def map(
         self, tasks: Iterable[AsyncTaskOf[_Item]], *, window: int = 256, **options: Unpack[_MapOptions]
-    ) -> Generator[_Item, None, None]: ...
+    ) -> Generator[_Item]: ...
 
     @overload
     def map(
         self, tasks: Iterable[TaskOf[_Item]], *, window: int = 256, **options: Unpack[_MapOptions]
-    ) -> Generator[_Item, None, None]: ...
+    ) -> Generator[_Item]: ...
 
-    def map(
-        self, tasks: Iterable[Any], *, window: int = 256, **options: Unpack[_MapOptions]
-    ) -> Generator[Any, None, None]:
+    def map(self, tasks: Iterable[Any], *, window: int = 256, **options: Unpack[_MapOptions]) -> Generator[Any]:
         """Submit many tasks, and yield their results in order, as `Tasks.map` does.
 
         `tasks` is read on the caller's thread, so it may block.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from peercore import _core
@@ -83,7 +83,7 @@ class RouteLearner:
             signed = datetime.fromisoformat(data["timestamp"]).timestamp()
             if abs(signed - self._options.clock()) > _MAX_CLOCK_SKEW_S or signed <= self._signed_at.get(sender, 0.0):
                 return False
-        except (KeyError, TypeError, ValueError, OverflowError):
+        except KeyError, TypeError, ValueError, OverflowError:
             return False
         self._signed_at[sender] = signed
         return True
@@ -126,7 +126,7 @@ class RouteLearner:
         message = {
             "type": ADVERTISEMENT,
             "sender": self._entity_id,
-            "timestamp": datetime.fromtimestamp(self._options.clock(), timezone.utc).isoformat(),
+            "timestamp": datetime.fromtimestamp(self._options.clock(), UTC).isoformat(),
             "payload": self._core.advertisement(neighbour),
         }
         clock = asyncio.get_running_loop().time

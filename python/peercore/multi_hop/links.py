@@ -7,7 +7,6 @@ list of JSON messages as bytes. The reply lists their outcomes, like `results` o
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -100,7 +99,7 @@ async def _request(
 
     try:
         results = await request(hop, message_type, list(messages), timeout=_TIMEOUT_S)
-    except (NodeError, asyncio.TimeoutError) as error:
+    except (TimeoutError, NodeError) as error:
         if not isinstance(error, RequestFailed):
             warn_send_failed(hop, len(messages), error)
         elif hop not in routerless:

@@ -19,7 +19,7 @@ import asyncio
 import inspect
 import math
 from collections.abc import Awaitable, Callable, Hashable
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
@@ -619,7 +619,7 @@ class MultiHopRouter(_core.HopRouter):
     @property
     def _forwarded_messages(self) -> dict[str, datetime]:
         passed = self._loaded().passed()
-        return {message_id: datetime.fromtimestamp(at, timezone.utc) for message_id, at in passed.items()}
+        return {message_id: datetime.fromtimestamp(at, UTC) for message_id, at in passed.items()}
 
 
 _METHODS = Originals(MultiHopRouter, "_send_to_peer", "_forward_message", "get_route")

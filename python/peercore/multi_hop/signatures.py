@@ -58,7 +58,7 @@ class Signatures:
         try:
             sender, text, encoded = _claim(data, receiver)
             signature = base64.b64decode(encoded, validate=True)
-        except (KeyError, TypeError, ValueError, AttributeError, RecursionError):
+        except KeyError, TypeError, ValueError, AttributeError, RecursionError:
             return False
         try:
             verdict = self._verifier(sender, text, signature)

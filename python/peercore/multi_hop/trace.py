@@ -6,7 +6,7 @@ This implements the `trace` and `last_result` options. `MultiHopRouter.trace` re
 from __future__ import annotations
 
 from collections import OrderedDict
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from peercore import _core
@@ -35,7 +35,7 @@ class HopTrace:
         events = self._events.setdefault(base, [])
         self._events.move_to_end(base)
         if len(events) < _MAX_EVENTS:
-            events.append((datetime.fromtimestamp(self._clock(), timezone.utc), event, peer))
+            events.append((datetime.fromtimestamp(self._clock(), UTC), event, peer))
         while len(self._events) > self.size:
             self._events.popitem(last=False)
 

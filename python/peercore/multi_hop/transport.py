@@ -162,7 +162,7 @@ class HopTransport:
             body = json.loads(response.content)
             results = body["results"]
             self._batch_sizes[self._pool_key(hop)] = max(1, min(int(body["together"]), MAX_BATCH_SIZE))
-        except (ValueError, TypeError, KeyError, OverflowError, RecursionError):  # a v1.2 node
+        except ValueError, TypeError, KeyError, OverflowError, RecursionError:  # a v1.2 node
             self._batch_sizes.pop(self._pool_key(hop), None)
         if isinstance(results, list) and len(results) == count:
             return [response_of(result) for result in results]

@@ -11,13 +11,13 @@ import contextlib
 import json
 from collections.abc import Generator
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from enum import Enum
 from typing import Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class MessageStatus(Enum):
@@ -67,7 +67,7 @@ class QueuedMessage:
     def is_expired(self) -> bool:
         """Return whether ``expires_at`` has passed. A time without a time zone is taken as UTC."""
         expires = self.expires_at
-        return datetime.now(timezone.utc) > (expires if expires.tzinfo else expires.replace(tzinfo=timezone.utc))
+        return datetime.now(UTC) > (expires if expires.tzinfo else expires.replace(tzinfo=UTC))
 
     def should_retry(self) -> bool:
         """Return whether the message is undelivered, has not expired, and has attempts left."""
@@ -167,7 +167,7 @@ def restore(forwarding: _core.HopForwarding, stored: Any, max_retries: int) -> b
     """Load a stored message, given as a dict or as JSON text; False if it is invalid."""
     try:
         return _restore(forwarding, json.loads(stored) if isinstance(stored, str) else stored, max_retries)
-    except (KeyError, TypeError, AttributeError, ValueError, OverflowError, RecursionError):
+    except KeyError, TypeError, AttributeError, ValueError, OverflowError, RecursionError:
         return False
 
 
@@ -186,7 +186,7 @@ def _restore(forwarding: _core.HopForwarding, stored: Any, max_retries: int) -> 
         forward["signature"] = stored["signature"]
     wire = {"message_id": stored["message_id"], "forward": forward, "payload": stored["payload"]}
     created = datetime.fromisoformat(stored["created_at"].replace("Z", "+00:00"))
-    created = created if created.tzinfo else created.replace(tzinfo=timezone.utc)
+    created = created if created.tzinfo else created.replace(tzinfo=UTC)
     created_us = int(created.timestamp() * 1_000_000)
     status = stored.get("status", "pending")
     retries = stored.get("retry_count", 0)

@@ -155,7 +155,7 @@ class Connector:
         """Store hints for a peer, the newest first. Hints are untrusted, so Unix sockets ("///") are skipped."""
         try:
             _core.Node.check_peer_id(peer_id)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return
         hints = [address for address in self._dialable(addresses) if "///" not in address]
         if not hints or not isinstance(peer_id, str) or peer_id == self.host.peer_id:

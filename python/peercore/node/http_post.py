@@ -8,7 +8,7 @@ such as `http_peers.py`.
 from __future__ import annotations
 
 import json
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
@@ -56,7 +56,7 @@ def envelope(sender_id: str, recipient_id: str, message_type: str, payload: Any,
         "sender_id": sender_id,
         "recipient_id": recipient_id,
         "payload": payload,
-        "timestamp": datetime.fromtimestamp(clock.wall(), timezone.utc).isoformat(),
+        "timestamp": datetime.fromtimestamp(clock.wall(), UTC).isoformat(),
         "nonce": randomness.token(16).hex(),
     }
     if wrap and not isinstance(payload, dict):
@@ -90,7 +90,7 @@ async def post(pool: PooledConnectionManager, peer_id: str, message: dict[str, A
     try:
         value = json.loads(content)
         is_json = True
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = {}
         is_json = False
     if status == 200:

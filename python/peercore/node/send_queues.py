@@ -31,7 +31,7 @@ def key_of(peer_id: str, priority: int) -> str:
     return peer_id if priority == DEFAULT_OPTIONS.priority else f"{peer_id} {priority}"
 
 
-def wait_until(end: float, work: Awaitable[_Result]) -> Awaitable[_Result]:
+def wait_until[Result](end: float, work: Awaitable[_Result]) -> Awaitable[_Result]:
     """As `wait_for`, with a time on the monotonic clock; infinity for no limit."""
     return work if end == math.inf else wait_for(work, max(end - clock.monotonic(), 0.0))
 

@@ -66,7 +66,7 @@ class Card:
         digits = text.removeprefix(PREFIX)
         try:
             raw = base64.b64decode(digits + "=" * (-len(digits) % 4), altchars=b"-_", validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raw = b""
         body = raw[:-_SIGNATURE_BYTES]
         signature = raw[-_SIGNATURE_BYTES:]

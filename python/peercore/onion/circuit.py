@@ -197,7 +197,7 @@ class Circuit:
         waiter = self._waiters.add()
         try:
             await wait_for(wait(waiter), timeout)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise Unconfirmed(
                 f"no room on the circuit within {timeout} seconds: too many responses are outstanding"
             ) from None

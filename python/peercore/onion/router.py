@@ -335,7 +335,7 @@ class OnionRouter:
                 work = self._pace.add(first, packets)
             try:
                 await wait_for(work, timeout)
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 raise Unconfirmed(f"the first relay did not take it within {timeout} seconds") from None
         return True
 

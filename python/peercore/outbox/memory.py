@@ -12,7 +12,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from peercore.base.fork import reset_after_fork
 from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, SendResult, Verdict, Watcher
@@ -51,7 +51,7 @@ class Lane:
 _Entry = TypeVar("_Entry", bound=Entry)
 
 
-class MemoryStore(Generic[_Entry]):
+class MemoryStore[_Entry: Entry]:
     """Implements `peercore.outbox.store.Store`, and lets a caller send without an outbox.
 
     Such a caller uses `lease`, `begin_attempt`, `end_attempt` and `end_lease`, in that order.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 Message = Any
@@ -43,7 +43,7 @@ def to_epoch(when: datetime | str | None) -> float | None:
             return None
     if not isinstance(when, datetime):
         return None
-    return (when if when.tzinfo is not None else when.replace(tzinfo=timezone.utc)).timestamp()
+    return (when if when.tzinfo is not None else when.replace(tzinfo=UTC)).timestamp()
 
 
 class Recall(NamedTuple):

@@ -266,7 +266,7 @@ async def _open_long_lived_stream(peer: Peer, call: Call, ends: float | None) ->
     except BaseException as error:
         opening.add_done_callback(_discard_response)  # it may have arrived just as the caller was cancelled
         if isinstance(error, asyncio.TimeoutError) and opening.cancelled():  # the error of `wait_for` has no message
-            raise asyncio.TimeoutError(f"no response within total_timeout ({call.timeouts.total:g} s)") from None
+            raise TimeoutError(f"no response within total_timeout ({call.timeouts.total:g} s)") from None
         raise
 
 
@@ -352,7 +352,7 @@ async def _send_and_follow(
             exchange.cancel()
             raise
         if ends is not None and ends <= time.monotonic():
-            raise asyncio.TimeoutError("request timed out")
+            raise TimeoutError("request timed out")
 
 
 async def _connections(peer: Peer, call: Call) -> _core.HttpPeer:

@@ -69,7 +69,7 @@ def _state_index(state: Any) -> int:
     """Return a state's native index. States are matched by value, so v1.2's own enum is accepted too."""
     try:
         return _STATES.index(CircuitState(state.value))
-    except (AttributeError, ValueError):
+    except AttributeError, ValueError:
         raise TypeError(f"state must be a CircuitState, got {state!r}") from None
 
 

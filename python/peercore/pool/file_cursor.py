@@ -86,7 +86,7 @@ class FileCursor:
                 here = self._file.tell()
                 end = self._file.seek(0, io.SEEK_END)
                 self._file.seek(here)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return None
         return int(max(0, end - self._position))
 

@@ -263,7 +263,7 @@ class PooledResponse(_ResponseHead):
         try:
             while part := await self.content.readany():
                 yield part
-        except (asyncio.CancelledError, GeneratorExit):  # the latter if the reader is cancelled between two parts
+        except asyncio.CancelledError, GeneratorExit:  # the latter if the reader is cancelled between two parts
             self.release()
             raise
 
@@ -400,7 +400,7 @@ class _Source:
         error: Exception = (await import_errors()).failure_of(self._exchange)
         ran_out_of_time = type(error) is asyncio.TimeoutError  # its subclasses report other timeouts
         if ran_out_of_time and self.total_timeout is not None:
-            return asyncio.TimeoutError(
+            return TimeoutError(
                 f"the response was still streaming after total_timeout ({self.total_timeout:g} s); "
                 "pass read_timeout= to register_peer() to limit only the peer's silence"
             )
@@ -473,7 +473,7 @@ def charset_of(content_type: str) -> str:
     charset = _named_charset(content_type) or "utf-8"
     try:
         "".encode(charset)
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         return "utf-8"
     return charset
 

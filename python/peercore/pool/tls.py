@@ -50,7 +50,7 @@ def file_version(path: str) -> Hashable:
     """Return a value that changes when the file is rewritten or replaced."""
     try:
         found = os.stat(path)
-    except (OSError, ValueError):  # the first request reports it
+    except OSError, ValueError:  # the first request reports it
         return None
     return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 

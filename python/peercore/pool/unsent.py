@@ -21,7 +21,7 @@ _reporters: list[Callable[..., Any]] = []
 _report: ContextVar[bool] = ContextVar("peercore_unsent", default=False)
 
 
-def mark(error: _Error, is_unsent: bool = True) -> _Error:
+def mark[Error: BaseException](error: _Error, is_unsent: bool = True) -> _Error:
     """Record in an exception whether the recipient certainly did not take the message. Return the exception."""
     vars(error)[_MARK] = is_unsent  # an application's exception may forbid `setattr`, as a frozen dataclass does
     return error
@@ -32,7 +32,7 @@ def is_marked(error: BaseException) -> bool:
     return vars(error).get(_MARK) is True
 
 
-def reporter(send_message: _Function) -> _Function:
+def reporter[Function: Callable[..., Any]](send_message: _Function) -> _Function:
     """Decorate a ``send_message`` that has called `report` whenever it returns False."""
     _reporters.append(send_message)
     return send_message

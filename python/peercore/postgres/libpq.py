@@ -183,7 +183,7 @@ def _service(name: str) -> dict[str, str]:
         services = configparser.ConfigParser(interpolation=None, strict=False, delimiters="=")
         try:
             services.read(path, encoding="utf-8")
-        except (configparser.Error, UnicodeError):  # the error's text quotes the line
+        except configparser.Error, UnicodeError:  # the error's text quotes the line
             raise ValueError(f"{path} is not a file of PostgreSQL services") from None
         if name in services:
             return {key: value for key, value in services[name].items() if value}

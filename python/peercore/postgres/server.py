@@ -191,7 +191,7 @@ class Server:
         try:
             try:
                 process_id, started, is_standby, is_read_only = await wait_for(_state_of(connection), self.timeout)
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 raise Unavailable("no response after the login; a pooler may have no free connection") from None
             suits = {"primary": not is_standby, "standby": is_standby}
             suits |= {"read-write": not is_read_only, "read-only": is_read_only, "any": True}

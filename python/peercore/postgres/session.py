@@ -235,7 +235,7 @@ class Session:
         try:
             found = await wait_for(probe.execute(_IS_WORKING.format(process)), 2.0 if backend.is_pooled else timeout)
             await wait_for(probe.execute("COMMIT"), timeout)  # a pooler closes a connection left in a transaction
-        except asyncio.TimeoutError:
+        except TimeoutError:
             if not backend.is_pooled:
                 raise
             return None

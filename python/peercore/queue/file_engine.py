@@ -13,7 +13,7 @@ import select
 import sqlite3
 import time
 from collections.abc import Callable
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from peercore._core import (
     RECORD_COLUMNS,
@@ -53,14 +53,14 @@ IS_SAFE_WITH_SQLITE3 = _share_locks_with_sqlite3()
 """Whether this process may also open a queue's file with the `sqlite3` module. Settled before any file is open."""
 
 
-def _with_io(
+def _with_io[**P, T](
     operation: Callable[Concatenate[QueueEngine, LoopIo, _P], _T],
 ) -> Callable[Concatenate[FileEngine, _P], _T]:
     """Wrap a native operation as a method that supplies the running loop's `LoopIo`."""
     return lambda self, /, *args, **kwargs: operation(self.native, _running_io(), *args, **kwargs)
 
 
-def _with_factory(
+def _with_factory[**P, T](
     operation: Callable[Concatenate[QueueEngine, LoopIo, MessageFactory[QueuedMessage, QueueStats], _P], _T],
 ) -> Callable[Concatenate[FileEngine, _P], _T]:
     """Wrap a native operation as a method that supplies the `LoopIo` and the `MessageFactory`."""
@@ -205,7 +205,7 @@ class _NoLoop:
         callback()
 
 
-class _PolledCall(Generic[_T]):
+class _PolledCall[T]:
     """A `BlockingCall` that polls a `LoopIo` of its own. Not thread-safe."""
 
     def __init__(self, start: Callable[[LoopIo], tuple[asyncio.Future[_T], int]]) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, cast
 
 from peercore.outbox.store import Recall
@@ -316,7 +316,7 @@ def _filter(
     """
     before = None
     if older_than is not None:
-        aware = older_than if older_than.tzinfo is not None else older_than.replace(tzinfo=timezone.utc)
+        aware = older_than if older_than.tzinfo is not None else older_than.replace(tzinfo=UTC)
         before = round(aware.timestamp() * 1e6)
     return {
         "status": None if status is None else text(status, "status"),

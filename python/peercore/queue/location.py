@@ -61,7 +61,7 @@ def _is_default_file(path: str) -> bool:
     """Return whether `path` leads to the same file as the default path. The file need not exist."""
     try:
         return os.path.realpath(os.path.expanduser(os.path.expandvars(path))) == os.path.realpath(DEFAULT_PATH)
-    except (OSError, ValueError):  # the working directory is gone, or the path has a null byte
+    except OSError, ValueError:  # the working directory is gone, or the path has a null byte
         return False
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import reprlib
 from collections.abc import AsyncIterator, Callable, Mapping
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any
 
@@ -35,7 +35,7 @@ _PAGE_BYTES = 2**22
 _REQUIRED = ("message_id", "sender_id", "recipient_id", "message_type", "payload")
 _KNOWN = {*_core.RECORD_COLUMNS, VERBATIM, ATTEMPTS, OFFLINE}
 _DEFAULTS = {"priority": 5, "status": "pending", "retry_count": 0, "max_retries": 5}
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _STORED_TIME = re.compile(r"\d{4}-\d\d-\d\d (?!24)\d\d:\d\d:\d\d(?:(?:\.\d{6})?\+00:00)?", re.ASCII)
 # datetime.fromisoformat reads few of these forms before Python 3.11.
 _ISO_TIME = re.compile(
@@ -77,7 +77,7 @@ def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Re
             raise ValueError(f"{name} is missing; a record needs {', '.join(_REQUIRED)}")
     row = {**_DEFAULTS, **record}
     if "created_at" not in row:
-        row["created_at"] = f"{datetime.now(timezone.utc):%Y-%m-%d %H:%M:%S}"
+        row["created_at"] = f"{datetime.now(UTC):%Y-%m-%d %H:%M:%S}"
     result = {}
     verbatim = record.get(VERBATIM) is True
     for name, read in IMPORTED.items():
@@ -193,7 +193,7 @@ def _time(value: Any) -> str | None:
         time = _EPOCH + timedelta(microseconds=int(Decimal(text).scaleb(6 - len(found[1]))))
     else:
         raise ValueError("expected a time such as 2026-01-31T12:00:00Z, Unix time such as 1769860800, or null")
-    return time.astimezone(timezone.utc).isoformat(" ")
+    return time.astimezone(UTC).isoformat(" ")
 
 
 IMPORTED: dict[str, Callable[[Any], Any]] = {

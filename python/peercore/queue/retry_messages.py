@@ -9,12 +9,12 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, NamedTuple, Optional
 
 from peercore.outbox.memory import Entry, MemoryStore
 
-_now_utc = functools.partial(datetime.now, timezone.utc)
+_now_utc = functools.partial(datetime.now, UTC)
 
 
 @dataclass

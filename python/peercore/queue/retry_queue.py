@@ -17,7 +17,7 @@ import time
 import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Optional
@@ -507,7 +507,7 @@ class MessageQueue:
             logger.error("on_discard failed", exc_info=error)
 
     def _date(self) -> datetime:
-        return datetime.fromtimestamp(self._wall(), timezone.utc)
+        return datetime.fromtimestamp(self._wall(), UTC)
 
     def _due_at(self, date: datetime | None) -> float | None:
         """Convert a date to the store's clock."""
@@ -603,7 +603,7 @@ _OWN_PROCESS_QUEUE = MessageQueue._process_queue
 def _copy(payload: Any) -> Any:
     try:
         return _core.snapshot(payload)
-    except (TypeError, copy.Error):  # it holds a lock, a socket or a generator: v1.2 accepts that, and copies nothing
+    except TypeError, copy.Error:  # it holds a lock, a socket or a generator: v1.2 accepts that, and copies nothing
         return copy.copy(payload) if isinstance(payload, dict) else payload
 
 

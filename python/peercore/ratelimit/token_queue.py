@@ -240,7 +240,7 @@ def take_or_join(
 async def _wait(queue: TokenQueue, waiter: _Waiter) -> None:
     try:
         await waiter.future
-    except (asyncio.CancelledError, GeneratorExit):
+    except asyncio.CancelledError, GeneratorExit:
         queue.leave(waiter)
         raise
 

@@ -41,7 +41,7 @@ class GossipCallbacks:
         for callback in list(self._callbacks):
             try:
                 result = callback(node_id, message)
-            except (KeyboardInterrupt, SystemExit, GeneratorExit):
+            except KeyboardInterrupt, SystemExit, GeneratorExit:
                 raise
             except BaseException as error:  # Rust panics and CancelledError do not derive from Exception
                 logger.error("Gossip callback failed: %s", error, exc_info=True)

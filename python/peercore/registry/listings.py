@@ -18,7 +18,7 @@ def entry_of_listing(listing_id: str, listing: Any, now: datetime) -> Record:
         raise TypeError(f"an object is expected, not {type(listing).__name__}")
     try:
         created = moment(listing["created_at"], "created_at")
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         created = now
     return {
         "entity_id": listing_id,

@@ -13,7 +13,7 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, Optional, TypeVar
 
 from peercore import _core
@@ -34,7 +34,7 @@ _Info = TypeVar("_Info", bound="ServiceInfo")
 
 def utc_now() -> datetime:
     """The wall clock's time, aware, in UTC."""
-    return datetime.now(timezone.utc)
+    return datetime.now(UTC)
 
 
 @dataclass
@@ -160,7 +160,7 @@ def entry_of(info: ServiceInfo) -> Record:
         for name, value in record.items():
             try:
                 json.dumps(value)
-            except (TypeError, ValueError, RecursionError):
+            except TypeError, ValueError, RecursionError:
                 raise TypeError(f"{name} must be JSON-serializable, not {_shown(value)}") from None
     return record
 
@@ -173,7 +173,7 @@ def alive_at(info: ServiceInfo, now: datetime, timeout_s: float, max_clock_skew_
     return -max_clock_skew_s <= age.total_seconds() < timeout_s
 
 
-def copied(info: _Info) -> _Info:
+def copied[Info: "ServiceInfo"](info: _Info) -> _Info:
     """Return a copy that shares nothing mutable with `info`; attributes that a caller has added are kept."""
     if type(info) is ServiceInfo:  # `copy.copy` takes five times as long
         twin = object.__new__(type(info))
@@ -195,7 +195,7 @@ def _copy_of(capabilities: Any) -> Any:
 
 def aware(when: datetime) -> datetime:
     """Return `when`, taken as UTC where it has no offset."""
-    return when.replace(tzinfo=timezone.utc) if when.utcoffset() is None else when
+    return when.replace(tzinfo=UTC) if when.utcoffset() is None else when
 
 
 def moment(value: Any, name: str, *, reject_naive: bool = False) -> datetime:
@@ -204,7 +204,7 @@ def moment(value: Any, name: str, *, reject_naive: bool = False) -> datetime:
         when = _from_iso(value)
         if when.tzinfo is not None and value[10] == "T":  # as we and v1.2 write it
             return when
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         pass
     written = text(value, name).strip()
     try:

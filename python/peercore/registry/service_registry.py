@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import math
 from collections.abc import Callable
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Optional
 
 from peercore.base.monitored import monitored
@@ -111,7 +111,7 @@ class ServiceRegistry:
         self.data_file = self.data_dir / "registry.json"
         self.max_clock_skew = max_clock_skew
         self.copy_on_read = copy_on_read
-        now = functools.partial(datetime.now, timezone.utc) if clock is None else _time_of(clock)
+        now = functools.partial(datetime.now, UTC) if clock is None else _time_of(clock)
         make_folder(self.data_dir)
         self._table = AgentTable(self.data_file.absolute(), now, reject_naive=reject_naive)
         self._table.v1_2 = v1_2
@@ -394,4 +394,4 @@ _ALIVE_S = 60
 
 
 def _time_of(clock: Callable[[], float]) -> Callable[[], datetime]:
-    return lambda: datetime.fromtimestamp(clock(), timezone.utc)
+    return lambda: datetime.fromtimestamp(clock(), UTC)

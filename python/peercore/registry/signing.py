@@ -7,7 +7,7 @@ the table's own entry, whereas `table.stored` may return a copy.
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from peercore import _core
@@ -44,7 +44,7 @@ class OwnSignatures:
 
     def check(self, fields: tuple[str, str, str, list[str]]) -> None:
         """Raise ValueError or TypeError if an entry of these fields could not be signed. Requires `enabled`."""
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         self._check_signable(RegistryEntry(*fields, registered_at=now, last_heartbeat=now, node_id=self._node_id))
 
     def _check_signable(self, entry: RegistryEntry) -> None:

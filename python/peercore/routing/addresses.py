@@ -49,7 +49,7 @@ class AddressParameter:
                 # An override with ``**kwargs`` passes the address on, like a decorator.
                 is_forwarding = isinstance(service, HttpPeerService) and _takes_any_keyword(function)
                 self._exists = is_forwarding or _takes_address(function)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 self._exists = False
         return self._exists
 

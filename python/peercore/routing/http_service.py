@@ -108,7 +108,7 @@ class HttpPeerService:
         replies = _replies.get()
         try:
             reply = await self._post(peer, payload, registry_address)
-        except (json.JSONDecodeError, UnicodeDecodeError):
+        except json.JSONDecodeError, UnicodeDecodeError:
             if replies is None:  # the message has arrived, and nobody needs the reply
                 return True
             raise

@@ -13,7 +13,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from enum import Enum
 from typing import Any, List  # noqa: UP035  # v1.2's annotations
 
@@ -93,4 +93,4 @@ for _name, _descriptor in _core.ROUTING_RESULT_FIELDS.items():
 del _name, _descriptor
 
 # Tell the C++ router which class to instantiate, and how to convert seconds since the epoch to a `timestamp`.
-_core._bind_routing_result(RoutingResult, functools.partial(datetime.fromtimestamp, tz=timezone.utc))
+_core._bind_routing_result(RoutingResult, functools.partial(datetime.fromtimestamp, tz=UTC))

@@ -21,7 +21,7 @@ import inspect
 import math
 import sys
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import islice
 from operator import attrgetter
@@ -415,7 +415,7 @@ class MessageRouter(_core.MessageRouter):
         self._routing_table[destination] = {
             "next_hop": next_hop,
             "metric": metric,
-            "updated_at": datetime.now(timezone.utc).isoformat(),
+            "updated_at": datetime.now(UTC).isoformat(),
         }
 
     def get_routing_table(self) -> dict[str, dict[str, Any]]:
@@ -442,7 +442,7 @@ class MessageRouter(_core.MessageRouter):
     @property
     def _sent_messages(self) -> dict[Any, datetime]:
         """A copy of the known ids, under v1.2's private name: id -> when its message was begun."""
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         return {message_id: now - timedelta(seconds=age) for message_id, age in self._sent_ages().items()}
 
     def __repr__(self) -> str:

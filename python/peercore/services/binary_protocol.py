@@ -10,7 +10,7 @@ import inspect
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from enum import Enum
 from typing import Any
 
@@ -71,7 +71,7 @@ class BinaryMessage:
 
     def __post_init__(self) -> None:
         if self.timestamp is None:
-            self.timestamp = datetime.now(timezone.utc)
+            self.timestamp = datetime.now(UTC)
 
 
 class CBORCodec:
@@ -250,7 +250,7 @@ def encode_simple(msg_type: MessageType, payload: Any, sender_id: str | None = N
 
 def build_heartbeat_payload(entity_id: str, timestamp: datetime | None = None) -> dict[str, Any]:
     """Return the payload of a ``HEARTBEAT`` message. `timestamp` defaults to the current time."""
-    timestamp = timestamp or datetime.now(timezone.utc)
+    timestamp = timestamp or datetime.now(UTC)
     return {"entity_id": entity_id, "timestamp": timestamp.isoformat(), "type": "heartbeat"}
 
 
@@ -273,5 +273,5 @@ def build_task_payload(task_id: str, task_type: str, parameters: dict[str, Any],
         "task_type": task_type,
         "parameters": parameters,
         "priority": priority,
-        "created_at": datetime.now(timezone.utc).isoformat(),
+        "created_at": datetime.now(UTC).isoformat(),
     }

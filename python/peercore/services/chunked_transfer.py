@@ -16,7 +16,7 @@ import re
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from enum import Enum
 from typing import Any
 
@@ -39,7 +39,7 @@ _refusals = LogThrottle(10, 60.0)
 
 
 def _now() -> datetime:
-    return datetime.now(timezone.utc)
+    return datetime.now(UTC)
 
 
 class ChunkStatus(Enum):
@@ -346,7 +346,7 @@ class ChunkedMessageProtocol:
         """Return the chunk that a message carries, or None if it has no valid chunk."""
         try:
             return MessageChunk.from_dict(message["payload"]["chunk"])
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             return None
 
     def create_transfer_init_message(
@@ -577,7 +577,7 @@ def _has_all(pieces: dict[int, Any], total: int) -> bool:
 def _from_json(body: bytes) -> Any:
     try:
         return _core.read_json(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -52,7 +52,7 @@ logger = get_logger("services.connection_pool")
 def _has_fastapi() -> bool:
     try:
         return find_spec("fastapi") is not None
-    except (ImportError, ValueError):  # the name is blocked, or stands for a module without a spec
+    except ImportError, ValueError:  # the name is blocked, or stands for a module without a spec
         return False
 
 

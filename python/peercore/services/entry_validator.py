@@ -6,7 +6,7 @@ Importing it configures no logging, opens no file and starts no thread.
 from __future__ import annotations
 
 import threading
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import List, Optional, Set  # noqa: UP035  # v1.2's annotations
 
 from peercore.registry.entry import RegistryEntry
@@ -50,7 +50,7 @@ def create_signed_entry(
     private_key = key_manager.get_private_key(entity_id)
     if private_key is None:
         private_key, _ = key_manager.generate_keypair(entity_id)
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     entry = RegistryEntry(entity_id, entity_name, endpoint, list(capabilities), now, now, version=1, node_id=node_id)
     return validator.sign_entry(entry, private_key)
 

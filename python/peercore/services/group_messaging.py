@@ -11,7 +11,7 @@ import inspect
 import weakref
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from enum import Enum
 from typing import Any
 
@@ -132,7 +132,7 @@ class GroupManager:
         is_encrypted: bool = False,
     ) -> str:
         """Create a group with `created_by` as its owner, and return its id."""
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         members = {created_by: GroupMember(created_by, GroupRole.OWNER, now)}
         for member_id in initial_members or ():
             members.setdefault(member_id, GroupMember(member_id, GroupRole.MEMBER, now))
@@ -175,7 +175,7 @@ class GroupManager:
                 return False
             if added_by is not None and not _may_change(group, added_by, member_id, role.value):
                 return False
-            group.members.setdefault(member_id, GroupMember(member_id, role, datetime.now(timezone.utc))).role = role
+            group.members.setdefault(member_id, GroupMember(member_id, role, datetime.now(UTC))).role = role
             return True
 
     async def remove_member(self, group_id: str, member_id: str, removed_by: str) -> bool:
@@ -292,7 +292,7 @@ class GroupMessagingService:
         if role is None or (role == GroupRole.VIEWER.value and not self._viewers_send):
             return None
         status = {member_id: MessageDeliveryStatus.PENDING for member_id in group.members if member_id != sender_id}
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         message = GroupMessage(_new_id(), group_id, sender_id, content, now, message_type, reply_to, status)
         async with self._lock:
             self._messages[message.message_id] = message
@@ -357,7 +357,7 @@ class GroupMessagingService:
         With `before`, the list has only messages from before that time. A time without a time zone is taken as UTC.
         """
         if before is not None and before.utcoffset() is None:
-            before = before.replace(tzinfo=timezone.utc)
+            before = before.replace(tzinfo=UTC)
         found: list[GroupMessage] = []
         for message_id in reversed(self._group_messages.get(group_id, ())):
             if len(found) >= limit:

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -55,7 +55,7 @@ class PeerInfo:
     metadata: dict[str, Any] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.last_seen = self.last_seen or datetime.now(timezone.utc)
+        self.last_seen = self.last_seen or datetime.now(UTC)
 
     def to_dict(self) -> dict[str, Any]:
         """Return the record as the dict that is stored in the DHT."""
@@ -168,7 +168,7 @@ class DHTRegistry:
             if node is None:
                 return
             peers = {peer_id: peer.to_dict() for peer_id, peer in self._peers.items()}
-            saved = {"peers": peers, "saved_at": datetime.now(timezone.utc).isoformat()}
+            saved = {"peers": peers, "saved_at": datetime.now(UTC).isoformat()}
             files.save(self.data_dir / "peer_cache.json", saved, logger)
             try:
                 if self._refresh_task:
@@ -352,7 +352,7 @@ async def create_dht_registry(
 def _seed(given: Any) -> dict[str, Any]:
     try:
         host, port = given
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ValueError(f"the seed {given!r:.200} is not a pair of host and port") from None
     return {"host": host, "port": port}
 

@@ -10,7 +10,7 @@ import asyncio
 import inspect
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from enum import Enum
 from typing import Any
 
@@ -74,7 +74,7 @@ class WSMessage:
 
     def __post_init__(self) -> None:
         if self.timestamp is None:
-            self.timestamp = datetime.now(timezone.utc)
+            self.timestamp = datetime.now(UTC)
 
     def to_json(self) -> str:
         """Return the JSON text that is sent for this message.
@@ -340,7 +340,7 @@ class WebSocketServer:
         try:
             try:
                 message = await wait_for(_receive(connection), _FIRST_MESSAGE_TIMEOUT_S)
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 await connection.close(POLICY_VIOLATION, "no message in time; identify first")
                 return
             if message and message.message_type == "identify":

@@ -287,7 +287,7 @@ class Subscriptions:
             return cached
         try:
             check_name(topic)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             self.counts["invalid"] += 1
             return []
         levels = topic.split("/")

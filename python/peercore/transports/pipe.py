@@ -95,7 +95,7 @@ class PipeTransport(Transport):
     def _accept(self, listener: socket.socket, address: str) -> None:
         try:
             self.host.accept(listener.accept()[0], "pipe")
-        except (BlockingIOError, ConnectionAbortedError):  # that client has gone
+        except BlockingIOError, ConnectionAbortedError:  # that client has gone
             pass
         except OSError as error:
             log_accept_failure(address, error.errno)

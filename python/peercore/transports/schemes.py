@@ -146,7 +146,7 @@ class Transports:
         for address in ("quic" + each.removeprefix("tcp") for each in bound if scheme_of(each) == "tcp"):
             try:
                 added.append(cast("QuicTransport", self.load(address)).listen_now(address))
-            except (ModuleNotFoundError, NotPorted):
+            except ModuleNotFoundError, NotPorted:
                 break  # the `quic` extra is not installed, or this build has no QUIC, which deserves no warning
             except OSError as error:
                 logger.warning("This node continues without QUIC there: %s", error.strerror)

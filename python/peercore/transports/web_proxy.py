@@ -41,7 +41,7 @@ class _Busy(ConnectionError):
     """The proxy has responded with a temporary error (429 or 5xx), so the attempt is retried."""
 
 
-async def directly_or_by_proxy(
+async def directly_or_by_proxy[Result](
     url: Url, connect: Callable[[OpenSocket | None], Awaitable[_Result]], timeout: float | None
 ) -> _Result:
     """Return the result of ``connect(None)``, or of a `connect` through the proxy if that comes first. Raises OSError.

@@ -182,7 +182,9 @@ class _Writer:
         self._connection.owner._tasks.spawn(self._connection.close())
 
 
-async def open_websocket(make: Callable[[], _WebSocket], address: str, timeout: float | None = None) -> _WebSocket:
+async def open_websocket[WebSocket: WebSocketConnection](
+    make: Callable[[], _WebSocket], address: str, timeout: float | None = None
+) -> _WebSocket:
     """Open a WebSocket to a node, using connection objects from `make`. Raises OSError.
 
     If a proxy is configured, two attempts race, the loser is aborted, and `timeout` applies.

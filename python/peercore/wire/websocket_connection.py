@@ -177,7 +177,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
             still_reads = self.watch_sending()
             try:
                 await wait_for(self.ping(), timeout)
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 if not (still_reads() or (self.reading_paused and not self._unsent())):
                     self._finish(self._errors.WebSocketClosed(_ABNORMAL_CLOSURE, f"no pong in {timeout} s"), cut=False)
                     self.abort()

@@ -47,7 +47,7 @@ async def _timeout_text(side: Side) -> Any:
     with ScriptedServer([request(), hang()]) as server:
         try:
             await side.manager(server.url, total_timeout=0.05).post(PEER, "/")
-        except asyncio.TimeoutError as error:
+        except TimeoutError as error:
             return str(error)
 
 

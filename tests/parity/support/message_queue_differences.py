@@ -135,7 +135,7 @@ async def _cancelled_round(side: Side, clock: Clock) -> Any:
     await fill(queue, "t", "u")
     try:
         await asyncio.wait_for(queue._process_queue(lambda *_: asyncio.sleep(60)), 1)
-    except asyncio.TimeoutError:
+    except TimeoutError:
         return sorted(numbers(queue))
 
 

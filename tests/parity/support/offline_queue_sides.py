@@ -7,7 +7,7 @@ import importlib
 import sqlite3
 from collections.abc import Awaitable, Iterable
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import Any
@@ -109,7 +109,7 @@ def moment(text_or_datetime: Any) -> datetime:
     """The time in a message, which v1.2 gives as text and ours as a datetime, as an aware datetime."""
     if isinstance(text_or_datetime, str):
         text_or_datetime = datetime.fromisoformat(text_or_datetime)
-    return text_or_datetime if text_or_datetime.tzinfo else text_or_datetime.replace(tzinfo=timezone.utc)
+    return text_or_datetime if text_or_datetime.tzinfo else text_or_datetime.replace(tzinfo=UTC)
 
 
 async def put(queue: Any, recipient: str = "bob", **options: Any) -> str:

@@ -9,7 +9,7 @@ import inspect
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -77,7 +77,7 @@ class Side:
 
     def entry(self, entity_id: str = "x", **fields: Any) -> Any:
         """Make an entry: fresh, of node "there", with stamps that any other given is above."""
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         values = {
             "entity_name": entity_id.upper(),
             "endpoint": f"http://{entity_id}",
@@ -130,12 +130,12 @@ def base64_of(raw: bytes) -> str:
 
 
 def now_ms() -> int:
-    return int(datetime.now(timezone.utc).timestamp() * 1000)
+    return int(datetime.now(UTC).timestamp() * 1000)
 
 
 def ago(**age: float) -> datetime:
     """A moment so long ago; in the future with a negative age."""
-    return datetime.now(timezone.utc) - timedelta(**age)
+    return datetime.now(UTC) - timedelta(**age)
 
 
 def over_the_wire(message: Any) -> Any:

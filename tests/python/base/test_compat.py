@@ -1,6 +1,6 @@
 """v1.2's side of the changed defaults for a whole process: `install(compat=...)`, `run --compat`, PEERCORE_COMPAT."""
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from stack_process import copy_stack, python, run_code
@@ -21,7 +21,7 @@ from peercore.services.registry import ServiceRegistry
 
 
 def _alive_after_a_day(**options):
-    heard = datetime.now(timezone.utc) - timedelta(days=1, seconds=10)
+    heard = datetime.now(UTC) - timedelta(days=1, seconds=10)
     return ServiceInfo("a", "A", "http://a", [], heard, heard).is_alive(**options)
 
 

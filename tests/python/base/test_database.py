@@ -94,6 +94,6 @@ async def test_a_later_version_and_a_damaged_file_are_refused(database, tmp_path
 async def test_several_make_one_file_at_once(tmp_path):
     databases = [Database(tmp_path / "a.db", 1, TABLES) for _ in range(4)]
     await asyncio.gather(*(each.open() for each in databases))
-    assert await asyncio.gather(*map(insert, databases, range(4))) == [1] * 4
+    assert await asyncio.gather(*map(insert, databases, range(4), strict=False)) == [1] * 4
     for each in databases:
         each.close()

@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -62,7 +62,7 @@ def test_it_shows_what_it_is_sent(shown: Shown) -> None:
 
 
 async def test_what_json_has_not_is_shown_in_a_form_of_its_own(shown: Shown) -> None:
-    payload = {b"k": 1, (1, None): [b"\x01", {2}], datetime(2026, 1, 2, tzinfo=timezone.utc): frozenset([b"\x02"])}
+    payload = {b"k": 1, (1, None): [b"\x01", {2}], datetime(2026, 1, 2, tzinfo=UTC): frozenset([b"\x02"])}
     deep: Any = payload
     for _ in range(250):
         deep = {3: deep}

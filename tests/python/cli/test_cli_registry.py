@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 import threading
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from agents import ago, made, record, write
@@ -16,7 +16,7 @@ from peercore import cli
 from peercore.cli import registry_source, registry_watch
 from peercore.cli.registry_source import Filter
 
-NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=timezone.utc)
+NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 READING = [["ls"], ["ls", "--json"], ["show"], ["show", "--json"]]
 
 

@@ -25,7 +25,7 @@ def alive(pid: int) -> bool:
         return False
 
 
-def until(condition: Callable[[], Found], what: str) -> Found:
+def until[Found](condition: Callable[[], Found], what: str) -> Found:
     """Return what the condition does as soon as that is true."""
     deadline = time.monotonic() + WAIT_S
     while time.monotonic() < deadline:

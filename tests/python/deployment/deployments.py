@@ -107,7 +107,7 @@ class Deployment(ExitStack):
 
             try:
                 response = send()
-            except (ConnectionResetError, BrokenPipeError):  # a worker that stops closes connections it has not read
+            except ConnectionResetError, BrokenPipeError:  # a worker that stops closes connections it has not read
                 connection.close()
                 response = send()
             with response:

@@ -42,7 +42,7 @@ class Cluster(Deployment):
             response = self.client.post(f"{self.settings[gateway]['URL']}/jobs", json=job, headers=headers)
         except httpx.ConnectError:
             return  # it was not accepted
-        except (httpx.NetworkError, httpx.RemoteProtocolError):
+        except httpx.NetworkError, httpx.RemoteProtocolError:
             self.ledger[text] = "error"
             return
         if response.status_code == 502:

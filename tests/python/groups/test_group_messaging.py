@@ -1,7 +1,7 @@
 """The `group_messaging` service: v1.2's behaviour, without its faults."""
 
 import asyncio
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -109,7 +109,7 @@ async def test_the_history_is_bounded_and_newest_first():
     manager = GroupManager()
     service, group = GroupMessagingService(manager, max_history=3), await manager.create_group("team", "", "owner")
     ids = [await service.send_message(group, "owner", number) for number in range(5)]
-    naive = datetime.now(timezone.utc).replace(tzinfo=None)
+    naive = datetime.now(UTC).replace(tzinfo=None)
     for arguments, expected in [((), [4, 3, 2]), ((0,), []), ((2, naive + timedelta(1)), [4, 3])]:
         assert [each.content for each in await service.get_group_messages(group, *arguments)] == expected
     assert await service.get_group_messages(group, before=naive - timedelta(1)) == []

@@ -501,7 +501,7 @@ def test_every_decoder_refuses_damage_that_has_a_good_signature(seed):
             cat.replica.commit(own.copy())
             try:
                 attempt()
-            except (ValueError, GroupError):
+            except ValueError, GroupError:
                 refused += 1
             assert History.of(cat.replica.history.records()).view.roles == cat.replica.roles
         assert refused or attempt is attempts[5]  # a bad piece is refused in the response

@@ -4,7 +4,7 @@ import hashlib
 import json
 import random
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 
 import pytest
@@ -51,7 +51,7 @@ def test_records_survive_json():
 
 @pytest.mark.parametrize("zone", [None, timezone(timedelta(hours=9))])
 def test_ages_with_and_without_an_offset(zone):
-    then = (datetime.now(zone or timezone.utc) - timedelta(minutes=1)).replace(tzinfo=zone)
+    then = (datetime.now(zone or UTC) - timedelta(minutes=1)).replace(tzinfo=zone)
     assert ValueEntry(b"k", b"v", expiration=then).is_expired()
     assert [dht.DHTValue(b"k", b"v", then, ttl=ttl).is_expired() for ttl in (50, 500)] == [True, False]
     assert [PeerInfo("p", "e", "k", last_seen=then).is_stale(limit) for limit in (50, 500)] == [True, False]

@@ -4,7 +4,7 @@ import asyncio
 import functools
 import json
 import select
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 from gateways import serving
@@ -64,7 +64,7 @@ class Endless:
 @pytest.mark.integration
 async def test_items_of_all_kinds_and_sizes_arrive_in_order(pair):
     reader, server = pair
-    items = [None, b"", bytes(16 * MIB), "é" * MIB, {1: {2}}, datetime.now(timezone.utc), bytes(60_001), *range(5000)]
+    items = [None, b"", bytes(16 * MIB), "é" * MIB, {1: {2}}, datetime.now(UTC), bytes(60_001), *range(5000)]
     server.register_agent("all", yielding(*items))
     server.register_agent("none", yielding())
     assert await read(reader.stream("all", "m")) == (items, None)

@@ -44,7 +44,7 @@ async def test_a_request_returns_what_the_handler_returns():
         for payload in PAYLOADS:
             assert await left.request(right.peer_id, "echo", payload) == payload
             assert await left.request(right.peer_id, "slow echo", payload) == payload
-        now = datetime.datetime.now(datetime.timezone.utc)
+        now = datetime.datetime.now(datetime.UTC)
         assert await left.request(right.peer_id, "echo", now) == now
 
 

@@ -46,7 +46,7 @@ class Opener:
         """None for what was changed on the way, and for what has been here before."""
         try:
             opened, layer = self._node.open(packet), self._node.layer(packet)
-        except (AssertionError, IndexError, ValueError):
+        except AssertionError, IndexError, ValueError:
             return None
         if layer.tag in self._seen:
             return None

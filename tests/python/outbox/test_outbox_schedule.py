@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import NamedTuple
 
 import pytest
@@ -314,9 +314,9 @@ def test_a_message_whose_lease_ran_out_before_its_turn_is_not_sent():
 @pytest.mark.parametrize(
     "expires",
     [
-        datetime.fromtimestamp(NOW + 5, timezone.utc),
-        datetime.fromtimestamp(NOW + 5, timezone.utc).isoformat(" "),
-        datetime.fromtimestamp(NOW + 5, timezone.utc).isoformat(" ").replace("+00:00", ""),
+        datetime.fromtimestamp(NOW + 5, UTC),
+        datetime.fromtimestamp(NOW + 5, UTC).isoformat(" "),
+        datetime.fromtimestamp(NOW + 5, UTC).isoformat(" ").replace("+00:00", ""),
     ],
     ids=["datetime", "text", "text without offset"],
 )
@@ -327,7 +327,7 @@ def test_a_message_that_expired_before_its_turn_is_not_sent(expires):
     assert (ids(started.send), ids(started.release), started.expired) == (["a2"], ["a1"], 1)
 
 
-@pytest.mark.parametrize("expires", [None, "", "not a time", 5, datetime.fromtimestamp(NOW - 5, timezone.utc)])
+@pytest.mark.parametrize("expires", [None, "", "not a time", 5, datetime.fromtimestamp(NOW - 5, UTC)])
 def test_no_expiry_or_one_that_the_queue_overlooked_on_purpose(expires):
     schedule = make()
     claim(schedule, [FakeMessage("a1", "a", expires_at=expires)])

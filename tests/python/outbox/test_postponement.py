@@ -1,6 +1,6 @@
 """Which errors of a send postpone its message, and for how long."""
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from email.utils import formatdate
 from types import SimpleNamespace
 
@@ -21,8 +21,8 @@ LIFETIME_S = 1000
 
 def delay_after(error, age=0, **changes):
     fields = {
-        "created_at": datetime.fromtimestamp(CREATED, timezone.utc),
-        "expires_at": datetime.fromtimestamp(CREATED + LIFETIME_S, timezone.utc),
+        "created_at": datetime.fromtimestamp(CREATED, UTC),
+        "expires_at": datetime.fromtimestamp(CREATED + LIFETIME_S, UTC),
         "max_retries": 5,
     }
     return postponement(SimpleNamespace(**fields | changes), error, CREATED + age)
@@ -79,7 +79,7 @@ def test_retry_later_applies_until_the_message_expires():
 
 def test_a_replayed_old_message_is_postponed_like_a_new_one():
     replayed_at = 30 * 24 * HOUR
-    expires_at = datetime.fromtimestamp(CREATED + replayed_at + 72 * HOUR, timezone.utc)
+    expires_at = datetime.fromtimestamp(CREATED + replayed_at + 72 * HOUR, UTC)
     assert delay_after(rate_limited("100"), age=replayed_at + 35 * HOUR, expires_at=expires_at) == 100
     assert delay_after(rate_limited("100"), age=replayed_at + 36 * HOUR, expires_at=expires_at) is None
 

@@ -9,7 +9,7 @@ import sys
 import threading
 from collections import OrderedDict
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from types import ModuleType, SimpleNamespace
 
 import pytest
@@ -115,7 +115,7 @@ def test_random_operations_give_v1_2s_results(kind, seed, clock):
         values = {
             "nonce": chance.choice([None, 7, *map(str, range(60))]),
             "time": odd if chance.random() < 0.1 else near,
-            "text": chance.choice([datetime.fromtimestamp(near, timezone.utc).isoformat(), "yesterday"]),
+            "text": chance.choice([datetime.fromtimestamp(near, UTC).isoformat(), "yesterday"]),
             "window": chance.choice([0, 5, 60, 300.5, math.inf]),
         }
         step = chance.choice(chance.choices([CALLS[kind], EDITS, UPHEAVALS], [15, 4, 1])[0])

@@ -88,7 +88,7 @@ class Interrupted(Coroutine[Any, Any, None]):
     def close(self) -> None:
         self.work.close()
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[Any, Any]:
         return self.work.__await__()
 
 

@@ -45,7 +45,7 @@ async def outcome(awaitable: Any) -> Any:
     """The answer, or None for an error that callers of v1.2 know."""
     try:
         return await awaitable
-    except (aiohttp.ClientError, asyncio.TimeoutError):
+    except TimeoutError, aiohttp.ClientError:
         return None
 
 

@@ -43,7 +43,7 @@ async def open_stream(manager: Any, **options: Any) -> Any:
     for _ in range(3):
         try:
             return await manager.post(PEER, "/", read_response=False, **options)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             continue
     raise AssertionError("the headers never arrived in time")
 

@@ -7,7 +7,7 @@ import contextlib
 import ssl
 import threading
 from collections.abc import AsyncIterator, Callable
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -95,7 +95,7 @@ async def test_a_revocation_holds_from_the_next_call(
     tmp_path: Path,
 ) -> None:
     leaf = x509.load_pem_x509_certificate(certificate.certificate_file.read_bytes())
-    yesterday = datetime.now(timezone.utc) - timedelta(days=1)
+    yesterday = datetime.now(UTC) - timedelta(days=1)
     revoked = x509.RevokedCertificateBuilder(leaf.serial_number, yesterday).build()
     builder = x509.CertificateRevocationListBuilder(leaf.issuer, yesterday, yesterday + timedelta(days=2))
     revocations = builder.add_revoked_certificate(revoked).sign(authority._key, hashes.SHA256())

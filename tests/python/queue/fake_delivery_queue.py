@@ -6,14 +6,14 @@ import asyncio
 import itertools
 import sqlite3
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from types import SimpleNamespace
 
 from queue_files import WallClock
 
 from peercore.outbox.store import Claim
 
-FOREVER = datetime(2999, 1, 1, tzinfo=timezone.utc)
+FOREVER = datetime(2999, 1, 1, tzinfo=UTC)
 
 
 @dataclass

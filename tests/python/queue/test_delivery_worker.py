@@ -8,7 +8,7 @@ import functools
 import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from unittest.mock import AsyncMock
 
 import anyio
@@ -287,7 +287,7 @@ async def test_a_send_that_takes_too_long_is_a_failure(queue, plain):
 async def test_a_message_that_expires_before_its_turn_is_not_sent(queue):
     expires = queue._clock() + 5
     first = queue.put("a")
-    second = queue.put("a", expires_at=datetime.fromtimestamp(expires, timezone.utc))
+    second = queue.put("a", expires_at=datetime.fromtimestamp(expires, UTC))
     sent = []
 
     async def send(message):

@@ -5,7 +5,7 @@ import concurrent.futures
 import contextlib
 import math
 import threading
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 from delivery_waiting import TIMEOUT_S, Gate
@@ -260,7 +260,7 @@ async def test_the_messages_that_a_purge_spares_are_sent_in_order_without_a_poll
     purged = await put(queue, priority=3)
     wall_clock.advance(10)
     spared = [await put(queue, priority=priority) for priority in (1, 2, 4, 5)]
-    filters = {"message_ids": [purged], "older_than": datetime.fromtimestamp(wall_clock() - 5, timezone.utc)}
+    filters = {"message_ids": [purged], "older_than": datetime.fromtimestamp(wall_clock() - 5, UTC)}
     sent = []
 
     async def send(message):

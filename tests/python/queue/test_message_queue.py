@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections import deque, namedtuple
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 import virtual_time
@@ -269,7 +269,7 @@ def test_retries_follow_the_back_off_and_the_dates_show_it():
         await queue.enqueue("t", "m", {"n": 0})
         await asyncio.sleep(1)
         shown = queue._queue[0].next_retry_at
-        assert shown.tzinfo is timezone.utc
+        assert shown.tzinfo is UTC
         assert shown.timestamp() - virtual_time.EPOCH == pytest.approx(2.0, abs=1e-3)
         await asyncio.sleep(20)
         assert times == pytest.approx([0.0, 2.0, 6.0], abs=1e-3)
@@ -294,7 +294,7 @@ def test_processing_tells_when_the_next_one_is_due():
     virtual_time.run(main)
 
 
-@pytest.mark.parametrize("zone", [timezone.utc, timezone(timedelta(hours=5)), None])
+@pytest.mark.parametrize("zone", [UTC, timezone(timedelta(hours=5)), None])
 async def test_dates_changed_by_hand_count(zone):
     queue, calls = MessageQueue(), []
 
@@ -302,7 +302,7 @@ async def test_dates_changed_by_hand_count(zone):
         calls.append(arguments)
         return True
 
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     for number, date in enumerate((now + timedelta(hours=1), now - timedelta(hours=1))):
         shown = date.astimezone(zone) if zone is not None else date.replace(tzinfo=None)
         queue._queue.append(message(number, f"t{number}", next_retry_at=shown))

@@ -3,7 +3,7 @@
 import asyncio
 import pickle
 import sqlite3
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 from queue_files import (
@@ -413,9 +413,9 @@ async def test_time_comes_from_the_clock_of_the_queue(queue, queue_path, wall_cl
 
 async def test_without_a_clock_it_is_now(queue_path):
     async with PersistentOfflineQueue(str(queue_path)) as queue:
-        before = datetime.now(timezone.utc)
+        before = datetime.now(UTC)
         message = await queue.find(await put(queue, ttl_hours=1))
-        after = datetime.now(timezone.utc)
+        after = datetime.now(UTC)
     assert before.replace(microsecond=0) <= message.created_at <= after
     assert before <= message.expires_at - timedelta(hours=1) <= after
 

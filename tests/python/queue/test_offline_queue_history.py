@@ -3,7 +3,7 @@
 import itertools
 import re
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -110,7 +110,7 @@ async def test_the_rows_that_stay_are_not_read_again_and_again(open_queue, queue
         for _ in range(20):
             await put(queue, "a")
     elif call == "purge":
-        assert await queue.purge(older_than=datetime(2002, 1, 1, tzinfo=timezone.utc)) == {"delivered": 40}
+        assert await queue.purge(older_than=datetime(2002, 1, 1, tzinfo=UTC)) == {"delivered": 40}
     else:
         assert await queue.cleanup_expired() == 40
     assert bytes_read() - before < 4 * queue_path.stat().st_size

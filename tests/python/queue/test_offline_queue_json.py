@@ -57,7 +57,7 @@ def python_reads(text):
     """The value as `json.loads` reads it, as text; None when it refuses."""
     try:
         return repr(json.loads(text))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -6,7 +6,7 @@ import random
 import subprocess
 import sys
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -139,7 +139,7 @@ def test_four_workers_with_random_kills_for_long(queue_path, tmp_path, seed):
 
 def start(name, second, until, owner=None):
     """A line of the log: times are seconds of 1970."""
-    end = datetime.fromtimestamp(until, timezone.utc).isoformat()
+    end = datetime.fromtimestamp(until, UTC).isoformat()
     return ["start", "m", name, str(second), owner or f"{name}:1", end]
 
 

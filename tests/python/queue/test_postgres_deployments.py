@@ -126,7 +126,7 @@ async def test_a_response_that_is_still_arriving_is_no_silence(
 ):
     async def time_out(_session):
         await asyncio.sleep(3)
-        raise asyncio.TimeoutError
+        raise TimeoutError
 
     monkeypatch.setattr(session, "_IDLE_TIMEOUT_S", 1.5)
     async with proxy_to(f"tcp://127.0.0.1:{postgres_server.port}") as line:

@@ -1,7 +1,7 @@
 """The queue's rules exist in C++ for a file, and in Python for PostgreSQL. The same calls get the same results."""
 
 import random
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import pytest
@@ -141,7 +141,7 @@ class Program:
         return await self.engine.replay(ALL_ROWS | {"status": "failed"}, self.at + 1000 * SECOND, self.at)[0]
 
     async def import_record(self):
-        time = datetime.fromtimestamp(self.at // SECOND, timezone.utc).isoformat(" ")
+        time = datetime.fromtimestamp(self.at // SECOND, UTC).isoformat(" ")
         record = {"message_id": self.id, "sender_id": "alice", "recipient_id": self.peer, "message_type": "note"}
         record |= {"payload": '{"n": 1}' if self.flag else "{damaged", "created_at": time[:19], "verbatim": True}
         record |= self.dice.choice([{}, {"status": "scheduled", "next_retry_at": self.at + 50 * SECOND}])
@@ -173,7 +173,7 @@ class Program:
 
     async def end(self):
         engine = self.engine
-        assert engine.now() == pytest.approx(datetime.now(timezone.utc).timestamp(), abs=TIMEOUT_S)
+        assert engine.now() == pytest.approx(datetime.now(UTC).timestamp(), abs=TIMEOUT_S)
         return (
             await engine.compact()[0],
             engine.blocking_open().result(TIMEOUT_S),

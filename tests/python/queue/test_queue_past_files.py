@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -41,7 +41,7 @@ async def test_v1_2_s_rows_are_read_as_v1_2_meant_them(tmp_path: Path) -> None:
         carol = {message.message_id: message for message in await queue.mark_peer_online("carol")}
         assert carol[name(5)].retry_count == 2
         assert repr(carol[name(6)].payload) == "{'nan': nan, 'up': inf, 'down': -inf}"
-        assert carol[name(7)].next_retry_at == datetime(2026, 11, 21, 16, 37, 37, tzinfo=timezone.utc)
+        assert carol[name(7)].next_retry_at == datetime(2026, 11, 21, 16, 37, 37, tzinfo=UTC)
         dave = {message.message_id: message for message in await queue.mark_peer_online("dave")}
         assert dave[name(8)].max_retries == 5
         assert dave[name(11)].expires_at is None

@@ -59,7 +59,7 @@ def test_rss_is_flat_through_errors():
             ):
                 try:
                     bad(*args)
-                except (TypeError, ValueError, LookupError, AttributeError):
+                except TypeError, ValueError, LookupError, AttributeError:
                     continue
                 pytest.fail(f"{bad} took {args}")
 

@@ -1,7 +1,7 @@
 """Values that no honest peer sends: Hypothesis strategies, and objects that misbehave while somebody looks at them."""
 
 import enum
-from datetime import date, datetime, timedelta, timezone, tzinfo
+from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 
 from hypothesis import strategies as st
 from registry_nodes import NOW, moment, wire
@@ -139,7 +139,7 @@ class OddStatus(enum.Enum):
 ODD = st.one_of(
     st.builds(OddText, st.sampled_from(["x", "y", "type", "active", "gossip_entries", "2027-01-15T08:00:00+00:00"])),
     st.builds(OddNumber, st.integers(-1, 5)),
-    st.builds(lambda: OddTime(2027, 1, 15, 8, tzinfo=timezone.utc)),
+    st.builds(lambda: OddTime(2027, 1, 15, 8, tzinfo=UTC)),
     st.builds(lambda zone: moment().replace(tzinfo=zone()), st.sampled_from([OddZone, LyingZone])),
     st.builds(Odd),
     st.sampled_from([*OddStatus, object(), {}.keys(), range(3), Odd, len, ...]),

@@ -1,7 +1,7 @@
 """Distributed registries on a clock that the test moves, entries for them, and the messages between them."""
 
 import json
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 from manual_clock import ManualClock
 
@@ -9,7 +9,7 @@ from peercore.services.distributed_registry import DistributedRegistry, EntrySta
 
 NOW = 1_800_000_000.0
 NOW_MS = int(NOW) * 1000
-EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 EXPIRE_AFTER_S = 120
 
 

@@ -1,7 +1,7 @@
 """The native conversions between agents and the file's entries give what those in Python give."""
 
 import json
-from datetime import timezone
+from datetime import UTC
 
 import pytest
 from agents import MOMENT, record
@@ -17,7 +17,7 @@ JSON = st.recursive(
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text('a"{', max_size=2), inner, max_size=3),
     max_leaves=10,
 )
-TIMES = st.datetimes(timezones=st.just(timezone.utc))
+TIMES = st.datetimes(timezones=st.just(UTC))
 ALTERED_TIMES = st.builds(
     lambda at, other: MOMENT[:at] + other + MOMENT[at + 1 :], st.integers(0, 31), st.sampled_from("02369:.-+ TZé")
 )

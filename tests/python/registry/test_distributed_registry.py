@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 from registry_nodes import NOW, Recorder, check, entry, gossip, ids, make, moment, state, wire
@@ -388,7 +388,7 @@ def test_entries_that_python_made_and_nobody_stored():
     made.capabilities = None
     made.anything = 5
     assert (made.capabilities, made.anything) == (None, 5)
-    assert not entry(last_heartbeat=datetime.now(timezone.utc).isoformat()).is_expired()
+    assert not entry(last_heartbeat=datetime.now(UTC).isoformat()).is_expired()
     old = entry(last_heartbeat=moment(0).isoformat())
     assert old.is_expired()
     assert not old.is_alive()

@@ -155,7 +155,7 @@ def test_fields_of_a_stored_entry_take_a_value_or_raise(changes, seed):
         with misbehaving(fail if seed == 0 else Meddler(registry, seed)):
             try:
                 setattr(stored, name, value)
-            except (TypeError, ValueError, LookupError):
+            except TypeError, ValueError, LookupError:
                 unchanged = registry._entries.get("x") is stored is before[0] and seed == 0
                 assert not unchanged or getattr(stored, name) == before[1]
     expect_answers(registry)

@@ -5,7 +5,7 @@ import dataclasses
 import inspect
 import pickle
 import weakref
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 import pytest
@@ -48,7 +48,7 @@ def test_an_agent_is_a_dataclass_of_seven_fields():
 
 def test_decision_service_info_timestamps_default_to_now():
     info = ServiceInfo(entity_id="a", entity_name="A", endpoint="http://a", capabilities=[])
-    assert timedelta() <= datetime.now(timezone.utc) - info.registered_at < timedelta(seconds=30)
+    assert timedelta() <= datetime.now(UTC) - info.registered_at < timedelta(seconds=30)
     assert info.is_alive()
 
 
@@ -117,7 +117,7 @@ def test_is_alive_is_seen_on_the_class_and_has_v1_2s_arguments():
     ids=str,
 )
 def test_decision_is_alive_on_both_sides(age, alive, alive_in_v1_2):
-    info = ServiceInfo("a", "A", "http://a", [], ago(seconds=0), datetime.now(timezone.utc) - age)
+    info = ServiceInfo("a", "A", "http://a", [], ago(seconds=0), datetime.now(UTC) - age)
     assert info.is_alive() is alive
     assert info.is_alive(compat="v1.2") is alive_in_v1_2
 

@@ -70,7 +70,7 @@ async def scripted(*responses):
 
 @pytest.mark.parametrize("mode", ["ranked", "round_robin"])
 @pytest.mark.parametrize("waits", [False, True])
-@pytest.mark.parametrize("error", [None, ConnectionRefusedError(), asyncio.TimeoutError(), RetryLater(1)], ids=repr)
+@pytest.mark.parametrize("error", [None, ConnectionRefusedError(), TimeoutError(), RetryLater(1)], ids=repr)
 async def test_only_retry_later_makes_any_service_fail_over(mode, waits, error):
     async def act(peer):
         if waits:
@@ -84,7 +84,7 @@ async def test_only_retry_later_makes_any_service_fail_over(mode, waits, error):
 
 async def test_the_second_agent_can_end_it_too():
     async def act(peer):
-        raise RetryLater(1) if peer == "a" else asyncio.TimeoutError()
+        raise RetryLater(1) if peer == "a" else TimeoutError()
 
     service = Peers(*"abc", act=act)
     await router_for(service, *"abc").route_message({}, "anycast", capability="cap")

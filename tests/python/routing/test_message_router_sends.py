@@ -8,7 +8,7 @@ import random
 import sys
 import weakref
 from collections.abc import Awaitable, Callable
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -360,15 +360,13 @@ async def test_a_service_that_has_lost_its_broadcast_method_is_sent_to_peer_by_p
 async def test_the_time_of_a_result_lies_between_call_and_return() -> None:
     router, times = router_for(Peers("b")), []
     for _ in range(100):
-        times.append(
-            (datetime.now(timezone.utc), await router.route_message({}, target="b"), datetime.now(timezone.utc))
-        )
+        times.append((datetime.now(UTC), await router.route_message({}, target="b"), datetime.now(UTC)))
     slack = timedelta(microseconds=1)
     assert all(before - slack <= result.timestamp <= after + slack for before, result, after in times)
 
 
 async def test_the_time_of_a_result_is_that_of_the_answer_that_was_waited_for() -> None:
-    before = datetime.now(timezone.utc)
+    before = datetime.now(UTC)
     result = await router_for(Peers("b", act=lambda _: asyncio.sleep(0.02))).route_message({}, target="b")
     assert result.timestamp - before > timedelta(seconds=0.015)
 

@@ -6,7 +6,7 @@ import asyncio
 import gc
 import json
 import threading
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -372,7 +372,7 @@ def test_a_damaged_file_is_kept_and_its_backup_read(tmp_path: Path) -> None:
 
 
 def _stored(**changes: Any) -> dict[str, Any]:
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     return {
         "message_id": "m1",
         "original_sender": "a",
@@ -404,10 +404,10 @@ def test_what_was_under_way_is_sent_after_a_restart(tmp_path: Path, retry_count:
 
 def test_a_time_without_offset_is_utc(tmp_path: Path) -> None:
     path = tmp_path / "queue.json"
-    naive = datetime.now(timezone.utc).replace(tzinfo=None) + timedelta(hours=1)
+    naive = datetime.now(UTC).replace(tzinfo=None) + timedelta(hours=1)
     path.write_text(json.dumps({"messages": [_stored(created_at=naive.isoformat(), expires_at=naive.isoformat())]}))
     (message,) = MultiHopRouter("a", str(path))._message_queue.values()
-    assert message.expires_at == naive.replace(tzinfo=timezone.utc)
+    assert message.expires_at == naive.replace(tzinfo=UTC)
     assert message.is_expired() is False
 
 

@@ -112,7 +112,7 @@ def test_messages_that_always_fail_do_not_block_the_others(how: str) -> None:
         if number >= 2:
             got.append(number)
         elif how != "false":
-            raise asyncio.TimeoutError
+            raise TimeoutError
         return number >= 2
 
     class Picky(Hop):

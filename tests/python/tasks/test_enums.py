@@ -5,10 +5,9 @@ import sys
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import make_dataclass
-from typing import Annotated, Any, Final, Literal, NamedTuple, NewType, TypedDict
+from typing import Annotated, Any, Final, Literal, NamedTuple, NewType, NotRequired, TypeAliasType, TypedDict
 
 import pytest
-from typing_extensions import NotRequired, TypeAliasType
 from waiting import until
 
 from peercore import cbor
@@ -37,7 +36,7 @@ Level, Rate = enum.IntEnum("Level", "LOW"), enum.Enum("Rate", {"HALF": 0.5}, typ
 class Plan(TypedDict):
     mode: NotRequired[Mode]
     title: str
-    steps: "list[Plan]"
+    steps: list[Plan]
 
 
 class Pair(NamedTuple):

@@ -2,7 +2,7 @@
 
 import random
 import sys
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -38,7 +38,7 @@ def due_times(timing, after_ms, until_ms):
         (Cron("@yearly", "UTC"), "2028-01-01T00:00:00Z"),
         (Cron("@annually", "UTC"), "2028-01-01T00:00:00Z"),
         (read_timing(None, "@daily", ZoneInfo("Asia/Kathmandu")), "2027-01-02T18:15:00Z"),
-        (read_timing(None, "@daily", timezone.utc), "2027-01-03T00:00:00Z"),
+        (read_timing(None, "@daily", UTC), "2027-01-03T00:00:00Z"),
         (Cron("0 7 * * mon-fri", "Europe/Berlin"), "2027-01-04T06:00:00Z"),
         (Cron("0 7 * * sat-sun", "UTC"), "2027-01-03T07:00:00Z"),
         (Cron("0 12 * * SUN-SUN", "UTC"), "2027-01-03T12:00:00Z"),

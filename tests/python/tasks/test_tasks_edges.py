@@ -7,7 +7,7 @@ from collections import OrderedDict
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 from hypothesis import given, settings
@@ -44,7 +44,7 @@ def test_a_value_keeps_its_order_and_its_size(value):
 
 
 async def test_dicts_keep_their_order_in_fields_results_and_inputs(team):
-    recent = OrderedDict(a={1}, bb=datetime.now(timezone.utc), c=None)
+    recent = OrderedDict(a={1}, bb=datetime.now(UTC), c=None)
     recent.move_to_end("a")
     long = dict.fromkeys(range(30, 0, -1))
     await team.worker(cls=Echo)

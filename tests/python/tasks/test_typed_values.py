@@ -99,7 +99,7 @@ def travelled(annotation, value):
         (frozenset[Point], frozenset({Point(1.0), Point(2.0)})),
         (set[Colour], {Colour.RED}),
         (set[tuple[Colour, ...]], {(Colour.RED,) * count for count in range(40)}),
-        (tuple[Path, datetime.datetime], (Path("a"), datetime.datetime.now(datetime.timezone.utc))),
+        (tuple[Path, datetime.datetime], (Path("a"), datetime.datetime.now(datetime.UTC))),
         (Order, Order(parts=[Order()])),
         (Point | Named, Named(1.0, name="n")),
         (pydantic.RootModel[list[UUID]], pydantic.RootModel[list[UUID]]([uuid4()])),

@@ -10,7 +10,7 @@ from peercore.bench.cbor import MESSAGE as MESSAGE  # a message as nodes send it
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=40)
 NUMBERS = st.integers() | st.integers(-(2**70), 2**70) | st.floats() | st.floats(width=16) | st.floats(width=32)
-ZONES = st.sampled_from([dt.timezone.utc, dt.timezone(dt.timedelta(hours=-3, minutes=-30))])
+ZONES = st.sampled_from([dt.UTC, dt.timezone(dt.timedelta(hours=-3, minutes=-30))])
 TIMES = st.datetimes(dt.datetime(2, 1, 1), dt.datetime(9998, 1, 1), timezones=ZONES)
 SCALARS = st.none() | st.booleans() | NUMBERS | TEXT | st.binary(max_size=40) | TIMES
 KEYS = st.integers() | TEXT | st.binary(max_size=10) | st.booleans() | st.none() | st.tuples(st.integers(), TEXT)
@@ -35,7 +35,7 @@ def same(left: Any, right: Any) -> bool:
             left == right and math.copysign(1, left) == math.copysign(1, right)
         )
     if isinstance(left, list | tuple):
-        return len(left) == len(right) and all(map(same, left, right))
+        return len(left) == len(right) and all(map(same, left, right, strict=False))
     if isinstance(left, dict):
         return left.keys() == right.keys() and all(same(value, right[key]) for key, value in left.items())
     if isinstance(left, dt.datetime):

@@ -48,7 +48,7 @@ def same_types(left: object, right: object) -> bool:
     if isinstance(left, dict) and isinstance(right, dict):
         return list(left) == list(right) and all(same_types(left[key], right[key]) for key in left)
     if isinstance(left, list) and isinstance(right, list):
-        return len(left) == len(right) and all(map(same_types, left, right))
+        return len(left) == len(right) and all(map(same_types, left, right, strict=False))
     if isinstance(left, float) and isinstance(right, float):
         return repr(left) == repr(right) and math.copysign(1, left) == math.copysign(1, right)
     return left == right

@@ -4,7 +4,7 @@ import collections
 import enum
 import json
 import struct
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from types import MappingProxyType
 from uuid import UUID
@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 from peercore.services import binary_protocol as ours
 from peercore.services.binary_protocol import BinaryMessage, CBORCodec, MessageType, ProtocolVersion
 
-TIME = datetime(2026, 1, 2, 3, 4, 5, tzinfo=timezone.utc)
-ZONES = st.sampled_from([timezone.utc, timezone(timedelta(hours=-3.5)), timezone(timedelta(seconds=7203))])
+TIME = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+ZONES = st.sampled_from([UTC, timezone(timedelta(hours=-3.5)), timezone(timedelta(seconds=7203))])
 TIMES = st.datetimes(datetime(2, 1, 1), datetime(9998, 1, 1), timezones=ZONES)
 KEYS = st.text() | st.integers() | st.binary() | st.uuids() | st.decimals(allow_nan=False, allow_infinity=False)
 VALUES = st.recursive(
@@ -100,7 +100,7 @@ def test_either_codec_reads_both_formats():
 
 def test_only_type_and_payload_are_needed():
     message = CBORCodec().decode(memoryview(framed(cbor2.dumps({"t": 1, "p": {}, "other": 1}))))
-    assert (message.version, message.timestamp.tzinfo) == (ProtocolVersion.V1_2, timezone.utc)
+    assert (message.version, message.timestamp.tzinfo) == (ProtocolVersion.V1_2, UTC)
 
 
 @pytest.mark.parametrize(
@@ -172,5 +172,5 @@ def test_payloads():
     }
     assert list(ours.build_handshake_payload("a", b"\1").values()) == ["a", "01", ["1.2"], "handshake_request"]
     task = ours.build_task_payload("1", "sum", {})
-    assert datetime.fromisoformat(task.pop("created_at")).tzinfo == timezone.utc
+    assert datetime.fromisoformat(task.pop("created_at")).tzinfo == UTC
     assert task == {"task_id": "1", "task_type": "sum", "parameters": {}, "priority": 5}

@@ -18,7 +18,7 @@ from peercore._core import encode_cbor_in_order
 from peercore.cbor import CborError, decode, encode
 
 EXAMPLES = json.loads((Path(__file__).parents[2] / "data/cbor/rfc8949_appendix_a.json").read_text())
-UTC = dt.timezone.utc
+UTC = dt.UTC
 # What JSON has no form for.
 SPOKEN = {
     "Infinity": float("inf"),

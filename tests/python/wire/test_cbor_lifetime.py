@@ -13,7 +13,7 @@ from interpreter import blocks_kept_by, collects_at_the_threshold, in_threads
 
 from peercore.cbor import CborError, decode, encode
 
-UTC = dt.timezone.utc
+UTC = dt.UTC
 VALUE = {
     "kinds": [1, 2.5, "text", "é", b"bytes", None, True, [], {}, (), 2**80, -(2**90), {1, (2, "b")}],
     "when": [dt.datetime(2026, 1, 1, tzinfo=UTC), dt.datetime(2026, 1, 1, tzinfo=dt.timezone(dt.timedelta(hours=1)))],

@@ -330,7 +330,7 @@ def _wrap(value: Any, loop: Loop) -> Any:
     """Put the product's objects and methods behind proxies. Plain values stay as they are."""
     if type(value) in (list, tuple):
         wrapped = type(value)(_wrap(each, loop) for each in value)
-        return value if all(map(operator.is_, wrapped, value)) else wrapped
+        return value if all(map(operator.is_, wrapped, value, strict=False)) else wrapped
     if type(value) is _Proxy or isinstance(value, str | bytes | int | tuple | type | BaseException):
         return value
     is_code = inspect.isroutine(value) or inspect.isasyncgen(value) or isinstance(value, partial)

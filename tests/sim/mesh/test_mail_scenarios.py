@@ -266,7 +266,7 @@ async def test_no_send_waits_for_a_later_handler(team, size):
         return round(team.now - begun)
 
     begun, kinds = team.now, ["note", "note", "unknown", "note", "slow", "note"]
-    assert await asyncio.gather(*map(timed, range(6), kinds)) == [0, 0, 0, 0, 3, 3]
+    assert await asyncio.gather(*map(timed, range(6), kinds, strict=False)) == [0, 0, 0, 0, 3, 3]
     assert got == [0, 1, 3, 5]
 
 

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import random
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import ClassVar
 from unittest.mock import Mock
 
@@ -96,7 +96,7 @@ async def test_three_weeks_with_a_daylight_saving_change_and_a_crash_every_day(t
 
     scheduler._MAX_SLEEP_S = 0.5
     dice = random.Random(first_day)
-    begin = datetime.fromisoformat(first_day).replace(tzinfo=timezone.utc)
+    begin = datetime.fromisoformat(first_day).replace(tzinfo=UTC)
     await asyncio.sleep(begin.timestamp() - 60 - clock.wall())
     worker = await start(team)
     for host in ("bob", "eve"):

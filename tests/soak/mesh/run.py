@@ -85,7 +85,7 @@ class Week:
             for text in await team.compare_histories():
                 self.note_wrong(f"at the last rest, {text}")
             await team.stop()
-        except (OSError, asyncio.TimeoutError) as error:
+        except (TimeoutError, OSError) as error:
             self.note_wrong(f"the run has ended early: {error}")
         finally:
             await team.kill()
@@ -174,7 +174,7 @@ def main() -> int:
             asyncio.run(week.run(net, store, Path(folder)))
     except NoNamespaces as error:
         sys.exit(f"The soak of the mesh needs root and network namespaces: {error}")
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         return 130
     report = week.write_report()
     show(report)

@@ -170,7 +170,7 @@ class Traffic:
         path, tool = self._dice.choice([(f"/mcp/{to}/{to}-tools", "talk"), ("/mcp", f"{to}-tools_talk")])
         try:
             return await self._session(path, tool, message)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             return UNSURE, path, "timed out"
 
     async def _session(self, path: str, tool: str, message: Message) -> Outcome:
@@ -248,7 +248,7 @@ class Traffic:
     async def _shared_task(self, to: str, message: Message) -> Outcome:
         try:
             return await asyncio.wait_for(self._task(to, message), _CALL_TIMEOUT_S)
-        except (OSError, asyncio.TimeoutError) as error:
+        except (TimeoutError, OSError) as error:
             return UNSURE, repr(error)
 
 

@@ -49,7 +49,7 @@ def place_order(request):
 def show_order(request, id):
     try:
         job = mesh.tasks.get(f"bill-{id}")
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise Http404 from None
     status = job.status
     return JsonResponse({"status": status, "cents": job.result() if status == "done" else None})

@@ -100,7 +100,7 @@ Force = Annotated[
 ]
 
 
-def open_mesh(
+def open_mesh[Kind: ("Mesh", DelegatedMesh)](
     kind: type[_Kind],
     home: Path | None,
     join: str | None,
@@ -184,4 +184,4 @@ async def stay_up(mesh: Mesh, **more: object) -> None:
 def table_of(rows: Sequence[Sequence[str]]) -> str:
     """Return lines whose columns are aligned."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    return "\n".join("  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows)

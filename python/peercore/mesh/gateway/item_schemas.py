@@ -145,7 +145,7 @@ def _is_dangling_reference(reference: str, found: Any) -> bool:
     for step in reference.split("/")[1:]:  # RFC 6901
         try:
             found = found[int(step) if isinstance(found, list) else unquote(step).replace("~1", "/").replace("~0", "~")]
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             return True
     return False
 

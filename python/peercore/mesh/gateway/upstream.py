@@ -101,7 +101,7 @@ class Upstream(McpClient):
                     case {"capabilities": {"tools": {"listChanged": True}}} if handshake.get("capabilities"):
                         # The tools may depend on the host's capabilities, and over HTTP an early change is lost.
                         self.lists.report("tools")
-        except (RpcError, asyncio.TimeoutError) as error:
+        except (TimeoutError, RpcError) as error:
             self._failure = str(error) or f"no response to initialize within {_HANDSHAKE_TIMEOUT_S:g} s"
             if self._reading:
                 self._stream.close(self._failure)

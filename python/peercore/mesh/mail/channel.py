@@ -144,7 +144,7 @@ class Channel:
                 report(start, verdicts)
 
 
-def first_batch(letters: Iterable[_Item], count: int, size: int) -> list[_Item]:
+def first_batch[Item](letters: Iterable[_Item], count: int, size: int) -> list[_Item]:
     """Return up to `count` of the first letters, of `size` bytes in all, and at least one if there is any."""
     batch: list[Any] = []
     for letter in itertools.islice(letters, count):

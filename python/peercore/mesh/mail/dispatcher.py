@@ -425,7 +425,7 @@ class Dispatcher:
                 raise
         try:
             return attempt.result()
-        except (Exception, SystemExit, KeyboardInterrupt):
+        except Exception, SystemExit, KeyboardInterrupt:
             raise
         except BaseException as error:
             return await self._after_abort(delivery, error)

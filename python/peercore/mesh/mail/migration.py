@@ -125,5 +125,5 @@ def _decode_envelope(payload: str) -> bytes | str:
     """Decode an old payload. A damaged one is returned unchanged, so that the migration preserves it."""
     try:
         return base64.b64decode(json.loads(payload)["sealed"])
-    except (KeyError, TypeError, ValueError, RecursionError):
+    except KeyError, TypeError, ValueError, RecursionError:
         return payload

@@ -12,7 +12,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from peercore.base import clock, randomness
 from peercore.mailbox.errors import MailboxError
@@ -55,7 +55,7 @@ class _Queued:
             self.outcome.set_result(outcome)
 
 
-class Outgoing(Generic[_Stored]):
+class Outgoing[Stored]:
     """Queues letters until they are handled or stored. It is truthy while it has any.
 
     One task in `writes` empties the queue, so letters keep their order, and are sent even if their caller is cancelled.

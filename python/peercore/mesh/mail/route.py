@@ -329,7 +329,7 @@ class Route:
         """Store letters for `Outgoing`. Return their calls, or ``[None]`` if the first was handled."""
         if (held := await self._store_or_offer(letters)) is None:
             return [None]
-        calls = list(map(_PendingSend, held, overdue_at))
+        calls = list(map(_PendingSend, held, overdue_at, strict=False))
         self._sends.update((call.held.id, call) for call in calls)
         if self._removal_error(self._own_id):  # the removal happened during the write
             self.drop_removed()

@@ -159,7 +159,7 @@ def _switches_of(dialect: Dialect, skips_unreadable: bool) -> Iterator[Switches]
         try:
             if (text := read_text(path, _MAX_FILE_BYTES)).strip():
                 yield Switches(path, _parse_cached(text), dialect.workspace)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             pass
         except (OSError, ValueError) as error:
             if not skips_unreadable:

@@ -203,7 +203,7 @@ class HttpA2aAgent(A2aAgent):
             return await work
         try:
             return await wait_for(work, seconds)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise rpc.TimedOut(self.name, seconds) from None
 
 

@@ -359,7 +359,7 @@ class HttpConnection:
         message = message | {"id": "peercore-setup"} if "id" in message else message
         try:
             return await wait_for(self._exchange(message, as_json(message)), self._start_timeout)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise Interrupted(f"no response to {message['method']} within {self._start_timeout:g} s") from None
 
     def _send_to_client(self, notifications: list[Json]) -> None:

@@ -194,7 +194,7 @@ class Channel:
         try:
             result = await self._on_request(peer_id, request) if request else None
             self._stream.post(peer_id, ["response", number, "result", result], _tag_in(request))
-        except (Gone, NodeError):
+        except Gone, NodeError:
             self.tell(peer_id, "response", number, "gone")
         except Exception as error:
             self.tell(peer_id, "response", number, "failure", str(error))

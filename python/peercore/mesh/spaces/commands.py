@@ -181,7 +181,7 @@ class CommandClient(Protocol):
         timeout = None if operation == "sync" else _TIMEOUT_S
         try:
             return await self.node.request(self._members.own.peer_id, _REQUEST_TYPE, request, timeout=timeout)
-        except (NodeError, asyncio.TimeoutError) as error:
+        except (TimeoutError, NodeError) as error:
             if operation == "append":  # the other operations are idempotent
                 raise ConnectionError(f"the running member may or may not have stored the event: {error}") from None
             return "lost", None

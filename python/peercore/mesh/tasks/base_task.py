@@ -22,7 +22,7 @@ is_child_importing = False
 class _Pause:
     """An awaitable that yields to the event loop once. Unlike a coroutine, it may be discarded."""
 
-    def __await__(self) -> Generator[None, None, None]:
+    def __await__(self) -> Generator[None]:
         yield
 
 

@@ -160,7 +160,7 @@ class Child:
             return status, outcome
         except TimeoutError:
             cause = f"has not imported {self._location.module} within {_IMPORT_TIMEOUT_S:g} s"
-        except (OSError, ValueError):
+        except OSError, ValueError:
             with suppress(subprocess.TimeoutExpired):
                 self._process.wait(_EXIT_TIMEOUT_S)
             cause = _describe_exit(self._process.returncode)

@@ -6,11 +6,11 @@ The worker therefore adds a field to its report. An older owner skips that field
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from peercore.outbox.errors import DoNotRetry, RetryLater, ungrouped
 
-RetryAdvice: TypeAlias = float | Literal["never"] | None
+type RetryAdvice = float | Literal["never"] | None
 """The seconds of a `RetryLater`, "never" for a `DoNotRetry`, and None if the job's own options decide."""
 
 _MIN_DELAY_S = 0.1  # prevents a busy loop

@@ -16,7 +16,7 @@ from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask
 
 if TYPE_CHECKING:
-    from typing_extensions import dataclass_transform
+    from typing import dataclass_transform
 
     from peercore.mesh.mesh import Mesh
 else:

@@ -245,7 +245,7 @@ class Job(Generic[Result]):
             return
         try:
             await wait_for(self._wait(), timeout)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise TimeoutError(f"the job {self.id} is still {self.status} after {timeout:g} s") from None
 
     def __repr__(self) -> str:
@@ -605,14 +605,14 @@ class Tasks:
     @overload
     def map(
         self, tasks: Iterable[AsyncTaskOf[_Returned]], *, window: int = 256, **options: Unpack[_MapOptions]
-    ) -> AsyncGenerator[_Returned, None]: ...
+    ) -> AsyncGenerator[_Returned]: ...
 
     @overload
     def map(
         self, tasks: Iterable[TaskOf[_Returned]], *, window: int = 256, **options: Unpack[_MapOptions]
-    ) -> AsyncGenerator[_Returned, None]: ...
+    ) -> AsyncGenerator[_Returned]: ...
 
-    async def map(self, tasks: Iterable[Any], *, window: int = 256, **options: Any) -> AsyncGenerator[Any, None]:
+    async def map(self, tasks: Iterable[Any], *, window: int = 256, **options: Any) -> AsyncGenerator[Any]:
         """Submit many tasks, and yield their results in the order of the tasks.
 
         The iterator raises the first failure. A failure, or closing the iterator, cancels the remaining submitted jobs.

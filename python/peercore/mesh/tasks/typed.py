@@ -30,7 +30,7 @@ from peercore.base.extras import needs_extra
 from peercore.base.lazy_annotations import own_annotations
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar
+    from typing import TypeVar
 
     Result = TypeVar("Result", covariant=True, default=Any)  # so that a bare `Job` stays a valid annotation
 else:

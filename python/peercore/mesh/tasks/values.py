@@ -61,7 +61,7 @@ def encode_fields(task: Any) -> tuple[bytes, Shape]:
     fields = {name: getattr(task, name) for name in shape.names}
     try:
         encoded = encode_cbor_in_order(fields)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         encoded = b""
     if not encoded:
         # Encode the fields one by one, so that only those that need it are converted.

@@ -7,7 +7,7 @@ failure it follows the service's Retry-After header, or backs off exponentially 
 from __future__ import annotations
 
 from contextlib import suppress
-from datetime import timezone
+from datetime import UTC
 from email.utils import parsedate_to_datetime
 
 from peercore.base.backoff import backoff_delay
@@ -32,5 +32,5 @@ def _seconds_in(retry_after: str, now: float) -> float | None:
         if retry_after.strip().isdecimal():
             return float(retry_after)
         date = parsedate_to_datetime(retry_after)
-        return date.replace(tzinfo=date.tzinfo or timezone.utc).timestamp() - now
+        return date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now
     return None

@@ -6,7 +6,6 @@ pywebpush's own client follows redirects, which could lead a hub to an origin th
 
 from __future__ import annotations
 
-import asyncio
 import ssl
 
 from peercore.base import clock
@@ -64,7 +63,7 @@ async def post(subscription: Subscription, tls: ssl.SSLContext) -> tuple[int, st
             session.post(url, data=body, headers=headers, allow_redirects=False, ssl=tls) as response,
         ):
             return response.status, response.headers.get("Retry-After")
-    except asyncio.TimeoutError:
+    except TimeoutError:
         reason = f"no response within {_TIMEOUT_S:g} s"
     except (aiohttp.ClientError, OSError, ValueError) as error:  # most of them quote the URL
         reason = str(error) if isinstance(error, aiohttp.ClientConnectorError) else type(error).__name__

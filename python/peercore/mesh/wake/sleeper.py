@@ -117,7 +117,7 @@ class Sleeper(Protocol):
         await self._mail.drain()
         try:
             await wait_for(sync_spaces(), max(end - clock.monotonic(), 0.01))
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise TimeoutError(
                 f"the mail is handled, but the spaces are not synchronized after {timeout:g} s"
             ) from None

@@ -72,7 +72,7 @@ class Reservation(AddressHolder):
                     self.tried.set()
                     with relay.ended_by_a_move():
                         await self._serve(relay)
-            except (OSError, asyncio.TimeoutError) as error:
+            except (TimeoutError, OSError) as error:
                 if self._logged_reason != (reason := str(error) or "it does not respond"):
                     self._log_failure(reason)
                 self._logged_reason = reason

@@ -83,7 +83,7 @@ def read_turn(address: object) -> TurnServer:
     return TurnServer(*where, "tls" if is_tls else transport or "udp", user, password)
 
 
-def read_all(given: object, read: Callable[[object], _Server]) -> list[_Server]:
+def read_all[Server](given: object, read: Callable[[object], _Server]) -> list[_Server]:
     """Return the distinct servers of an option that is None, one address or several."""
     if given is None:
         return []

@@ -85,7 +85,7 @@ class Allocation(asyncio.DatagramProtocol):
         async def attempt(where: IpPort) -> Any:
             try:
                 return await self._allocate_from(where)
-            except (OSError, asyncio.TimeoutError) as error:
+            except (TimeoutError, OSError) as error:
                 failures.append(error)
                 return None
 
@@ -230,7 +230,7 @@ def _may_redirect(server: IpPort, to: IpPort, name: str) -> bool:
     )
 
 
-async def _transact(request: Coroutine[Any, Any, _Result]) -> _Result:
+async def _transact[Result](request: Coroutine[Any, Any, _Result]) -> _Result:
     """Await a request to the server, and convert aioice's errors to ConnectionError or `_TryAlternate`."""
     try:
         return await wait_for(request, RESPONSE_TIMEOUT_S)

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import cached_property
 from ssl import SSLContext
 from typing import Any, Optional
@@ -831,7 +831,7 @@ class WebSocketConnectionPool:
 
     async def _ping_by_message(self, peer: Peer, link: Link) -> None:
         """Ping over an accepted socket. The round trip is measured when the pong is received."""
-        timestamp = datetime.now(timezone.utc).isoformat()
+        timestamp = datetime.now(UTC).isoformat()
         link.record_ping(timestamp, self._options.clock())
         if await self.send_message(peer.id, Heartbeat(type="ping", timestamp=timestamp)) and peer.metrics is not None:
             peer.metrics.last_heartbeat = time.time()

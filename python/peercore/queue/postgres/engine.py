@@ -95,7 +95,7 @@ class _Lane:
         self.wakeup = asyncio.Event()
 
 
-def _method(
+def _method[**P, T](
     kind: _Kind, operation: Callable[Concatenate[QueueSession, _P], Coroutine[Any, Any, _T]]
 ) -> Callable[Concatenate[PostgresEngine, _P], Call[_T]]:
     """Return a method that starts `operation`, and has its parameters and its result."""

@@ -10,7 +10,7 @@ import hashlib
 import json
 import math
 from collections.abc import Callable, Mapping
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from peercore import _core
@@ -20,9 +20,9 @@ from peercore.queue.records import IMPORTED, Record
 
 Row = Mapping[str, Any]
 
-EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
-EARLIEST = datetime(1, 1, 2, tzinfo=timezone.utc)
-LATEST = datetime(9999, 12, 31, 23, 59, 59, tzinfo=timezone.utc)
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+EARLIEST = datetime(1, 1, 2, tzinfo=UTC)
+LATEST = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 MAX_KEY = 255  # characters; an index entry holds 2,700 bytes
 MAX_EXACT = 2**53  # a float8 represents integers exactly up to this size
 CONTENT_FIELDS = ("message_id", "sender_id", "recipient_id", "message_type", "payload", "priority", "max_retries")
@@ -76,8 +76,8 @@ def _priority_tie(value: Any) -> bytes:
 def time_of(value: Any) -> datetime | None:
     """Parse a time in any format that an import accepts. Return None if it is missing or invalid."""
     try:
-        return datetime.fromisoformat(IMPORTED["created_at"](value)).replace(tzinfo=timezone.utc)
-    except (TypeError, ValueError, OverflowError):
+        return datetime.fromisoformat(IMPORTED["created_at"](value)).replace(tzinfo=UTC)
+    except TypeError, ValueError, OverflowError:
         return None
 
 

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 from peercore.base.logs import get_logger
@@ -27,7 +27,7 @@ class DHTValue:
 
     key: bytes
     value: bytes
-    timestamp: datetime = field(default_factory=lambda: datetime.now(timezone.utc))
+    timestamp: datetime = field(default_factory=lambda: datetime.now(UTC))
     publisher_id: NodeID | None = None
     ttl: int = EXPIRATION_TIME
 

@@ -1,7 +1,7 @@
 """`POST /message` as v1.2's two servers answer it: the API server's route, and the peer service's own server."""
 
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from fastapi import FastAPI, HTTPException, Request
 from fastapi.responses import PlainTextResponse
@@ -27,7 +27,7 @@ def add_api_route(app, service, addresses):
 
     def replay_fault(message):
         try:
-            age = datetime.now(timezone.utc) - datetime.fromisoformat(message.timestamp.replace("Z", "+00:00"))
+            age = datetime.now(UTC) - datetime.fromisoformat(message.timestamp.replace("Z", "+00:00"))
         except (TypeError, ValueError) as error:
             return f"Invalid timestamp format: {error}"
         if age.total_seconds() > MAX_AGE_S:

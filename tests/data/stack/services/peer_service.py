@@ -10,7 +10,7 @@ import secrets
 import time
 from collections import deque
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Optional
 
 try:
@@ -27,7 +27,7 @@ class QueuedMessage:
     message_type: str
     payload: dict
     retry_count: int = 0
-    created_at: datetime = field(default_factory=lambda: datetime.now(timezone.utc))
+    created_at: datetime = field(default_factory=lambda: datetime.now(UTC))
     next_retry_at: Optional[datetime] = None  # noqa: UP045
 
 
@@ -79,7 +79,7 @@ class MessageQueue:
             await asyncio.sleep(1)
 
     async def _process_queue(self, send_func):
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         for _ in range(len(self._queue)):
             message = self._queue.popleft()
             if message.next_retry_at is not None and message.next_retry_at > now:
@@ -146,7 +146,7 @@ class PeerService:
             "sender_id": self.entity_id,
             "recipient_id": target_id,
             "payload": payload,
-            "timestamp": datetime.now(timezone.utc).isoformat(),
+            "timestamp": datetime.now(UTC).isoformat(),
             "nonce": secrets.token_hex(16),
         }
         try:

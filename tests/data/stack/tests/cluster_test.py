@@ -1,6 +1,6 @@
 """What agents know of each other: signed entries, gossip, and entries that nobody keeps alive."""
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 from conftest import until
 
@@ -29,7 +29,7 @@ def test_an_entry_without_heartbeats_is_forgotten(alice):
     from distributed_registry import DistributedRegistry, RegistryEntry
 
     registry = DistributedRegistry("here")
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     registry._entries["old"] = RegistryEntry("old", "Old", "http://old", [], now, now, node_id="there")
     assert registry.get_stats()["total_entries"] == 1
     registry.get_entry("old").last_heartbeat = now - timedelta(seconds=121)

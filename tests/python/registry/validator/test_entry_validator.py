@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import weakref
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
 
 import pytest
@@ -47,7 +47,7 @@ def test_any_object_with_the_attributes_will_do(make: Any) -> None:
 
 TEXTS = st.text(st.characters(blacklist_categories=["Cs"]), max_size=20)
 PLAIN = TEXTS.map(lambda text: text.replace("|", "/"))
-ZONES = st.sampled_from([timezone.utc, timezone(timedelta(hours=-5, seconds=7)), timezone(timedelta(0), "UTC"), None])
+ZONES = st.sampled_from([UTC, timezone(timedelta(hours=-5, seconds=7)), timezone(timedelta(0), "UTC"), None])
 
 
 @given(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import logging
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -68,7 +68,7 @@ COVERED = {
     "entity_name": "Other",
     "endpoint": "http://evil",
     "capabilities": ["code", "review"],
-    "registered_at": datetime(2026, 1, 2, tzinfo=timezone.utc),
+    "registered_at": datetime(2026, 1, 2, tzinfo=UTC),
     "version": 2,
     "node_id": "node-b",
     "status": EntryStatus.TOMBSTONE,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 from unittest import mock
 
@@ -43,7 +43,7 @@ def test_it_travels_through_gossip() -> None:
     here, there = DistributedRegistry("node-a"), DistributedRegistry("node-b")
     sent: list[dict[str, Any]] = []
     made = EntrySignatureValidator().sign_entry(entry(), SEED)
-    made.last_heartbeat = datetime.now(timezone.utc)
+    made.last_heartbeat = datetime.now(UTC)
     here.merge_entry(made)
     here.add_gossip_callback(lambda node, message: sent.append(message))
     here.on_gossip("node-b", {"type": "gossip_digest", "digest": {}, "round": 1})

@@ -118,7 +118,7 @@ async def test_damaged_input_changes_nothing(ann, ben):
             await ann.respond(damaged([b"", [[0, 0, 9, 0], [1, 0, 0, 9, 0], [2, 0, 0]]], chance))
         try:
             await ben.pull_from(ann, lambda response: damaged(response, chance) if chance.random() < 0.5 else response)
-        except (ValueError, ConnectionError):
+        except ValueError, ConnectionError:
             refused += 1
         assert ben.content() in (before, ann.content())
     assert 400 < refused < 900

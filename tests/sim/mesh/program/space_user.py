@@ -181,7 +181,7 @@ class SpaceUser:
         except EventsPruned:
             reading.take_loss()
             return True
-        except asyncio.TimeoutError:
+        except TimeoutError:
             if hits(self._app.host, DISK_WAITS, begun - 3, now()):
                 return True
             self._app.check("event-readers", not (lacking := reading.lacking(begun)), reading, *lacking[:3])

@@ -28,7 +28,7 @@ def call_process(task: BaseTask) -> Any:
     return result
 
 
-async def _emit_async(task: BaseTask, items: AsyncGenerator[Any, None]) -> None:
+async def _emit_async(task: BaseTask, items: AsyncGenerator[Any]) -> None:
     """Pass a cancellation on to the generator, whose own ``asyncio.timeout`` or task group may have caused it."""
     async with aclosing(items):
         next_item = anext(items)

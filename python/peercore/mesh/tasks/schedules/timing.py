@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 
 from peercore.base import clock
 from peercore.base.extras import needs_extra
 from peercore.base.options import check_text, read_interval
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MIN_INTERVAL_S = 0.001
 _MAX_INTERVAL_S = 100 * 365.25 * 86400
 _CRON_FIELDS = ("minute", "hour", "day of month", "month", "day of week")
@@ -150,7 +150,7 @@ def read_time(text: str) -> int | None:
 
 def _name_of(zone: str | tzinfo | None) -> str:
     """Return a time zone's IANA name, by which members compare their timings."""
-    if zone is None or zone is timezone.utc:
+    if zone is None or zone is UTC:
         return "UTC"
     name = getattr(zone, "key", zone)
     if not isinstance(name, str):
@@ -160,12 +160,12 @@ def _name_of(zone: str | tzinfo | None) -> str:
 
 def _find_zone(name: str) -> tzinfo:
     if name == "UTC":  # it must also work on a slim image, which has no time zone database
-        return timezone.utc
+        return UTC
     from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
     try:
         return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise ValueError(
             f"unknown timezone {name!r}: use an IANA name such as 'Europe/Berlin', "
             "and install the tzdata package if this system has no time zone database"
