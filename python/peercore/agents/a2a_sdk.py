@@ -7,6 +7,7 @@ clients. The SDK is optional, so `Host`, `P2PNode` and `Mesh` import this module
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import dataclasses
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -22,7 +23,6 @@ from peercore.agents.session import Session
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.extras import needs_extra
 from peercore.base.loop_thread import user_errors
-from peercore.base.waiting import wait_for
 
 with needs_extra("a2a", "A2A"):
     from a2a.auth.user import User
@@ -239,7 +239,7 @@ async def _with_timeout(work: Awaitable[Any], context: ClientCallContext | None)
     if context is None or context.timeout is None:
         return await work
     try:
-        return await wait_for(work, context.timeout)
+        return await asyncio.wait_for(work, context.timeout)
     except TimeoutError:
         raise A2AClientTimeoutError(f"no response within {context.timeout:g} s") from None
 

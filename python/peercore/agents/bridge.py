@@ -18,7 +18,7 @@ from peercore.agents.rpc import Refused, RpcError, Unreachable
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base import clock
 from peercore.base.attempts import Attempts
-from peercore.base.waiting import end_task, wait_for
+from peercore.base.waiting import end_task
 
 _HANDSHAKE_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
 _STABLE_S = 10.0
@@ -179,7 +179,7 @@ class Bridge:
         """Wait until the condition holds. A timeout ends the wait without an error."""
         if timeout is not None:
             with suppress(asyncio.TimeoutError):
-                await wait_for(self._until(condition), timeout)
+                await asyncio.wait_for(self._until(condition), timeout)
             return
         while not condition():
             await self._changed.wait()

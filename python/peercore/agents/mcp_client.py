@@ -17,7 +17,6 @@ from peercore.agents import rpc
 from peercore.agents.mcp_setup import INITIALIZED, cancellation
 from peercore.agents.mcp_versions import CLIENT, ENVELOPE, HANDSHAKE_VERSIONS, STATELESS_VERSION, UNSUPPORTED_VERSION
 from peercore.agents.rpc import Interrupted, RpcError
-from peercore.base.waiting import wait_for
 
 Json = dict[str, Any]
 
@@ -96,7 +95,7 @@ class McpClient:
         """Return whether the server speaks the stateless protocol, or None if no response of its own has come."""
         with suppress(asyncio.TimeoutError):
             try:
-                match await wait_for(self._exchange("server/discover", {"_meta": ENVELOPE}), timeout):
+                match await asyncio.wait_for(self._exchange("server/discover", {"_meta": ENVELOPE}), timeout):
                     case {"supportedVersions": list(versions)}:
                         return STATELESS_VERSION in versions
                 return False

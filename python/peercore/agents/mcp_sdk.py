@@ -30,7 +30,7 @@ from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
 from peercore.base.extras import needs_extra
 from peercore.base.loop_thread import user_errors
-from peercore.base.waiting import is_set_within, wait_for
+from peercore.base.waiting import is_set_within
 from peercore.node.gate import Gate, awaited_by, work_for
 
 with needs_extra("mcp", "MCP (Python 3.11 or later)"):
@@ -173,7 +173,7 @@ class McpAgent(Agent):
             listed = pages(partial(self._call, state), "tools/list", _MAX_PAGES)
             return [tool["name"] async for page in listed for tool in page["tools"]]
 
-        return await wait_for(read(), _LIST_TIMEOUT_S)
+        return await asyncio.wait_for(read(), _LIST_TIMEOUT_S)
 
     async def call(self, method: str, params: Any) -> Any:
         """Run a request in the version that its envelope names, or else in the latest version with a handshake."""

@@ -29,7 +29,7 @@ from peercore.agents.stream import StreamClosed
 from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.backoff import backoff_delay
-from peercore.base.waiting import end_task, is_set_within, wait_for
+from peercore.base.waiting import end_task, is_set_within
 
 START_TIMEOUT_S = 60.0  # `npx` and `uvx` download first
 _STABLE_S = 10.0
@@ -93,7 +93,7 @@ class StdioAgent(Agent):
         """Return the client of a new process that takes requests. Raises OSError, RpcError."""
         client = StdioClient(self.name, await self._start())
         try:
-            await wait_for(handshake(client), timeout)
+            await asyncio.wait_for(handshake(client), timeout)
         except BaseException as error:
             client.close()
             if isinstance(error, asyncio.TimeoutError):

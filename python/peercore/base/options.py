@@ -6,25 +6,9 @@
 from __future__ import annotations
 
 import math
-import sys
 from collections.abc import Collection
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, TypeVar
-
-# ``**options: Unpack[SomeTypedDict]`` lets type checkers check options too. The name must also exist at run time, or
-# `typing.get_type_hints` would fail, but typing_extensions is not a dependency.
-if TYPE_CHECKING or sys.version_info >= (3, 11):
-    from typing import Unpack as Unpack
-else:
-
-    class Unpack:
-        """A stand-in for Python 3.10, on which ``Unpack[...]`` evaluates to `Any`."""
-
-        def __class_getitem__(cls, keywords: type) -> Any:
-            return Any
-
-
-_Choice = TypeVar("_Choice")
+from typing import Any
 
 
 def check_int(name: str, value: object, *, minimum: int = 1) -> int:
@@ -49,7 +33,7 @@ def check_seconds(name: str, value: object, *, allow_zero: bool = False, allow_i
     return float(value)
 
 
-def check_choice[Choice](name: str, value: _Choice, choices: Collection[_Choice]) -> _Choice:
+def check_choice[Choice](name: str, value: Choice, choices: Collection[Choice]) -> Choice:
     """Return `value`. Raises ValueError unless it is one of `choices`."""
     if value not in tuple(choices):  # a set would raise TypeError for a value that cannot be hashed
         raise ValueError(f"{name} must be one of {', '.join(map(repr, choices))}, got {value!r}")

@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
-
-_Result = TypeVar("_Result")
 
 
 async def end_task(task: asyncio.Task[None]) -> None:
@@ -26,8 +22,8 @@ async def end_task(task: asyncio.Task[None]) -> None:
 async def is_set_within(event: asyncio.Event, timeout: float | None) -> bool:
     """Wait for an event, and return whether it was set within `timeout` seconds."""
     if not event.is_set():
-        with suppress(asyncio.TimeoutError):
-            await wait_for(event.wait(), timeout)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(event.wait(), timeout)
     return event.is_set()
 
 
@@ -37,33 +33,3 @@ async def poll_until(condition: Callable[[], object], timeout: float = float("in
     deadline = clock() + timeout
     while not condition() and clock() < deadline:  # noqa: ASYNC110
         await asyncio.sleep(interval)
-
-
-if sys.version_info >= (3, 12):
-    wait_for = asyncio.wait_for
-else:
-
-    async def wait_for[Result](work: Awaitable[_Result], timeout: float | None) -> _Result:
-        """Do what `asyncio.wait_for` does.
-
-        Before CPython 3.12 that one loses its caller's cancellation when `work` ends in the same iteration of the
-        loop, so a task that calls it repeatedly may never stop.
-        """
-        task = asyncio.ensure_future(work)
-        try:
-            await asyncio.wait((task,), timeout=timeout)
-        except asyncio.CancelledError:
-            await _end(task)
-            raise
-        if not task.done():
-            await _end(task)
-            if task.cancelled():
-                raise TimeoutError
-        return task.result()
-
-    async def _end[Result](task: asyncio.Future[_Result]) -> None:
-        """Cancel a task, wait until it has finished, and mark its exception as retrieved."""
-        task.cancel()
-        await asyncio.wait((task,))
-        if not task.cancelled():
-            task.exception()

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, TypeVar
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.url import HTTP_SCHEMES, scheme_of
-from peercore.base.waiting import wait_for
 from peercore.dht import Dht
 from peercore.discovery import records
 from peercore.discovery.lan import on_lan
@@ -216,7 +215,7 @@ class Discovery(Protocol):
             return endpoints
         timeout = self.node.transport_host.connection_timeout / 2  # the DHT's addresses must still be in time
         try:
-            return await wait_for(self.addresses_behind(endpoints[0], peer_id), timeout)
+            return await asyncio.wait_for(self.addresses_behind(endpoints[0], peer_id), timeout)
         except (TimeoutError, ImportError, ValueError) as error:
             logger.warning("The registry's endpoint of %s is skipped: %r", peer_id, error)
             return []
@@ -274,7 +273,7 @@ class Discovery(Protocol):
         await asyncio.wait([publishing])
         if self._has_capabilities:
             with suppress(asyncio.TimeoutError):
-                await wait_for(self._publisher.withdraw(self._addresses), _WITHDRAW_S)
+                await asyncio.wait_for(self._publisher.withdraw(self._addresses), _WITHDRAW_S)
 
 
 def _clock_offset() -> float:

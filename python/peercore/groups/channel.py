@@ -14,7 +14,6 @@ from typing import Any
 
 from peercore import cbor
 from peercore.base import randomness
-from peercore.base.waiting import wait_for
 from peercore.groups import records
 from peercore.groups.sending import PIECE_BYTES
 from peercore.members import Members
@@ -126,10 +125,10 @@ class Channel:
             with self._link_event(peer) as ended, contextlib.suppress(asyncio.TimeoutError):
                 with contextlib.suppress(UnknownPeer):
                     self._protocol.if_unreachable(peer, ended.set)
-                    await wait_for(ended.wait(), _DIAL_TIMEOUT_S)
+                    await asyncio.wait_for(ended.wait(), _DIAL_TIMEOUT_S)
                 if self._members.ask_to_dial(peer):
                     ended.clear()
-                    await wait_for(ended.wait(), _DIAL_BACK_S)
+                    await asyncio.wait_for(ended.wait(), _DIAL_BACK_S)
         finally:
             timer.cancel()
         return peer in self.linked

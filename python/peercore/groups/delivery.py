@@ -17,7 +17,6 @@ from peercore.base import clock
 from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
-from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
 from peercore.node.errors import LinkLost, NodeClosed, NodeError
 from peercore.outbox.memory import Entry, MemoryStore
@@ -117,7 +116,7 @@ class Delivery:
         outbox = self.outbox  # the wait ends with this run, even if another follows
         with contextlib.suppress(asyncio.TimeoutError):
             while not (condition() or outbox.is_stopping or self.refusal):
-                await wait_for(self._progress.wait(), end - clock.monotonic())
+                await asyncio.wait_for(self._progress.wait(), end - clock.monotonic())
         return condition()
 
     def notify(self) -> None:

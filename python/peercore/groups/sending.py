@@ -21,7 +21,6 @@ from operator import attrgetter
 from peercore import _core, cbor
 from peercore.base import randomness
 from peercore.base.options import check_seconds
-from peercore.base.waiting import wait_for
 from peercore.groups import records
 from peercore.groups.streams import new_stream_id
 from peercore.identity import Identity
@@ -326,7 +325,7 @@ class Receipt:
             done = batch.done = batch.done or asyncio.Event()  # shared by all receipts of the batch
             self._log.on_wait()  # `Session` skips the batching delay, or sets `done` if nothing can be delivered
             with contextlib.suppress(asyncio.TimeoutError):
-                await wait_for(done.wait(), None if timeout == math.inf else timeout)
+                await asyncio.wait_for(done.wait(), None if timeout == math.inf else timeout)
             if batch.waiting and "pending" in self.status.values():
                 self._log.on_wait_failed()  # `Session` raises NotPermitted here if this member was removed
         return self.status

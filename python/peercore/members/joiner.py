@@ -19,7 +19,6 @@ from dataclasses import dataclass, field
 from peercore.base import clock, randomness
 from peercore.base.attempts import Attempts
 from peercore.base.backoff import backoff_delay
-from peercore.base.waiting import wait_for
 from peercore.members.links import LINK_FAILURES, Links, logger
 from peercore.members.records import Entry
 from peercore.members.view import View
@@ -206,7 +205,7 @@ class Joiner:
         self._view.decider().greet(seed_id, force)
         if seed_id not in self._view.neighbours and self._view.core.is_in_contact(seed_id):
             outcome = self._outcomes.setdefault(seed_id, asyncio.get_running_loop().create_future())
-            if not await wait_for(asyncio.shield(outcome), _JOIN_TIMEOUT_S):
+            if not await asyncio.wait_for(asyncio.shield(outcome), _JOIN_TIMEOUT_S):
                 raise ConnectionRefusedError(f"the node {seed_id} has disconnected from this one")
         return seed_id
 

@@ -20,7 +20,7 @@ from peercore.base import randomness
 from peercore.base.logs import get_logger
 from peercore.base.race import first_success
 from peercore.base.url import ascii_url, parse_url, scheme_of
-from peercore.base.waiting import is_set_within, wait_for
+from peercore.base.waiting import is_set_within
 from peercore.members import Entry, Members
 from peercore.node.nat.hole_punch import HolePunch
 from peercore.node.nat.relay_client import RelayClient, check_address
@@ -327,7 +327,7 @@ async def first_to_respond(addresses: list[str]) -> tuple[str, float]:
 
     async def ask(address: str) -> tuple[str, float] | None:
         with client_for(address) as relay, suppress(OSError, asyncio.TimeoutError):
-            return address, await wait_for(relay.round_trip(address), _RESPONSE_TIMEOUT_S)
+            return address, await asyncio.wait_for(relay.round_trip(address), _RESPONSE_TIMEOUT_S)
         return None
 
     return await first_success(addresses, ask, _HEAD_START_S) or ("", math.inf)

@@ -19,12 +19,12 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from datetime import timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
 from peercore import cbor
 from peercore.agents.slots import MAX_CALLS
 from peercore.base.monitored import monitored
-from peercore.base.options import Unpack, check_int, check_seconds, check_text, read_flag
+from peercore.base.options import check_int, check_seconds, check_text, read_flag
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import parse_url, scheme_of
 from peercore.groups import Groups

@@ -25,7 +25,7 @@ from peercore.agents.interruption import Interruption
 from peercore.agents.items import Items
 from peercore.base import clock, life_cycle
 from peercore.base.options import check_int, check_text, read_duration, read_flag
-from peercore.base.waiting import is_set_within, poll_until, wait_for
+from peercore.base.waiting import is_set_within, poll_until
 from peercore.identity import Identity
 from peercore.members import Members
 from peercore.mesh.access import Access
@@ -285,7 +285,7 @@ class Participant:
         has_dialled_all = not self._membership.neighbours and len(self.members) <= _FEW_MEMBERS
         if not has_dialled_all:
             with suppress(ConnectionError, asyncio.TimeoutError):
-                await wait_for(self._knocker.enter(fleet), _FLEET_DIAL_S)
+                await asyncio.wait_for(self._knocker.enter(fleet), _FLEET_DIAL_S)
                 await poll_until(lambda: self._address_book.sees_fleet, _FLEET_EXCHANGE_S)
         if not self.members.own.is_hub:  # a short-lived program would otherwise wait for them at every start
             self._address_book.expire_saved_fleet()

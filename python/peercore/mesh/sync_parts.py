@@ -14,9 +14,9 @@ from contextlib import suppress
 from datetime import timedelta, tzinfo
 from functools import partial
 from itertools import islice
-from typing import Any, Generic, TypeVar, cast, overload
+from typing import Any, Generic, TypeVar, Unpack, cast, overload
 
-from peercore.base.options import Unpack, check_int
+from peercore.base.options import check_int
 from peercore.mesh.member_list import Member
 from peercore.mesh.spaces.events import Event
 from peercore.mesh.spaces.space import Space

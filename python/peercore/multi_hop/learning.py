@@ -15,7 +15,6 @@ from typing import Any
 
 from peercore import _core
 from peercore.base.logs import get_logger
-from peercore.base.waiting import wait_for
 from peercore.multi_hop.dispatch import HopDispatcher
 from peercore.multi_hop.options import HopOptions
 from peercore.multi_hop.signatures import Signatures
@@ -102,7 +101,7 @@ class RouteLearner:
                     dispatcher.spawn(self._advertise(neighbour))
             await asyncio.sleep(min(_MIN_INTERVAL_S, self._interval))
             with contextlib.suppress(asyncio.TimeoutError):
-                await wait_for(self._changed.wait(), self._interval)
+                await asyncio.wait_for(self._changed.wait(), self._interval)
             self._changed.clear()
 
     def stats(self) -> dict[str, int]:

@@ -20,7 +20,7 @@ import inspect
 import math
 from collections.abc import Awaitable, Callable, Hashable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Dict, List, Optional  # noqa: UP035  # v1.2's annotations
+from typing import TYPE_CHECKING, Any, Dict, List, Optional, Unpack  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
 from peercore.base import life_cycle
@@ -28,7 +28,6 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
-from peercore.base.options import Unpack
 from peercore.multi_hop.asgi import HopApplication, OnMessage
 from peercore.multi_hop.backlog import Backlog
 from peercore.multi_hop.dispatch import HopDispatcher

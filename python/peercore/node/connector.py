@@ -19,7 +19,6 @@ from peercore import _core
 from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of
-from peercore.base.waiting import wait_for
 from peercore.node.base_protocol import BaseProtocol, Protocols
 from peercore.node.knocks import KnockResponder
 from peercore.transports.addresses import nearest
@@ -245,7 +244,8 @@ class Connector:
 
     async def _ask(self, protocol: BaseProtocol, peer_id: str) -> list[str]:
         try:
-            return self._dialable(await wait_for(protocol.find_addresses(peer_id), self.host.connection_timeout))
+            async with asyncio.timeout(self.host.connection_timeout):
+                return self._dialable(await protocol.find_addresses(peer_id))
         except Exception:
             logger.exception("%s failed to find a peer", type(protocol).__name__, extra={"peer_id": peer_id})
             return []

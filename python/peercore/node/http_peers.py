@@ -21,7 +21,6 @@ from peercore.base import clock
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.base.url import parse_url, scheme_of
-from peercore.base.waiting import wait_for
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, UnknownPeer
 from peercore.node.http_post import MessageRefused, envelope, post
 from peercore.pool import unsent
@@ -179,7 +178,7 @@ class HttpPeers:
         for address in addresses:
             try:
                 # If the dial is slow, messages go by HTTP meanwhile. A link that opens later is used from then on.
-                await wait_for(core.dial(address, peer_id), _LINK_TIMEOUT_S)
+                await asyncio.wait_for(core.dial(address, peer_id), _LINK_TIMEOUT_S)
             except TimeoutError, NodeError, OSError, ValueError:
                 continue  # for example, the address may work only on the peer's own machine
             return True
@@ -202,7 +201,7 @@ class HttpPeers:
 
     async def request(self, peer_id: str, message_type: str, payload: Any, timeout: float) -> Any:
         """Post a message and return the JSON of the response, its `reply` if it has one. Raises RequestFailed."""
-        response = await wait_for(
+        response = await asyncio.wait_for(
             self._deliver(peer_id, message_type, payload, min(timeout, self._give_up_after)), timeout
         )
         return response["reply"] if isinstance(response, dict) and "reply" in response else response

@@ -15,7 +15,6 @@ from peercore import _core
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
-from peercore.base.waiting import wait_for
 
 logger = get_logger("peercore.node")
 
@@ -65,7 +64,7 @@ class KnockResponder:
 
     async def _respond(self, number: int, peer_id: str, request: bytes) -> None:
         try:
-            response = await wait_for(self._handler(peer_id, request), self._timeout)
+            response = await asyncio.wait_for(self._handler(peer_id, request), self._timeout)
             if self._core.running:
                 self._core.respond_to_knock(number, response)
         except asyncio.CancelledError:

@@ -23,7 +23,6 @@ from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.options import check_text, read_count, read_flag, read_interval, read_number, read_timeout
 from peercore.base.paths import user_path
-from peercore.base.waiting import wait_for
 from peercore.identity import Identity
 from peercore.node.arguments import (
     BLOCK,
@@ -603,7 +602,7 @@ class Node(_core.NodeCalls):
             return None if sent is None else sent[0]
 
         may_use_http = peer_id in self._http.peers and not self._http.has_link(core, peer_id)
-        if may_use_http and not await wait_for(self._http.linked(core, peer_id), timeout):
+        if may_use_http and not await asyncio.wait_for(self._http.linked(core, peer_id), timeout):
             await self._limits.pace_http_post(core, peer_id, payload, end)
             return await self._http.request(peer_id, message_type, payload, time_left())
         try:

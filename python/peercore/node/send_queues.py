@@ -17,7 +17,6 @@ from peercore import _core
 from peercore.base import clock
 from peercore.base.logs import get_logger
 from peercore.base.wait_queue import Waiter, WaitQueue
-from peercore.base.waiting import wait_for
 from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import SendQueueFull
 
@@ -33,7 +32,7 @@ def key_of(peer_id: str, priority: int) -> str:
 
 def wait_until[Result](end: float, work: Awaitable[_Result]) -> Awaitable[_Result]:
     """As `wait_for`, with a time on the monotonic clock; infinity for no limit."""
-    return work if end == math.inf else wait_for(work, max(end - clock.monotonic(), 0.0))
+    return work if end == math.inf else asyncio.wait_for(work, max(end - clock.monotonic(), 0.0))
 
 
 class SendQueues:

@@ -18,7 +18,6 @@ from typing import Any
 
 from peercore import cbor
 from peercore.base import randomness
-from peercore.base.waiting import wait_for
 from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import MessageTooLarge, SendQueueFull
 from peercore.outbox.sender import Undeliverable
@@ -83,7 +82,7 @@ class Spill:
     async def stop(self, timeout: float) -> None:
         """Give the sends in progress `timeout` seconds to finish, and leave the other messages on disk."""
         with contextlib.suppress(asyncio.TimeoutError):
-            await wait_for(self._worker.stop(), timeout)
+            await asyncio.wait_for(self._worker.stop(), timeout)
         await self._worker.stop()  # a timeout has aborted it: wait for the end
         self._backlog.clear()
         self._last.clear()

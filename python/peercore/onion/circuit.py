@@ -21,7 +21,6 @@ from peercore.base.backoff import backoff_delay
 from peercore.base.loop_io import io_of
 from peercore.base.options import read_timeout
 from peercore.base.wait_queue import Waiter, WaitQueue
-from peercore.base.waiting import wait_for
 from peercore.cbor import encode
 from peercore.node.errors import MessageTooLarge, NodeClosed, NodeError, Unconfirmed
 from peercore.onion.contents import MAX_MESSAGE_BYTES
@@ -196,7 +195,7 @@ class Circuit:
 
         waiter = self._waiters.add()
         try:
-            await wait_for(wait(waiter), timeout)
+            await asyncio.wait_for(wait(waiter), timeout)
         except TimeoutError:
             raise Unconfirmed(
                 f"no room on the circuit within {timeout} seconds: too many responses are outstanding"

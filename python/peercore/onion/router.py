@@ -22,7 +22,6 @@ from peercore import _core
 from peercore.base.backoff import backoff_delay
 from peercore.base.options import read_timeout
 from peercore.base.url import HTTP_SCHEMES, scheme_of
-from peercore.base.waiting import wait_for
 from peercore.cbor import encode
 from peercore.node.errors import NodeClosed, NodeError, SendQueueFull, TooFewRelays, Unconfirmed, UnknownPeer
 from peercore.node.protocol import Protocol
@@ -334,7 +333,7 @@ class OnionRouter:
             else:
                 work = self._pace.add(first, packets)
             try:
-                await wait_for(work, timeout)
+                await asyncio.wait_for(work, timeout)
             except TimeoutError:
                 raise Unconfirmed(f"the first relay did not take it within {timeout} seconds") from None
         return True

@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from peercore import _core
 from peercore.base import tracing
 from peercore.base.url import ascii_url
-from peercore.base.waiting import wait_for
 from peercore.pool import unsent
 from peercore.pool.aiohttp_exchange import AiohttpExchange, require_aiohttp
 from peercore.pool.basic_auth import basic_authorization
@@ -262,7 +261,7 @@ async def _open_long_lived_stream(peer: Peer, call: Call, ends: float | None) ->
     """Make an attempt in which the total timeout applies only until the response's headers have arrived."""
     opening = asyncio.create_task(attempt(peer, call, None, ends))
     try:
-        return await wait_for(opening, call.timeouts.total)
+        return await asyncio.wait_for(opening, call.timeouts.total)
     except BaseException as error:
         opening.add_done_callback(_discard_response)  # it may have arrived just as the caller was cancelled
         if isinstance(error, asyncio.TimeoutError) and opening.cancelled():  # the error of `wait_for` has no message

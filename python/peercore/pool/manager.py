@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterator, Mappi
 from contextlib import asynccontextmanager
 from dataclasses import fields
 from functools import cached_property
-from typing import Any
+from typing import Any, Unpack
 
 from peercore import _core
 from peercore.base import life_cycle, loop_io
@@ -26,7 +26,6 @@ from peercore.base.eager_task import start_eagerly
 from peercore.base.fork import reset_after_fork
 from peercore.base.monitored import monitored
 from peercore.base.native import native
-from peercore.base.options import Unpack
 from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
 from peercore.pool import unsent

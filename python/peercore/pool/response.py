@@ -16,7 +16,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
-from peercore.base.waiting import wait_for
 from peercore.pool.body_reader import BodyReader
 from peercore.pool.error_import import import_errors
 from peercore.pool.headers import Headers
@@ -342,7 +341,7 @@ class PooledResponse(_ResponseHead):
             return
         try:
             with suppress(Exception):  # a stalled or broken body must not hide the status
-                await wait_for(self.content._fill(_ERROR_BODY_BYTES), _ERROR_BODY_TIMEOUT_S)
+                await asyncio.wait_for(self.content._fill(_ERROR_BODY_BYTES), _ERROR_BODY_TIMEOUT_S)
         except BaseException:
             self.release()
             raise
@@ -441,7 +440,7 @@ async def _drain(exchange: Any, timeout_s: float) -> bytes:
     try:
         if not exchange.complete:
             with suppress(Exception):  # a stalled or broken body must not hide the status
-                await wait_for(read_to_end(), timeout_s)
+                await asyncio.wait_for(read_to_end(), timeout_s)
         return bytes(body + exchange.take())
     finally:
         exchange.cancel()

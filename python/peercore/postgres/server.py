@@ -26,7 +26,6 @@ import asyncpg
 from asyncpg.connect_utils import SessionAttribute
 
 from peercore.base.platform.tcp import silence_meter, tune_keepalive
-from peercore.base.waiting import wait_for
 from peercore.postgres.default_files import skipping_unreadable_defaults
 from peercore.postgres.libpq import Host, ServerUrl
 
@@ -135,7 +134,7 @@ class Server:
         if not host.name or host.name.startswith("/") or host.address:
             return [host.address]
         lookup = asyncio.get_running_loop().getaddrinfo(host.name, None, type=socket.SOCK_STREAM)
-        found = await wait_for(lookup, self.timeout)
+        found = await asyncio.wait_for(lookup, self.timeout)
         return list(dict.fromkeys(socket.getnameinfo(each[4], socket.NI_NUMERICHOST)[0] for each in found))
 
     async def _first_that_suits(self, host: Host, wanted: str, reasons: dict[Host, str]) -> Backend | None:
@@ -190,7 +189,8 @@ class Server:
         connection = await self.login(host, prepares=True)
         try:
             try:
-                process_id, started, is_standby, is_read_only = await wait_for(_state_of(connection), self.timeout)
+                async with asyncio.timeout(self.timeout):
+                    process_id, started, is_standby, is_read_only = await _state_of(connection)
             except TimeoutError:
                 raise Unavailable("no response after the login; a pooler may have no free connection") from None
             suits = {"primary": not is_standby, "standby": is_standby}
@@ -211,7 +211,7 @@ class Server:
         """
         try:
             with contextlib.suppress(Exception):  # such as a pool without room for a second client
-                if await wait_for(self._has_a_session(backend), _POOL_TEST_TIMEOUT_S):
+                if await asyncio.wait_for(self._has_a_session(backend), _POOL_TEST_TIMEOUT_S):
                     return backend
         except BaseException:
             backend.connection.terminate()

@@ -21,7 +21,6 @@ from typing import Any
 import asyncpg
 
 from peercore.base.logs import get_logger
-from peercore.base.waiting import wait_for
 from peercore.postgres.server import CONNECT_TIMEOUT_S, Backend, Server, ServerReplaced, Unavailable
 
 logger = get_logger("services.persistent_offline_queue")
@@ -230,11 +229,12 @@ class Session:
         backend = self.backend
         timeout = max(CONNECT_TIMEOUT_S, self._server.timeout or 0)
         process = _HOLDER.format(self._tag) if backend.is_shared else backend.process_id
-        # Not through `wait_for`, which drops the connection unclosed if we are cancelled just as it is made.
         probe = await self._server.login(backend.host, timeout=timeout)
         try:
-            found = await wait_for(probe.execute(_IS_WORKING.format(process)), 2.0 if backend.is_pooled else timeout)
-            await wait_for(probe.execute("COMMIT"), timeout)  # a pooler closes a connection left in a transaction
+            async with asyncio.timeout(2.0 if backend.is_pooled else timeout):
+                found = await probe.execute(_IS_WORKING.format(process))
+            async with asyncio.timeout(timeout):
+                await probe.execute("COMMIT")  # a pooler closes a connection left in a transaction
         except TimeoutError:
             if not backend.is_pooled:
                 raise

@@ -27,7 +27,7 @@ from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int
-from peercore.base.waiting import end_task, wait_for
+from peercore.base.waiting import end_task
 from peercore.compat import check_compat
 from peercore.outbox.errors import RetryLater
 from peercore.outbox.memory import Lane, MemoryStore
@@ -379,7 +379,7 @@ class MessageQueue:
                 logger.exception("Processing the message queue failed")
                 pause_s = _ROUND_ERROR_PAUSE_S
             with contextlib.suppress(asyncio.TimeoutError):
-                await wait_for(changed.wait(), pause_s)
+                await asyncio.wait_for(changed.wait(), pause_s)
         finally:
             self._store.unwatch(wake)
 

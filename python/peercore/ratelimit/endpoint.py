@@ -9,10 +9,9 @@ import math
 import re
 import weakref
 from collections.abc import Callable
-from typing import Any, TypedDict
+from typing import Any, TypedDict, Unpack
 
 from peercore.base import life_cycle
-from peercore.base.options import Unpack
 from peercore.compat import check_compat
 from peercore.ratelimit.config import RateLimitConfig, new_config
 from peercore.ratelimit.limiter import TokenBucketRateLimiter, logger

@@ -11,8 +11,6 @@ import contextlib
 from collections.abc import Coroutine
 from typing import Any
 
-from peercore.base.waiting import wait_for
-
 TIMEOUT_S = 60.0
 """Tasks are cancelled after this time."""
 _GRACE_S = 1.0
@@ -81,4 +79,4 @@ class BoundedTaskSet:
 
 async def _with_timeout(work: Coroutine[Any, Any, None]) -> None:
     with contextlib.suppress(asyncio.TimeoutError):
-        await wait_for(work, TIMEOUT_S)
+        await asyncio.wait_for(work, TIMEOUT_S)

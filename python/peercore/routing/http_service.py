@@ -15,9 +15,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 
-from peercore.base.options import Unpack, check_text
+from peercore.base.options import check_text
 from peercore.pool import unsent
 from peercore.pool.options import PeerKeywords
 from peercore.pool.refusals import PeerNotRegisteredError

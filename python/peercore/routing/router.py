@@ -17,6 +17,7 @@ An *endpoint* is an agent's address according to the registry.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import math
 import sys
@@ -33,7 +34,6 @@ from peercore.base import clock
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
-from peercore.base.waiting import wait_for
 from peercore.outbox.errors import RetryLater
 from peercore.pool import unsent
 from peercore.routing import addresses, stack
@@ -402,7 +402,7 @@ class MessageRouter(_core.MessageRouter):
         if handler is None:
             raise LookupError(f"no agent {agent_id!r} is registered: call register_agent first")
         reply = handler(message)
-        return await wait_for(reply, timeout) if inspect.isawaitable(reply) else reply
+        return await asyncio.wait_for(reply, timeout) if inspect.isawaitable(reply) else reply
 
     # -- routes
 

@@ -5,10 +5,9 @@ Importing it configures no logging, opens no file and starts no thread.
 
 from __future__ import annotations
 
-from typing import Optional
+from typing import Optional, Unpack
 
 from peercore.base.logs import get_logger
-from peercore.base.options import Unpack
 from peercore.multi_hop.options import HopKeywords
 from peercore.multi_hop.router import MultiHopRouter
 from peercore.multi_hop.types import (

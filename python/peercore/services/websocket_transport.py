@@ -20,7 +20,6 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import url_for_log
-from peercore.base.waiting import wait_for
 from peercore.compat import check_compat
 from peercore.wire import websocket_client
 from peercore.wire.errors import HandshakeError, WebSocketError
@@ -183,7 +182,7 @@ class WebSocketClient:
         try:
             url, headers = websocket_client.split_user(self.uri)
             opened = websocket_client.connect(connection, url, headers=headers, subprotocols=[_SUBPROTOCOL])
-            await wait_for(opened, self.config.connection_timeout)
+            await asyncio.wait_for(opened, self.config.connection_timeout)
             await _send(connection, WSMessage("identify", {"entity_id": self.entity_id, "version": "1.2"}))
         except BaseException as error:
             connection.abort()
@@ -339,7 +338,7 @@ class WebSocketServer:
         entity_id = None
         try:
             try:
-                message = await wait_for(_receive(connection), _FIRST_MESSAGE_TIMEOUT_S)
+                message = await asyncio.wait_for(_receive(connection), _FIRST_MESSAGE_TIMEOUT_S)
             except TimeoutError:
                 await connection.close(POLICY_VIOLATION, "no message in time; identify first")
                 return

@@ -20,7 +20,6 @@ from peercore import _core
 from peercore.base.logs import get_logger
 from peercore.base.platform import NotPorted
 from peercore.base.url import REDIS_SCHEMES, scheme_of, with_escaped_options
-from peercore.base.waiting import wait_for
 from peercore.transports.addresses import WEB_RELAY_SCHEMES, public_form, without_password
 from peercore.transports.host import Host, Transport
 from peercore.transports.stream import Stream
@@ -176,7 +175,7 @@ class Transports:
         _listening.pop(self, None)
         if not loaded:
             return
-        closing = (wait_for(transport.close(), _CLOSE_TIMEOUT_S) for transport in loaded.values())
+        closing = (asyncio.wait_for(transport.close(), _CLOSE_TIMEOUT_S) for transport in loaded.values())
         for scheme, error in zip(loaded, await asyncio.gather(*closing, return_exceptions=True), strict=True):
             if error is not None:
                 logger.warning("Closing %s:// failed with %s", scheme, type(error).__name__)
@@ -185,7 +184,7 @@ class Transports:
         """Run an operation on the address's transport with a timeout, and remove the password from its error."""
         timeout = self._host.connection_timeout
         try:
-            return await wait_for(operation(self.load(address)), timeout)
+            return await asyncio.wait_for(operation(self.load(address)), timeout)
         except Exception as error:
             failure = without_password(error, address)
         if isinstance(failure, asyncio.TimeoutError) and not str(failure):

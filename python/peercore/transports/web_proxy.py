@@ -18,7 +18,6 @@ from peercore.base.attempts import Attempts
 from peercore.base.race import first_success
 from peercore.base.url import Url, parse_url, scheme_of
 from peercore.base.variables import unquoted
-from peercore.base.waiting import wait_for
 from peercore.transports.addresses import is_loopback
 from peercore.wire import happy_eyeballs, no_proxy
 from peercore.wire.websocket_client import OpenSocket
@@ -71,7 +70,7 @@ async def directly_or_by_proxy[Result](
     was_proxied = place in _proxied
     head_start = _PROXY_HEAD_START_S if was_proxied else DIRECT_HEAD_START_S
     with suppress(asyncio.TimeoutError):
-        if first := await wait_for(first_success((was_proxied, not was_proxied), attempt, head_start), timeout):
+        if first := await asyncio.wait_for(first_success((was_proxied, not was_proxied), attempt, head_start), timeout):
             _remember(place, first[0])
             return first[1]
     # Never raise ConnectionRefusedError. It would mean that the peer is gone, but a firewall rejects in the same way.

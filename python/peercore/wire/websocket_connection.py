@@ -18,7 +18,6 @@ from types import ModuleType
 from typing import Any
 
 from peercore import _core
-from peercore.base.waiting import wait_for
 from peercore.wire import errors as wire_errors
 from peercore.wire.json_text import json_text
 
@@ -176,7 +175,7 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         while not (await asyncio.wait([self._over], timeout=interval))[0]:
             still_reads = self.watch_sending()
             try:
-                await wait_for(self.ping(), timeout)
+                await asyncio.wait_for(self.ping(), timeout)
             except TimeoutError:
                 if not (still_reads() or (self.reading_paused and not self._unsent())):
                     self._finish(self._errors.WebSocketClosed(_ABNORMAL_CLOSURE, f"no pong in {timeout} s"), cut=False)

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from peercore.agents.rpc import RpcError
-from peercore.base.waiting import is_set_within, wait_for
+from peercore.base.waiting import is_set_within
 from peercore.mesh.gateway.listing import CHANGES, Json, Warn, read_list
 
 _SETTLE_S = 1.0
@@ -76,7 +76,7 @@ class SessionLists:
         self._stale = set()
         for kind in kinds:
             with suppress(RpcError, asyncio.TimeoutError):
-                items = await wait_for(read_list(call, kind, warn=self._warn), _READ_TIMEOUT_S)
+                items = await asyncio.wait_for(read_list(call, kind, warn=self._warn), _READ_TIMEOUT_S)
                 self._replace(self.items | {kind: items})
 
     def _replace(self, items: dict[str, list[Json]]) -> None:

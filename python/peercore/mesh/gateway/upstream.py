@@ -19,7 +19,6 @@ from peercore.agents.rpc import Refused, RpcError
 from peercore.agents.slots import MAX_CALLS
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.task_group import TaskGroup
-from peercore.base.waiting import wait_for
 from peercore.mesh.gateway.listing import Json
 from peercore.mesh.gateway.session_lists import SessionLists
 
@@ -96,7 +95,7 @@ class Upstream(McpClient):
             if handshake is None:
                 await self._prefer_stateless(open_session)
             else:
-                await wait_for(self.initialize(handshake), _HANDSHAKE_TIMEOUT_S)
+                await asyncio.wait_for(self.initialize(handshake), _HANDSHAKE_TIMEOUT_S)
                 match self._initialize_result:
                     case {"capabilities": {"tools": {"listChanged": True}}} if handshake.get("capabilities"):
                         # The tools may depend on the host's capabilities, and over HTTP an early change is lost.
@@ -132,7 +131,7 @@ class Upstream(McpClient):
                 # The server may still be starting, or may ignore unknown methods. A response to the handshake proves
                 # that it has started, so the timeout for discovery begins only then.
                 with suppress(RpcError):
-                    await wait_for(self.initialize(), _HANDSHAKE_TIMEOUT_S)
+                    await asyncio.wait_for(self.initialize(), _HANDSHAKE_TIMEOUT_S)
                     is_initialized = True
                 await asyncio.wait([discovery], timeout=DISCOVER_TIMEOUT_S)
             is_stateless = discovery.result() if discovery.done() else None
@@ -145,7 +144,7 @@ class Upstream(McpClient):
             await self._connect(open_session)
         elif not (is_stateless or is_initialized):
             await self._connect(open_session)  # some servers do not survive a request before the handshake
-            await wait_for(self.initialize(), _HANDSHAKE_TIMEOUT_S)
+            await asyncio.wait_for(self.initialize(), _HANDSHAKE_TIMEOUT_S)
 
     async def _retry_discovery(self) -> None:
         """Try ``server/discover`` again. No request waits for this, since an older server may never respond."""

@@ -23,7 +23,6 @@ from peercore.agents.stdio import START_TIMEOUT_S
 from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.extras import needs_extra
-from peercore.base.waiting import wait_for
 from peercore.mesh.servers import http_rules
 from peercore.mesh.servers.config import Entry
 from peercore.mesh.servers.http_transport import client_options
@@ -112,7 +111,8 @@ class HttpA2aAgent(A2aAgent):
             raise Refused(rpc.INTERNAL_ERROR, f"the agent {self.name!r} cannot start: {self.failure}")
         url = self._url._replace(path=self._url.path.removesuffix(_CARD_PATH).rstrip("/") + _CARD_PATH)
         try:
-            response = await wait_for(self._http.get(url.geturl()), self._entry.start_timeout or START_TIMEOUT_S)
+            async with asyncio.timeout(self._entry.start_timeout or START_TIMEOUT_S):
+                response = await self._http.get(url.geturl())
             if not response.is_success:
                 detail = rpc.salvage(response.content).get("error")
                 raise ValueError(http_rules.describe(response.status_code) + (f": {detail!s:.200}" if detail else ""))
@@ -202,7 +202,7 @@ class HttpA2aAgent(A2aAgent):
         if (seconds := self._entry.timeout) is None:
             return await work
         try:
-            return await wait_for(work, seconds)
+            return await asyncio.wait_for(work, seconds)
         except TimeoutError:
             raise rpc.TimedOut(self.name, seconds) from None
 

@@ -29,7 +29,7 @@ from peercore.agents.stdio_session import as_json
 from peercore.base import clock
 from peercore.base.attempts import Attempts
 from peercore.base.task_group import TaskGroup
-from peercore.base.waiting import end_task, poll_until, wait_for
+from peercore.base.waiting import end_task, poll_until
 from peercore.mesh.servers.config import Entry
 from peercore.mesh.servers.endpoint import CONNECTION_ERRORS, Endpoint, Rejected, events_of, routing_headers
 from peercore.mesh.servers.http_rules import TRANSIENT_STATUSES, is_idempotent, read_body
@@ -158,7 +158,7 @@ class HttpConnection:
         await self._listening.stop(_CLOSE_TIMEOUT_S)
         if _SESSION_HEADER in self._headers:
             with suppress(RpcError, asyncio.TimeoutError):
-                await wait_for(delete(), _CLOSE_TIMEOUT_S)
+                await asyncio.wait_for(delete(), _CLOSE_TIMEOUT_S)
         await self._endpoint.close()
 
     # -- sending
@@ -358,7 +358,7 @@ class HttpConnection:
         """Exchange a message of this connection's own. It needs a timeout here, since no client's timeout covers it."""
         message = message | {"id": "peercore-setup"} if "id" in message else message
         try:
-            return await wait_for(self._exchange(message, as_json(message)), self._start_timeout)
+            return await asyncio.wait_for(self._exchange(message, as_json(message)), self._start_timeout)
         except TimeoutError:
             raise Interrupted(f"no response to {message['method']} within {self._start_timeout:g} s") from None
 

@@ -24,7 +24,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from peercore.base.race import first_success
-from peercore.base.waiting import wait_for
 from peercore.mesh.spaces.channel import Gone
 from peercore.mesh.spaces.partners import Partners
 from peercore.mesh.spaces.replica import Replica
@@ -80,7 +79,7 @@ class Handover:
     async def run(self) -> None:
         """Return when a replica has accepted the writes, when none can, or at the timeout."""
         with suppress(asyncio.TimeoutError):
-            await wait_for(self._ask_candidates(), _TIMEOUT_S)
+            await asyncio.wait_for(self._ask_candidates(), _TIMEOUT_S)
 
     def _candidates(self) -> list[str]:
         """Return the peers to ask, the most durable first."""
@@ -129,7 +128,7 @@ async def wait_for_handovers(peer_ids: Iterable[str], partners: Partners, grace:
     announcement_s = _LATE_ANNOUNCEMENT_S if has_long_grace else _ANNOUNCEMENT_S
     await asyncio.sleep(announcement_s)
     with suppress(asyncio.TimeoutError):
-        await wait_for(_until_closed(set(peer_ids), partners), timeout - announcement_s)
+        await asyncio.wait_for(_until_closed(set(peer_ids), partners), timeout - announcement_s)
 
 
 async def _until_closed(remaining: set[str], partners: Partners) -> None:

@@ -26,7 +26,6 @@ from contextlib import suppress
 
 from peercore.base import randomness
 from peercore.base.attempts import Attempts
-from peercore.base.waiting import wait_for
 from peercore.members import Entry, Members
 from peercore.mesh.member_list import Member, MemberList
 from peercore.mesh.spaces import overlay
@@ -134,7 +133,7 @@ class Partners(Protocol):
             if peer_id not in self._linked:
                 # Any request opens a link. This one names no real space, since the peer may not hold one yet.
                 with suppress(ConnectionError, asyncio.TimeoutError):
-                    await wait_for(self._channel.request(peer_id, bytes(TAG_BYTES)), _PROBE_TIMEOUT_S)
+                    await asyncio.wait_for(self._channel.request(peer_id, bytes(TAG_BYTES)), _PROBE_TIMEOUT_S)
             if peer_id not in self._linked:
                 return
             await asyncio.sleep(_POLL_S)

@@ -17,13 +17,12 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mappin
 from contextlib import AsyncExitStack, nullcontext, suppress
 from datetime import timedelta, tzinfo
 from itertools import chain, count, islice
-from typing import Any, Generic, TypedDict, TypeVar, overload
+from typing import Any, Generic, TypedDict, TypeVar, Unpack, overload
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
-from peercore.base.options import Unpack, check_int, check_seconds, check_text, read_duration, read_flag
+from peercore.base.options import check_int, check_seconds, check_text, read_duration, read_flag
 from peercore.base.platform import require_linux
-from peercore.base.waiting import wait_for
 from peercore.groups.errors import NotPermitted
 from peercore.mesh.member_list import REMOVED, logger
 from peercore.mesh.tasks import classes
@@ -194,7 +193,7 @@ class Job(Generic[Result]):
                 cancelled_here = state
                 self._submitter.cancel(state)
             with suppress(asyncio.TimeoutError):
-                await wait_for(self._wait(), _CANCEL_AGAIN_S)
+                await asyncio.wait_for(self._wait(), _CANCEL_AGAIN_S)
         if was_running and not cancelled_here:
             self._submitter.dispatcher.call_roll()  # if its owner is gone, nobody else stops the attempt
         return self.status == "cancelled"
@@ -244,7 +243,7 @@ class Job(Generic[Result]):
         if self._state.is_final:
             return
         try:
-            await wait_for(self._wait(), timeout)
+            await asyncio.wait_for(self._wait(), timeout)
         except TimeoutError:
             raise TimeoutError(f"the job {self.id} is still {self.status} after {timeout:g} s") from None
 

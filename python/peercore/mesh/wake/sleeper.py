@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from peercore.agents.interruption import Interruption
 from peercore.base import clock
 from peercore.base.attempts import Attempts
-from peercore.base.waiting import poll_until, wait_for
+from peercore.base.waiting import poll_until
 from peercore.mailbox.errors import NotAllowed
 from peercore.members import Entry, Members
 from peercore.mesh.mail.dispatcher import is_in_handler
@@ -116,7 +116,7 @@ class Sleeper(Protocol):
         refusals = await self._poll_hubs(timeout)
         await self._mail.drain()
         try:
-            await wait_for(sync_spaces(), max(end - clock.monotonic(), 0.01))
+            await asyncio.wait_for(sync_spaces(), max(end - clock.monotonic(), 0.01))
         except TimeoutError:
             raise TimeoutError(
                 f"the mail is handled, but the spaces are not synchronized after {timeout:g} s"

@@ -6,6 +6,7 @@ results: if they differ, the NAT is symmetric.
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import struct
 from collections import Counter
@@ -14,7 +15,6 @@ from collections.abc import Sequence
 from peercore.base import clock, routes
 from peercore.base.platform import require_linux
 from peercore.base.url import parse_url
-from peercore.base.waiting import wait_for
 from peercore.identity import Identity
 from peercore.node.nat.relay_client import IpPort, Observation, RelayClient
 from peercore.node.nat.servers import StunServer
@@ -47,7 +47,7 @@ async def observe(address: str, local: IpPort | None) -> list[Observation]:
     observations = []
     for _ in range(_SAMPLES):
         with RelayClient() as relay:
-            observations.append(await wait_for(relay.observe(address, local), _TIMEOUT_S))
+            observations.append(await asyncio.wait_for(relay.observe(address, local), _TIMEOUT_S))
             local = observations[0].local
             # A reset frees the pair of ports at once, here and in the NAT.
             relay.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -80,4 +80,4 @@ async def observe_by_stun(servers: Sequence[StunServer]) -> list[Observation]:
 async def try_reservation(address: str, identity: Identity) -> None:
     """Get a reservation and give it up. A running node with the same identity keeps its own. Raises Refused."""
     with RelayClient() as relay:
-        await wait_for(relay.reserve(address, identity, name="check"), _TIMEOUT_S)
+        await asyncio.wait_for(relay.reserve(address, identity, name="check"), _TIMEOUT_S)

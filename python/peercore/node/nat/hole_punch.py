@@ -21,7 +21,6 @@ from peercore.base import clock
 from peercore.base.backoff import backoff_delay
 from peercore.base.logs import get_logger
 from peercore.base.url import scheme_of
-from peercore.base.waiting import wait_for
 from peercore.node.base_protocol import BaseProtocol, Protocols
 from peercore.node.errors import NodeError
 from peercore.node.nat.offers import Offer, read_offer, tcp_targets, udp_targets, write_offer
@@ -164,7 +163,7 @@ class HolePunch(BaseProtocol):
         """Run one attempt as the callee. `address` is the relay's."""
         try:
             with RelayClient() as relay:
-                seen = await wait_for(relay.observe(address), _SIGNAL_TIMEOUT_S)
+                seen = await asyncio.wait_for(relay.observe(address), _SIGNAL_TIMEOUT_S)
                 if seen.outside.ip.is_loopback:  # no peer dials a loopback address
                     if peer_id in self._retries:
                         self._retries[peer_id] = 0, math.inf
@@ -212,7 +211,7 @@ class HolePunch(BaseProtocol):
         try:
             theirs = read_offer(offer)
             with RelayClient() as relay, self._new_port_if_due(peer_id, _CALLER_PORT_PERIOD) as endpoint:
-                seen = await wait_for(relay.observe(address), _SIGNAL_TIMEOUT_S)
+                seen = await asyncio.wait_for(relay.observe(address), _SIGNAL_TIMEOUT_S)
                 own = await self._own_side(address, seen, endpoint) if theirs.udp else None
                 if own is None:
                     _require_tcp_targets(theirs, seen)
@@ -247,7 +246,7 @@ class HolePunch(BaseProtocol):
                 await asyncio.sleep(round_trip / 2 + _TCP_HEAD_START_S)
                 async with moving:
                     if self._is_relayed(peer_id):
-                        stream = await wait_for(path.endpoint.dial(path.target), _SIGNAL_TIMEOUT_S)
+                        stream = await asyncio.wait_for(path.endpoint.dial(path.target), _SIGNAL_TIMEOUT_S)
                         await host.connect(stream, path.scheme, peer_id)
 
         await self._try_all(peer_id, *([by_udp(probing)] if probing else []), by_tcp())
@@ -309,7 +308,7 @@ async def _open(listener: socket.socket, seen: Observation, theirs: Offer) -> so
     for task in tasks:
         task.add_done_callback(on_done)
     try:
-        return await wait_for(first, _OPEN_TIMEOUT_S)
+        return await asyncio.wait_for(first, _OPEN_TIMEOUT_S)
     finally:
         for task in tasks:
             task.cancel()

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from peercore import _core
 from peercore.base import clock, routes
 from peercore.base.url import parse_url, scheme_of, without_credentials
-from peercore.base.waiting import wait_for
 from peercore.identity import Identity
 
 if TYPE_CHECKING:
@@ -152,7 +151,7 @@ class RelayClient:
 
         for each in found[:-1]:
             with suppress(OSError, asyncio.TimeoutError):
-                self._socket = await wait_for(dial(each[0], each[4]), _NEXT_ADDRESS_AFTER_S)
+                self._socket = await asyncio.wait_for(dial(each[0], each[4]), _NEXT_ADDRESS_AFTER_S)
                 return
         self._socket = await dial(found[-1][0], found[-1][4])
 

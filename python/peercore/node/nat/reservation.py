@@ -14,7 +14,6 @@ from peercore.base.attempts import Attempts
 from peercore.base.logs import get_logger
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of
-from peercore.base.waiting import wait_for
 from peercore.node.connector import Connector
 from peercore.node.nat.address_holder import AddressHolder
 from peercore.node.nat.hole_punch import HolePunch
@@ -65,7 +64,7 @@ class Reservation(AddressHolder):
             try:
                 await self._choose_address()
                 with client_for(self._address) as relay:
-                    await wait_for(self._reserve(relay), self._host.connection_timeout)
+                    await asyncio.wait_for(self._reserve(relay), self._host.connection_timeout)
                     attempt.succeeded()
                     self._logged_reason = ""
                     self._set_held(True)
@@ -97,7 +96,7 @@ class Reservation(AddressHolder):
         pinging = self.every(PING_INTERVAL_S, lambda: _ping(relay))
         try:
             while True:
-                token = token_in(await wait_for(relay.read_line(), 2.5 * PING_INTERVAL_S), "call")
+                token = token_in(await asyncio.wait_for(relay.read_line(), 2.5 * PING_INTERVAL_S), "call")
                 if token and len(fetching) < _MAX_FETCHING:
                     fetching.keep(self.spawn(self._fetch(relay, token)))
         finally:
@@ -110,7 +109,7 @@ class Reservation(AddressHolder):
             self._host.accept(await relay.fetch(token, self._connector.transports), "relay", self._address)
 
         with suppress(OSError, asyncio.TimeoutError):  # the caller dials again
-            await wait_for(accept(), self._host.connection_timeout)
+            await asyncio.wait_for(accept(), self._host.connection_timeout)
 
 
 def client_for(address: str) -> RelayClient:

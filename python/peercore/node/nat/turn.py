@@ -20,7 +20,7 @@ from peercore.base import routes
 from peercore.base.eager_task import start_eagerly
 from peercore.base.race import first_success
 from peercore.base.task_group import TaskGroup
-from peercore.base.waiting import is_set_within, wait_for
+from peercore.base.waiting import is_set_within
 from peercore.node.nat.relay_client import IpPort
 from peercore.node.nat.servers import TurnServer
 from peercore.node.nat.stun import addresses_of, reason_of
@@ -233,7 +233,7 @@ def _may_redirect(server: IpPort, to: IpPort, name: str) -> bool:
 async def _transact[Result](request: Coroutine[Any, Any, _Result]) -> _Result:
     """Await a request to the server, and convert aioice's errors to ConnectionError or `_TryAlternate`."""
     try:
-        return await wait_for(request, RESPONSE_TIMEOUT_S)
+        return await asyncio.wait_for(request, RESPONSE_TIMEOUT_S)
     except stun.TransactionError as error:
         code, attributes = (error.response.error_code, error.response.attributes) if error.response else (None, {})
         reason = "the user or the password is wrong" if code == 401 else reason_of(error)
@@ -246,7 +246,7 @@ async def _release(clients: list[Any]) -> None:
     """Close the clients. One that has logged in may have an allocation, even if the response has not come yet."""
     try:
         with suppress(asyncio.TimeoutError):
-            await wait_for(
+            await asyncio.wait_for(
                 asyncio.gather(*(each.delete() for each in clients if each.integrity_key)), _RELEASE_TIMEOUT_S
             )
     finally:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from peercore.base import clock, routes
 from peercore.base.attempts import Attempts
 from peercore.base.logs import get_logger
-from peercore.base.waiting import is_set_within, wait_for
+from peercore.base.waiting import is_set_within
 from peercore.node.connector import Connector
 from peercore.node.nat.address_holder import AddressHolder
 from peercore.node.nat.relay_client import IpPort
@@ -164,7 +164,7 @@ class TurnAddress(_ServerClient):
 
         allocation = Allocation(self._server, relayed := endpoint.sibling("turn"))
         try:
-            await wait_for(allocation.open(), self._host.connection_timeout)
+            await asyncio.wait_for(allocation.open(), self._host.connection_timeout)
             self.allocation = allocation
             self.endpoint = relayed
             attempt.succeeded()

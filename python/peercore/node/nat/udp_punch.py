@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from peercore.base import clock, randomness
-from peercore.base.waiting import is_set_within, poll_until, wait_for
+from peercore.base.waiting import is_set_within, poll_until
 from peercore.node.nat.offers import TOKEN_BYTES, UdpOffer, UdpTargets
 from peercore.node.nat.relay_client import IpPort, Observation
 from peercore.node.nat.udp_addresses import StunAddress, TurnAddress, has_stun, outward_endpoint
@@ -94,7 +94,7 @@ async def own_side(
         from peercore.node.nat import stun
 
         with suppress(ConnectionError, asyncio.TimeoutError):  # ask anew, since the host may just have moved
-            outside = await wait_for(stun.ask(endpoint, server), _STUN_TIMEOUT_S + seen.round_trip)
+            outside = await asyncio.wait_for(stun.ask(endpoint, server), _STUN_TIMEOUT_S + seen.round_trip)
     token = randomness.token(TOKEN_BYTES)
     for turn in protocol.attached(TurnAddress):
         if turn.allocation is not None:

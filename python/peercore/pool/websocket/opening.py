@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from peercore.base.url import url_for_log
-from peercore.base.waiting import wait_for
 from peercore.pool.error_import import import_errors
 from peercore.wire.errors import HandshakeError
 from peercore.wire.websocket_client import connect
@@ -60,7 +59,7 @@ async def open_websocket(
         max_message_bytes=max_message_bytes, on_message=on_message, on_closed=on_closed, errors=await import_errors()
     )
     try:
-        await wait_for(connect(connection, url, headers=fields, subprotocols=subprotocols, ssl=ssl), timeout)
+        await asyncio.wait_for(connect(connection, url, headers=fields, subprotocols=subprotocols, ssl=ssl), timeout)
     except BaseException as error:
         connection.abort()
         translated = _client_error(error, url_for_log(url))

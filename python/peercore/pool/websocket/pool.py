@@ -20,17 +20,15 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import cached_property
 from ssl import SSLContext
-from typing import Any, Optional
+from typing import Any, Optional, Unpack
 
 from peercore import _core
 from peercore.base import life_cycle
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
 from peercore.base.monitored import monitored
-from peercore.base.options import Unpack
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of, url_for_log
-from peercore.base.waiting import wait_for
 from peercore.pool.breaker import CircuitBreaker, breaker_for, states_of
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
 from peercore.pool.error_import import import_errors
@@ -841,7 +839,7 @@ class WebSocketConnectionPool:
         received = peer.received
         still_reads = link.websocket.watch_sending()
         try:
-            seconds = await wait_for(link.websocket.ping(), peer.timeout)
+            seconds = await asyncio.wait_for(link.websocket.ping(), peer.timeout)
         except Exception as error:
             # The pong may be behind messages that a slow handler has not read, or the ping behind a backlog of ours.
             if peer.received != received:

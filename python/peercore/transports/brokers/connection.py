@@ -14,7 +14,6 @@ from contextlib import suppress
 from peercore.base.attempts import Attempts
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
-from peercore.base.waiting import wait_for
 from peercore.transports.brokers.address import Broker, Login
 from peercore.transports.brokers.client import Client
 from peercore.transports.brokers.frames import POLL, inbox_subject
@@ -90,7 +89,7 @@ class Connection:
             if self._client is not None:
                 with suppress(OSError, asyncio.TimeoutError):
                     # The echo is queued behind the CLOSE frames, so its return shows that they have been published.
-                    await wait_for(self._streams.echo(inbox_subject(self._streams.inbox)), _CLOSE_TIMEOUT_S)
+                    await asyncio.wait_for(self._streams.echo(inbox_subject(self._streams.inbox)), _CLOSE_TIMEOUT_S)
         finally:
             self._task.cancel()
             await asyncio.wait([self._task])
@@ -134,11 +133,11 @@ class Connection:
         streams = self._streams
         inbox = inbox_subject(self._streams.inbox)
         timeout = self._host.connection_timeout
-        await wait_for(client.connect(self._broker, self._login), timeout)
+        await asyncio.wait_for(client.connect(self._broker, self._login), timeout)
         streams.max_message_bytes = client.max_message_bytes or streams.max_message_bytes
         client.spawn(self._write(client))
         for subject in (inbox, *self._names):
-            await wait_for(self._subscribe(client, subject), timeout)
+            await asyncio.wait_for(self._subscribe(client, subject), timeout)
         self._client = client
         self._finish_attempt(client)
         while True:
@@ -147,7 +146,7 @@ class Connection:
                 return client.fail(ConnectionError("it was idle"))
             for channel in streams.channels.values():
                 channel.send(POLL)  # in case the peer's CLOSE was lost
-            await wait_for(streams.echo(inbox), HEARTBEAT_INTERVAL_S)
+            await asyncio.wait_for(streams.echo(inbox), HEARTBEAT_INTERVAL_S)
 
     async def _subscribe(self, client: Client, subject: str) -> None:
         self._is_subscribing = True

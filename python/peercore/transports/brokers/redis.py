@@ -14,7 +14,6 @@ from typing import Any
 from peercore.base.extras import needs_extra
 from peercore.base.logs import get_logger
 from peercore.base.options import check_seconds
-from peercore.base.waiting import wait_for
 from peercore.transports.addresses import public_form
 from peercore.transports.brokers.address import Broker, Login, parse
 from peercore.transports.brokers.client import Client
@@ -149,7 +148,7 @@ class _RedisClient(Client):
         with suppress(RedisError, OSError, asyncio.TimeoutError):
             connection = self._url.connection(await self._find_primary())
             try:
-                return not _is_replica(await wait_for(_describe(connection), redis_url.CHECK_INTERVAL_S))
+                return not _is_replica(await asyncio.wait_for(_describe(connection), redis_url.CHECK_INTERVAL_S))
             finally:
                 await connection.disconnect(nowait=True)
         return False

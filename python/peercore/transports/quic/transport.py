@@ -20,7 +20,7 @@ from peercore.base import routes
 from peercore.base.extras import needs_extra
 from peercore.base.platform import require_linux
 from peercore.base.url import parse_url
-from peercore.base.waiting import poll_until, wait_for
+from peercore.base.waiting import poll_until
 from peercore.transports.addresses import public_form
 from peercore.transports.host import Host, Transport
 from peercore.transports.quic.endpoint import Endpoint
@@ -67,7 +67,7 @@ class QuicTransport(Transport):
         *others, last = targets = await _resolve(address)
         for target in others:
             with suppress(OSError, asyncio.TimeoutError):
-                return await wait_for(self._dial(target), self.host.connection_timeout / len(targets))
+                return await asyncio.wait_for(self._dial(target), self.host.connection_timeout / len(targets))
         return await self._dial(last)
 
     def stats(self) -> dict[str, int]:
