@@ -9,13 +9,10 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Awaitable, Callable, Collection
-from typing import TypeVar
 
 from peercore.agents.outliers import Outliers, Provider
 from peercore.agents.rpc import Refused, RpcError
 from peercore.base import clock, randomness
-
-_Result = TypeVar("_Result")
 
 _PROBE_S = 1.0
 _SUSPECT_S = 15.0
@@ -52,16 +49,16 @@ class Balancer:
         if load := self._loads.pop(node_id, 0) + calls:
             self._loads[node_id] = load
 
-    async def call(
+    async def call[Result](
         self,
         capability: str,
         providers: list[Provider],
-        call: Callable[[str, str], Awaitable[_Result]],
+        call: Callable[[str, str], Awaitable[Result]],
         rank: Callable[[str], tuple[bool, ...]] | None = None,
         weight: Callable[[str], float] = lambda node_id: 0.0,
         find_others: Callable[[Collection[Provider]], Awaitable[list[Provider]]] | None = None,
         operation: str = "",
-    ) -> _Result:
+    ) -> Result:
         """Return the outcome of ``call(node_id, name)`` for the first provider that does not refuse it.
 
         With `rank`, the nodes of the lowest rank go first, and of those the ones with the least load. Among those,

@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Self
 
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 
 logger = get_logger("peercore.discovery")
 
-_Self = TypeVar("_Self", bound="Discovery")
 
 _POLL_S = 0.25
 """The interval for polling the node's addresses, because the host's addresses can change without notice."""
@@ -117,7 +116,7 @@ class Discovery(Protocol):
         """The address of the DHT node, which other nodes can use as a seed."""
         return self.dht.address
 
-    async def __aenter__(self: _Self) -> _Self:
+    async def __aenter__(self) -> Self:
         async with AsyncExitStack() as stack:
             await self._join(stack)
             await super().__aenter__()

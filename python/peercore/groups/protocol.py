@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from peercore import cbor
 from peercore.base import clock
@@ -50,7 +50,6 @@ if TYPE_CHECKING:
 
 logger = get_logger("peercore.groups")
 
-_Handler = TypeVar("_Handler", bound=Callable[[GroupMessage], object])
 
 _JOIN = "peercore.groups.2.join"
 _LOG_COUNTERS = ("sent", "delivered", "failed")
@@ -123,7 +122,7 @@ class Groups(Protocol):
 
     # -- public API
 
-    def on_message(self, handler: _Handler) -> _Handler:
+    def on_message[Function: Callable[[GroupMessage], object]](self, handler: Function) -> Function:
         """Set the handler that receives each `GroupMessage` of all groups. This method also works as a decorator.
 
         The handler may be synchronous or async. A sender's next message in a group waits until the handler has

@@ -11,16 +11,13 @@ import hashlib
 import os
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any, Self
 
 K = 20  # contacts per bucket, and per lookup response
 ALPHA = 3  # concurrent requests per lookup
 KEY_SIZE = 160  # bits in an id
 EXPIRATION_TIME = 86400  # a value's lifetime in seconds
 ID_BYTES = KEY_SIZE // 8
-
-_Id = TypeVar("_Id", bound="NodeID")
-_Info = TypeVar("_Info", bound="NodeInfo")
 
 
 def utc_now() -> datetime:
@@ -58,12 +55,12 @@ class NodeID:
         self._data = bytes(data[:ID_BYTES])
 
     @classmethod
-    def from_hex(cls: type[_Id], hex_str: str) -> _Id:
+    def from_hex(cls, hex_str: str) -> Self:
         """Return the id with these hex digits."""
         return cls(bytes.fromhex(hex_str))
 
     @classmethod
-    def from_entity(cls: type[_Id], entity_id: str) -> _Id:
+    def from_entity(cls, entity_id: str) -> Self:
         """Return the id that is the SHA-1 of an entity id."""
         return cls(entity_id)
 
@@ -153,7 +150,7 @@ class NodeInfo:
         return {"node_id": self.node_id.hex, "host": self.host, "port": self.port, "last_seen": seen}
 
     @classmethod
-    def from_dict(cls: type[_Info], data: dict[str, Any]) -> _Info:
+    def from_dict(cls, data: dict[str, Any]) -> Self:
         """Create a contact from a dict such as `to_dict` returns."""
         return cls(NodeID.from_hex(data["node_id"]), data["host"], data["port"], read_time(data.get("last_seen")))
 

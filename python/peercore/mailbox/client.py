@@ -13,7 +13,7 @@ import itertools
 import os
 from collections import Counter, defaultdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from peercore import cbor
 from peercore.base import clock, randomness
@@ -45,7 +45,6 @@ if TYPE_CHECKING:
 
 logger = get_logger("peercore.mailbox")
 
-_Self = TypeVar("_Self", bound="MailboxClient")
 
 _REGISTER_S = 10.0  # also keeps the link open, which the mailbox may have no way to dial
 _MAX_MISSED = 10_000
@@ -143,7 +142,7 @@ class MailboxClient(Protocol):
         """
         return dict(self._counts)
 
-    async def __aenter__(self: _Self) -> _Self:
+    async def __aenter__(self) -> Self:
         self.attach()
         if self.running:
             self._is_due.clear()  # the first registration is made here, where its error can be raised

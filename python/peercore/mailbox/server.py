@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Self, get_args
 
 from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
@@ -42,7 +42,6 @@ if TYPE_CHECKING:
 
 logger = get_logger("peercore.mailbox")
 
-_Self = TypeVar("_Self", bound="Mailbox")
 
 DEFAULT_TTL_S = 72 * 3600.0
 DEFAULT_MAX_MESSAGES = 10_000
@@ -141,7 +140,7 @@ class Mailbox(Protocol):
         super().attach()
         self._is_open = True
 
-    async def __aenter__(self: _Self) -> _Self:
+    async def __aenter__(self) -> Self:
         await self._load()
         self.attach()
         return self

@@ -15,7 +15,7 @@ import itertools
 from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore import cbor
 from peercore.base import clock, randomness
@@ -32,8 +32,6 @@ from peercore.node.errors import WrongPeerError
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import fields
-
-_Result = TypeVar("_Result")
 
 VERSION = 1
 MAX_BYTES = 16_000  # the size limit of a response
@@ -236,7 +234,7 @@ class Knocker(Protocol):
         return fields(cbor.decode(response), str, (str, list))
 
 
-async def _first_of[Result](contacts: Contacts, attempt: Callable[[str, str], Coroutine[Any, Any, _Result]]) -> _Result:
+async def _first_of[Result](contacts: Contacts, attempt: Callable[[str, str], Coroutine[Any, Any, Result]]) -> Result:
     """Return the first result of ``attempt(peer_id, address)``. Raises InvalidTicket at once, or ConnectionError."""
     # Try every member's first address before anybody's second.
     by_member = [[(peer_id, address) for address in addresses] for peer_id, addresses in contacts.items()]
@@ -244,7 +242,7 @@ async def _first_of[Result](contacts: Contacts, attempt: Callable[[str, str], Co
     waiting = [target for target in interleaved if target][:MAX_ATTEMPTS]
     causes: list[str] = []
 
-    async def outcome_of(target: tuple[str, str]) -> list[_Result] | None:
+    async def outcome_of(target: tuple[str, str]) -> list[Result] | None:
         try:
             return [await attempt(*target)]  # in a list, since a result of None would count as a failure
         except InvalidTicket:

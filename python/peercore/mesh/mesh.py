@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from datetime import timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from peercore import cbor
 from peercore.agents.slots import MAX_CALLS
@@ -75,8 +75,6 @@ if TYPE_CHECKING:  # these need extras
     from peercore.mesh.gateway.app import Gateway
     from peercore.mesh.gateway.catalog import Catalog
 
-_Callback = TypeVar("_Callback", bound=Callable[[Member], object])
-_Handler = TypeVar("_Handler", bound=Handler)
 
 _MAX_DESCRIPTION_BYTES = 4096
 """The limit for the encoded region and labels, and separately for the presence. Every member receives both."""
@@ -487,24 +485,24 @@ class Mesh(Participant):
         await self.mail.send(name, message_type, payload, wait=wait)
 
     @overload
-    def on(
+    def on[Function: Handler](
         self,
         message_type: str,
         handler: None = None,
         *,
         retries: int | None = None,
         retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
-    ) -> Callable[[_Handler], _Handler]: ...
+    ) -> Callable[[Function], Function]: ...
 
     @overload
-    def on(
+    def on[Function: Handler](
         self,
         message_type: str,
-        handler: _Handler,
+        handler: Function,
         *,
         retries: int | None = None,
         retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
-    ) -> _Handler: ...
+    ) -> Function: ...
 
     def on(
         self,
@@ -630,7 +628,7 @@ class Mesh(Participant):
         self._check_running()
         await self._sleeper.catch_up(check_seconds("timeout", timeout, allow_infinite=True), self._spaces.sync)
 
-    def on_member(self, callback: _Callback) -> _Callback:
+    def on_member[Callback: Callable[[Member], object]](self, callback: Callback) -> Callback:
         """Add a callback that receives a copy of a `Member` whenever that member changes.
 
         The callback may be synchronous or async. This method also works as a decorator.

@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, Self, cast, overload
 
 from peercore.base.blocking import name_of
 from peercore.base.loop_thread import LoopThread
@@ -37,17 +37,12 @@ from peercore.node.connector import Allow
 from peercore.node.errors import NodeClosed
 from peercore.node.handlers import Handler
 
-_Arguments = ParamSpec("_Arguments")
-_Result = TypeVar("_Result")
 # The bound must exclude coroutines. Otherwise both overloads of `run` would match, and its result would have no type.
-_NotAwaitable = TypeVar("_NotAwaitable", bound="float | Collection[Any] | Callable[..., Any] | Member | None")
-_Handler = TypeVar("_Handler", bound=Handler)
-_Self = TypeVar("_Self", bound="SyncMesh")
 
 
 def _with_signature_of[**Arguments](
-    source: Callable[Concatenate[Any, _Arguments], None],
-) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, _Arguments], None]]:
+    source: Callable[Concatenate[Any, Arguments], None],
+) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, Arguments], None]]:
     """Give a method another's signature, for type checkers and for `help`."""
 
     def decorate(method: Any) -> Any:
@@ -173,7 +168,7 @@ class SyncMesh:
                 thread.stop()
                 self._functions.end_idle_threads()
 
-    def __enter__(self: _Self) -> _Self:
+    def __enter__(self) -> Self:
         self.start()
         return self
 
@@ -181,10 +176,12 @@ class SyncMesh:
         self.stop()
 
     @overload
-    def run(self, function: Callable[[Mesh], Awaitable[_Result]]) -> _Result: ...
+    def run[Result](self, function: Callable[[Mesh], Awaitable[Result]]) -> Result: ...
 
     @overload
-    def run(self, function: Callable[[Mesh], _NotAwaitable]) -> _NotAwaitable: ...
+    def run[NotAwaitable: float | Collection[Any] | Callable[..., Any] | Member | None](
+        self, function: Callable[[Mesh], NotAwaitable]
+    ) -> NotAwaitable: ...
 
     def run(self, function: Callable[[Mesh], Any]) -> Any:
         """Call ``function(the_mesh)`` on the mesh's thread, and return its result.
@@ -228,24 +225,24 @@ class SyncMesh:
             self._register("agent", name, register, capabilities=capabilities, allow=allow, roots=roots)
 
     @overload
-    def on(
+    def on[Function: Handler](
         self,
         message_type: str,
         handler: None = None,
         *,
         retries: int | None = None,
         retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
-    ) -> Callable[[_Handler], _Handler]: ...
+    ) -> Callable[[Function], Function]: ...
 
     @overload
-    def on(
+    def on[Function: Handler](
         self,
         message_type: str,
-        handler: _Handler,
+        handler: Function,
         *,
         retries: int | None = None,
         retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
-    ) -> _Handler: ...
+    ) -> Function: ...
 
     def on(
         self,

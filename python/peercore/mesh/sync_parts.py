@@ -14,7 +14,7 @@ from contextlib import suppress
 from datetime import timedelta, tzinfo
 from functools import partial
 from itertools import islice
-from typing import Any, Generic, TypeVar, Unpack, cast, overload
+from typing import Any, Unpack, cast, overload
 
 from peercore.base.options import check_int
 from peercore.mesh.member_list import Member
@@ -24,7 +24,7 @@ from peercore.mesh.spaces.state import SharedCounter, SharedMap, SharedSet
 from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.output.events import JobEvent
 from peercore.mesh.tasks.tasks import Job, JobOptions, Tasks
-from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
+from peercore.mesh.tasks.typed import AsyncTaskOf, TaskOf
 from peercore.node.errors import NodeClosed
 from peercore.topics import Topics
 
@@ -32,7 +32,6 @@ __all__ = ["SyncItems", "SyncJob", "SyncSpace", "SyncTasks", "SyncTopics"]
 
 RunOnLoop = Callable[..., Any]
 """Calls a function with arguments on the mesh's thread, and returns its awaited result."""
-_Item = TypeVar("_Item")
 _END = object()
 """Marks the end of an iterator."""
 
@@ -51,7 +50,7 @@ class _SubmitOptions(_MapOptions, total=False):
     id: str | None
 
 
-class SyncJob(Generic[Result]):
+class SyncJob[Result = Any]:
     """The handle of a task that a `SyncMesh` has submitted. It works like `Job`."""
 
     def __init__(self, run: RunOnLoop, job: Job[Result]) -> None:
@@ -136,10 +135,10 @@ class SyncTasks:
         )
 
     @overload
-    def submit(self, task: AsyncTaskOf[_Item], **options: Unpack[_SubmitOptions]) -> SyncJob[_Item]: ...
+    def submit[Item](self, task: AsyncTaskOf[Item], **options: Unpack[_SubmitOptions]) -> SyncJob[Item]: ...
 
     @overload
-    def submit(self, task: TaskOf[_Item], **options: Unpack[_SubmitOptions]) -> SyncJob[_Item]: ...
+    def submit[Item](self, task: TaskOf[Item], **options: Unpack[_SubmitOptions]) -> SyncJob[Item]: ...
 
     def submit(self, task: Any, **options: Unpack[_SubmitOptions]) -> SyncJob[Any]:
         """Submit a task, and return its job once that is on disk. The options are those of `Tasks.submit`."""
@@ -163,14 +162,14 @@ class SyncTasks:
         return SyncJob(self._run, self._run(self._tasks().get, id))
 
     @overload
-    def map(
-        self, tasks: Iterable[AsyncTaskOf[_Item]], *, window: int = 256, **options: Unpack[_MapOptions]
-    ) -> Generator[_Item]: ...
+    def map[Item](
+        self, tasks: Iterable[AsyncTaskOf[Item]], *, window: int = 256, **options: Unpack[_MapOptions]
+    ) -> Generator[Item]: ...
 
     @overload
-    def map(
-        self, tasks: Iterable[TaskOf[_Item]], *, window: int = 256, **options: Unpack[_MapOptions]
-    ) -> Generator[_Item]: ...
+    def map[Item](
+        self, tasks: Iterable[TaskOf[Item]], *, window: int = 256, **options: Unpack[_MapOptions]
+    ) -> Generator[Item]: ...
 
     def map(self, tasks: Iterable[Any], *, window: int = 256, **options: Unpack[_MapOptions]) -> Generator[Any]:
         """Submit many tasks, and yield their results in order, as `Tasks.map` does.
@@ -329,7 +328,7 @@ class MemberCopies(Mapping[str, Member]):
         return f"<members: {listed}>"
 
 
-class SyncItems(Iterator[_Item]):
+class SyncItems[Item](Iterator[Item]):
     """A blocking iterator over an async iterator that runs on the mesh's thread.
 
     If it is garbage-collected before its end, the mesh's event loop closes the async iterator.
@@ -339,14 +338,14 @@ class SyncItems(Iterator[_Item]):
         self._run = run
         self._source = source
 
-    def __iter__(self) -> SyncItems[_Item]:
+    def __iter__(self) -> SyncItems[Item]:
         # A ``for`` loop gets its own iterator. When that is dropped, a stream notices that the loop was left early.
         return SyncItems(self._run, aiter(self._source))
 
-    def __next__(self) -> _Item:
+    def __next__(self) -> Item:
         if (item := self._run(anext, self._source, _END)) is _END:
             raise StopIteration
-        return cast(_Item, item)
+        return cast(Item, item)
 
     def close(self) -> None:
         """End the iteration."""

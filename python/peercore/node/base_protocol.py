@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from peercore import _core
 from peercore.base.logs import get_logger
@@ -32,9 +32,6 @@ from peercore.node.runtime import Runtime
 from peercore.node.send_queues import SendQueues
 
 logger = get_logger("peercore.node")
-
-_Self = TypeVar("_Self", bound="BaseProtocol")
-_Result = TypeVar("_Result")
 
 
 class Timer:
@@ -159,7 +156,7 @@ class BaseProtocol:
         """Whether the node's event loop was closed before the node was stopped."""
         return self.__runtime.has_outlived_its_loop()
 
-    def attached(self, kind: type[_Result]) -> list[_Result]:
+    def attached[Result](self, kind: type[Result]) -> list[Result]:
         """Return the protocols on this node that are instances of the class `kind`."""
         return [protocol for protocol in self.__protocols.attached if isinstance(protocol, kind)]
 
@@ -207,7 +204,7 @@ class BaseProtocol:
         """Detach the protocol and wait for its tasks, as leaving ``async with`` does. You can call it at any time."""
         await self.__aexit__(None, None, None)
 
-    async def __aenter__(self: _Self) -> _Self:
+    async def __aenter__(self) -> Self:
         self.attach()
         return self
 
@@ -377,7 +374,7 @@ class BaseProtocol:
         self.__timers[timer] = loop.call_later(interval, fire, None)
         return timer
 
-    def spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
+    def spawn[Result](self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         """Run a coroutine as a task of this protocol, and return the task. An exception in the task is logged.
 
         `detach` cancels the task. A node that stops cancels the task after its handlers have finished.

@@ -14,7 +14,7 @@ import contextlib
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 from peercore import _core
 from peercore.base import clock, life_cycle
@@ -55,9 +55,6 @@ if TYPE_CHECKING:
     from peercore.onion.router import OnionRouter
     from peercore.queue.offline_queue import PersistentOfflineQueue
 
-_Handler = TypeVar("_Handler", bound=Handler)
-_LinkCallback = TypeVar("_LinkCallback", bound=Callable[[str, bool], object])
-_CongestionCallback = TypeVar("_CongestionCallback", bound=Callable[[str, str], object])
 
 _MAX_POSTING = 1000
 """How many calls of `post` to one peer may be in progress over HTTP or to a queue."""
@@ -661,10 +658,10 @@ class Node(_core.NodeCalls):
     # -- receiving
 
     @overload
-    def on(self, message_type: str, *, together: bool = False) -> Callable[[_Handler], _Handler]: ...
+    def on[Function: Handler](self, message_type: str, *, together: bool = False) -> Callable[[Function], Function]: ...
 
     @overload
-    def on(self, message_type: str, handler: _Handler, *, together: bool = False) -> _Handler: ...
+    def on[Function: Handler](self, message_type: str, handler: Function, *, together: bool = False) -> Function: ...
 
     def on(self, message_type: str, handler: Any = None, *, together: bool = False) -> Any:
         """Set the handler for messages of one type. Without a handler argument, this method returns a decorator.
@@ -695,7 +692,7 @@ class Node(_core.NodeCalls):
         self._protocols.assign(message_type, handler, together)
         return handler
 
-    def on_link(self, callback: _LinkCallback) -> _LinkCallback:
+    def on_link[Callback: Callable[[str, bool], object]](self, callback: Callback) -> Callback:
         """Add a callback that the node calls as ``callback(peer_id, up)`` when a link opens or closes.
 
         The callback may be sync or async, and its exceptions are logged. This method also works as a decorator.
@@ -809,7 +806,7 @@ class Node(_core.NodeCalls):
             raise UnknownPeer(f'the peer "{peer_id}" is not known: add it, or wait for its link')
         return Bandwidth(*figures or ())
 
-    def on_congestion(self, callback: _CongestionCallback) -> _CongestionCallback:
+    def on_congestion[Callback: Callable[[str, str], object]](self, callback: Callback) -> Callback:
         """Add a callback that the node calls as ``callback(peer_id, level)`` when a peer's congestion changes.
 
         The callback may be sync or async, and its exceptions are logged. This method also works as a decorator.

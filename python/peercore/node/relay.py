@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from peercore import _core
 from peercore.base import life_cycle
 from peercore.base.monitored import monitored
 from peercore.base.options import read_count, read_number
 from peercore.node.arguments import as_list, read_addresses
-
-_Self = TypeVar("_Self", bound="Relay")
 
 
 def _read_allow(allow: Any) -> list[str]:
@@ -147,7 +145,7 @@ class Relay:
     __aenter__ = life_cycle.enter
     __aexit__ = life_cycle.leave
 
-    def __enter__(self: _Self) -> _Self:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:

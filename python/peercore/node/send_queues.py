@@ -11,7 +11,7 @@ import asyncio
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore import _core
 from peercore.base import clock
@@ -22,15 +22,13 @@ from peercore.node.errors import SendQueueFull
 
 logger = get_logger("peercore.node")
 
-_Result = TypeVar("_Result")
-
 
 def key_of(peer_id: str, priority: int) -> str:
     """Return the key of a send queue. That of normal messages is the peer id, which the native fast paths look up."""
     return peer_id if priority == DEFAULT_OPTIONS.priority else f"{peer_id} {priority}"
 
 
-def wait_until[Result](end: float, work: Awaitable[_Result]) -> Awaitable[_Result]:
+def wait_until[Result](end: float, work: Awaitable[Result]) -> Awaitable[Result]:
     """As `wait_for`, with a time on the monotonic clock; infinity for no limit."""
     return work if end == math.inf else asyncio.wait_for(work, max(end - clock.monotonic(), 0.0))
 
@@ -71,14 +69,14 @@ class SendQueues:
             if not queue:
                 del self.waiters[key]
 
-    async def retry(
+    async def retry[Result](
         self,
         core: _core.Node,
         peer_id: str,
-        attempt: Callable[[], _Result | None],
+        attempt: Callable[[], Result | None],
         waiter: Waiter | None = None,
         priority: int = DEFAULT_OPTIONS.priority,
-    ) -> _Result:
+    ) -> Result:
         """Wait to be first, then call `attempt` whenever there is more room, until it returns something."""
         waiter = waiter or self.add(peer_id, priority)
         try:
@@ -89,9 +87,9 @@ class SendQueues:
         finally:
             self.remove(peer_id, waiter, priority)
 
-    async def retry_until(
-        self, end: float, core: _core.Node, peer_id: str, attempt: Callable[[], _Result | None], priority: int
-    ) -> _Result:
+    async def retry_until[Result](
+        self, end: float, core: _core.Node, peer_id: str, attempt: Callable[[], Result | None], priority: int
+    ) -> Result:
         """As `retry`, but raises TimeoutError at `end`, as in `wait_until`."""
         waiter = self.add(peer_id, priority)  # take a place now, as others may come before `wait_for`'s task runs
         try:

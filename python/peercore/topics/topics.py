@@ -14,7 +14,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from peercore import cbor
 from peercore.base import clock, randomness
@@ -39,7 +39,6 @@ from peercore.topics.wire import BATCH_BYTES, encode_message
 if TYPE_CHECKING:
     from peercore.node.node import Node
 
-_Self = TypeVar("_Self", bound="Topics")
 
 _GRACE_S = 1.0  # how long a shutdown waits for handlers, and then for the neighbours' "bye"
 _HANDOVER_S = 10.0  # how long a shutdown waits until a neighbour has the retained messages
@@ -218,7 +217,7 @@ class Topics(Protocol):
 
     # -- lifecycle
 
-    async def __aenter__(self: _Self) -> _Self:
+    async def __aenter__(self) -> Self:
         self.attach()
         if self._will is not None and self.running:  # it is of no use until a neighbour has it
             try:

@@ -14,7 +14,7 @@ import re
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from peercore import _core
 from peercore.base.logs import get_logger
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 
 logger = get_logger("peercore.transports")
 
-_Result = TypeVar("_Result")
 
 NATIVE = ("tcp", "tls", "unix", "relay")
 BUILT_IN = {
@@ -180,7 +179,7 @@ class Transports:
             if error is not None:
                 logger.warning("Closing %s:// failed with %s", scheme, type(error).__name__)
 
-    async def _call(self, address: str, operation: Callable[[Transport], Awaitable[_Result]]) -> _Result:
+    async def _call[Result](self, address: str, operation: Callable[[Transport], Awaitable[Result]]) -> Result:
         """Run an operation on the address's transport with a timeout, and remove the password from its error."""
         timeout = self._host.connection_timeout
         try:

@@ -12,7 +12,6 @@ import re
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from peercore.base.attempts import Attempts
 from peercore.base.race import first_success
@@ -21,8 +20,6 @@ from peercore.base.variables import unquoted
 from peercore.transports.addresses import is_loopback
 from peercore.wire import happy_eyeballs, no_proxy
 from peercore.wire.websocket_client import OpenSocket
-
-_Result = TypeVar("_Result")
 
 DIRECT_HEAD_START_S = 2.0
 _PROXY_HEAD_START_S = 0.25
@@ -41,8 +38,8 @@ class _Busy(ConnectionError):
 
 
 async def directly_or_by_proxy[Result](
-    url: Url, connect: Callable[[OpenSocket | None], Awaitable[_Result]], timeout: float | None
-) -> _Result:
+    url: Url, connect: Callable[[OpenSocket | None], Awaitable[Result]], timeout: float | None
+) -> Result:
     """Return the result of ``connect(None)``, or of a `connect` through the proxy if that comes first. Raises OSError.
 
     `timeout` applies only if there is a proxy. It lets the error say why one way has failed while the other is silent.
@@ -57,7 +54,7 @@ async def directly_or_by_proxy[Result](
             return await happy_eyeballs.connect(to.host, to.port)
         return await _tunnel(_read(variable), to)
 
-    async def attempt(is_proxied: bool) -> tuple[bool, _Result] | None:
+    async def attempt(is_proxied: bool) -> tuple[bool, Result] | None:
         async for attempts in Attempts(_FIRST_RETRY_S, _RETRIES * _FIRST_RETRY_S):
             try:
                 return is_proxied, await connect(open_socket if is_proxied else None)

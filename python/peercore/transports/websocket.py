@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore import _core
 from peercore.base.loop_io import io_of
@@ -29,8 +29,6 @@ from peercore.wire.errors import HandshakeError
 from peercore.wire.websocket_client import OpenSocket
 from peercore.wire.websocket_connection import WebSocketConnection
 from peercore.wire.websocket_listener import Request, WebSocketListener
-
-_WebSocket = TypeVar("_WebSocket", bound=WebSocketConnection)
 
 SUBPROTOCOL = "peercore"
 MAX_MESSAGE_BYTES = 32_000
@@ -182,9 +180,9 @@ class _Writer:
         self._connection.owner._tasks.spawn(self._connection.close())
 
 
-async def open_websocket[WebSocket: WebSocketConnection](
-    make: Callable[[], _WebSocket], address: str, timeout: float | None = None
-) -> _WebSocket:
+async def open_websocket[Kind: WebSocketConnection](
+    make: Callable[[], Kind], address: str, timeout: float | None = None
+) -> Kind:
     """Open a WebSocket to a node, using connection objects from `make`. Raises OSError.
 
     If a proxy is configured, two attempts race, the loser is aborted, and `timeout` applies.
@@ -192,9 +190,9 @@ async def open_websocket[WebSocket: WebSocketConnection](
     url, headers = websocket_client.split_user(address)
     # The link authenticates the peer, so any certificate will do. But a password is sent before that handshake.
     tls = None if headers else _unverified_tls()  # None verifies with the system's certificate authorities
-    made: list[_WebSocket] = []
+    made: list[Kind] = []
 
-    async def connect(open_socket: OpenSocket | None) -> _WebSocket:
+    async def connect(open_socket: OpenSocket | None) -> Kind:
         made.append(connection := make())
         await websocket_client.connect(
             connection, url, headers=headers, subprotocols=[SUBPROTOCOL], ssl=tls, open_socket=open_socket

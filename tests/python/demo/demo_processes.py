@@ -5,9 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
-
-Found = TypeVar("Found")
 
 WAIT_S = 60
 

@@ -7,7 +7,7 @@ import os
 import signal
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -23,8 +23,6 @@ from peercore.mesh.names import check_name
 
 if TYPE_CHECKING:
     from peercore.mesh.mesh import Mesh
-
-_Kind = TypeVar("_Kind", "Mesh", DelegatedMesh)
 
 
 def positive(seconds: float | None) -> float | None:
@@ -100,15 +98,15 @@ Force = Annotated[
 ]
 
 
-def open_mesh[Kind: ("Mesh", DelegatedMesh)](
-    kind: type[_Kind],
+def open_mesh[Kind: (Mesh, DelegatedMesh)](
+    kind: type[Kind],
     home: Path | None,
     join: str | None,
     network_key: Path | None,
     *,
     ephemeral: bool = False,
     **options: Any,
-) -> _Kind:
+) -> Kind:
     """Return the folder's member or a delegate of it, not yet started."""
     # The variable is removed, so that child processes such as MCP servers do not inherit the secret.
     ticket = unquoted(os.environ.pop("PEERCORE_TICKET", "")) or None

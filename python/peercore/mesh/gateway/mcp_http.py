@@ -12,7 +12,7 @@ import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -46,7 +46,6 @@ class Target(NamedTuple):
     agent: str = ""
 
 
-_Channel = TypeVar("_Channel", bound=Channel)
 OpenTarget = Callable[[Target, Callable[[str], object]], Awaitable[Stream]]
 """Opens a session, and reports each ``PEER_ID:AGENT`` that it is about to use. Raises RpcError."""
 
@@ -177,7 +176,7 @@ class McpEndpoint:
             raise HTTPException(404, "the session has ended: begin a new one with initialize")
         return session
 
-    def _new_channel(self, kind: type[_Channel], target: Target, forget: Callable[[], object]) -> _Channel:
+    def _new_channel[Kind: Channel](self, kind: type[Kind], target: Target, forget: Callable[[], object]) -> Kind:
         counts = self.counts if target.member else Counter()  # the catalog counts what it passes on
         return kind(partial(self._open, target), self._tasks, forget, counts)
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from peercore.base import clock
 from peercore.mailbox.errors import REFUSALS, MailboxError
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from peercore.node.message import Message
     from peercore.node.protocol import Protocol
 
-_Item = TypeVar("_Item")
 
 _FIRST_BATCH_BYTES = 16 << 10
 _ITEM_OVERHEAD_BYTES = 32  # the estimated size of a letter's serial and framing
@@ -53,7 +52,7 @@ class Channel:
         self._batch_limits: dict[str, tuple[int, float]] = {}
         protocol.claim(PROGRESS_TYPE, self._on_progress)
 
-    def batch_for(self, peer_id: str, letters: Iterable[_Item]) -> list[_Item]:
+    def batch_for[Item](self, peer_id: str, letters: Iterable[Item]) -> list[Item]:
         """Return as many of the first letters as fit into one request to a peer."""
         return first_batch(letters, MAX_BATCH, self._batch_bytes(peer_id))
 
@@ -144,7 +143,7 @@ class Channel:
                 report(start, verdicts)
 
 
-def first_batch[Item](letters: Iterable[_Item], count: int, size: int) -> list[_Item]:
+def first_batch[Item](letters: Iterable[Item], count: int, size: int) -> list[Item]:
     """Return up to `count` of the first letters, of `size` bytes in all, and at least one if there is any."""
     batch: list[Any] = []
     for letter in itertools.islice(letters, count):

@@ -13,14 +13,12 @@ import sqlite3
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from peercore import cbor
 from peercore.base.database import Database
 from peercore.base.options import check_text
 from peercore.mesh.mail.store import is_full
-
-_Result = TypeVar("_Result")
 
 COUNT_SECTION = "dead letters"  # in the membership record, for the dashboards and metrics of other members
 MAX_COUNT = 10_000
@@ -276,7 +274,7 @@ class DeadLetterStore:
         path = self._database.path
         return path is not None and path.exists() and path.stat().st_size > 0  # a full disk leaves an empty file
 
-    async def _transact(self, work: Callable[[sqlite3.Connection], _Result]) -> _Result:
+    async def _transact[Result](self, work: Callable[[sqlite3.Connection], Result]) -> Result:
         """Run `work` in a transaction, connecting first if necessary."""
         async with self._lock:
             if self._database.path is None and not self._is_open:

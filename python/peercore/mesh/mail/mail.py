@@ -15,7 +15,7 @@ from datetime import timedelta
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Self, overload
 from weakref import WeakValueDictionary
 
 from peercore import cbor
@@ -55,9 +55,6 @@ if TYPE_CHECKING:
     from peercore.node.message import Message
     from peercore.node.node import Node
 
-_Self = TypeVar("_Self", bound="Mail")
-_Result = TypeVar("_Result")
-_Handler = TypeVar("_Handler", bound="Handler")
 
 _NEWS_TIMEOUT_S = 2.0  # how long `send` waits for gossip about a name that is not listed yet
 _STOP_TIMEOUT_S = 5.0  # the default grace period for running handlers
@@ -152,24 +149,24 @@ class Mail(Protocol):
         self.dispatcher.on_success(member.peer_id)
 
     @overload
-    def on(
+    def on[Function: Handler](
         self,
         message_type: str,
         handler: None = None,
         *,
         retries: int | None = None,
         retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
-    ) -> Callable[[_Handler], _Handler]: ...
+    ) -> Callable[[Function], Function]: ...
 
     @overload
-    def on(
+    def on[Function: Handler](
         self,
         message_type: str,
-        handler: _Handler,
+        handler: Function,
         *,
         retries: int | None = None,
         retry_delay: float | timedelta = DEFAULT_RETRY_DELAY_S,
-    ) -> _Handler: ...
+    ) -> Function: ...
 
     def on(
         self,
@@ -263,7 +260,7 @@ class Mail(Protocol):
         """Describe the running handlers, for which a graceful shutdown waits."""
         return HandlerKind("handlers of messages", _STOP_TIMEOUT_S, self.inbox.running)
 
-    async def __aenter__(self: _Self) -> _Self:
+    async def __aenter__(self) -> Self:
         if self.running:
             self.attach()  # raises, before the open store is touched
         try:
@@ -317,7 +314,7 @@ class Mail(Protocol):
             for route in self._routes.values():
                 route.on_link_lost(peer_id)
 
-    async def finish(self, write: Coroutine[Any, Any, _Result]) -> _Result:
+    async def finish[Result](self, write: Coroutine[Any, Any, Result]) -> Result:
         """Complete a write even if the caller is cancelled. A row that no backlog knows would arrive out of order."""
         return await asyncio.shield(self._writes.spawn(write))
 

@@ -12,7 +12,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from peercore.base import clock, randomness
 from peercore.mailbox.errors import MailboxError
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from peercore.base.task_group import TaskGroup
     from peercore.node.protocol import Protocol
 
-_Stored = TypeVar("_Stored")
 
 _MAX_SEALED_AT_ONCE = 100  # letters that are sealed without yielding to the event loop, which takes about 20 ms
 
@@ -72,7 +71,7 @@ class Outgoing[Stored]:
         raises MailboxError if it stores none.
     """
 
-    def __init__(
+    def __init__[Stored](
         self,
         protocol: Protocol,
         channel: Channel,
@@ -80,7 +79,7 @@ class Outgoing[Stored]:
         receiver: str,
         timeout: float,
         may_offer: Callable[[], bool],
-        store: Callable[[list[tuple[Serial, bytes]], list[float]], Awaitable[Sequence[_Stored | None]]],
+        store: Callable[[list[tuple[Serial, bytes]], list[float]], Awaitable[Sequence[Stored | None]]],
     ) -> None:
         self._protocol = protocol
         self._channel = channel
@@ -104,7 +103,7 @@ class Outgoing[Stored]:
     def __bool__(self) -> bool:
         return bool(self._queue)
 
-    def add(
+    def add[Stored](
         self,
         key: bytes,
         message_type: str,
@@ -113,7 +112,7 @@ class Outgoing[Stored]:
         *,
         store_at_once: bool,
         prefers_disk: bool,
-    ) -> asyncio.Future[_Stored | None]:
+    ) -> asyncio.Future[Stored | None]:
         """Queue a letter, and return a future of what `store` returns for it, or of None if it is handled directly.
 
         `key` is the receiver's public key. With `store_at_once`, this letter and all before it are stored without

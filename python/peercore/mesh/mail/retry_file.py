@@ -11,11 +11,9 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from peercore.base.database import Database
-
-_Result = TypeVar("_Result")
 
 _MAX_PAYLOAD_BYTES = 64 << 10  # larger payloads are left out, so that a mere listing does not fill the disk
 _FILE = "retrying.db"
@@ -99,7 +97,7 @@ class RetryFile:
             return False
         return self._path.exists() and self._path.stat().st_size > 0  # a full disk leaves an empty file
 
-    async def _transact(self, work: Callable[[sqlite3.Connection], _Result]) -> _Result:
+    async def _transact[Result](self, work: Callable[[sqlite3.Connection], Result]) -> Result:
         with closing(Database(self._path, _VERSION, _SCHEMA, has_log=False)) as database:
             await database.open()
             return await database.transact(work)

@@ -11,15 +11,12 @@ import asyncio
 import sqlite3
 import weakref
 from collections.abc import Callable
-from typing import TypeVar
 
 from peercore.base.age_clock import MAX_LAG_S, AgeClock, moved
 from peercore.mesh.spaces.event_batch import Ref, start_of
 from peercore.mesh.spaces.event_store import EventStore, Update
 from peercore.mesh.spaces.event_tail import Cursor, Tail
 from peercore.mesh.spaces.part import Frame
-
-_Result = TypeVar("_Result")
 
 BUCKETS = 32  # part of the wire format; a chain's last byte, which is random, selects its bucket
 
@@ -85,14 +82,14 @@ class EventLog:
         correct_times = f"UPDATE event_batches SET {moved('stored_at')} WHERE space = {self.frame.number}"
         await self.clock.load(lambda db: EventStore(db, self.frame.number).last_stored_at(), correct_times)
 
-    def query(self, work: Callable[[EventStore], _Result]) -> asyncio.Future[_Result]:
+    def query[Result](self, work: Callable[[EventStore], Result]) -> asyncio.Future[Result]:
         """Run work that changes no batch, tip or hole."""
         return self.frame.transact(lambda db: work(EventStore(db, self.frame.number)))
 
-    async def update(self, work: Callable[[Update], _Result]) -> _Result:
+    async def update[Result](self, work: Callable[[Update], Result]) -> Result:
         """Change the store. A cancelled call still takes effect."""
 
-        def run(db: sqlite3.Connection) -> tuple[Update, _Result]:
+        def run(db: sqlite3.Connection) -> tuple[Update, Result]:
             update = Update(db, self.frame.number, self.clock.now())
             result = work(update)
             update.finish()
@@ -123,7 +120,7 @@ class EventLog:
         if tail := self._tail():
             tail.wake_all()
 
-    def _on_commit(self, commit: asyncio.Future[tuple[Update, _Result]]) -> None:
+    def _on_commit[Result](self, commit: asyncio.Future[tuple[Update, Result]]) -> None:
         """Apply a successful update to the cached state. As a callback, this runs even if `update` was cancelled."""
         if commit.cancelled() or commit.exception():
             return

@@ -15,13 +15,11 @@ import sqlite3
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager
 from contextvars import Context
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from peercore.base.task_group import TaskGroup
 from peercore.identity import Identity
 from peercore.node.gate import Gate
-
-_Result = TypeVar("_Result")
 
 MAX_ITEM_BYTES = 1 << 20  # the limit of one encoded value or event
 MAX_MESSAGE_BYTES = 4 << 20  # the limit of one piece of news, summary, request or response
@@ -94,7 +92,7 @@ class Frame(Protocol):
     def fall_behind(self) -> None:
         """Pull from all partners, because news that was taken could not be stored."""
 
-    def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
+    def transact[Result](self, work: Callable[[sqlite3.Connection], Result]) -> asyncio.Future[Result]:
         """Run `work` in a transaction on the database's thread. If it writes, new authors' proofs are stored too."""
 
     def use_reserve(self) -> AbstractAsyncContextManager[None]:
@@ -106,7 +104,7 @@ class Frame(Protocol):
     def read_now(self, query: str, *values: object) -> list[Any]:
         """Return the rows of a query, and block until they are read."""
 
-    def spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
+    def spawn[Result](self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         """Run a task, which is cancelled after `Part.close`. Its exception is logged."""
 
     def count(self, counter: str, amount: int = 1) -> None:

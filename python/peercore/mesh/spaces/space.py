@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore.base.options import check_int, check_seconds
 from peercore.mesh.folder import Folder
@@ -25,8 +25,6 @@ from peercore.mesh.spaces.state.unheard import Offers
 from peercore.node.errors import NodeClosed
 from peercore.node.gate import HandlerKind
 from peercore.node.node import Node
-
-_Handler = TypeVar("_Handler", bound=Callable[[Change], object])
 
 DEFAULT_QUOTA = 1 << 30
 
@@ -72,7 +70,7 @@ class Space:
         """Return the names that have content, each with its type: ``"map"``, ``"set"`` or ``"counter"``."""
         return self._state.names()
 
-    def on_change(self, handler: _Handler) -> _Handler:
+    def on_change[Function: Callable[[Change], object]](self, handler: Function) -> Function:
         """Add a handler that receives each later `Change`, whether this member or another made it.
 
         The handler may be synchronous or async. This method also works as a decorator.

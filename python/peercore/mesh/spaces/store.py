@@ -13,12 +13,11 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore.base.database import Database
 from peercore.mesh.spaces.reserve import Reserve
 
-_Result = TypeVar("_Result")
 _Rows = dict[tuple[str, object], tuple[Any, ...]]  # by table and primary key
 
 _VERSION = 1
@@ -76,12 +75,12 @@ class Store:
         """
         self.unsaved[table, row[0]] = row
 
-    def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
+    def transact[Result](self, work: Callable[[sqlite3.Connection], Result]) -> asyncio.Future[Result]:
         """Run `work` in a transaction on the database's thread. If it writes anything, write the queued rows too."""
         rows = dict(self.unsaved)  # a copy, because `write` runs on another thread
         included: _Rows = {}
 
-        def write(db: sqlite3.Connection) -> _Result:
+        def write(db: sqlite3.Connection) -> Result:
             before = db.total_changes
             result = work(db)
             included.clear()  # the database may run `write` again after a rollback

@@ -17,7 +17,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mappin
 from contextlib import AsyncExitStack, nullcontext, suppress
 from datetime import timedelta, tzinfo
 from itertools import chain, count, islice
-from typing import Any, Generic, TypedDict, TypeVar, Unpack, overload
+from typing import Any, TypedDict, Unpack, overload
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
@@ -47,14 +47,12 @@ from peercore.mesh.tasks.store import JobStore, Record
 from peercore.mesh.tasks.store.table import class_name
 from peercore.mesh.tasks.store_summary import StoreSummary
 from peercore.mesh.tasks.submitter import Submitter
-from peercore.mesh.tasks.typed import AsyncTaskOf, Result, TaskOf
+from peercore.mesh.tasks.typed import AsyncTaskOf, TaskOf
 from peercore.mesh.tasks.values import encode_fields
 from peercore.mesh.tasks.wire import Wire
 from peercore.mesh.tasks.worker import Service, Worker
 from peercore.node.errors import NodeClosed
 from peercore.node.gate import HandlerKind
-
-_Returned = TypeVar("_Returned")
 
 _COUNTERS = ("submitted", "done", "failed", "cancelled", "attempts", "wait_ms", "run_ms")
 _MAX_CONCURRENCY = 100_000
@@ -82,7 +80,7 @@ class _MapOptions(JobOptions, total=False):
     key: str | None
 
 
-class Job(Generic[Result]):
+class Job[Result = Any]:
     """The handle of a submitted task, which `Tasks.submit` returns. The job goes on even if you drop the handle."""
 
     def __init__(self, tasks: Tasks, submitter: Submitter, state: JobState) -> None:
@@ -413,9 +411,9 @@ class Tasks:
             self._announce()
 
     @overload
-    async def submit(
+    async def submit[Returned](
         self,
-        task: AsyncTaskOf[_Returned],
+        task: AsyncTaskOf[Returned],
         *,
         id: str | None = None,
         priority: int = 5,
@@ -427,12 +425,12 @@ class Tasks:
         where: Iterable[str] | None = None,
         after: Iterable[Job] = (),
         key: str | None = None,
-    ) -> Job[_Returned]: ...
+    ) -> Job[Returned]: ...
 
     @overload
-    async def submit(
+    async def submit[Returned](
         self,
-        task: TaskOf[_Returned],
+        task: TaskOf[Returned],
         *,
         id: str | None = None,
         priority: int = 5,
@@ -444,7 +442,7 @@ class Tasks:
         where: Iterable[str] | None = None,
         after: Iterable[Job] = (),
         key: str | None = None,
-    ) -> Job[_Returned]: ...
+    ) -> Job[Returned]: ...
 
     async def submit(
         self,
@@ -602,14 +600,14 @@ class Tasks:
         return Job(self, submitter, found[id])
 
     @overload
-    def map(
-        self, tasks: Iterable[AsyncTaskOf[_Returned]], *, window: int = 256, **options: Unpack[_MapOptions]
-    ) -> AsyncGenerator[_Returned]: ...
+    def map[Returned](
+        self, tasks: Iterable[AsyncTaskOf[Returned]], *, window: int = 256, **options: Unpack[_MapOptions]
+    ) -> AsyncGenerator[Returned]: ...
 
     @overload
-    def map(
-        self, tasks: Iterable[TaskOf[_Returned]], *, window: int = 256, **options: Unpack[_MapOptions]
-    ) -> AsyncGenerator[_Returned]: ...
+    def map[Returned](
+        self, tasks: Iterable[TaskOf[Returned]], *, window: int = 256, **options: Unpack[_MapOptions]
+    ) -> AsyncGenerator[Returned]: ...
 
     async def map(self, tasks: Iterable[Any], *, window: int = 256, **options: Any) -> AsyncGenerator[Any]:
         """Submit many tasks, and yield their results in the order of the tasks.

@@ -23,18 +23,11 @@ from enum import Enum
 from functools import lru_cache
 from pathlib import PurePath
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
 from peercore.base.extras import needs_extra
 from peercore.base.lazy_annotations import own_annotations
-
-if TYPE_CHECKING:
-    from typing import TypeVar
-
-    Result = TypeVar("Result", covariant=True, default=Any)  # so that a bare `Job` stays a valid annotation
-else:
-    Result = typing.TypeVar("Result", covariant=True)
 
 _SENT_AS_STRING = UUID, Decimal, PurePath
 _CBOR_SCALARS = type(None), bool, int, float, str, bytes, bytearray, memoryview
@@ -43,14 +36,14 @@ RESULT = "return"
 """Stands for the result where a field's name is expected. No field can have this name."""
 
 
-class TaskOf(Protocol[Result]):
+class TaskOf[Result = Any](Protocol):
     """For type checkers: a task whose synchronous `process` returns `Result`."""
 
     def process(self) -> Result:
         """As `Task.process`."""
 
 
-class AsyncTaskOf(Protocol[Result]):
+class AsyncTaskOf[Result = Any](Protocol):
     """For type checkers: a task whose async `process` returns `Result`.
 
     This cannot be an alias of ``TaskOf[Awaitable[Result]]``. If the overloads of `Tasks.submit` share one protocol,

@@ -14,7 +14,7 @@ from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from peercore import cbor
 from peercore.base import clock
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from peercore.mesh.mail import Mail
     from peercore.node.node import Node
 
-_Self = TypeVar("_Self", bound="Waker")
 
 _VERSION = 1
 _TABLE = "subscriptions (peer_id TEXT PRIMARY KEY, subscription BLOB NOT NULL, not_before REAL NOT NULL, pushed TEXT)"
@@ -79,7 +78,7 @@ class Waker(Protocol):
         """Return the counters of pushes (see `metrics.components`), and how many `subscriptions` this hub has."""
         return {**self._counts, "subscriptions": len(self._subscribers)}
 
-    async def __aenter__(self: _Self) -> _Self:
+    async def __aenter__(self) -> Self:
         self._subscribers = {}
         if self._origins:  # aiohttp's own context has read SSL_CERT_FILE when it was first imported
             self._tls = await asyncio.to_thread(ssl.create_default_context)

@@ -10,12 +10,9 @@ import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
 from urllib.parse import unquote
 
 from peercore.base.url import parse_url
-
-_Server = TypeVar("_Server")
 
 _PORT = 3478
 _TLS_PORT = 5349
@@ -83,7 +80,7 @@ def read_turn(address: object) -> TurnServer:
     return TurnServer(*where, "tls" if is_tls else transport or "udp", user, password)
 
 
-def read_all[Server](given: object, read: Callable[[object], _Server]) -> list[_Server]:
+def read_all[Server](given: object, read: Callable[[object], Server]) -> list[Server]:
     """Return the distinct servers of an option that is None, one address or several."""
     if given is None:
         return []

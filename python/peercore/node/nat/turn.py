@@ -12,7 +12,7 @@ import socket
 import ssl
 from collections.abc import Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from aioice import stun, turn
 
@@ -25,8 +25,6 @@ from peercore.node.nat.relay_client import IpPort
 from peercore.node.nat.servers import TurnServer
 from peercore.node.nat.stun import addresses_of, reason_of
 from peercore.transports.addresses import is_loopback
-
-_Result = TypeVar("_Result")
 
 RENEW_INTERVAL_S = 20.0
 """Frequent renewals keep the NAT's mapping alive, and soon reveal that the server has lost the allocation."""
@@ -230,7 +228,7 @@ def _may_redirect(server: IpPort, to: IpPort, name: str) -> bool:
     )
 
 
-async def _transact[Result](request: Coroutine[Any, Any, _Result]) -> _Result:
+async def _transact[Result](request: Coroutine[Any, Any, Result]) -> Result:
     """Await a request to the server, and convert aioice's errors to ConnectionError or `_TryAlternate`."""
     try:
         return await asyncio.wait_for(request, RESPONSE_TIMEOUT_S)

@@ -15,7 +15,7 @@ import sys
 from collections import deque
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore import cbor
 from peercore._core import DotStore, StateBatch
@@ -30,8 +30,6 @@ from peercore.mesh.spaces.state.shared_types import SharedCounter, SharedMap, Sh
 from peercore.mesh.spaces.state.snapshots import Snapshots
 from peercore.mesh.spaces.state.storage import Storage
 from peercore.mesh.spaces.state.unheard import Budget, Unheard
-
-_Handler = TypeVar("_Handler", bound=Callable[[Change], object])
 
 COUNTERS = ("changes_skipped", "change_handler_errors", "saves_failed")
 
@@ -84,7 +82,7 @@ class State:
         known = (each for each in self._store.collections() if each[0] in TYPE_NAMES)
         return dict(sorted((each[1:], TYPE_NAMES[each[0]]) for each in known))
 
-    def on_change(self, handler: _Handler) -> _Handler:
+    def on_change[Function: Callable[[Change], object]](self, handler: Function) -> Function:
         """As `Space.on_change`."""
         self._frame.check_open()
         if not callable(handler):

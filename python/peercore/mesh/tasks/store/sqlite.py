@@ -11,13 +11,12 @@ import math
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore.base.age_clock import AgeClock, moved
 from peercore.base.database import Database
 from peercore.mesh.tasks.store.schema import ADD_EXTRA, ARCHIVE, TABLES, VERSION, Statement
 
-_Result = TypeVar("_Result")
 # 2440587.5 is the Julian day of the Unix epoch.
 _DIALECT = {"serial": "INTEGER", "blob": "BLOB", "now": "((julianday('now') - 2440587.5) * 86400)", "extra": "extra"}
 _DIALECT |= {"age": "age_now()", "cutoff": "age_cutoff(?)"}
@@ -76,7 +75,7 @@ class Sqlite:
         """See `Backend`."""
         await self.run((sql, ()))
 
-    async def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> _Result:
+    async def transact[Result](self, work: Callable[[sqlite3.Connection], Result]) -> Result:
         """Run `work` in a transaction, as `Database.transact` does. Open the database first if necessary."""
         async with self._opening:
             if not self._is_open:
