@@ -64,7 +64,7 @@ class Member:
     async def _fetch_mail(self) -> None:
         client = MailboxClient(self._agent.node, self._agent.id_of(POST), directory=self._disk / "mail")
         while True:
-            with suppress(NodeError, MailboxError, asyncio.TimeoutError):  # the mailbox is down, or its disk is full
+            with suppress(NodeError, MailboxError, TimeoutError):  # the mailbox is down, or its disk is full
                 async with client:
                     self.mail = client
                     await asyncio.Future()

@@ -178,7 +178,7 @@ class Bridge:
     async def _until(self, condition: Callable[[], object], timeout: float | None = None) -> None:
         """Wait until the condition holds. A timeout ends the wait without an error."""
         if timeout is not None:
-            with suppress(asyncio.TimeoutError):
+            with suppress(TimeoutError):
                 await asyncio.wait_for(self._until(condition), timeout)
             return
         while not condition():

@@ -118,7 +118,6 @@ class Client(Protocol):
         self._name_of = name_of
         self._on_fault = on_fault
         self._has_successor = has_successor
-        self._loop: asyncio.AbstractEventLoop | None = None
         self._callees: dict[str, _Callee] = {}
         # Call numbers start at random, so that they differ from those of this node's previous process.
         self._numbers = itertools.count(int.from_bytes(randomness.token(6), "big"))
@@ -159,7 +158,7 @@ class Client(Protocol):
 
             is_small = len(body) <= _SMALL_BYTES and (method == callee.small_result_method or reader is not None)
             is_burst = not is_small and loads[node_id] > _BURST_CALLS and callee.may_be_burst(method, len(body))
-            wait = Interruption(self._loop)  # lets `on_gone` fail this call
+            wait = Interruption()  # lets `on_gone` fail this call
             callee.calls.add(wait)
             try:
                 try:
@@ -239,10 +238,6 @@ class Client(Protocol):
             self._forget(node_id, callee, f"this node has left the node {callee.name}")
             if node_id in self.node.links:
                 callee.sender.post([0, 0, LEAVE, callee.nonce])
-
-    def on_start(self) -> None:
-        """Note the loop on which calls are made."""
-        self._loop = self.node._runtime.loop
 
     def on_stop(self) -> None:
         """Tell the called nodes, which would otherwise wait for this one to come back."""

@@ -322,7 +322,7 @@ class Items(AsyncIterator[Any]):
         return iteration
 
     def __anext__(self) -> Coroutine[Any, Any, Any]:
-        return self._iteration().__anext__() if self._weak_ref() else _raise_closed()
+        return self._iteration().__anext__()
 
     async def aclose(self) -> None:
         """End the stream."""
@@ -348,12 +348,9 @@ class _Iteration(AsyncIterator[Any]):
         self.aclose = generator.aclose
 
     def __anext__(self) -> Coroutine[Any, Any, Any]:
-        return _raise_closed() if self._reader.was_abandoned else self._next()
-
-
-async def _raise_closed() -> None:
-    """Raise from a coroutine, because CPython's ``anext(items, default)`` crashes if ``__anext__`` itself raises."""
-    raise RuntimeError(_CLOSED_MESSAGE)
+        if self._reader.was_abandoned:
+            raise RuntimeError(_CLOSED_MESSAGE)
+        return self._next()
 
 
 def encode_item(item: Any, encode: Callable[[Any], bytes] = cbor.encode) -> bytes:

@@ -93,7 +93,7 @@ class McpClient:
 
     async def discover(self, timeout: float | None = None) -> bool | None:
         """Return whether the server speaks the stateless protocol, or None if no response of its own has come."""
-        with suppress(asyncio.TimeoutError):
+        with suppress(TimeoutError):
             try:
                 match await asyncio.wait_for(self._exchange("server/discover", {"_meta": ENVELOPE}), timeout):
                     case {"supportedVersions": list(versions)}:

@@ -33,7 +33,7 @@ from peercore.base.loop_thread import user_errors
 from peercore.base.waiting import is_set_within
 from peercore.node.gate import Gate, awaited_by, work_for
 
-with needs_extra("mcp", "MCP (Python 3.11 or later)"):
+with needs_extra("mcp", "MCP"):
     import anyio.to_thread
     import mcp_types as types
     from mcp.server import MCPServer, Server
@@ -169,11 +169,9 @@ class McpAgent(Agent):
         if isinstance(self._server, MCPServer):
             return [tool.name for tool in await self._server.list_tools()]
 
-        async def read() -> list[str]:
+        async with asyncio.timeout(_LIST_TIMEOUT_S):
             listed = pages(partial(self._call, state), "tools/list", _MAX_PAGES)
             return [tool["name"] async for page in listed for tool in page["tools"]]
-
-        return await asyncio.wait_for(read(), _LIST_TIMEOUT_S)
 
     async def call(self, method: str, params: Any) -> Any:
         """Run a request in the version that its envelope names, or else in the latest version with a handshake."""

@@ -18,7 +18,7 @@ from peercore.agents.rpc import RpcError
 from peercore.agents.stream import Stream, StreamClosed
 from peercore.base.extras import needs_extra
 
-with needs_extra("mcp", "MCP (Python 3.11 or later)"):
+with needs_extra("mcp", "MCP"):
     import anyio
     import mcp_types as types
     from mcp.shared._error_metadata import ErrorMetadata

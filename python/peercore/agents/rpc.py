@@ -10,7 +10,6 @@ go to the `json` module.
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import json
 import math
@@ -107,8 +106,7 @@ class NotUnderstood(Interrupted):
     """The response is of a kind that a later release has added, which is not its sender's fault."""
 
 
-# The two timeout classes are identical from CPython 3.11 on, and a base class must not be listed twice.
-class TimedOut(Interrupted, *dict.fromkeys((TimeoutError, asyncio.TimeoutError))):  # type: ignore[misc]
+class TimedOut(Interrupted, TimeoutError):
     """The caller's time has run out."""
 
     def __init__(self, target: str, seconds: float) -> None:

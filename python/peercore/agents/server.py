@@ -121,7 +121,6 @@ class Server(Protocol):
         self._quotas: weakref.WeakValueDictionary[tuple[str, bool, int], Quota] = weakref.WeakValueDictionary()
         self._throttle = LogThrottle(3, 60.0)
         self._sessions: dict[Session, tuple[Caller, bool]] = {}  # with whether each is a callback
-        self._loop: asyncio.AbstractEventLoop | None = None
         self._own = Caller(node.peer_id, Quota(1 << 30))  # this node as a caller, with practically no limits
         self._own.quota.free_sessions = self._own.quota.free_listens = 1 << 30
         self.claim(rpc.HELLO, self._on_hello)
@@ -276,7 +275,6 @@ class Server(Protocol):
     def on_start(self) -> None:
         """Reset the state of the last run. `Host` opens the server, which may happen later."""
         self.was_open = False
-        self._loop = self.node._runtime.loop
 
     def on_stop(self) -> None:
         """Forget all callers."""
@@ -362,8 +360,7 @@ class Server(Protocol):
         `number` and `request` are None for a local call, and `writer` is set for a stream. Every call takes this
         path, so its steps are inlined.
         """
-        # Naming the loop saves a system call before CPython 3.12. An own call may also come while the node is stopped.
-        task = asyncio.current_task(None if request is None else self._loop)
+        task = asyncio.current_task()
         quota = caller.quota
         assert task is not None
         key = id(task) if number is None else number

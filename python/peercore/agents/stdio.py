@@ -96,7 +96,7 @@ class StdioAgent(Agent):
             await asyncio.wait_for(handshake(client), timeout)
         except BaseException as error:
             client.close()
-            if isinstance(error, asyncio.TimeoutError):
+            if isinstance(error, TimeoutError):
                 raise Interrupted(
                     f"no response to initialize within {timeout:g} s{client.process.stderr_tail()}"
                 ) from None

@@ -33,7 +33,7 @@ from peercore.agents.seeds import parse_seeds
 from peercore.base.logs import printable
 from peercore.base.paths import user_path
 from peercore.base.waiting import end_task
-from peercore.cli.commands import Texts, argument, new_app, option, wrong_usage
+from peercore.cli.commands import argument, new_app, option, wrong_usage
 from peercore.cli.failures import complain, reported
 from peercore.cli.node import payload_in, print_json, run_async, termination
 from peercore.cli.node_options import (
@@ -99,7 +99,7 @@ def _check_target(target: str) -> None:
 
 
 Seeds = Annotated[
-    Texts,
+    list[str] | None,
     _several(
         "ADDRESS",
         "A running node to discover peers through, as ADDRESS or PEER_ID=ADDRESS. Required for `ls`, `call` and "
@@ -108,7 +108,7 @@ Seeds = Annotated[
     ),
 ]
 Listen = Annotated[
-    Texts,
+    list[str] | None,
     _several(
         "ADDRESS",
         "An address to listen on. Default: a free port on 127.0.0.1. An externally reachable address requires "
@@ -117,7 +117,7 @@ Listen = Annotated[
     ),
 ]
 Allowed = Annotated[
-    Texts,
+    list[str] | None,
     _several(
         "ID",
         "The peer id of a node that is allowed to call the agent. Default: any node with the network key. Without "

@@ -9,12 +9,13 @@ from __future__ import annotations
 import importlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 from typer.core import TyperGroup
 
-from peercore.cli.commands import OptionalPath, Texts, command_of, new_app, require_command
+from peercore.cli.commands import command_of, new_app, require_command
 from peercore.cli.failures import reported, whoever_reads
 from peercore.cli.program import PROGRAM, loading
 
@@ -105,7 +106,7 @@ def _node_addresses(given: Any) -> Any:
 @app.command(epilog=_DOCTOR_EPILOG)
 def doctor(
     path: Annotated[
-        OptionalPath,
+        Path | None,
         typer.Argument(
             exists=True,
             file_okay=False,
@@ -115,7 +116,7 @@ def doctor(
         ),
     ] = None,
     nodes: Annotated[
-        Texts,
+        list[str] | None,
         typer.Option(
             "--node",
             metavar="ADDRESS",
@@ -125,7 +126,7 @@ def doctor(
         ),
     ] = None,
     identity: Annotated[
-        OptionalPath,
+        Path | None,
         typer.Option(
             exists=True,
             dir_okay=False,
@@ -136,7 +137,7 @@ def doctor(
         ),
     ] = None,
     network_key: Annotated[
-        OptionalPath,
+        Path | None,
         typer.Option(
             exists=True,
             dir_okay=False,

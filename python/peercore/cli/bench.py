@@ -30,7 +30,7 @@ from peercore.bench.queue_disk import NotADisk
 from peercore.bench.report import KINDS, Report
 from peercore.bench.rounds import ResultsDiffer
 from peercore.bench.scale import FULL, QUICK, SHORT, Scale
-from peercore.cli.commands import OptionalPath, Texts, argument, option
+from peercore.cli.commands import argument, option
 from peercore.cli.queue_view import console
 
 _CHECK_FAILED = 1
@@ -39,9 +39,11 @@ _STDOUT = Path("-")
 
 
 def bench(
-    components: Annotated[Texts, argument(f"The benchmarks to run: {', '.join(COMPONENTS)}. Default: all.")] = None,
+    components: Annotated[
+        list[str] | None, argument(f"The benchmarks to run: {', '.join(COMPONENTS)}. Default: all.")
+    ] = None,
     json_file: Annotated[
-        OptionalPath,
+        Path | None,
         typer.Option(
             "--json",
             metavar="FILE",
@@ -49,7 +51,7 @@ def bench(
         ),
     ] = None,
     markdown: Annotated[
-        OptionalPath,
+        Path | None,
         option(
             "FILE",
             "Write the report to this file as Markdown, including the --plot chart. Use - to print Markdown instead "
@@ -57,7 +59,7 @@ def bench(
         ),
     ] = None,
     plot: Annotated[
-        OptionalPath,
+        Path | None,
         option(
             "FILE",
             "Save a chart of the speedups to this .png, .svg or .pdf file. Scaling and latency charts are saved next "
@@ -65,7 +67,7 @@ def bench(
         ),
     ] = None,
     against: Annotated[
-        OptionalPath,
+        Path | None,
         typer.Option(
             exists=True,
             file_okay=False,
@@ -75,7 +77,7 @@ def bench(
         ),
     ] = None,
     folder: Annotated[
-        OptionalPath,
+        Path | None,
         typer.Option(
             exists=True,
             file_okay=False,

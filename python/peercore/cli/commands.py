@@ -8,17 +8,11 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Optional, get_args, get_type_hints
+from typing import Any, get_args, get_type_hints
 
 import typer
 
 from peercore.base.paths import user_path
-
-# An old typer on Python 3.10 does not know `str | None`.
-Text = Optional[str]  # noqa: UP045
-Texts = Optional[list[str]]  # noqa: UP045
-Seconds = Optional[float]  # noqa: UP045
-OptionalPath = Optional[Path]  # noqa: UP045
 
 
 def option(metavar: str, text: str, callback: Callable[[Any], Any] | None = None) -> Any:
@@ -80,14 +74,12 @@ def _name_of(command: Any) -> str:
 
 
 def _adapt_parameters(command: Any) -> None:
-    """Wrap the parameters of a command and its subcommands in `_process_paths` and `_process_list`."""
+    """Wrap the parameters of a command and its subcommands in `_process_paths`."""
     hints = get_type_hints(command.callback) if command.callback else {}
     for parameter in command.params:
         if _has_path(hints.get(parameter.name)):
             # Not in a callback: by then typer has checked that the file exists, and pathlib has rewritten the word.
             parameter.process_value = partial(_process_paths, parameter.process_value)
-        if parameter.callback and (parameter.multiple or parameter.nargs == -1):
-            parameter.process_value = partial(_process_list, parameter.process_value)
     for each in getattr(command, "commands", {}).values():
         _adapt_parameters(each)
 
@@ -100,11 +92,6 @@ def _process_paths(process: Callable[[Any, Any], Any], context: Any, given: Any)
     if isinstance(given, (list, tuple)):
         return process(context, [path_in(word) for word in given])
     return process(context, path_in(given) if isinstance(given, str) else given)
-
-
-def _process_list(process: Callable[[Any, Any], Any], context: Any, given: Any) -> Any:
-    """An older typer gives a callback None for an empty list, and crashes when the callback returns that."""
-    return process(context, given) or ()
 
 
 def path_in(word: str) -> Path:

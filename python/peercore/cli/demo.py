@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from peercore.bench.rounds import ResultsDiffer
-from peercore.cli.commands import Texts, argument
+from peercore.cli.commands import argument
 from peercore.cli.queue_view import console as stdout_console
 from peercore.demo import acts
 from peercore.demo.process import ProcessFailed
@@ -29,7 +29,9 @@ _NEXT = {
 
 
 def demo(
-    names: Annotated[Texts, argument("The acts to run, from the list above. Default: all.", metavar="ACT")] = None,
+    names: Annotated[
+        list[str] | None, argument("The acts to run, from the list above. Default: all.", metavar="ACT")
+    ] = None,
     seconds: Annotated[
         float, typer.Option(min=3.0, max=90.0, metavar="N", help="Duration of the `abuse` act, in seconds.")
     ] = 20.0,
@@ -82,7 +84,7 @@ def demo(
         raise typer.Exit(_INTERRUPTED) from None
     except BrokenPipeError:  # a closed standard output, which the caller handles
         raise
-    except (TimeoutError, ProcessFailed, ResultsDiffer, OSError, EOFError) as error:
+    except (ProcessFailed, ResultsDiffer, OSError, EOFError) as error:
         reason = str(error) or type(error).__name__
         typer.echo(f"peercore demo: a child process failed: {reason}", err=True)
         raise typer.Exit(_CHECK_FAILED) from None

@@ -14,7 +14,7 @@ from typing import Annotated
 import typer
 
 from peercore.base.logs import printable
-from peercore.cli.commands import Text, Texts, argument, exit_codes, new_app, option, require_command, wrong_usage
+from peercore.cli.commands import argument, exit_codes, new_app, option, require_command, wrong_usage
 from peercore.cli.failures import complain
 from peercore.cli.node import print_json, run_async, termination
 from peercore.cli.node_options import NetworkKey, checked_by, network_key_in
@@ -62,7 +62,7 @@ app = new_app(
 app.callback(invoke_without_command=True)(require_command)
 
 Seeds = Annotated[
-    Texts,
+    list[str] | None,
     option(
         "ADDRESS",
         "A DHT node to bootstrap from, as udp://HOST:PORT. Can be repeated. Default: the PEERCORE_BOOTSTRAP_PEERS "
@@ -71,7 +71,7 @@ Seeds = Annotated[
 ]
 Lan = Annotated[bool, typer.Option("--lan", help="Also discover DHT nodes on the local network.")]
 Listen = Annotated[
-    Text,
+    str | None,
     option(
         "ADDRESS",
         "The local address to listen on, as udp://HOST:PORT. Default: a free port on all interfaces.",

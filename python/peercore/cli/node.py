@@ -27,7 +27,7 @@ from peercore.base.json_form import as_json
 from peercore.base.open_files import raise_limit
 from peercore.base.platform.stdout import reader_watch
 from peercore.base.url import without_credentials
-from peercore.cli.commands import OptionalPath, Text, Texts, argument, exit_codes, new_app, option
+from peercore.cli.commands import argument, exit_codes, new_app, option
 from peercore.cli.failures import discard_output, reported
 from peercore.cli.node_options import (
     ADDRESSES,
@@ -104,7 +104,8 @@ MessageType = Annotated[
     argument("The message type, which selects the receiver's handler.", checked_by(_check_text), metavar="TYPE"),
 ]
 PeerId = Annotated[
-    Text, option("ID", "The expected peer id of the remote node. Default: accept any node at the address.", PEER_IDS)
+    str | None,
+    option("ID", "The expected peer id of the remote node. Default: accept any node at the address.", PEER_IDS),
 ]
 
 
@@ -114,7 +115,7 @@ def node(
     listen: Listen = None,
     identity: KeyFile = None,
     status_for: Annotated[
-        Texts,
+        list[str] | None,
         option(
             "ID",
             "The peer id of a client that may read this node's health with `peercore status`. Can be repeated. "
@@ -166,7 +167,7 @@ def send(
 @app.command()
 def relay(
     peers: Annotated[
-        Texts,
+        list[str] | None,
         argument(
             "The peer ids and addresses of nodes that the relay connects to directly.",
             checked_by(_check_known_peer),
@@ -174,7 +175,7 @@ def relay(
         ),
     ] = None,
     listen: Annotated[
-        Texts,
+        list[str] | None,
         option(
             "ADDRESS",
             "An address to listen on, as tcp://HOST:PORT or unix:///PATH. Can be repeated. Default: a free port on "
@@ -183,7 +184,7 @@ def relay(
         ),
     ] = None,
     allow: Annotated[
-        Texts,
+        list[str] | None,
         option(
             "ID",
             "The peer id of a node that is allowed to make a reservation. That node connects to the relay with "
@@ -218,7 +219,7 @@ def check(
         ),
     ],
     identity: Annotated[
-        OptionalPath,
+        Path | None,
         option(
             "FILE",
             "Also check that each relay grants a reservation to this private key. The file is created if it does not "
@@ -249,7 +250,7 @@ def runs_alone(context: typer.Context, *options: Any) -> bool:
 
 def run_async(work: Coroutine[Any, Any, None]) -> None:
     """Run a command's coroutine, and turn expected errors into a message and an exit code."""
-    with reported("", NodeError, ValueError, asyncio.TimeoutError):
+    with reported("", NodeError, ValueError, TimeoutError):
         asyncio.run(work)
 
 
@@ -392,7 +393,7 @@ async def _check(relays: list[str], key_file: Path | None) -> None:
 def _about_relay(address: str) -> Iterator[None]:
     try:
         yield
-    except (TimeoutError, OSError) as error:
+    except OSError as error:
         reason = "connection refused" if isinstance(error, ConnectionRefusedError) else str(error) or "no response"
         raise ConnectionError(f"{address}: {reason}") from None
 

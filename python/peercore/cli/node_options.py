@@ -16,7 +16,7 @@ from peercore.base.paths import user_path
 from peercore.base.text_files import read_text
 from peercore.base.url import scheme_of
 from peercore.base.variables import unquoted
-from peercore.cli.commands import OptionalPath, Texts, option, wrong_usage
+from peercore.cli.commands import option, wrong_usage
 from peercore.identity import check_peer_id
 from peercore.node.arguments import check_ported
 from peercore.node.nat.relay_client import check_address
@@ -51,7 +51,7 @@ ADDRESSES = checked_by(check_node_address)
 PEER_IDS = checked_by(check_peer_id)
 
 KeyFile = Annotated[
-    OptionalPath,
+    Path | None,
     option(
         "FILE",
         "The private key file, which determines this node's peer id. Created if it does not exist. Default: a new "
@@ -59,7 +59,7 @@ KeyFile = Annotated[
     ),
 ]
 Listen = Annotated[
-    Texts,
+    list[str] | None,
     option(
         "ADDRESS",
         "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: a free port on 127.0.0.1 "
@@ -68,7 +68,7 @@ Listen = Annotated[
     ),
 ]
 NetworkKey = Annotated[
-    OptionalPath,
+    Path | None,
     option(
         "FILE",
         "A file containing the pre-shared network key, as 64 hex digits. Only nodes with the same key can connect to "
@@ -76,7 +76,7 @@ NetworkKey = Annotated[
     ),
 ]
 Relays = Annotated[
-    Texts,
+    list[str] | None,
     typer.Option(
         "--relay",
         metavar="ADDRESS",
@@ -86,7 +86,7 @@ Relays = Annotated[
     ),
 ]
 Stun = Annotated[
-    Texts,
+    list[str] | None,
     option(
         "SERVER",
         "A STUN server for discovering this node's public QUIC address, as stun:HOST:PORT. Can be repeated.",
@@ -94,7 +94,7 @@ Stun = Annotated[
     ),
 ]
 Turn = Annotated[
-    Texts,
+    list[str] | None,
     option(
         "SERVER",
         "A TURN server that relays QUIC traffic when a direct connection fails, as turn:USER:PASSWORD@HOST:PORT. Can "

@@ -16,7 +16,7 @@ import typer
 
 from peercore import Node
 from peercore.base.open_files import raise_limit
-from peercore.cli.commands import Texts, argument, exit_codes, new_app, option
+from peercore.cli.commands import argument, exit_codes, new_app, option
 from peercore.cli.node import MessagePrinter, MessageType, payload_in, print_json, run_async, runs_alone
 from peercore.cli.node_options import (
     ADDRESSES,
@@ -65,7 +65,7 @@ def onion(
     context: typer.Context,
     listen: Listen = None,
     join: Annotated[
-        Texts,
+        list[str] | None,
         option(
             "ADDRESS", "The address of another onion relay. Omit it for the first relay. Can be repeated.", ADDRESSES
         ),

@@ -11,7 +11,7 @@ import re
 import sqlite3
 import sys
 from pathlib import Path
-from typing import Annotated, Any, Optional
+from typing import Annotated, Any
 
 import typer
 from typer.core import TyperGroup
@@ -20,7 +20,7 @@ from peercore.base.logs import printable
 from peercore.base.url import without_credentials
 from peercore.cli import queue_lines
 from peercore.cli import queue_view as view
-from peercore.cli.commands import Text, Texts, argument, exit_codes, new_app, option, require_command
+from peercore.cli.commands import argument, exit_codes, new_app, option, require_command
 from peercore.cli.failures import complain, reported, whoever_reads
 from peercore.cli.program import PROGRAM
 from peercore.cli.queue_file import (
@@ -62,17 +62,17 @@ _FILE_HELP = (
 )
 
 _FILE = argument(_FILE_HELP, metavar="FILE")
-File = Annotated[Text, _FILE]
-Status = Annotated[Text, option("TEXT", "Filter by status: scheduled, pending, delivered or failed.")]
-Recipient = Annotated[Text, option("ID", "Filter by recipient.")]
+File = Annotated[str | None, _FILE]
+Status = Annotated[str | None, option("TEXT", "Filter by status: scheduled, pending, delivered or failed.")]
+Recipient = Annotated[str | None, option("ID", "Filter by recipient.")]
 _AGE = option("AGE", "Select only messages older than this, such as 90s, 30m, 12h, 7d or 2w.")
-OlderThan = Annotated[Text, _AGE]
+OlderThan = Annotated[str | None, _AGE]
 Ids = Annotated[
-    Texts,
+    list[str] | None,
     typer.Option("--id", metavar="TEXT", help="Select the message with this id. Can be repeated."),
 ]
 Limit = Annotated[
-    Optional[int],  # noqa: UP045
+    int | None,
     typer.Option(min=0, metavar="N", help="Print at most this many messages. Default: no limit."),
 ]
 AsJson = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]

@@ -15,7 +15,7 @@ import typer
 
 from peercore.cli import registry_view as view
 from peercore.cli import registry_watch
-from peercore.cli.commands import Texts, argument, exit_codes, new_app, option, require_command, split_file
+from peercore.cli.commands import argument, exit_codes, new_app, option, require_command, split_file
 from peercore.cli.failures import complain, reported
 from peercore.cli.program import PROGRAM
 from peercore.cli.queue_view import console, json_text
@@ -51,7 +51,7 @@ _MAX_LISTED = 5  # invalid entries that are reported one by one
 
 File = Annotated[Path, argument(f"A registry file or node export. Default: {DEFAULT_FILE}.", metavar="FILE")]
 Capability = Annotated[
-    Texts,
+    list[str] | None,
     option("NAME", "Filter by capability. Repeat to require several capabilities."),
 ]
 Alive = Annotated[bool, typer.Option("--alive", help="Show only agents with a heartbeat in the last 60 seconds.")]

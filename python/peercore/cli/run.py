@@ -227,7 +227,6 @@ def _new_main(program: Program) -> ModuleType:
     }
     if program.file is not None:
         namespace["__file__"] = program.file
-        namespace["__cached__"] = None if program.spec is None else program.spec.cached
     module.__dict__.update(namespace)
     sys.modules["__main__"] = module
     return module
@@ -235,7 +234,7 @@ def _new_main(program: Program) -> ModuleType:
 
 def _set_search_path(first: str, always: bool = False) -> None:
     """Put the program's own folder where python put ours. With -P and -I there is none, unless `always`."""
-    if not getattr(sys.flags, "safe_path", False) and not sys.flags.isolated:
+    if not sys.flags.safe_path:
         sys.path[0] = first
     elif always:
         sys.path.insert(0, first)

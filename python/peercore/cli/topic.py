@@ -11,7 +11,7 @@ import typer
 
 from peercore import Node
 from peercore.base.url import scheme_of
-from peercore.cli.commands import Texts, argument, exit_codes, new_app, option, require_command, wrong_usage
+from peercore.cli.commands import argument, exit_codes, new_app, option, require_command, wrong_usage
 from peercore.cli.failures import complain
 from peercore.cli.node import payload_in, print_json, run_async, termination
 from peercore.cli.node_options import (
@@ -101,7 +101,7 @@ def sub(
             "a trailing # matches any number of levels."
         ),
     ],
-    join: Annotated[Texts, option("ADDRESS", _JOIN_HELP, checked_by(_check_joinable))] = None,
+    join: Annotated[list[str] | None, option("ADDRESS", _JOIN_HELP, checked_by(_check_joinable))] = None,
     listen: Listen = None,
     qos: Qos = 0,
     count: Annotated[

@@ -91,7 +91,7 @@ class Node:
 
     async def _send(self, to: str, message: dict[str, Any]) -> None:
         """Send a gossip message; failures are ignored, because the node may have been killed."""
-        with contextlib.suppress(ClientError, ConnectionPoolError, asyncio.TimeoutError):
+        with contextlib.suppress(ClientError, ConnectionPoolError, TimeoutError):
             await self._pool.post(to, f"/gossip/{self._task.name}", json=message)
             self._sent += 1
 

@@ -155,7 +155,7 @@ def _use_tool(stage: Stage, members: dict[str, Process]) -> tuple[dict[str, int]
     stage.say(f"\n{' and '.join(targets)} provide the {TOOL} tool. {CALLER}'s calls are load-balanced:")
     calls = _call(stage, members[CALLER])
     if not HAS_MCP:
-        stage.say("  Running the tool without MCP, which requires Python 3.11+ and peercore\\[mcp].")
+        stage.say("  Running the tool without MCP, which requires peercore\\[mcp].")
         return calls, None
     result = _ask(members[CALLER], "call_with_sdk", targets[SURVIVOR], _TEXT)
     stage.say(f"  [cyan]tool[/]   the official MCP client gets {escape(json.dumps(result))}")

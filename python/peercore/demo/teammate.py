@@ -23,7 +23,7 @@ from peercore.spaces import Space
 from peercore.tasks import Job, Task
 
 TOOL = "count_words"
-HAS_MCP = importlib.util.find_spec("mcp") is not None and sys.version_info >= (3, 11)
+HAS_MCP = importlib.util.find_spec("mcp") is not None
 HALFWAY = "halfway"
 """What the first attempt of `CountPages` prints before it waits to be killed."""
 _SPACE = "book"

@@ -73,7 +73,7 @@ class Client:
         self.sent += 1
         try:
             response = await connection.get(self.path(number), headers)
-        except (TimeoutError, OSError, EOFError) as error:
+        except (OSError, EOFError) as error:
             self.errors.append(f"request {number}: {error!r}")
             return
         self.last_response = time.monotonic()

@@ -271,7 +271,7 @@ class Discovery(Protocol):
         publishing.cancel()
         await asyncio.wait([publishing])
         if self._has_capabilities:
-            with suppress(asyncio.TimeoutError):
+            with suppress(TimeoutError):
                 await asyncio.wait_for(self._publisher.withdraw(self._addresses), _WITHDRAW_S)
 
 

@@ -122,7 +122,7 @@ class Channel:
         """
         timer = self._protocol.every(ASK_AFTER_S, lambda: is_urgent and self._members.ask_to_dial(peer))
         try:
-            with self._link_event(peer) as ended, contextlib.suppress(asyncio.TimeoutError):
+            with self._link_event(peer) as ended, contextlib.suppress(TimeoutError):
                 with contextlib.suppress(UnknownPeer):
                     self._protocol.if_unreachable(peer, ended.set)
                     await asyncio.wait_for(ended.wait(), _DIAL_TIMEOUT_S)

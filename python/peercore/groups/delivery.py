@@ -29,7 +29,7 @@ logger = get_logger("peercore.groups")
 
 _CONCURRENCY = 5000  # a member that does not respond occupies one attempt
 _WARN_AFTER_S = 10.0  # while a member starts or stops, it has links but no handlers
-_FAILURES = NodeError | OSError | ValueError | asyncio.TimeoutError | asyncio.CancelledError  # any other is our own bug
+_FAILURES = NodeError | OSError | ValueError | asyncio.CancelledError  # any other is our own bug
 
 
 class Contact(Entry):
@@ -114,7 +114,7 @@ class Delivery:
         """Wait for a condition that exchanges bring about, for at most `timeout` seconds. Returns whether it holds."""
         end = clock.monotonic() + timeout
         outbox = self.outbox  # the wait ends with this run, even if another follows
-        with contextlib.suppress(asyncio.TimeoutError):
+        with contextlib.suppress(TimeoutError):
             while not (condition() or outbox.is_stopping or self.refusal):
                 await asyncio.wait_for(self._progress.wait(), end - clock.monotonic())
         return condition()

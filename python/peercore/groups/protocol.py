@@ -187,7 +187,7 @@ class Groups(Protocol):
         ------
         InvalidToken
             The token is damaged or has expired, or the inviter has refused it. The error's text says why.
-        LinkLost, asyncio.TimeoutError
+        LinkLost, TimeoutError
             The inviter cannot be reached within `timeout` seconds.
         GroupError
             This node has already created or joined ``max_groups`` groups.

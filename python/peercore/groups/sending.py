@@ -324,7 +324,7 @@ class Receipt:
         if (batch := self._batch).waiting:
             done = batch.done = batch.done or asyncio.Event()  # shared by all receipts of the batch
             self._log.on_wait()  # `Session` skips the batching delay, or sets `done` if nothing can be delivered
-            with contextlib.suppress(asyncio.TimeoutError):
+            with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(done.wait(), None if timeout == math.inf else timeout)
             if batch.waiting and "pending" in self.status.values():
                 self._log.on_wait_failed()  # `Session` raises NotPermitted here if this member was removed

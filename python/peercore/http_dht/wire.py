@@ -123,7 +123,7 @@ async def get(address: Address, route: str, query: Query) -> dict[str, Any] | No
             while len(body) <= _MAX_RESPONSE_BYTES and (more := await response.content.readany()):
                 body += more
             content = json.loads(body) if response.status == 200 and len(body) <= _MAX_RESPONSE_BYTES else None
-    except (TimeoutError, aiohttp.ClientError, OSError, ValueError, RecursionError) as error:
+    except (aiohttp.ClientError, OSError, ValueError, RecursionError) as error:
         if getattr(error, "errno", None) in _OUT_OF_RESOURCES:  # which says nothing about the other node
             return None
         raise Unreachable(f"{url}: {error!r}") from None

@@ -109,7 +109,7 @@ class MailboxClient(Protocol):
             The mailbox has refused the message. Nothing was stored.
         MessageTooLarge, TypeError, ValueError
             The payload is too large or cannot be encoded, or an argument is invalid. Nothing was stored.
-        MailboxError, LinkLost, asyncio.TimeoutError
+        MailboxError, LinkLost, TimeoutError
             The mailbox has failed or cannot be reached. It may have stored the message.
         NodeClosed
             The client is not running.
@@ -158,7 +158,7 @@ class MailboxClient(Protocol):
             if self.running and self.mailbox_peer_id in self.node.links:
                 self._registering.cancel()
                 # Until the response, deliveries may come, which the node would report as unhandled.
-                with contextlib.suppress(NodeError, OSError, asyncio.TimeoutError):
+                with contextlib.suppress(NodeError, OSError):
                     await self.node.request(self.mailbox_peer_id, REQUEST_TYPE, ["leave"], timeout=LEAVE_TIMEOUT_S)
         finally:
             await super().__aexit__(*exception)
@@ -213,7 +213,7 @@ class MailboxClient(Protocol):
                 try:
                     await self._register()
                     break
-                except (TimeoutError, NodeError, OSError) as error:
+                except (NodeError, OSError) as error:
                     if not attempt.failures:
                         logger.warning("Cannot register at the mailbox %s; retrying: %r", self.mailbox_peer_id, error)
 

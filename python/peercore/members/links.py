@@ -25,7 +25,7 @@ from peercore.transports.addresses import RELAY_SCHEMES
 
 logger = get_logger("peercore.members")
 
-LINK_FAILURES = (NodeError, OSError, asyncio.TimeoutError)
+LINK_FAILURES = (NodeError, OSError)
 DIRECT_SCHEMES = ("tcp", "tls", "unix")
 
 _REDIAL_DELAYS_S = (0.03, 0.2, 0.8, 1.0, 1.0)

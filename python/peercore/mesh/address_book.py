@@ -7,7 +7,6 @@ start, `Participant` knocks at the addresses that `contacts` returns.
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from contextlib import suppress
 
@@ -131,7 +130,7 @@ class AddressBook(Protocol):
         absent = self._archive.absent(filter(self._is_persistent, self._roster.members))
         if absent and self._members.neighbours:
             asked = randomness.source.sample(absent, min(len(absent), _MAX_ASKED))
-            with suppress(NodeError, OSError, ValueError, asyncio.TimeoutError):
+            with suppress(NodeError, OSError, ValueError):
                 response = await self.node.request(min(self._members.neighbours), _ABSENT, asked, timeout=_ASK_S)
                 known = {(entry.signed, entry.status == "left") for entry in map(self._members.get, asked) if entry}
                 for sighting in fields([response], list)[0][:_MAX_ASKED]:

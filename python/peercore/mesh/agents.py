@@ -213,8 +213,8 @@ class MeshAgents:
         timer = None
         if timeout is not None:
             seconds = check_seconds("timeout", timeout, allow_zero=True, allow_infinite=True)
-            wait = Interruption(loop := asyncio.get_running_loop())
-            timer = loop.call_later(seconds, _time_out, wait, target, seconds)
+            wait = Interruption()
+            timer = asyncio.get_running_loop().call_later(seconds, _time_out, wait, target, seconds)
         core.calls_made += 1
         try:
             try:

@@ -326,7 +326,7 @@ async def first_to_respond(addresses: list[str]) -> tuple[str, float]:
     """
 
     async def ask(address: str) -> tuple[str, float] | None:
-        with client_for(address) as relay, suppress(OSError, asyncio.TimeoutError):
+        with client_for(address) as relay, suppress(OSError):
             return address, await asyncio.wait_for(relay.round_trip(address), _RESPONSE_TIMEOUT_S)
         return None
 

@@ -284,7 +284,7 @@ class Participant:
             return
         has_dialled_all = not self._membership.neighbours and len(self.members) <= _FEW_MEMBERS
         if not has_dialled_all:
-            with suppress(ConnectionError, asyncio.TimeoutError):
+            with suppress(ConnectionError, TimeoutError):
                 await asyncio.wait_for(self._knocker.enter(fleet), _FLEET_DIAL_S)
                 await poll_until(lambda: self._address_book.sees_fleet, _FLEET_EXCHANGE_S)
         if not self.members.own.is_hub:  # a short-lived program would otherwise wait for them at every start

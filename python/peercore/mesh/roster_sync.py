@@ -186,7 +186,7 @@ class RosterSync(Protocol):
     async def _sync_until_current(self, peer_id: str) -> None:
         """Reconcile with a peer until it has the current roster, its link closes, or a request fails."""
         try:
-            with suppress(NodeError, OSError, asyncio.TimeoutError):  # the next tick tries again
+            with suppress(NodeError, OSError):  # the next tick tries again
                 while self._synced.get(peer_id) not in (None, digest := self._roster.digest):
                     await self.reconcile(peer_id)
                     if peer_id in self._synced:

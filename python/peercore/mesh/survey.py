@@ -178,7 +178,7 @@ class Survey(Protocol):
     async def _ask(self, peer_id: str, *, is_trusted: bool) -> list[Admission]:
         """Sync with one member and return its ephemeral admissions. This retries until it is cancelled."""
         while True:
-            with suppress(NodeError, OSError, ValueError, asyncio.TimeoutError):
+            with suppress(NodeError, OSError, ValueError):
                 await self._sync.reconcile(peer_id)
                 if not is_trusted:
                     return []

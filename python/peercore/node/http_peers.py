@@ -179,7 +179,7 @@ class HttpPeers:
             try:
                 # If the dial is slow, messages go by HTTP meanwhile. A link that opens later is used from then on.
                 await asyncio.wait_for(core.dial(address, peer_id), _LINK_TIMEOUT_S)
-            except TimeoutError, NodeError, OSError, ValueError:
+            except NodeError, OSError, ValueError:
                 continue  # for example, the address may work only on the peer's own machine
             return True
         return False

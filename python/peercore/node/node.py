@@ -477,7 +477,7 @@ class Node(_core.NodeCalls):
         LinkLost
             The peer has stayed unreachable for ``give_up_after`` seconds. If another node responds at the peer's
             address, the error is the subclass `WrongPeerError`.
-        asyncio.TimeoutError
+        TimeoutError
             The deadline has passed.
         SendQueueFull
             The peer's send queue is full, and ``queue_policy`` does not let senders wait.
@@ -577,7 +577,7 @@ class Node(_core.NodeCalls):
         RequestFailed
             The peer's handler has raised an exception, whose text the error contains. Or the peer has no handler for
             the type.
-        asyncio.TimeoutError
+        TimeoutError
             No response has arrived within `timeout` seconds.
         NodeError, TypeError, ValueError
             The other errors are those of `send`.

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from threading import get_ident
 
 from peercore import _core
 from peercore.base.options import check_text
@@ -41,9 +40,6 @@ class Runtime:
 
     def check_loop(self) -> None:
         """Raise RuntimeError if the node runs on another loop than the caller, whose wait would never end."""
-        # Asking for the running loop takes a system call before CPython 3.12. asyncio's own loops know their thread.
-        if getattr(self.loop, "_thread_id", None) == get_ident():
-            return
         if self.core is not None and asyncio._get_running_loop() is not self.loop:
             raise RuntimeError(
                 f"this mesh or node belongs to another event loop, {self.loop!r}, on which it was started: await it "

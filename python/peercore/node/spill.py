@@ -81,7 +81,7 @@ class Spill:
 
     async def stop(self, timeout: float) -> None:
         """Give the sends in progress `timeout` seconds to finish, and leave the other messages on disk."""
-        with contextlib.suppress(asyncio.TimeoutError):
+        with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._worker.stop(), timeout)
         await self._worker.stop()  # a timeout has aborted it: wait for the end
         self._backlog.clear()

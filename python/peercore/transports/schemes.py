@@ -186,7 +186,7 @@ class Transports:
             return await asyncio.wait_for(operation(self.load(address)), timeout)
         except Exception as error:
             failure = without_password(error, address)
-        if isinstance(failure, asyncio.TimeoutError) and not str(failure):
+        if isinstance(failure, TimeoutError) and not str(failure):
             failure = TimeoutError(f"no response at {public_form(address)} (connection_timeout={timeout:g})")
         raise failure
 

@@ -66,7 +66,7 @@ async def directly_or_by_proxy[Result](
 
     was_proxied = place in _proxied
     head_start = _PROXY_HEAD_START_S if was_proxied else DIRECT_HEAD_START_S
-    with suppress(asyncio.TimeoutError):
+    with suppress(TimeoutError):
         if first := await asyncio.wait_for(first_success((was_proxied, not was_proxied), attempt, head_start), timeout):
             _remember(place, first[0])
             return first[1]

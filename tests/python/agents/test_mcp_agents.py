@@ -229,7 +229,7 @@ async def test_a_client_learns_why_its_session_has_ended(pair, is_running):
 @pytest.mark.parametrize(("command", "cause"), [(["/no/such/program"], "No such file"), (["false"], "with code 1")])
 async def test_a_client_learns_why_its_server_does_not_start(start_node, mode, command, cause):
     node = await start_node(agents={"a": command})
-    with pytest.raises(ExceptionGroup) as raised:  # these tests need Python 3.11
+    with pytest.raises(ExceptionGroup) as raised:
         await mcp.Client(node.mcp_transport("a"), mode=mode).__aenter__()
     assert raised.group_contains(mcp.ConnectionClosedError, match=cause)
 

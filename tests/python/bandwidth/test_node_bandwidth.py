@@ -72,7 +72,7 @@ async def test_a_limit_holds_over_http() -> None:
         assert await node.send("old", "note", {"text": "x" * 30_000})
         assert time.monotonic() - began > 0.19
         node.set_bandwidth("old", 1)
-        with pytest.raises(asyncio.TimeoutError):
+        with pytest.raises(TimeoutError):
             await node.send("old", "note", {}, deadline=0.05)
         assert node.bandwidth("old") == Bandwidth()
 
@@ -111,7 +111,7 @@ async def test_a_full_queue_holds_up_no_other_priority() -> None:
         await asyncio.sleep(0)
         for priority in ("critical", "normal", "background"):
             assert len(await left.request(right.peer_id, priority, large[:70_000], priority=priority)) == 70_000
-        with pytest.raises(asyncio.TimeoutError):
+        with pytest.raises(TimeoutError):
             await left.send(right.peer_id, "never", priority="low", deadline=0.01)
         assert "bulk" not in got
         left.set_bandwidth(right.peer_id, None)
@@ -135,7 +135,7 @@ async def test_a_late_message_never_arrives_and_takes_none_of_the_line() -> None
         left.set_bandwidth(right.peer_id, 1000)
         sends = [asyncio.ensure_future(left.send(right.peer_id, "begun", os.urandom(100_000), deadline=50))]
         await until(lambda: left.bandwidth(right.peer_id).bytes_sent > 500)
-        with pytest.raises(asyncio.TimeoutError, match="deadline"):
+        with pytest.raises(TimeoutError, match="deadline"):
             await left.send(right.peer_id, "late", os.urandom(1_000_000), deadline=0.05)
         sends.append(asyncio.ensure_future(left.send(right.peer_id, "next", os.urandom(100_000))))
         left.set_bandwidth(right.peer_id, None)
@@ -148,7 +148,7 @@ async def test_a_deadline_passes_while_the_peer_is_away(tmp_path: Path) -> None:
     address = f"unix://{tmp_path}/peer"
     async with Node(identity(1), None) as node:
         node.add_peer(identity(2).peer_id, address)
-        with pytest.raises(asyncio.TimeoutError):
+        with pytest.raises(TimeoutError):
             await node.send(identity(2).peer_id, "late", deadline=0.05)
         async with Node(identity(2), address) as peer:
             got = collect(peer)

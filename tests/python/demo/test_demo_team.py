@@ -32,7 +32,7 @@ FINE = team.Team({"ben": 5, "cleo": 5}, "cleo", {"cleo": 10}, HEARD, MISSED, TAS
 def test_the_team_outlives_a_worker_and_the_founder(tmp_path: Path) -> None:
     result = team.play(Stage(tmp_path, print))
     assert result.problems() == []
-    assert result.by_sdk == ("cleo" if sys.version_info >= (3, 11) else None)
+    assert result.by_sdk == "cleo"
     assert result.figures() == {
         "calls": 20,
         "failed": 0,

@@ -6,6 +6,8 @@ import os
 import random
 import sys
 
+import mcp_example
+import mcp_types as types
 import pytest
 from gateways import events_of, mcp_client, serving
 from waiting import until
@@ -15,8 +17,6 @@ from peercore.agents.stream import Stream
 from peercore.mesh.gateway import mcp_channel, mcp_http, responses
 
 pytestmark = pytest.mark.integration
-
-types, mcp_example = pytest.importorskip("mcp_types"), pytest.importorskip("mcp_example")
 
 PATH, MODERN = "/mcp/far/example", "2026-07-28"
 HELLO = {"protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": {"name": "test", "version": "1"}}

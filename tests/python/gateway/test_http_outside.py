@@ -8,12 +8,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from subprocess import PIPE
 
+import mcp_types as types
 import pytest
 import uvicorn
 from gateways import TOKEN, serving
+from mcp.server import mcpserver as sdk
 from pydantic import BaseModel
 
-sdk, types = pytest.importorskip("mcp.server.mcpserver"), pytest.importorskip("mcp_types")
 pytestmark = pytest.mark.outside
 
 INSTALLED = Path(__file__).parents[3] / "build/outside"

@@ -4,15 +4,14 @@ import asyncio
 import math
 from contextlib import asynccontextmanager
 
+import mcp
 import pytest
+from mcp.server import MCPServer
 
 from peercore import Mesh
 from peercore.agents import host
 from peercore.base.waiting import poll_until
 from peercore.errors import RpcError
-
-mcp = pytest.importorskip("mcp")
-MCPServer = pytest.importorskip("mcp.server.mcpserver").MCPServer
 
 SAFETY_NET_S = 20
 

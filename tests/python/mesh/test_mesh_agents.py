@@ -7,6 +7,7 @@ from decimal import Decimal
 from pathlib import Path
 from types import SimpleNamespace
 
+import pydantic
 import pytest
 from agent_mesh import Probe
 from waiting import until
@@ -149,7 +150,6 @@ class Point:
 
 
 async def test_params_results_and_items_may_hold_dataclasses_and_models(pair):
-    pydantic = pytest.importorskip("pydantic")
     laptop, server, _ = pair
 
     class Order(pydantic.BaseModel):

@@ -10,6 +10,8 @@ import pytest
 from agent_mesh import next_json
 from mesh_commands import MESH, ending, error_of, output_of, own_folders, run, started  # noqa: F401
 from waiting import SAFETY_S, until
+lazy import mcp
+lazy from mcp.server import MCPServer
 
 from benchmarks.servers import reusable_address
 from peercore import Mesh, __version__, cli
@@ -30,7 +32,6 @@ def refusal_of(line, capsys):
 
 
 async def test_a_server_is_served_called_listed_and_connected():
-    mcp = pytest.importorskip("mcp", reason="it needs Python 3.11")
     found = f"up --listen {reusable_address()} --home server --create --name server"
     async with started(found, "--serve", f"time={TIME}") as server:
         ready = await next_json(server)
@@ -51,7 +52,6 @@ async def test_a_server_is_served_called_listed_and_connected():
 
 @pytest.mark.slow
 async def test_connect_outlives_a_restart_of_the_server():
-    mcp = pytest.importorskip("mcp", reason="it needs Python 3.11")
     up = (f"up --listen {reusable_address()} --home server --create --name server", "--serve", f"time={TIME}")
     async with started(*up) as server:
         ticket = {"PEERCORE_TICKET": (await next_json(server))["ticket"]}
@@ -281,7 +281,7 @@ async def test_members_shows_the_release_and_a_removal_can_keep_the_ticket(meshe
 
 
 async def test_a_tool_is_called_by_its_name_and_agents_are_listed_as_json(meshes):
-    tools = pytest.importorskip("mcp.server", reason="it needs Python 3.11").MCPServer("tools", log_level="CRITICAL")
+    tools = MCPServer("tools", log_level="CRITICAL")
 
     def double(number: int) -> int:
         return 2 * number

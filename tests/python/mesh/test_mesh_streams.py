@@ -139,7 +139,7 @@ async def test_a_cancelled_wait_does_not_look_like_the_end(pair):
     reader, server = pair
     server.register_agent("a", agent := Endless())
     await anext(stream := reader.stream("a", "wait"))
-    with pytest.raises(asyncio.TimeoutError):
+    with pytest.raises(TimeoutError):
         await asyncio.wait_for(anext(stream), 0.01)
     with pytest.raises(RuntimeError, match="was closed"):
         await anext(stream)

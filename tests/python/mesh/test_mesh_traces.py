@@ -7,14 +7,13 @@ import threading
 
 import pytest
 from gateways import serving
+from opentelemetry import trace
+from opentelemetry.sdk import trace as sdk
 from waiting import SAFETY_S, until
 
 from peercore.base import tracing
 from peercore.errors import RpcError, TaskFailed
 from peercore.tasks import Task
-
-trace = pytest.importorskip("opentelemetry.trace")
-sdk = pytest.importorskip("opentelemetry.sdk.trace")
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 PARENT = f"00-{TRACE_ID}-00f067aa0ba902b7-01"

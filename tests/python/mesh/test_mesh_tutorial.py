@@ -51,7 +51,6 @@ async def shell(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="mcp-server-time needs Python 3.11")
 async def test_each_step_prints_what_the_page_shows(shell, tmp_path):
     assert (len(FILES), len(STEPS)) == (2, 10)
     for name, code in FILES:

@@ -14,6 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from interpreter import in_threads
 from waiting import SAFETY_S, until
+lazy import mcp
+lazy from mcp.server import MCPServer
 
 from peercore import Mesh, SyncMesh
 from peercore.agents import caller
@@ -183,7 +185,7 @@ def test_an_agent_that_exits_ends_only_its_call(server, client, caplog, agent, i
 
 
 def test_a_tool_that_exits_ends_its_call_also_in_a_session(server, client):
-    mcp, tools = pytest.importorskip("mcp"), pytest.importorskip("mcp.server").MCPServer("tools")
+    tools = MCPServer("tools")
     tools.tool(name="leave")(lambda: sys.exit(2))
     server.run(lambda inner: inner.register_agent("tools", tools))
 

@@ -23,13 +23,10 @@ from benchmarks import servers
 from peercore import Mesh, Node
 from peercore.base.url import parse_url
 from peercore.bench.certificates import Authority
+from peercore.node.nat import stun, turn
 from peercore.node.nat.relay_client import IpPort
 from peercore.node.nat.servers import StunServer, TurnServer, read_stun, read_turn
 from peercore.node.nat.udp_addresses import StunAddress, TurnAddress
-
-pytest.importorskip("aioice", reason="it needs Python 3.11")
-
-from peercore.node.nat import stun, turn
 
 pytestmark = [pytest.mark.integration, pytest.mark.linux_only("STUN or TURN")]
 

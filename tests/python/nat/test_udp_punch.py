@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
 
+import aioice
 import pytest
 from nat_pairs import ALICE, BOB, Pair, wait
 from waiting import SAFETY_S, until
@@ -37,8 +38,6 @@ from peercore.node.nat.servers import StunServer
 from peercore.node.protocol import Protocol
 
 pytestmark = pytest.mark.linux_only("QUIC")
-
-aioice = pytest.importorskip("aioice", reason="it needs Python 3.11")
 
 QUIC = "quic://0.0.0.0:0"
 SHIFTING = 'meta l4proto udp masquerade to :30000-30999; oifname "wan*" masquerade'

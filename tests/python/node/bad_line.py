@@ -8,7 +8,6 @@ carries IP packets from one device to the other, as tc's netem would, which many
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import fcntl
 import heapq
 import os
@@ -19,13 +18,12 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 DEVICE = b"line"
 LARGEST_PACKET = 1 << 16
 MOST_UNDER_WAY = 1000  # packets, netem's default; a sender that is too quick loses the rest
 
-CLONE_NEWNET = 0x40000000  # linux/sched.h
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000  # linux/if_tun.h
 SIOCSIFFLAGS, SIOCSIFADDR, SIOCSIFNETMASK, IFF_UP = 0x8914, 0x8916, 0x891C, 0x1  # linux/sockios.h, linux/if.h
 
@@ -36,7 +34,7 @@ class Network:
     def __init__(self, host: str) -> None:
         """Raises OSError where the system does not allow it."""
         self.host = host
-        with _elsewhere("unshare", CLONE_NEWNET):
+        with _elsewhere(os.unshare):
             self.device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
             self._namespace = _current()
             fcntl.ioctl(self.device, TUNSETIFF, struct.pack("16sH22x", DEVICE, IFF_TUN | IFF_NO_PI))
@@ -47,7 +45,7 @@ class Network:
     @contextlib.contextmanager
     def inside(self) -> Iterator[None]:
         """Meanwhile this thread's new sockets and processes belong there."""
-        with _elsewhere("setns", self._namespace, CLONE_NEWNET):
+        with _elsewhere(os.setns, self._namespace):
             yield
 
     def plug(self, connected: bool) -> None:
@@ -117,24 +115,17 @@ def _current() -> int:
 
 
 @contextlib.contextmanager
-def _elsewhere(call: str, *arguments: int) -> Iterator[None]:
+def _elsewhere(call: Callable[..., None], *arguments: int) -> Iterator[None]:
     """Take this thread to another namespace by a call, and back again."""
     before = _current()
     try:
-        _call(call, *arguments)
+        call(*arguments, os.CLONE_NEWNET)
         try:
             yield
         finally:
-            _call("setns", before, CLONE_NEWNET)
+            os.setns(before, os.CLONE_NEWNET)
     finally:
         os.close(before)
-
-
-def _call(name: str, *arguments: int) -> None:
-    """Call the C library: `os` has these functions only from CPython 3.12 on."""
-    library = ctypes.CDLL(None, use_errno=True)
-    if getattr(library, name)(*arguments) != 0:
-        raise OSError(ctypes.get_errno(), f"{name}: {os.strerror(ctypes.get_errno())}")
 
 
 if __name__ == "__main__":

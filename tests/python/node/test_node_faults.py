@@ -207,7 +207,7 @@ async def test_a_request_takes_no_longer_than_allowed():
         async def hang(_):
             await asyncio.sleep(0.3)
 
-        with pytest.raises(asyncio.TimeoutError):
+        with pytest.raises(TimeoutError):
             await left.request(right.peer_id, "hang", timeout=0.05)
 
 

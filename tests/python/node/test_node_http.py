@@ -150,7 +150,7 @@ async def test_a_peer_that_had_a_link_is_waited_for():
         async with Node(identity(2)) as other, serving(other.asgi_app(), free_port()) as url:
             node.add_peer(other.peer_id, url)
             assert await node.send(other.peer_id, "note")
-        with pytest.raises(asyncio.TimeoutError):
+        with pytest.raises(TimeoutError):
             await node.request(other.peer_id, "note", timeout=0.05)
         waiting = [asyncio.ensure_future(node.send(other.peer_id, "note", number)) for number in range(10)]
         failed = node.get_stats()["http_failed"]

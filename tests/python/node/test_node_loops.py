@@ -177,7 +177,7 @@ async def test_a_child_cannot_use_its_parents_node() -> None:
         right.on("echo", lambda message: message.payload)
         assert await left.request(right.peer_id, "echo", 1) == 1
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # CPython 3.12 warns of threads
+            warnings.simplefilter("ignore", DeprecationWarning)  # `fork` warns of threads
             child = os.fork()
         if child == 0:
             try:

@@ -106,7 +106,7 @@ async def test_waiting_for_room_counts_as_waiting_for_the_answer() -> None:
         await asyncio.sleep(0.8)
         go_on.set()
         began = asyncio.get_running_loop().time()
-        with pytest.raises(asyncio.TimeoutError):
+        with pytest.raises(TimeoutError):
             await asking
         assert asyncio.get_running_loop().time() - began < 0.9, "not a second more"
         await asyncio.gather(*sends)

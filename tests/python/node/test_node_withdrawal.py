@@ -26,10 +26,10 @@ def recording(node):
 
 async def give_up(how, request):
     if how == "timeout":
-        with pytest.raises((asyncio.TimeoutError, Unconfirmed)):
+        with pytest.raises((TimeoutError, Unconfirmed)):
             await request(timeout=0.02)
     else:
-        with pytest.raises(asyncio.TimeoutError):
+        with pytest.raises(TimeoutError):
             await asyncio.wait_for(request(timeout=30), 0.02)
 
 

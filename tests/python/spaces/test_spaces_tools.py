@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 from agent_mesh import next_json
 from waiting import SAFETY_S
+lazy import mcp
 
 from peercore import cbor, cli
 from peercore.errors import RpcError
@@ -36,7 +37,6 @@ async def run(home, line, error="", warning=""):
 
 
 async def test_a_model_uses_all_tools_also_after_a_restart(meshes):
-    mcp = pytest.importorskip("mcp", reason="it needs Python 3.11")
     ann = await meshes.found("ann")
     ann.register_agent("memory", await ann.space("plan"))
     await ann.stop()
@@ -66,7 +66,6 @@ async def test_a_model_uses_all_tools_also_after_a_restart(meshes):
 
 
 async def test_an_outsider_gets_at_a_private_space_neither_by_tools_nor_as_a_command(meshes):
-    pytest.importorskip("mcp", reason="it needs Python 3.11")
     ann = await meshes.found("ann")
     ann.register_agent("memory", await ann.space("plan", members=["ben"]))
     ben, cat = await meshes.join(ann, "ben"), await meshes.join(ann, "cat")
@@ -140,7 +139,6 @@ async def test_a_write_that_reaches_no_other_copy_says_so(meshes):
 
 
 async def test_values_that_json_cannot_hold_hide_no_others(meshes):
-    mcp = pytest.importorskip("mcp", reason="it needs Python 3.11")
     ann, awkward = await meshes.found("ann"), [json.loads("[" * 254 + "]" * 254), 10**5000]
     ann.register_agent("memory", space := await ann.space("plan"))
     for payload in [math.nan, *awkward]:
@@ -151,7 +149,6 @@ async def test_values_that_json_cannot_hold_hide_no_others(meshes):
 
 
 async def test_offering_a_space_leaves_logging_alone(meshes, monkeypatch):
-    pytest.importorskip("mcp", reason="it needs Python 3.11")
     ann = await meshes.found("ann")
     with monkeypatch.context() as patch:
         patch.setattr(logging.root, "handlers", [])

@@ -16,7 +16,7 @@ from peercore.mesh.tasks.values import build_task, encode_fields
 from peercore.tasks import Task
 
 
-class Mode(str, enum.Enum):
+class Mode(str, enum.Enum):  # noqa: UP042 - many applications define their enums so
     DRY_RUN = "dry-run"
     LIVE = "live"
 
@@ -84,7 +84,6 @@ def test_data_without_enums_is_not_walked():
     assert same is numbers
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated lazily from Python 3.14 on")
 def test_another_annotation_may_name_what_only_type_checkers_import():
     class Lazy(Task):
         mode: Mode

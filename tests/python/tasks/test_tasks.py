@@ -22,7 +22,7 @@ async def test_a_job_from_waiting_to_done(team):
     assert (job.id, job.status, job.progress) == ("first", "waiting", 0)
     await team.worker(listen=None)
     await until(lambda: (job.status, job.progress) == ("running", 0.5))
-    with pytest.raises(asyncio.TimeoutError):
+    with pytest.raises(TimeoutError):
         await asyncio.wait_for(job.result(), 0.01)
     team.gates["a"].set()
     assert await job.result() == ["a", "worker", 1]

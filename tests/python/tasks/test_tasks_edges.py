@@ -1,6 +1,7 @@
 """What passes a task's edge unchanged, jobs that are repeated or recovered, and code that ends the process."""
 
 import asyncio
+import importlib
 import signal
 import sys
 from collections import OrderedDict
@@ -110,7 +111,7 @@ async def interrupt():
 
 def run_until_exit(main, loop="asyncio"):
     with suppress(SystemExit, KeyboardInterrupt):
-        pytest.importorskip(loop).run(main())
+        importlib.import_module(loop).run(main())
 
 
 async def keep(work):

@@ -251,7 +251,7 @@ async def test_a_value_that_no_worker_knows_holds_up_no_other_job(team):
 @pytest.mark.slow
 def test_a_type_checker_knows_the_result(tmp_path):
     program = """
-from typing_extensions import assert_type
+from typing import assert_type
 from peercore import Mesh, SyncMesh
 from peercore.tasks import Job, Task
 

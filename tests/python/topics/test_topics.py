@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import signal
-import sys
 import time
 from collections import Counter
 
@@ -185,8 +184,7 @@ async def test_a_failing_handler_is_logged_and_gets_the_next_message(caplog):
 
     async def handler(message):
         got.append(message.payload)
-        # Python 3.10 cannot tell a handler's CancelledError from the cancellation of its task.
-        raise asyncio.CancelledError if message.payload == 1 and sys.version_info >= (3, 11) else KeyError
+        raise asyncio.CancelledError if message.payload == 1 else KeyError
 
     async with member() as topics:
         await topics.subscribe("t", handler)

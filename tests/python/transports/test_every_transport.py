@@ -86,7 +86,6 @@ async def reservation(folder: Path) -> AsyncIterator[str]:
 
 @medium
 async def turn(folder: Path) -> AsyncIterator[str]:
-    pytest.importorskip("aioice", reason="it needs Python 3.11")
     with servers.coturn() as server:
         yield server.url
 

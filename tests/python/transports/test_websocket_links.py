@@ -175,7 +175,6 @@ async def test_the_certificate_of_the_node_is_presented(tmp_path):
         connect(node.addresses[0], subprotocols=["peercore"], ssl=trusting) as client,
     ):
         assert client.subprotocol == "peercore"
-    client.transport.close()  # which that library leaves undone, and CPython 3.10 warns of
     with pytest.raises(ValueError, match="tls_certificate"):
         await Node(identity(2), "wss://127.0.0.1:0", tls_certificate=str(made.key_file)).start()
 

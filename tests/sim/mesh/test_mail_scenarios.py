@@ -164,7 +164,7 @@ async def test_a_slow_handler_holds_up_no_send_and_a_stop_waits_for_it(team):
 async def test_a_cancelled_send_keeps_its_place(team):
     ann, ben = await pair(team)
     got = collect(ben)
-    with pytest.raises(asyncio.TimeoutError):
+    with pytest.raises(TimeoutError):
         await asyncio.wait_for(ann.send("ben", "note", 0), 0.0005)  # less than the way to ben takes
     await ann.send("ben", "note", 1)
     assert got == [0, 1]

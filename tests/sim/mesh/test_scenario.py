@@ -65,7 +65,7 @@ async def test_calls_run_on_their_member_and_can_be_cancelled(team):
     bob = await team.join(ann, "bob", folder=None)
     team.step_clock(ann, 500)
     assert await bob.call("ann:clock", "read", [0]) - clock.wall() == pytest.approx(500, abs=0.1)
-    with pytest.raises(asyncio.TimeoutError):
+    with pytest.raises(TimeoutError):
         await asyncio.wait_for(bob.call("ann:clock", "read", [100]), 1)
     await until(lambda: [100] in ended, within=1)
     call = asyncio.create_task(bob.call("ann:clock", "read", [100]))
@@ -104,5 +104,5 @@ async def test_a_folder_outlives_a_kill_and_goes_back_to_its_backup(team):
     assert (await anext((await ann.space("plan")).events())).payload == 1
     await team.restore(ann, backup)
     ann = await team.restart(ann)
-    with pytest.raises(asyncio.TimeoutError):
+    with pytest.raises(TimeoutError):
         await asyncio.wait_for(anext((await ann.space("plan")).events()), 5)

@@ -19,7 +19,7 @@ from peercore.agents.host import check_agent_name
 from peercore.base import json_form
 from peercore.base.logs import printable
 from peercore.cli import agent
-from peercore.cli.commands import Seconds, Text, Texts, argument, exit_codes, new_app, option, wrong_usage
+from peercore.cli.commands import argument, exit_codes, new_app, option, wrong_usage
 from peercore.cli.failures import reported
 from peercore.cli.mesh import dead_letters, jobs, schedules, space, worker
 from peercore.cli.mesh.http import Http, Origins, serving_http
@@ -116,7 +116,7 @@ def up(
     join: Join = None,
     name: Name = None,
     serve: Annotated[
-        Texts,
+        list[str] | None,
         option(
             "NAME=COMMAND",
             "Run COMMAND as a stdio MCP server, and serve it to all members as agent NAME. The command does not run "
@@ -124,7 +124,7 @@ def up(
         ),
     ] = None,
     config: Annotated[
-        Texts,
+        list[str] | None,
         option(
             "FILE",
             "Serve the MCP servers listed in an MCP client configuration file. --roots and --no-roots do not apply "
@@ -144,7 +144,7 @@ def up(
         ),
     ] = False,
     push_origin: Annotated[
-        Texts,
+        list[str] | None,
         option(
             "ORIGIN",
             "A Web Push service that this hub may use to wake sleeping members, such as https://ntfy.example. Can be "
@@ -152,12 +152,14 @@ def up(
             checked_by(_check_push_origin),
         ),
     ] = None,
-    region: Annotated[Text, option("TEXT", "This member's region. Callers prefer agents in their own region.")] = None,
+    region: Annotated[
+        str | None, option("TEXT", "This member's region. Callers prefer agents in their own region.")
+    ] = None,
     roots: agent.PassRoots = False,
     http: Http = None,
     origin: Origins = None,
     grace: Annotated[
-        Seconds,
+        float | None,
         option(
             "SECONDS",
             "The graceful shutdown timeout, in seconds. After Ctrl-C or SIGTERM, the member rejects new calls and "
@@ -199,7 +201,7 @@ def up(
 @app.command()
 def invite(
     name: Annotated[
-        Text,
+        str | None,
         argument(
             "The new member's name. If you reuse a removed member's name, the new member inherits its permissions. "
             "Default: chosen by the new member.",
@@ -366,7 +368,7 @@ def call(
     ],
     params: agent.Params = "{}",
     timeout: Annotated[
-        Seconds, option("SECONDS", "The call timeout, in seconds. Default: no timeout.", positive)
+        float | None, option("SECONDS", "The call timeout, in seconds. Default: no timeout.", positive)
     ] = None,
     join: Join = None,
     name: Name = None,
@@ -399,7 +401,7 @@ def stream(
     method: Annotated[str, argument("The method to call.", metavar="METHOD")],
     params: agent.Params = "{}",
     timeout: Annotated[
-        Seconds, option("SECONDS", "The timeout for each item, in seconds. Default: no timeout.", positive)
+        float | None, option("SECONDS", "The timeout for each item, in seconds. Default: no timeout.", positive)
     ] = None,
     join: Join = None,
     name: Name = None,
@@ -428,7 +430,7 @@ def stream(
 @app.command()
 def connect(
     target: Annotated[
-        Text,
+        str | None,
         argument(
             "The agent to connect to, in the same format as for `call`. Default: all MCP servers in the mesh, "
             "combined into one.",

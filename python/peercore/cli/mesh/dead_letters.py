@@ -10,7 +10,7 @@ import typer
 
 from peercore import cbor
 from peercore.base.logs import printable
-from peercore.cli.commands import Texts, argument
+from peercore.cli.commands import argument
 from peercore.cli.mesh.options import Home, default_home, table_of
 from peercore.cli.node import print_json, run_async
 from peercore.mesh.folder import Folder
@@ -33,7 +33,7 @@ def dead_letters(
         ),
     ] = "list",
     ids: Annotated[
-        Texts, argument("The message ids. `replay` defaults to all dead letters.", metavar="[ID]...")
+        list[str] | None, argument("The message ids. `replay` defaults to all dead letters.", metavar="[ID]...")
     ] = None,
     everything: Annotated[bool, typer.Option("--all", help="Replay or discard all dead letters.")] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print the list as JSON, including payloads.")] = False,

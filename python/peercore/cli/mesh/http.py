@@ -11,14 +11,14 @@ import typer
 
 from peercore.base.extras import needs_extra
 from peercore.base.variables import unquoted
-from peercore.cli.commands import Text, Texts, option, wrong_usage
+from peercore.cli.commands import option, wrong_usage
 from peercore.cli.failures import reported
 
 if TYPE_CHECKING:
     from peercore.mesh.mesh import Mesh
 
 Http = Annotated[
-    Text,
+    str | None,
     option(
         "HOST:PORT",
         "Serve the HTTP gateway (MCP, A2A, topics, metrics and the dashboard) at this address. Any client with the "
@@ -26,7 +26,7 @@ Http = Annotated[
     ),
 ]
 Origins = Annotated[
-    Texts,
+    list[str] | None,
     option(
         "URL",
         "A web origin that is allowed to call the gateway (CORS), such as https://app.example. Include the gateway's "

@@ -17,7 +17,7 @@ import typer
 from peercore.base.logs import printable
 from peercore.base.variables import unquoted
 from peercore.cli.ages import moment_ago
-from peercore.cli.commands import Text, Texts, argument, option
+from peercore.cli.commands import argument, option
 from peercore.cli.mesh.options import Home, default_home, run_until, table_of
 from peercore.cli.node import print_json, run_async, termination
 from peercore.mesh.folder import Folder
@@ -38,7 +38,7 @@ _MIN_CELL_WIDTH = 9
 _CLEAR = "\x1b[H\x1b[J"
 
 TasksUrl = Annotated[
-    Text,
+    str | None,
     option(
         "URL",
         "The PostgreSQL URL of the job store, if the member uses tasks_url=. Default: the PEERCORE_TASKS_URL "
@@ -56,9 +56,11 @@ def jobs(
             metavar="[list|show|cancel|repeat]",
         ),
     ] = "list",
-    ids: Annotated[Texts, argument("The ids of the jobs to show, cancel or repeat.", metavar="[ID]...")] = None,
+    ids: Annotated[
+        list[str] | None, argument("The ids of the jobs to show, cancel or repeat.", metavar="[ID]...")
+    ] = None,
     status: Annotated[
-        Texts, option("STATUS", f"List only jobs with this status: {', '.join(_STATUSES)}. Can be repeated.")
+        list[str] | None, option("STATUS", f"List only jobs with this status: {', '.join(_STATUSES)}. Can be repeated.")
     ] = None,
     limit: Annotated[
         int | None,
@@ -78,10 +80,12 @@ def jobs(
         ),
     ] = False,
     since: Annotated[
-        Text, option("AGE", "With --failed, select the jobs that failed within this time, such as 30m, 12h or 3d.")
+        str | None,
+        option("AGE", "With --failed, select the jobs that failed within this time, such as 30m, 12h or 3d."),
     ] = None,
     task: Annotated[
-        Texts, option("NAME", "With --failed, select only jobs of this task, as named in the list. Can be repeated.")
+        list[str] | None,
+        option("NAME", "With --failed, select only jobs of this task, as named in the list. Can be repeated."),
     ] = None,
     latest: Annotated[
         bool,

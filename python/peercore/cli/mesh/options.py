@@ -14,7 +14,7 @@ import typer
 from peercore.base.paths import user_path
 from peercore.base.variables import unquoted
 from peercore.base.waiting import end_task
-from peercore.cli.commands import OptionalPath, Text, Texts, option
+from peercore.cli.commands import option
 from peercore.cli.failures import reported
 from peercore.cli.node import print_json, run_async
 from peercore.cli.node_options import ADDRESSES, checked_by, network_key_in
@@ -40,7 +40,7 @@ def not_negative(seconds: float | None) -> float | None:
 
 
 Home = Annotated[
-    OptionalPath,
+    Path | None,
     option(
         "DIR",
         "The state directory, which holds this member's key and data. Default: the PEERCORE_HOME environment "
@@ -48,7 +48,7 @@ Home = Annotated[
     ),
 ]
 Join = Annotated[
-    Text,
+    str | None,
     option(
         "TICKET",
         "Join a mesh with this ticket if the state directory is new. Default: the PEERCORE_TICKET environment "
@@ -56,7 +56,7 @@ Join = Annotated[
     ),
 ]
 Name = Annotated[
-    Text,
+    str | None,
     option(
         "TEXT",
         "This member's name. Applies only if the state directory is new and the ticket does not set a name. Default: "
@@ -65,7 +65,7 @@ Name = Annotated[
     ),
 ]
 Listen = Annotated[
-    Texts,
+    list[str] | None,
     option(
         "ADDRESS",
         "An address to listen on, such as tcp://0.0.0.0:7400. Can be repeated. Default: all IPv4 and IPv6 "
@@ -74,7 +74,7 @@ Listen = Annotated[
     ),
 ]
 Advertise = Annotated[
-    Texts,
+    list[str] | None,
     option(
         "ADDRESS",
         "An external address to advertise to other members, such as a port published by Docker. Can be repeated.",

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from peercore.cli.commands import Text, Texts, argument, new_app, option, wrong_usage
+from peercore.cli.commands import argument, new_app, option, wrong_usage
 from peercore.cli.mesh.options import Home, Join, Name, open_mesh, run_delegate
 from peercore.cli.node import payload_in
 from peercore.cli.node_options import NetworkKey
@@ -49,7 +49,7 @@ Value = Annotated[
     argument("The value as JSON (strings need double quotes). Use - to read from stdin.", metavar="JSON"),
 ]
 Members = Annotated[
-    Text,
+    str | None,
     option(
         "NAME,...",
         "Use the private space shared by these members (comma-separated). Default: the space that is open to all "
@@ -68,7 +68,7 @@ def get(
     context: typer.Context,
     map_name: Annotated[str, argument("The name of a map, a set or a counter.", metavar="MAP")],
     key: Annotated[
-        Text, argument("The key to read. Default: print the whole map, set or counter.", metavar="[KEY]")
+        str | None, argument("The key to read. Default: print the whole map, set or counter.", metavar="[KEY]")
     ] = None,
     members: Members = None,
     join: Join = None,
@@ -120,7 +120,7 @@ def set_(
 def watch(
     context: typer.Context,
     map_name: Annotated[
-        Text, argument("Watch only this map, set or counter. Default: all of them.", metavar="[MAP]")
+        str | None, argument("Watch only this map, set or counter. Default: all of them.", metavar="[MAP]")
     ] = None,
     members: Members = None,
     join: Join = None,
@@ -149,7 +149,7 @@ def append(
         str, argument("The event's payload as JSON. Use - to read from stdin. Default: null.", metavar="JSON")
     ] = "null",
     to: Annotated[
-        Texts,
+        list[str] | None,
         option(
             "NAME",
             "A recipient of the event. Other members of the space can still read it. Can be repeated.",
@@ -178,8 +178,8 @@ def append(
 @app.command()
 def log(
     context: typer.Context,
-    kind: Annotated[Text, option("TEXT", "Print only the events of this kind.")] = None,
-    author: Annotated[Text, option("NAME", "Print only events written by this member.")] = None,
+    kind: Annotated[str | None, option("TEXT", "Print only the events of this kind.")] = None,
+    author: Annotated[str | None, option("NAME", "Print only events written by this member.")] = None,
     follow: Annotated[
         bool, typer.Option("--follow", help="Keep running, and print new events as they arrive.")
     ] = False,

@@ -12,7 +12,7 @@ import typer
 
 from peercore.base.platform import require_linux
 from peercore.base.variables import unquoted
-from peercore.cli.commands import Text, Texts, argument, option
+from peercore.cli.commands import argument, option
 from peercore.cli.mesh.options import Advertise, Ephemeral, Home, Join, Listen, Name, open_mesh, run_until, stay_up
 from peercore.cli.mesh.task_module import task_classes
 from peercore.cli.node import run_async, termination
@@ -43,7 +43,7 @@ def worker(
         ),
     ] = 30,
     label: Annotated[
-        Texts,
+        list[str] | None,
         option(
             "KEY=VALUE",
             "A worker label, such as gpu=2. Jobs select workers by label with needs=. The value is parsed "
@@ -51,7 +51,7 @@ def worker(
         ),
     ] = None,
     allow: Annotated[
-        Texts,
+        list[str] | None,
         option(
             "NAME", "A member that is allowed to submit tasks to this worker. Can be repeated. Default: all members."
         ),
@@ -61,7 +61,7 @@ def worker(
     stun: Stun = None,
     turn: Turn = None,
     region: Annotated[
-        Text, option("TEXT", "This member's region. Calls prefer providers in the caller's region.")
+        str | None, option("TEXT", "This member's region. Calls prefer providers in the caller's region.")
     ] = None,
     join: Join = None,
     name: Name = None,
@@ -86,7 +86,7 @@ def worker(
         ),
     ] = None,
     log_level: Annotated[
-        Text,
+        str | None,
         option(
             "LEVEL",
             f"The lowest level to log: {', '.join(_LOG_LEVELS)}. Each line then has a time and a level, unless the "

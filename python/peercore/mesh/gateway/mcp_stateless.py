@@ -26,7 +26,7 @@ from peercore.mesh.gateway.responses import Reply, error_json
 try:
     from mcp.shared import inbound
     from mcp_types import HEADER_MISMATCH
-except ImportError:  # the SDK is too old, or not installed as on Python 3.10
+except ImportError:  # the SDK is too old, or not installed
     _HAS_SDK = False
 else:
     _HAS_SDK = True
@@ -38,7 +38,7 @@ _MAX_SCHEMAS = 1000
 def check_request(request: Json, headers: Headers) -> None:
     """Raise RpcError unless a request has its envelope, and headers that agree with it."""
     if not _HAS_SDK:
-        raise RpcError(rpc.INVALID_REQUEST, "this version needs a gateway on Python 3.11 with mcp 2.4: send initialize")
+        raise RpcError(rpc.INVALID_REQUEST, "this version needs a gateway with mcp 2.4: send initialize")
     if name := inbound.find_duplicated_routing_header(headers.items()):
         raise RpcError(HEADER_MISMATCH, f"the header {name} is given twice")
     verdict = inbound.classify_inbound_request(request, headers=headers)

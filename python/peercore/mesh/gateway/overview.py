@@ -124,7 +124,7 @@ class Overview(Protocol):
         self._reports = {peer_id: report for peer_id, report in zip(asked, reports, strict=True) if report}
 
     async def _ask(self, peer_id: str, name: str) -> _Report | None:
-        with suppress(NodeError, OSError, ValueError, asyncio.TimeoutError):
+        with suppress(NodeError, OSError, ValueError):
             return _parse_report(await self.node.request(peer_id, _REQUEST_TYPE, None, timeout=_TIMEOUT_S), name)
         return None
 

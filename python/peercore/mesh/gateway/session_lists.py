@@ -75,7 +75,7 @@ class SessionLists:
         kinds = self._stale
         self._stale = set()
         for kind in kinds:
-            with suppress(RpcError, asyncio.TimeoutError):
+            with suppress(RpcError, TimeoutError):
                 items = await asyncio.wait_for(read_list(call, kind, warn=self._warn), _READ_TIMEOUT_S)
                 self._replace(self.items | {kind: items})
 

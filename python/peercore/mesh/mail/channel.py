@@ -9,7 +9,6 @@ link would look like an unresponsive receiver. Batches start small, and double o
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any
@@ -30,7 +29,7 @@ _FIRST_BATCH_BYTES = 16 << 10
 _ITEM_OVERHEAD_BYTES = 32  # the estimated size of a letter's serial and framing
 _FAST_RESPONSE_S = 0.5  # batches grow only while the first verdict comes within this time
 _SMALL_BYTES = 4096  # a larger batch is sent with low priority, so that it does not delay small messages
-FAILURES = (NodeError, OSError, asyncio.TimeoutError)  # the errors after which a request is worth retrying
+FAILURES = (NodeError, OSError)  # the errors after which a request is worth retrying
 
 OnVerdicts = Callable[[int, list[Any]], object]
 """Receives an index into the batch, and the verdicts from that index on. Each verdict is reported once."""

@@ -247,8 +247,7 @@ class Dispatcher:
         """Try to handle a message without waiting, and return whether that has worked. If not, await `finish`."""
         if (self._crashes.counts or self.overflow.failures) and self._needs_checks(delivery.message.id):
             return False
-        # Naming the loop saves a system call before CPython 3.12.
-        task = delivery.attempt = start_eagerly(self._run_handler(delivery), self._protocol.node._runtime.loop)
+        task = delivery.attempt = start_eagerly(self._run_handler(delivery))
         return task.done() and not task.cancelled() and task.exception() is None and task.result() is None
 
     async def finish(self, delivery: Delivery, may_begin: Callable[[], bool]) -> Unfinished | Retry | None:
@@ -365,7 +364,7 @@ class Dispatcher:
         """
         sender_id = delivery.sender_id
         message = delivery.message
-        task = asyncio.current_task(self._protocol.node._runtime.loop)
+        task = asyncio.current_task()
         assert task is not None
         assert sender_id not in self.running, "the messages of one sender are handled one at a time"
         _HANDLER.set(task)

@@ -148,17 +148,13 @@ class HttpConnection:
 
     async def _end(self) -> None:
         """Cancel all requests, and ask the server to delete the session."""
-
-        async def delete() -> None:
-            async with self._endpoint.request("DELETE", self._headers):
-                pass
-
         self._outputs.end()
         await self._sending.stop(_CLOSE_TIMEOUT_S)
         await self._listening.stop(_CLOSE_TIMEOUT_S)
         if _SESSION_HEADER in self._headers:
-            with suppress(RpcError, asyncio.TimeoutError):
-                await asyncio.wait_for(delete(), _CLOSE_TIMEOUT_S)
+            with suppress(RpcError, TimeoutError):
+                async with asyncio.timeout(_CLOSE_TIMEOUT_S), self._endpoint.request("DELETE", self._headers):
+                    pass
         await self._endpoint.close()
 
     # -- sending

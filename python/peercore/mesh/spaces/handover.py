@@ -78,7 +78,7 @@ class Handover:
 
     async def run(self) -> None:
         """Return when a replica has accepted the writes, when none can, or at the timeout."""
-        with suppress(asyncio.TimeoutError):
+        with suppress(TimeoutError):
             await asyncio.wait_for(self._ask_candidates(), _TIMEOUT_S)
 
     def _candidates(self) -> list[str]:
@@ -127,7 +127,7 @@ async def wait_for_handovers(peer_ids: Iterable[str], partners: Partners, grace:
     has_long_grace = grace is not None and grace > _TIMEOUT_S
     announcement_s = _LATE_ANNOUNCEMENT_S if has_long_grace else _ANNOUNCEMENT_S
     await asyncio.sleep(announcement_s)
-    with suppress(asyncio.TimeoutError):
+    with suppress(TimeoutError):
         await asyncio.wait_for(_until_closed(set(peer_ids), partners), timeout - announcement_s)
 
 

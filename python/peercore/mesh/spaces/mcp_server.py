@@ -17,7 +17,7 @@ from peercore.groups.errors import NotPermitted
 from peercore.mesh.spaces.space import Space
 from peercore.mesh.spaces.tools import Json, Tools
 
-with needs_extra("mcp", "A space as an MCP server (Python 3.11 or later)"):
+with needs_extra("mcp", "A space as an MCP server"):
     from mcp.server import MCPServer
     from mcp.server.mcpserver.exceptions import ToolError
     from mcp_types import ToolAnnotations

@@ -132,7 +132,7 @@ class Partners(Protocol):
             # The news that it has left is lost if its neighbours leave too, so only a link shows that it still runs.
             if peer_id not in self._linked:
                 # Any request opens a link. This one names no real space, since the peer may not hold one yet.
-                with suppress(ConnectionError, asyncio.TimeoutError):
+                with suppress(ConnectionError, TimeoutError):
                     await asyncio.wait_for(self._channel.request(peer_id, bytes(TAG_BYTES)), _PROBE_TIMEOUT_S)
             if peer_id not in self._linked:
                 return

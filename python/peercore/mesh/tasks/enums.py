@@ -11,14 +11,14 @@ from __future__ import annotations
 import typing
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import suppress
-from enum import EnumMeta
+from enum import EnumType
 from functools import lru_cache, partial
 from types import UnionType
 from typing import Any
 
 from peercore.mesh.tasks.typed import annotation_of
 
-_QUALIFIERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")  # by name, since Python 3.10 lacks some
+_QUALIFIERS = typing.Annotated, typing.Final, typing.Required, typing.NotRequired, typing.ReadOnly
 
 
 def restore_enums(cls: type, name: str, value: Any) -> Any:
@@ -38,7 +38,7 @@ def _restorer(annotation: Any, known: dict[int, _Composite]) -> Callable[[Any], 
 
     Inspecting the annotation again for each item of a large value would block the event loop for seconds.
     """
-    if isinstance(annotation, EnumMeta):
+    if isinstance(annotation, EnumType):
         return partial(_to_member, annotation)
     if not _contains_enum(annotation):
         return _unchanged
@@ -89,7 +89,7 @@ def _contains_enum(annotation: Any) -> bool:
     for part in parts:  # a breadth-first search, during which the list grows
         inner = _alternatives(part) or [*typing.get_args(part), *_fields(part).values()]
         parts += [each for each in inner if each not in parts]
-    return any(isinstance(part, EnumMeta) for part in parts)
+    return any(isinstance(part, EnumType) for part in parts)
 
 
 def _unchanged(value: Any) -> Any:
@@ -111,13 +111,13 @@ def _alternatives(annotation: Any) -> tuple[Any, ...]:
     inner = typing.get_args(annotation)
     if origin is None:  # it may be a NewType, or come from a `type` statement
         return tuple(getattr(annotation, each) for each in ("__supertype__", "__value__") if hasattr(annotation, each))
-    if origin in (typing.Union, UnionType):
+    if origin is UnionType:
         return inner
     if origin in (Awaitable, Coroutine):
         return inner[-1:]
-    if (name := getattr(origin, "__name__", "")) == "Literal":
+    if origin is typing.Literal:
         return tuple(map(type, inner))
-    return inner[:1] if name in _QUALIFIERS else ()
+    return inner[:1] if origin in _QUALIFIERS else ()
 
 
 def _fields(annotation: Any) -> dict[str, Any]:

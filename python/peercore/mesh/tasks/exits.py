@@ -15,7 +15,7 @@ import gc
 import sys
 import traceback
 from contextlib import suppress
-from contextvars import Context, ContextVar
+from contextvars import ContextVar
 from pathlib import Path
 
 from peercore.base.atomic_file import atomic_write
@@ -47,10 +47,9 @@ def _actor_of(error: BaseException) -> object:
     for frame, _ in traceback.walk_tb(error.__traceback__):
         if isinstance(handle := frame.f_locals.get("self"), asyncio.Handle):
             return handle._context.get(ACTOR)  # type: ignore[attr-defined]
-    # uvloop's frames show no handle, so ask the garbage collector. asyncio does not list finished tasks, and
-    # `Task.get_context` needs Python 3.12.
-    tasks = [each for each in gc.get_objects() if issubclass(type(each), asyncio.Task) and each._exception is error]
-    return next((each.get(ACTOR) for each in gc.get_referents(*tasks) if isinstance(each, Context)), None)
+    # uvloop's frames show no handle, so ask the garbage collector. asyncio does not list finished tasks.
+    tasks = (each for each in gc.get_objects() if issubclass(type(each), asyncio.Task) and each._exception is error)
+    return next((each.get_context().get(ACTOR) for each in tasks), None)
 
 
 def is_from_signal(error: BaseException) -> bool:

@@ -9,20 +9,14 @@ from __future__ import annotations
 
 import dataclasses
 from dataclasses import is_dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, dataclass_transform
 
 from peercore.base.lazy_annotations import own_annotations, signature_of
 from peercore.mesh.tasks import classes
 from peercore.mesh.tasks.base_task import BaseTask
 
 if TYPE_CHECKING:
-    from typing import dataclass_transform
-
     from peercore.mesh.mesh import Mesh
-else:
-
-    def dataclass_transform():  # only type checkers need it, and Python 3.10 lacks it
-        return lambda cls: cls
 
 
 @dataclass_transform()

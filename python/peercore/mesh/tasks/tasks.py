@@ -190,7 +190,7 @@ class Job[Result = Any]:
             elif cancelled_here is not state or state.status not in FINAL:
                 cancelled_here = state
                 self._submitter.cancel(state)
-            with suppress(asyncio.TimeoutError):
+            with suppress(TimeoutError):
                 await asyncio.wait_for(self._wait(), _CANCEL_AGAIN_S)
         if was_running and not cancelled_here:
             self._submitter.dispatcher.call_roll()  # if its owner is gone, nobody else stops the attempt

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from peercore.mesh.mail import Mail
     from peercore.node.node import Node
 
-_FAILURES = (NodeError, OSError, asyncio.TimeoutError)
+_FAILURES = (NodeError, OSError)
 _REQUEST_TIMEOUT_S = 10.0
 _SILENCE_S = 5.0  # `catch_up` stops waiting for a hub after this much silence, if another hub is done
 _STOP_TIMEOUT_S = 1.0  # how long a stop waits for registrations in progress

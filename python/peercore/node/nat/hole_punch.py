@@ -56,7 +56,7 @@ _CALLER_PORT_PERIOD = 3
 
 The periods have no common factor, so every pairing comes up within six punches even if the two nodes' counts differ.
 """
-_FAILURES = (OSError, ValueError, NodeError, asyncio.TimeoutError)
+_FAILURES = (OSError, ValueError, NodeError)
 
 
 def retry_delay(attempts: int) -> float:

@@ -150,7 +150,7 @@ class RelayClient:
             return connect(family, to, local or IpPort.of(("::" if family == socket.AF_INET6 else "0.0.0.0", 0)))
 
         for each in found[:-1]:
-            with suppress(OSError, asyncio.TimeoutError):
+            with suppress(OSError):
                 self._socket = await asyncio.wait_for(dial(each[0], each[4]), _NEXT_ADDRESS_AFTER_S)
                 return
         self._socket = await dial(found[-1][0], found[-1][4])

@@ -71,7 +71,7 @@ class Reservation(AddressHolder):
                     self.tried.set()
                     with relay.ended_by_a_move():
                         await self._serve(relay)
-            except (TimeoutError, OSError) as error:
+            except OSError as error:
                 if self._logged_reason != (reason := str(error) or "it does not respond"):
                     self._log_failure(reason)
                 self._logged_reason = reason
@@ -103,13 +103,10 @@ class Reservation(AddressHolder):
             pinging.cancel()
 
     async def _fetch(self, relay: RelayClient, token: str) -> None:
-        # Accept inside the timed task. If `wait_for` returned the socket, a late cancellation would leak it.
-        async def accept() -> None:
-            # With the relay as their source, its callers cannot crowd out the handshakes of others.
-            self._host.accept(await relay.fetch(token, self._connector.transports), "relay", self._address)
-
-        with suppress(OSError, asyncio.TimeoutError):  # the caller dials again
-            await asyncio.wait_for(accept(), self._host.connection_timeout)
+        with suppress(OSError):  # the caller dials again
+            async with asyncio.timeout(self._host.connection_timeout):
+                # With the relay as their source, its callers cannot crowd out the handshakes of others.
+                self._host.accept(await relay.fetch(token, self._connector.transports), "relay", self._address)
 
 
 def client_for(address: str) -> RelayClient:

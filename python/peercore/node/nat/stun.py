@@ -17,7 +17,7 @@ from peercore.base.logs import printable
 from peercore.node.nat.relay_client import IpPort
 from peercore.node.nat.servers import StunServer
 
-with needs_extra("quic", "STUN or TURN, from Python 3.11 on,"):
+with needs_extra("quic", "STUN or TURN"):
     from aioice import stun
 
 if TYPE_CHECKING:

@@ -83,7 +83,7 @@ class Allocation(asyncio.DatagramProtocol):
         async def attempt(where: IpPort) -> Any:
             try:
                 return await self._allocate_from(where)
-            except (TimeoutError, OSError) as error:
+            except OSError as error:
                 failures.append(error)
                 return None
 
@@ -243,7 +243,7 @@ async def _transact[Result](request: Coroutine[Any, Any, Result]) -> Result:
 async def _release(clients: list[Any]) -> None:
     """Close the clients. One that has logged in may have an allocation, even if the response has not come yet."""
     try:
-        with suppress(asyncio.TimeoutError):
+        with suppress(TimeoutError):
             await asyncio.wait_for(
                 asyncio.gather(*(each.delete() for each in clients if each.integrity_key)), _RELEASE_TIMEOUT_S
             )

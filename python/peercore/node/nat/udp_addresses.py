@@ -74,7 +74,7 @@ class _ServerClient(AddressHolder):
             begun = clock.monotonic()
             try:
                 await self._hold(endpoint, attempt)
-            except (TimeoutError, OSError) as error:
+            except OSError as error:
                 reason = "connection refused" if isinstance(error, ConnectionRefusedError) else str(error)
                 reason = reason or "it does not respond"
                 if reason != logged or clock.monotonic() - begun > _MAX_RETRY_S:  # it had worked in between

@@ -93,7 +93,7 @@ async def own_side(
     if (server := known.server if known else hub) is not None and has_stun():
         from peercore.node.nat import stun
 
-        with suppress(ConnectionError, asyncio.TimeoutError):  # ask anew, since the host may just have moved
+        with suppress(ConnectionError, TimeoutError):  # ask anew, since the host may just have moved
             outside = await asyncio.wait_for(stun.ask(endpoint, server), _STUN_TIMEOUT_S + seen.round_trip)
     token = randomness.token(TOKEN_BYTES)
     for turn in protocol.attached(TurnAddress):

@@ -87,7 +87,7 @@ class Connection:
             for channel in list(self._streams.channels.values()):
                 channel.abort()
             if self._client is not None:
-                with suppress(OSError, asyncio.TimeoutError):
+                with suppress(OSError):
                     # The echo is queued behind the CLOSE frames, so its return shows that they have been published.
                     await asyncio.wait_for(self._streams.echo(inbox_subject(self._streams.inbox)), _CLOSE_TIMEOUT_S)
         finally:
@@ -209,7 +209,7 @@ class Connection:
         return ConnectionError(f"the broker {self._broker} is unavailable: {self._text_of(error)}")
 
     def _text_of(self, error: BaseException) -> str:
-        text = str(error) or ("no response" if isinstance(error, asyncio.TimeoutError) else type(error).__name__)
+        text = str(error) or ("no response" if isinstance(error, TimeoutError) else type(error).__name__)
         # Redis quotes the arguments of an unknown command, such as AUTH.
         text = text.partition(", with args")[0]
         return text.replace(self._login.password, "***") if self._login.password else text

@@ -55,8 +55,6 @@ class _NatsClient(Client):
 
     async def disconnect(self) -> None:
         self._library._pending_data_size = 0  # otherwise `close` fails to flush, and skips the rest of its clean-up
-        for subscription in self._library._subs.values():  # an older version leaves their tasks after a lost connection
-            subscription._stop_processing()
         await self._library.close()
 
     def is_about_login(self, error: BaseException) -> bool:

@@ -145,7 +145,7 @@ class _RedisClient(Client):
                 raise ConnectionError(f"no response within {timeout:g} s")
 
     async def _reaches_primary(self) -> bool:
-        with suppress(RedisError, OSError, asyncio.TimeoutError):
+        with suppress(RedisError, OSError):
             connection = self._url.connection(await self._find_primary())
             try:
                 return not _is_replica(await asyncio.wait_for(_describe(connection), redis_url.CHECK_INTERVAL_S))

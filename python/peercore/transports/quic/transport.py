@@ -66,7 +66,7 @@ class QuicTransport(Transport):
     async def dial(self, address: str, peer_id: str) -> Stream:
         *others, last = targets = await _resolve(address)
         for target in others:
-            with suppress(OSError, asyncio.TimeoutError):
+            with suppress(OSError):
                 return await asyncio.wait_for(self._dial(target), self.host.connection_timeout / len(targets))
         return await self._dial(last)
 

@@ -25,12 +25,9 @@ Address = tuple[str, int]
 Arrival = tuple[list[bytes], Address, str]
 """Datagrams, their source, and the local IP address to which they were sent, if that is not the bound one."""
 
-# Linux's numbers, which the module `socket` has only from Python 3.12 or 3.14 on.
+# Linux's numbers, which the module `socket` lacks.
 _UDP_SEGMENT = 103
 _UDP_GRO = 104
-_IP_PKTINFO = 8
-_IP_RECVERR = 11
-_IPV6_RECVERR = 25
 _MAPPED = "::ffff:"
 _BUFFER_BYTES = 4 << 20
 _MAX_RUN = 50
@@ -107,13 +104,13 @@ class UdpSocket:
             (socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES),
             (socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES),
             (socket.SOL_UDP, _UDP_GRO, 1),
-            (socket.SOL_IP, _IP_RECVERR, 1),
+            (socket.SOL_IP, socket.IP_RECVERR, 1),
         ]
         if self._is_ipv6:
-            options += [(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0), (socket.IPPROTO_IPV6, _IPV6_RECVERR, 1)]
+            options += [(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0), (socket.IPPROTO_IPV6, socket.IPV6_RECVERR, 1)]
             options += [(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, int(is_wildcard))]
         else:
-            options += [(socket.SOL_IP, _IP_PKTINFO, int(is_wildcard))]
+            options += [(socket.SOL_IP, socket.IP_PKTINFO, int(is_wildcard))]
         for option in options:
             with suppress(OSError):  # older kernels and sandboxes lack some, and the socket works without
                 self._socket.setsockopt(*option)
@@ -131,7 +128,7 @@ class UdpSocket:
     def _source_option(self, local: str) -> tuple[int, int, bytes]:
         """Return the ancillary data for `sendmsg` that sets the source address to `local`."""
         if not self._is_ipv6:
-            return socket.SOL_IP, _IP_PKTINFO, bytes(4) + socket.inet_aton(local) + bytes(4)
+            return socket.SOL_IP, socket.IP_PKTINFO, bytes(4) + socket.inet_aton(local) + bytes(4)
         ip, _, device = local.partition("%")
         packed = socket.inet_pton(socket.AF_INET6, ip if ":" in ip else _MAPPED + ip)
         return socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, packed + struct.pack("i", int(device or 0))
@@ -165,7 +162,7 @@ class UdpSocket:
                 if level == socket.SOL_UDP:  # the kernel has joined several datagrams of this size
                     size = struct.unpack("i", value)[0]
                     datagrams = [data[start : start + size] for start in range(0, len(data), size)]
-                elif kind == _IP_PKTINFO:
+                elif kind == socket.IP_PKTINFO:
                     local = socket.inet_ntoa(value[4:8])
                 else:
                     local = socket.inet_ntop(socket.AF_INET6, value[:16]).removeprefix(_MAPPED)
@@ -183,7 +180,10 @@ class UdpSocket:
             except OSError:
                 return
             for _, kind, value in options:
-                if kind in (_IP_RECVERR, _IPV6_RECVERR) and struct.unpack_from("I", value)[0] == errno.ECONNREFUSED:
+                if (
+                    kind in (socket.IP_RECVERR, socket.IPV6_RECVERR)
+                    and struct.unpack_from("I", value)[0] == errno.ECONNREFUSED
+                ):
                     self._on_refused((target[0].removeprefix(_MAPPED), target[1]), quoted)
 
 

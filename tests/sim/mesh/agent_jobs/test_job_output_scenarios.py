@@ -217,7 +217,7 @@ async def test_a_timeout_loses_nothing_and_closing_wakes_a_waiting_reader(team):
     events = (await steps.tasks.submit(Talk(pause_s=20))).events()
     for index in range(3):
         assert (await anext(events)).index == index
-        with pytest.raises(asyncio.TimeoutError):
+        with pytest.raises(TimeoutError):
             await asyncio.wait_for(anext(events), 15)
     waiting = asyncio.ensure_future(anext(events, "end"))
     await asyncio.sleep(1)

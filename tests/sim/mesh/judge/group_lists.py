@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -215,7 +214,7 @@ class Chat(Operation):
                 ends = [each for each in ends if each.has_succeeded and not each.is_leave and not self.rivals(each)]
                 ends = [each for each in ends if token.made_at < each.begun and not self.may_be_lost(each)]
                 yield Finding("group-token-ends", not ends or self.first.get(join.target), [join, *ends])
-        elif not isinstance(join.error, InvalidToken | LinkLost | asyncio.TimeoutError):
+        elif not isinstance(join.error, InvalidToken | LinkLost | TimeoutError):
             yield Finding("group-token-admits", False, [join])
         elif is_clock_right and join.ended < expiry and not any(each.revokes or self.rivals(each) for each in news):
             lives = [each for each in inviter.host.lives if each.peer_id == inviter.peer_id]
