@@ -48,7 +48,7 @@ MAX_MESSAGE_BYTES = 16 << 20
 _SEARCHES = 256
 """`BodyEncoder` pauses after this many fruitless searches. They cost about what finding one 100 kB string saves."""
 
-_encoder = partial(json.JSONEncoder, ensure_ascii=False, allow_nan=False, check_circular=False, separators=(",", ":"))
+_encoder = partial(json.JSONEncoder, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 _encode = _encoder().encode
 
 
@@ -139,8 +139,10 @@ def encode_again(message: dict[str, Any]) -> bytes:
 def _encode_in_python(value: Any, as_text: Callable[[Any], str] = _encode) -> bytes:
     try:
         data = as_text(value).encode(errors="backslashreplace")  # which is JSON's own escape for a lone surrogate
-    except (TypeError, RecursionError) as error:
+    except TypeError as error:
         raise ValueError(str(error)) from None
+    except RecursionError:
+        raise ValueError("the value is nested too deeply, or contains itself") from None
     if len(data) > MAX_MESSAGE_BYTES:
         raise ValueError(too_large(len(data)))
     return data

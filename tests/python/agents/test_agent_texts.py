@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 import math
 import random
@@ -90,8 +91,16 @@ def test_nesting_has_the_same_limit(depth: int) -> None:
 def test_a_value_that_contains_itself_is_refused() -> None:
     value: list[Any] = [LONG]
     value.append(value)
-    with pytest.raises(ValueError, match="recursion"):
+    # A RecursionError would come only when the stack is full, after a copy of the text for each level.
+    with pytest.raises(ValueError, match="Circular reference"):
         as_body(value)
+
+
+def test_a_dataclass_that_contains_itself_is_refused() -> None:
+    link = dataclasses.make_dataclass("Link", ["next"])(None)
+    link.next = link
+    with pytest.raises(ValueError, match="contains itself"):
+        rpc.encode_with_models(link)
 
 
 @pytest.mark.parametrize("character", ["x", "\n", "\0", "€"])
