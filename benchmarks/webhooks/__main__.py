@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
+from benchmarks import beside_release
 from benchmarks.run_scale import run_scale
 from benchmarks.webhooks import release, workloads
 from benchmarks.webhooks.parts import AS_JSON, BYTES, HANDWRITTEN, MAX_ROUNDS, PARTS, PLAIN, WebhookBench
@@ -30,26 +31,12 @@ class Target(NamedTuple):
     aim: float | None = None
 
 
-RELEASE = "0.12.0"
-"""The last release that ran Python for each webhook. Comparisons with other releases have no targets."""
 TARGETS = {
     (workloads.LIVE, HANDWRITTEN): Target(2.4, 3.2),
     (workloads.FEW, HANDWRITTEN): Target(2.5, 3.4),
     (workloads.BACKLOG, HANDWRITTEN): Target(3.7, 5),
     (workloads.SIGNED, PLAIN): Target(0.8),
     (BYTES, AS_JSON): Target(0.8),
-    (workloads.LIVE, RELEASE): Target(1.5, 2),
-    (workloads.FEW, RELEASE): Target(1.5, 2),
-    (workloads.BACKLOG, RELEASE): Target(1.5, 2),
-    (workloads.ONE, RELEASE): Target(1.35, 2),
-    (workloads.MANY, RELEASE): Target(1.5, 2),
-    (workloads.SECURE, RELEASE): Target(1.35, 1.7),
-    (workloads.RECIPE, RELEASE): Target(3, 6),
-    (workloads.POSTGRES, RELEASE): Target(1),
-    (workloads.POSTGRES_ONE, RELEASE): Target(1),
-    (workloads.SPARSE, RELEASE): Target(1),
-    (workloads.PYTHON_SEND, RELEASE): Target(1),
-    (workloads.MESSAGE_QUEUE, RELEASE): Target(1),
 }
 _NAMES = {workload.key: name for name, workload in WORKLOADS.items()} | {"bytes": BYTES}
 
@@ -86,7 +73,7 @@ def main(words: list[str]) -> str | None:
     """Print the rows, and return what is wrong. A quick run is not judged."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.webhooks")
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"only these, and not beside v1.2: {', '.join(_NAMES)}")
-    parser.add_argument("--release", type=Path, help=f"compare with this folder, such as build/released/{RELEASE}")
+    parser.add_argument("--release", type=Path, help="compare with this folder, such as build/released/VERSION")
     parser.add_argument("--rounds", type=int, choices=range(1, MAX_ROUNDS + 1), default=MAX_ROUNDS)
     parser.add_argument("--quick", action="store_true", help="take small samples, only to show that everything runs")
     arguments = parser.parse_args(words)
@@ -107,7 +94,9 @@ def main(words: list[str]) -> str | None:
     except ValueError as error:
         return f"benchmarks.webhooks: {error}"
     print(_table(rows))
-    return None if scale.quick else verdict(rows)
+    if scale.quick:
+        return None
+    return beside_release.verdict(rows) if arguments.release else verdict(rows)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ import pytest
 
 from benchmarks import last_release
 from benchmarks.webhooks import release
-from benchmarks.webhooks.__main__ import RELEASE, TARGETS, main, measure, verdict
+from benchmarks.webhooks.__main__ import TARGETS, main, measure, verdict
 from benchmarks.webhooks.parts import HANDWRITTEN, PARTS
 from benchmarks.webhooks.workloads import BACKLOG, FEW, LIVE, PAYLOAD, WEBHOOKS, WORKLOADS
 from peercore.bench.report import compared
@@ -17,7 +17,7 @@ from peercore.bench.scale import QUICK
 @pytest.mark.usefixtures("nginx_server")
 def test_a_quick_run_measures_every_webhook_and_every_target():
     measured = {(row.name, row.opponent) for row in measure(PARTS, QUICK) if row.ratio}
-    assert measured >= {(name, opponent) for name, opponent in TARGETS if opponent != RELEASE}
+    assert measured >= TARGETS.keys()
     assert {name for name, _ in measured} >= WEBHOOKS.keys()
 
 

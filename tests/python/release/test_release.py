@@ -20,19 +20,7 @@ from tests.python.release import surface
 DATA = Path(__file__).parents[2] / "data"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 # The breaks since the last release. Each has an upgrade step in the changelog.
-INTENDED_BREAKS = {
-    "peercore:Mesh.register_agent: the default of roots was None, is False",
-    "peercore:SyncMesh.register_agent: the default of roots was None, is False",
-    "peercore.agents:P2PNode.register_agent: the default of roots was None, is False",
-    "peercore.groups:Groups: the default of directory was None, is required",
-    "peercore.services.rate_limiter:RateLimitMiddleware: the default of key_by was 'path', is None",
-    "peercore bench: --gate is gone",
-    "peercore.mesh.sync_parts:SyncTasks: the default of serve was None, is required",
-    "peercore.mesh.sync_parts:SyncTasks: the default of schedule was None, is required",
-    "peercore.services.connection_pool:WebSocketConnectionPool: the default of max_queued_per_peer was 1000, is 0",
-    "peercore.services.message_router:MessageRouter: the default of use_routing_table was True, is False",
-    "peercore.services.persistent_offline_queue:DeliveryWorker: the default of dead_letter_expired was False, is True",
-}
+INTENDED_BREAKS: set[str] = set()
 
 
 def breaks(released, present):
