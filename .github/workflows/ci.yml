@@ -14,29 +14,28 @@ env:
   PIP_NO_INPUT: 1
   CCACHE_DIR: /ccache
 
-# The images are Debian 12 with the Python of their name, which uses Debian's SQLite. `make` installs what else is needed.
+# The images are Debian 12 with a Python that uses Debian's SQLite. `make` installs the libraries and servers.
 # The containers are privileged, because tests mount file systems and create namespaces. Their init process reaps the
 # orphans whose end some tests wait for.
 jobs:
   test:
-    name: Python ${{ matrix.python }} on ${{ matrix.runner }}
+    name: Tests on ${{ matrix.runner }}
     runs-on: ${{ matrix.runner }}
     container:
-      image: python:${{ matrix.python }}-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
         runner: [ubuntu-latest, ubuntu-24.04-arm]
     steps:
-      - uses: actions/checkout@v5
-      - run: git config --global --add safe.directory "$PWD"
-      - uses: actions/cache@v5
+      - uses: actions/checkout@v7
+      - uses: ./.github/actions/toolchain
+      - uses: actions/cache@v6
         with:
           path: /ccache
-          key: test-${{ runner.arch }}-${{ matrix.python }}-${{ github.sha }}
-          restore-keys: test-${{ runner.arch }}-${{ matrix.python }}-
+          key: test-${{ runner.arch }}-${{ github.sha }}
+          restore-keys: test-${{ runner.arch }}-
       - run: make package test
       - run: make test-integration-python PYTEST_ARGS="-m 'integration and not (slow or released or outside or soak)'"
 
@@ -44,7 +43,7 @@ jobs:
     name: ${{ matrix.what }}
     runs-on: ubuntu-latest
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     strategy:
       fail-fast: false
@@ -52,11 +51,11 @@ jobs:
         what: [lint, docs, package test-integration, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread,
           sanitize-python, test-posix, dist-arm]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # lint compares with the last release
-      - run: git config --global --add safe.directory "$PWD"
-      - uses: actions/cache@v5
+      - uses: ./.github/actions/toolchain
+      - uses: actions/cache@v6
         with:
           path: /ccache
           key: ${{ matrix.what }}-${{ github.sha }}
@@ -72,11 +71,11 @@ jobs:
     env:
       CCACHE_DISABLE: 1 # CCACHE_DIR is for the containers
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       # Linux has all of 127.0.0.0/8, and macOS only 127.0.0.1. The tests and the demo's clients bind these too.
       - run: for address in 127.0.0.{2..4} 127.0.{1,2}.{1..3}; do sudo ifconfig lo0 alias "$address" up; done
-      - run: brew install asio libsodium openssl@3 sqlite zstd python@3.13
-      - run: python3.13 -m venv build/venv
+      - run: brew install asio libsodium openssl@3 sqlite zstd python@3.15
+      - run: python3.15 -m venv build/venv
       - run: build/venv/bin/pip install -v ".[demo,test]"
       - run: build/venv/bin/python -W error -c "import peercore._core"
         id: import

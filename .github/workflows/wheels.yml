@@ -13,7 +13,7 @@ jobs:
     name: The tag matches the version
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - if: github.ref_type == 'tag'
         run: |
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' pyproject.toml)
@@ -30,39 +30,29 @@ jobs:
     needs: version
     runs-on: ubuntu-latest
     container:
-      image: python:${{ matrix.python }}-bookworm
+      image: python:3.15-bookworm
       options: --privileged # the wheel is tested in a chroot with its own mounts
-    strategy:
-      matrix:
-        python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
-      - uses: actions/checkout@v5
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          init-shell: none
+      - uses: actions/checkout@v7
+      - uses: ./.github/actions/toolchain
       - run: make dist-manylinux
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
-          name: dist-x86-64-${{ matrix.python }}
+          name: dist-x86-64
           path: build/manylinux/dist/peercore-*
           if-no-files-found: error
 
   arm:
     needs: version
     runs-on: ubuntu-24.04-arm
-    container: python:${{ matrix.python }}-bookworm
-    strategy:
-      matrix:
-        python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
+    container: python:3.15-bookworm
     steps:
-      - uses: actions/checkout@v5
-      - run: make dist
-      # One of the jobs gives the source distribution, which is the same in all of them.
-      - if: matrix.python != '3.11'
-        run: rm build/dist/*.tar.gz
-      - uses: actions/upload-artifact@v6
+      - uses: actions/checkout@v7
+      - uses: ./.github/actions/toolchain
+      - run: make dist # also builds the source distribution
+      - uses: actions/upload-artifact@v7
         with:
-          name: dist-arm-${{ matrix.python }}
+          name: dist-arm
           path: build/dist/peercore-*
           if-no-files-found: error
 
@@ -74,7 +64,7 @@ jobs:
     permissions:
       id-token: write # PyPI knows this workflow as the project's publisher: there is no token to keep
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with:
           pattern: dist-*
           path: dist
