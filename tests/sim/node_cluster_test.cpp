@@ -76,7 +76,7 @@ class Cluster {
   [[nodiscard]] std::map<std::size_t, std::vector<std::size_t>> received(std::size_t node) const {
     return received(node, 0, life_starts[node].size() - 1);
   }
-  [[nodiscard]] std::uint64_t total(std::uint64_t Counters::*counter) const {
+  [[nodiscard]] std::uint64_t total(std::uint64_t Counters::* counter) const {
     std::uint64_t sum = 0;
     for (const SimNode& each : nodes) {
       sum += each.node->counters().*counter;

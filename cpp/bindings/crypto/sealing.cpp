@@ -45,17 +45,13 @@ py::object unseal_box(const crypto::KeyPair& recipient, const py::object& sealed
 py::object aead_encrypt(const py::object& key, const py::object& associated, const py::object& data) {
   const ByteView secret = view_of(key), header = view_of(associated), text = view_of(data);
   return filled_bytes(text.bytes().size() + crypto::kAeadOverhead, "encryption needs a key of 32 bytes, and entropy",
-                      [&](auto out) {
-                        return crypto::encrypt({secret.bytes(), header.bytes()}, text.bytes(), out);
-                      });
+                      [&](auto out) { return crypto::encrypt({secret.bytes(), header.bytes()}, text.bytes(), out); });
 }
 
 py::object aead_decrypt(const py::object& key, const py::object& associated, const py::object& data) {
   const ByteView secret = view_of(key), header = view_of(associated), text = view_of(data);
   return filled_bytes(size_without(text, crypto::kAeadOverhead), "the data is damaged, or encrypted with another key",
-                      [&](auto out) {
-                        return crypto::decrypt({secret.bytes(), header.bytes()}, text.bytes(), out);
-                      });
+                      [&](auto out) { return crypto::decrypt({secret.bytes(), header.bytes()}, text.bytes(), out); });
 }
 
 }  // namespace

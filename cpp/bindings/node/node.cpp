@@ -357,8 +357,7 @@ void register_bandwidth(py::module_& module);
             return steal_or_raise(self.leave());
           },
           "Close every link gracefully. Return a future that is done when that has happened.")
-      .def(
-          "close", [](NodeHost& self) { self.close("this node was stopped"); }, "Cut every connection.");
+      .def("close", [](NodeHost& self) { self.close("this node was stopped"); }, "Cut every connection.");
   register_node_connector(module);
   register_node_protocol(module);
   register_bandwidth(module);

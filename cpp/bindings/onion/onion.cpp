@@ -299,9 +299,7 @@ py::object read_cell(CircuitStream& stream, std::string_view cell) {
           "When the last cell arrived: seconds on the loop's clock, a few milliseconds behind.")
       .def(
           "write",
-          [](CircuitLine& self, std::uint64_t number, std::string_view body) {
-            check(self.write({number, body}));
-          },
+          [](CircuitLine& self, std::uint64_t number, std::string_view body) { check(self.write({number, body})); },
           py::arg("number"), py::arg("body"), "Send a frame. Raises SendQueueFull when 16 MB wait.")
       .def(
           "request",

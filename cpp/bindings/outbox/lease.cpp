@@ -81,7 +81,7 @@ PyObject* get_outcome(PyObject* object, void* /*unused*/) {
   return Py_NewRef(PyTuple_GET_ITEM(outcomes_, static_cast<Py_ssize_t>(bound(object).outcome)));
 }
 
-template <bool outbox::Lease::*Flag>
+template <bool outbox::Lease::* Flag>
 PyObject* get_flag(PyObject* object, void* /*unused*/) {
   return PyBool_FromLong(bound(object).*Flag ? 1 : 0);
 }

@@ -286,9 +286,8 @@ using Class = py::class_<Engine>;
              });
            });
   type.def("purge", [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t after_row, std::size_t limit) {
-    return engine.write(io, [=, filter = filter_of(filter)](Queue& queue) {
-      return queue.purge(filter, {limit, after_row});
-    });
+    return engine.write(
+        io, [=, filter = filter_of(filter)](Queue& queue) { return queue.purge(filter, {limit, after_row}); });
   });
   type.def("sweep_orphans", [](Engine& engine, LoopIo& io, std::size_t limit) {
     return engine.write(io, [limit](Queue& queue) { return queue.sweep_orphans(limit); });
@@ -346,18 +345,16 @@ using Class = py::class_<Engine>;
   });
   type.def("fetch", [](Engine& engine, LoopIo& io, const py::object& factory, const std::vector<std::int64_t>& rows,
                        const MaybeTime& at) {
-    return engine.read(
-        io, [=, now = instant_of(at)](Queue& queue) { return queue.fetch(rows, now); }, factory);
+    return engine.read(io, [=, now = instant_of(at)](Queue& queue) { return queue.fetch(rows, now); }, factory);
   });
   type.def("all_pending_rows", [](Engine& engine, LoopIo& io, const std::string& recipient, const MaybeTime& at) {
     return engine.read(io,
                        [=, now = instant_of(at)](Queue& queue) { return queue.pending_rows(recipient, now, true); });
   });
-  type.def("fetch_any",
-           [](Engine& engine, LoopIo& io, const py::object& factory, std::int64_t row, const MaybeTime& at) {
-             return engine.read(
-                 io, [=, now = instant_of(at)](Queue& queue) { return queue.fetch({row}, now, true); }, factory);
-           });
+  type.def("fetch_any", [](Engine& engine, LoopIo& io, const py::object& factory, std::int64_t row,
+                           const MaybeTime& at) {
+    return engine.read(io, [=, now = instant_of(at)](Queue& queue) { return queue.fetch({row}, now, true); }, factory);
+  });
   type.def("due", [](Engine& engine, LoopIo& io, const py::object& factory, const py::object& limit,
                      bool include_offline, const MaybeTime& at) {
     return engine.read(
@@ -368,13 +365,11 @@ using Class = py::class_<Engine>;
         factory);
   });
   type.def("find", [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& id) {
-    return engine.read(
-        io, [=](Queue& queue) { return queue.find(id); }, factory);
+    return engine.read(io, [=](Queue& queue) { return queue.find(id); }, factory);
   });
   type.def("dead", [](Engine& engine, LoopIo& io, const py::object& factory,
                       const std::optional<std::string>& recipient, std::size_t limit) {
-    return engine.read(
-        io, [=](Queue& queue) { return queue.store().dead(recipient, limit); }, factory);
+    return engine.read(io, [=](Queue& queue) { return queue.store().dead(recipient, limit); }, factory);
   });
   type.def("attempts", [](Engine& engine, LoopIo& io, const std::string& id) {
     return engine.read(io, [=](Queue& queue) { return queue.store().attempts(id); });
@@ -390,20 +385,17 @@ using Class = py::class_<Engine>;
   });
   type.def("attempt_records",
            [](Engine& engine, LoopIo& io, const py::tuple& columns, std::int64_t after, std::size_t limit) {
-             return engine.read(
-                 io, [=](Queue& queue) { return queue.store().attempt_records(after, limit); }, columns);
+             return engine.read(io, [=](Queue& queue) { return queue.store().attempt_records(after, limit); }, columns);
            });
   type.def("peer_records", [](Engine& engine, LoopIo& io, const py::tuple& columns) {
-    return engine.read(
-        io, [](Queue& queue) { return queue.store().peer_records(); }, columns);
+    return engine.read(io, [](Queue& queue) { return queue.store().peer_records(); }, columns);
   });
   type.def("count", [](Engine& engine, LoopIo& io, const py::dict& filter) {
     return engine.read(io, [filter = filter_of(filter)](Queue& queue) { return queue.store().count(filter); });
   });
   type.def("totals", [](Engine& engine, LoopIo& io) { return engine.read(io, read_totals); });
   type.def("stats", [](Engine& engine, LoopIo& io, const py::object& factory) {
-    return engine.read(
-        io, [](Queue& queue) { return queue.store().stats(); }, factory);
+    return engine.read(io, [](Queue& queue) { return queue.store().stats(); }, factory);
   });
 }
 

@@ -176,8 +176,7 @@ std::optional<std::uint32_t> sweep(py::handle object, std::uint32_t from, std::u
         return shared_of(self) != nullptr ? shared_of(self)->table.memory_bytes() : table_of(self).memory_bytes();
       },
       "int: bytes that the bucket table holds, key text included.");
-  def_readonly(
-      "_enforce_window", [](py::handle self) { return table_of(self).rules().enforce_window; }, "bool.");
+  def_readonly("_enforce_window", [](py::handle self) { return table_of(self).rules().enforce_window; }, "bool.");
   def_readonly(
       "max_buckets",
       [](py::handle self) {
@@ -186,7 +185,7 @@ std::optional<std::uint32_t> sweep(py::handle object, std::uint32_t from, std::u
         return max != Limits::kUnlimited ? std::optional(max) : std::nullopt;
       },
       "int or None: maximum number of buckets.");
-  const auto def_counter = [&](const char* name, std::uint64_t Counters::*counter) {
+  const auto def_counter = [&](const char* name, std::uint64_t Counters::* counter) {
     type.attr(name) =
         property(py::cpp_function([counter](py::handle self) { return table_of(self).counters().*counter; }),
                  py::cpp_function(

@@ -310,13 +310,9 @@ void set_vector_clock(EntryTable& table, py::handle clocks) {
 [[gnu::cold]] void bind_clocks(py::class_<EntryTable>& type) {
   type.def("hlc", [](EntryTable& table) { return pair_of(table.core().clock().last()); })
       .def("set_hlc",
-           [](EntryTable& table, std::int64_t ms, std::int64_t counter) {
-             table.core().clock().set({ms, counter});
-           })
-      .def("merge_hlc",
-           [](EntryTable& table, std::int64_t ms, std::int64_t counter) {
-             return pair_of(table.core().clock().merge_v1_2({ms, counter}));
-           })
+           [](EntryTable& table, std::int64_t ms, std::int64_t counter) { table.core().clock().set({ms, counter}); })
+      .def("merge_hlc", [](EntryTable& table, std::int64_t ms,
+                           std::int64_t counter) { return pair_of(table.core().clock().merge_v1_2({ms, counter})); })
       .def("tick", [](EntryTable& table, double now) { return pair_of(table.core().clock().tick(to_us(now) / 1000)); })
       .def("local_version", [](EntryTable& table) { return table.core().local_version(); })
       .def("set_local_version",

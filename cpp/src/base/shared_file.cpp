@@ -18,7 +18,7 @@ Error last_error() { return {Errc::invalid_argument, std::generic_category().mes
 }  // namespace
 
 Result<std::unique_ptr<SharedFile>> SharedFile::map(int fd, const std::string& path, std::size_t content_bytes) {
-  struct stat status {};
+  struct stat status{};
   if (::fstat(fd, &status) != 0) {
     return last_error();
   }

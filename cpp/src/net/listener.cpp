@@ -109,7 +109,7 @@ bool Listener::bind(const Address& at) {
 
 // A killed process leaves its socket file behind. Only connecting shows whether it is stale.
 bool Listener::is_abandoned(const Address& at) const {
-  struct stat status {};
+  struct stat status{};
   const std::string path = file_of(at);
   bool abandoned = false;
   if (!path.empty() && ::lstat(path.c_str(), &status) == 0 && S_ISSOCK(status.st_mode)) {
@@ -121,7 +121,7 @@ bool Listener::is_abandoned(const Address& at) const {
 }
 
 Listener::FileIdentity Listener::identify(const std::string& path) noexcept {
-  struct stat status {};
+  struct stat status{};
   return ::lstat(path.c_str(), &status) == 0 ? FileIdentity{status.st_dev, status.st_ino} : FileIdentity{};
 }
 

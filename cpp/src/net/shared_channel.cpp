@@ -22,7 +22,7 @@ std::unique_ptr<SharedChannel> SharedChannel::create(SystemCalls& calls, FileDes
 }
 
 std::unique_ptr<SharedChannel> SharedChannel::open(const FileDescriptor& memory) {
-  struct stat status {};
+  struct stat status{};
   const bool lasts = platform::is_sealed_against_shrinking(memory.get());
   const bool fits = ::fstat(memory.get(), &status) == 0 && status.st_size == static_cast<off_t>(kBytes);
   return lasts && fits ? map(memory, 1) : nullptr;

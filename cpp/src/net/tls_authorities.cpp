@@ -65,7 +65,7 @@ std::optional<FileVersion> version_of(const std::string& path) {
   // The fields of `stat` with fractions of a second have no portable name.
   std::error_code error;
   const auto written_at = std::filesystem::last_write_time(path, error);
-  struct stat status {};
+  struct stat status{};
   if (error || ::stat(path.c_str(), &status) != 0 || !S_ISREG(status.st_mode)) {
     return std::nullopt;
   }

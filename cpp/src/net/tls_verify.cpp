@@ -31,8 +31,7 @@ std::string date_of(const ASN1_TIME* time) {
 // Certificate text is untrusted: truncate it and replace control characters.
 std::string printable(const unsigned char* bytes, int size) {
   std::string text(reinterpret_cast<const char*>(bytes), static_cast<std::size_t>(std::clamp(size, 0, 100)));
-  std::replace_if(
-      text.begin(), text.end(), [](char c) { return c < ' ' || c > '~'; }, '?');
+  std::replace_if(text.begin(), text.end(), [](char c) { return c < ' ' || c > '~'; }, '?');
   return text;
 }
 

@@ -43,24 +43,24 @@ std::optional<Inode> inode_if_regular(const struct stat& status) {
 }
 
 std::optional<Inode> inode_of(int fd) {
-  struct stat status {};
+  struct stat status{};
   return ::fstat(fd, &status) == 0 ? inode_if_regular(status) : std::nullopt;
 }
 
 std::optional<Inode> inode_of(const char* path) {
-  struct stat status {};
+  struct stat status{};
   return ::stat(path, &status) == 0 ? inode_if_regular(status) : std::nullopt;
 }
 
 bool is_deleted(int fd) {
-  struct stat status {};
+  struct stat status{};
   return ::fstat(fd, &status) == 0 && status.st_nlink == 0;
 }
 
 int access_mode_of(int fd) { return ::fcntl(fd, F_GETFL) & O_ACCMODE; }
 
 struct flock whole_file(decltype(flock::l_type) type) {
-  struct flock range {};
+  struct flock range{};
   range.l_type = type;
   range.l_whence = SEEK_SET;
   return range;

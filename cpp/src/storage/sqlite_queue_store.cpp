@@ -521,10 +521,7 @@ Result<queue::RecipientState> SqliteQueueStore::recipient_state(std::string_view
                        "EXISTS (SELECT 1 FROM peercore_leases WHERE recipient_id = ?1)"
                      : "SELECT EXISTS (SELECT 1 FROM peers WHERE peer_id = ?1 AND status = 'offline'), ?2 = '', 0";
   const auto ran = statement(sql).for_each(
-      [&](Statement& row) {
-        state = {row.integer(0) != 0, row.integer(1) != 0, row.integer(2) != 0};
-      },
-      recipient, now);
+      [&](Statement& row) { state = {row.integer(0) != 0, row.integer(1) != 0, row.integer(2) != 0}; }, recipient, now);
   return ran ? Result<queue::RecipientState>(state) : ran.error();
 }
 
@@ -540,12 +537,9 @@ Result<std::optional<Lease>> SqliteQueueStore::lease(std::int64_t row) {
   if (!extras_.leases) {
     return found;
   }
-  const auto ran = statement("SELECT owner, until FROM peercore_leases WHERE message = ?")
-                       .for_each(
-                           [&](Statement& found_row) {
-                             found = Lease{found_row.text(0), found_row.text(1)};
-                           },
-                           row);
+  const auto ran =
+      statement("SELECT owner, until FROM peercore_leases WHERE message = ?")
+          .for_each([&](Statement& found_row) { found = Lease{found_row.text(0), found_row.text(1)}; }, row);
   return ran ? Result<std::optional<Lease>>(std::move(found)) : ran.error();
 }
 

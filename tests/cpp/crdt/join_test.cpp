@@ -63,10 +63,7 @@ TEST(Join, StampComesFirst) {
 }
 
 TEST(Join, ThenTheSumOfTheClock) {
-  expect_larger(with([](Values& v) {
-                  v.clock = {{"a", 1}, {"b", 2}};
-                }),
-                with([](Values& v) {
+  expect_larger(with([](Values& v) { v.clock = {{"a", 1}, {"b", 2}}; }), with([](Values& v) {
                   v.clock = {{"a", 2}};
                   v.node_id = "node-z";
                 }));
@@ -84,16 +81,12 @@ TEST(Join, ThenTheContentDigest) {
   const std::vector<std::function<void(Values&)>> changes{[](Values& v) { v.entity_id = "agent-2"; },
                                                           [](Values& v) { v.entity_name = "Agent 2"; },
                                                           [](Values& v) { v.endpoint += '/'; },
-                                                          [](Values& v) {
-                                                            v.capabilities = {"code", "review"};
-                                                          },
+                                                          [](Values& v) { v.capabilities = {"code", "review"}; },
                                                           [](Values& v) { v.capabilities = {"reviewcode"}; },
                                                           [](Values& v) { v.registered_at.us += 1; },
                                                           [](Values& v) { v.registered_at.offset_s = 60; },
                                                           [](Values& v) { v.status = Status::tombstone; },
-                                                          [](Values& v) {
-                                                            v.clock = {{"node-b", 1}};
-                                                          }};
+                                                          [](Values& v) { v.clock = {{"node-b", 1}}; }};
   const Entry base = Values().entry();
   for (const auto& change : changes) {
     const Values changed = with(change);

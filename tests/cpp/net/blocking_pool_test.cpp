@@ -121,7 +121,9 @@ class LiveThreads {
 TEST(BlockingPool, NoThreadIsStartedBeforeTheFirstWork) {
   const WithThreads others;
   const std::size_t before = thread_count();
-  { BlockingPool pool; }
+  {
+    BlockingPool pool;
+  }
   BlockingPool pool;
   EXPECT_EQ(thread_count(), before);
   std::promise<void> ran;
@@ -238,7 +240,9 @@ TEST(BlockingPool, WithoutANewThreadWorkWaitsForTheExistingOnes) {
 TEST(BlockingPool, ClosingDoesNotWaitForARunningCallBesideIdleThreads) {
   BlockingPool pool(BlockingPool::kIdleTimeout, kSoon);
   const BlockedCalls blocked(pool, 1);
-  { const BlockedCalls soon_idle(pool, 8); }
+  {
+    const BlockedCalls soon_idle(pool, 8);
+  }
   pool.close();
   EXPECT_FALSE(pool.submit([] {}));
 }

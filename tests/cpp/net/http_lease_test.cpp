@@ -83,7 +83,9 @@ TEST_F(HttpLeaseTest, WhoWaitsGetsNoneThatEndedMeanwhile) {
 }
 
 TEST_F(HttpLeaseTest, TakesAnotherConnectionWhenItsOwnHasGone) {
-  { const FileDescriptor leased = connect(); }
+  {
+    const FileDescriptor leased = connect();
+  }
   loop.run_until([&] { return lease.connection() == nullptr; });
   const FileDescriptor second = connect();
   ask(second, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");

@@ -28,8 +28,7 @@ class TestNode : public Node::Observer {
     start(config);
   }
   TestNode(net::LoopDriver& loop, std::uint8_t seed, const Config& config = {})
-      : TestNode(
-            loop, [&loop](Config& its) { return std::make_unique<SocketTransport>(loop, its); }, seed, config) {}
+      : TestNode(loop, [&loop](Config& its) { return std::make_unique<SocketTransport>(loop, its); }, seed, config) {}
   TestNode(const TestNode&) = delete;
   TestNode& operator=(const TestNode&) = delete;
   virtual ~TestNode() = default;

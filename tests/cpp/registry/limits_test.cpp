@@ -62,18 +62,15 @@ TEST(Limits, WhatFitsExactlyIsAccepted) {
 // What a peer may send is bounded.
 TEST(Limits, RefusesTextsThatAreTooLong) {
   const std::string long_text(101, 'x');
-  const std::function<void(Values&)> changes[] = {[&](Values& values) { values.entity_id = long_text; },
-                                                  [&](Values& values) { values.entity_name = long_text; },
-                                                  [&](Values& values) { values.endpoint = long_text; },
-                                                  [&](Values& values) { values.node_id = long_text; },
-                                                  [&](Values& values) { values.signature = long_text; },
-                                                  [&](Values& values) { values.public_key = long_text; },
-                                                  [&](Values& values) {
-                                                    values.clock = {{long_text, 1}};
-                                                  },
-                                                  [&](Values& values) {
-                                                    values.capabilities = {"a", std::string(11, 'c')};
-                                                  }};
+  const std::function<void(Values&)> changes[] = {
+      [&](Values& values) { values.entity_id = long_text; },
+      [&](Values& values) { values.entity_name = long_text; },
+      [&](Values& values) { values.endpoint = long_text; },
+      [&](Values& values) { values.node_id = long_text; },
+      [&](Values& values) { values.signature = long_text; },
+      [&](Values& values) { values.public_key = long_text; },
+      [&](Values& values) { values.clock = {{long_text, 1}}; },
+      [&](Values& values) { values.capabilities = {"a", std::string(11, 'c')}; }};
   for (const auto& change : changes) {
     EXPECT_EQ(checked(change), Refusal::text_too_long);
   }
@@ -81,9 +78,7 @@ TEST(Limits, RefusesTextsThatAreTooLong) {
 
 TEST(Limits, RefusesListsThatAreTooLong) {
   EXPECT_EQ(checked([](Values& values) { values.capabilities.assign(5, "c"); }), Refusal::too_many_items);
-  EXPECT_EQ(checked([](Values& values) {
-              values.clock = {{"a", 1}, {"b", 1}, {"c", 1}, {"d", 1}};
-            }),
+  EXPECT_EQ(checked([](Values& values) { values.clock = {{"a", 1}, {"b", 1}, {"c", 1}, {"d", 1}}; }),
             Refusal::too_many_items);
 }
 

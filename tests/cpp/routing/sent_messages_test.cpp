@@ -23,7 +23,7 @@ constexpr Seconds kStart{1000.0};
 struct Name {
   std::string text;
   [[nodiscard]] std::uint32_t hash() const {
-    return static_cast<std::uint32_t>(std::hash<std::string>{}(text)&0xffff00ffU);
+    return static_cast<std::uint32_t>(std::hash<std::string>{}(text) & 0xffff00ffU);
   }
   bool operator==(const Name&) const = default;
 };

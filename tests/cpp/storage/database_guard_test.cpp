@@ -51,7 +51,7 @@ class DatabaseGuardTest : public ::testing::Test {
   static bool is_locked(const std::string& path, off_t byte) {
     const pid_t child = ::fork();
     if (child == 0) {
-      struct flock range {};
+      struct flock range{};
       range.l_type = F_WRLCK;
       range.l_start = byte;
       range.l_len = 1;
@@ -128,7 +128,7 @@ TEST_F(DatabaseGuardTest, AWriterNoticesThatItsLockWasTaken) {
   database.rows("BEGIN IMMEDIATE");
   read_the_files();
   const int other_owner = ::open(path_.c_str(), O_RDWR | O_CLOEXEC);
-  struct flock range {};
+  struct flock range{};
   range.l_type = F_WRLCK;
   ASSERT_EQ(::fcntl(other_owner, F_OFD_SETLK, &range), 0);
   EXPECT_FALSE(guard.begin_write());

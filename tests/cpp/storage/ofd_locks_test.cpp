@@ -38,14 +38,14 @@ class OfdLocks : public ::testing::Test {
   }
 
   [[nodiscard]] pid_t lock_owner() const {
-    struct flock range {};
+    struct flock range{};
     range.l_type = F_WRLCK;
     EXPECT_EQ(::fcntl(application_fd_, F_OFD_GETLK, &range), 0);
     return range.l_type == F_UNLCK ? kUnlocked : range.l_pid;
   }
 
   void set_application_lock(decltype(flock::l_type) type) const {
-    struct flock range {};
+    struct flock range{};
     range.l_type = type;
     EXPECT_EQ(::fcntl(application_fd_, F_SETLK, &range), 0);
   }

@@ -309,7 +309,9 @@ TEST_F(QueueEngineTest, DestroyedWithWorkPendingItFinishesIt) {
 }
 
 TEST_F(QueueEngineTest, UnusedItTouchesNothing) {
-  { const EngineClient client(options()); }
+  {
+    const EngineClient client(options());
+  }
   {
     EngineClient client(options());
     client.close();

@@ -56,9 +56,9 @@ class HashIndex {
     const Link former = buckets_[at].head;
     buckets_[at].head = item;
     while (buckets_[at].vacant() == 0) [[unlikely]] {
-        buckets_[at].tags += buckets_[at].one_passed();
-        at = (at + 1) & mask_;
-      }
+      buckets_[at].tags += buckets_[at].one_passed();
+      at = (at + 1) & mask_;
+    }
     buckets_[at].tags |= tag_of(hash) * first_of(buckets_[at].vacant());
     ++size_;
     return former;

@@ -30,7 +30,7 @@ bool preallocate(int fd, std::int64_t bytes) noexcept {
 }
 
 std::int64_t birth_time_ns(int fd) noexcept {
-  struct statx status {};
+  struct statx status{};
   const bool known = ::statx(fd, "", AT_EMPTY_PATH, STATX_BTIME, &status) == 0 && (status.stx_mask & STATX_BTIME) != 0;
   return known ? status.stx_btime.tv_sec * 1'000'000'000 + status.stx_btime.tv_nsec : 0;
 }

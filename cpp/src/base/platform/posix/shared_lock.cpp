@@ -76,7 +76,7 @@ class FileLock final : public SharedLock {
       return Locked::failed;
     }
     const bool is_locked = ::flock(file.get(), LOCK_EX | LOCK_NB) == 0;
-    struct stat status {};
+    struct stat status{};
     if ((!is_locked && errno != EWOULDBLOCK) || ::fstat(file.get(), &status) != 0) {
       return Locked::failed;
     }
@@ -105,7 +105,7 @@ class FileLock final : public SharedLock {
 
   // Only if it still is a descriptor of the mapped file. A daemon closes all descriptors, and reuses their numbers.
   void close_copy(int fd) const noexcept {
-    struct stat now {};
+    struct stat now{};
     if (::fstat(fd, &now) == 0 && now.st_dev == mapped_status_.st_dev && now.st_ino == mapped_status_.st_ino) {
       ::close(fd);
     }
@@ -114,7 +114,7 @@ class FileLock final : public SharedLock {
   HeldFlag& held_;
   int mapped_;                  // on macOS a mapping does not keep the caller's `flock` alive
   std::atomic<int> spare_{-1};  // a copy of it, which makes room for the lock file when descriptors run out
-  struct stat mapped_status_ {};
+  struct stat mapped_status_{};
   std::string path_;
   int locked_fd_ = -1;  // only the holder uses it
 };

@@ -24,7 +24,7 @@ bool is_posix_build() noexcept { return true; }
 clockid_t monotonic_clock() noexcept { return CLOCK_UPTIME_RAW; }
 
 std::int64_t birth_time_ns(int fd) noexcept {
-  struct stat status {};
+  struct stat status{};
   const timespec& birth = status.st_birthtimespec;
   return ::fstat(fd, &status) == 0 ? birth.tv_sec * 1'000'000'000 + birth.tv_nsec : 0;
 }
