@@ -1,4 +1,4 @@
-cmake_minimum_required(VERSION 3.25)
+cmake_minimum_required(VERSION 4.4)
 
 # pyproject.toml holds the one version number; everything else reads it from there.
 file(STRINGS "${CMAKE_CURRENT_SOURCE_DIR}/pyproject.toml" version_line REGEX "^version *= *\"")
@@ -20,7 +20,6 @@ include(Compiler)
 include(Options)
 include(Homebrew)
 include(Dependencies)
-include(Unity)
 
 include(MemoryLimit)
 available_memory(memory /)

@@ -1,7 +1,7 @@
 # The everyday targets. `make help` lists the others too, which are in .ci/make. Longer recipes are scripts in .ci.
 # Everything generated lands in build/, and a second run does only what has changed.
 #
-#   make PYTHON=python3.12 test    another interpreter (the virtual environment is made anew when it changes)
+#   make PYTHON=python3.15 test    another interpreter (the virtual environment is made anew when it changes)
 #   make BASE=HEAD~3 test-changed  what to compare with, instead of origin/main
 #   make PYTEST_ARGS="-k overlay" test
 

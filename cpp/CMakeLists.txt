@@ -10,7 +10,8 @@ function(add_component name)
   list(FILTER sources EXCLUDE REGEX "/platform/${other_platform}/")
   add_library(peercore_${name} STATIC ${sources})
   target_include_directories(peercore_${name} PRIVATE src)
-  unity_group(peercore_${name} ${name} ${sources})  # so private names must differ within a component
+  # All sources are compiled as one, so private names must differ within a component.
+  set_target_properties(peercore_${name} PROPERTIES UNITY_BUILD ${PEERCORE_UNITY} UNITY_BUILD_BATCH_SIZE 0)
 endfunction()
 
 add_component(base)

@@ -24,7 +24,7 @@ if(PEERCORE_TESTS)
       list(FILTER sources EXCLUDE REGEX "/(doorbell|local_stream|shared_channel)_test")
     endif()
     add_executable(${component}_tests ${sources})
-    unity_batches(${component}_tests 12)
+    set_target_properties(${component}_tests PROPERTIES UNITY_BUILD ${PEERCORE_UNITY} UNITY_BUILD_BATCH_SIZE 12)
     target_include_directories(${component}_tests PRIVATE cpp)
     target_link_libraries(
       ${component}_tests PRIVATE peercore_${component} peercore_flags peercore_test_flags GTest::gmock

@@ -1,13 +1,12 @@
 # The variables and functions that the Makefile and the files of this folder share.
 
 PYTHON ?= python3
-# The default version of Debian 12, or of Debian 13.
-export CLANG ?= $(if $(filter 13.%,$(file </etc/debian_version)),19,14)
+export CLANG ?= 22
 export JOBS ?= $(shell nproc)
 FUZZ_S ?= 60
 SOAK_S ?= 1800
 DEMO_ACTS ?= switch team
-PLATFORMS ?= oldest newest wheel wheel-speed servers slim debian-13
+PLATFORMS ?= wheel wheel-speed servers slim debian-13
 
 # The Python tests of each folder of bindings: those of the same name, unless others are given here. The parity tests and
 # those of whole programs are left out, because the tests of the components make the same native calls in more ways.
@@ -23,8 +22,9 @@ export SANITIZED ?= $(NATIVE_TESTS)
 RELEASES := $(shell cut -d ' ' -f 1 .ci/releases)
 LAST_RELEASE := build/released/$(lastword $(RELEASES))
 
-export DEBIAN_BUILD := g++ cmake ninja-build ccache python3-dev python3-venv libsqlite3-dev libssl-dev libasio-dev \
-  libzstd-dev zlib1g-dev libsodium-dev libgtest-dev libgmock-dev
+# Debian's compiler, CMake and Python are too old, so those come from the PATH.
+export DEBIAN_BUILD := ninja-build ccache libsqlite3-dev libssl-dev libasio-dev libzstd-dev zlib1g-dev libsodium-dev \
+  libgtest-dev libgmock-dev
 DEBIAN_TEST := nginx-light redis-server postgresql pgbouncer nats-server mosquitto rabbitmq-server \
   miniupnpd-nftables iproute2 nftables coturn tinyproxy-bin squid
 DEBIAN_BENCH := libbenchmark-dev wrk serf

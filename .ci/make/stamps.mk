@@ -19,17 +19,18 @@ prepare-ci: deps-check
 	@touch $(addprefix $(STAMPS)/extra-,test examples,typecheck lint docs dist demo,mcp)
 
 $(STAMPS)/tools: FORCE
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15))' \
+	  || { echo "peercore needs Python 3.15, and $(PYTHON) is not that. Name it: make PYTHON=python3.15"; exit 1; }
 	@$(PYTHON) -c 'import sys; print(sys.base_prefix, sys.version, sys.argv[1:])' $(BUILD_TOOLS) | { $(keep); }
 
-# pip has --only-deps since 26.2.
 $(STAMPS)/venv: $(STAMPS)/tools | deps-build
 	$(call step,Virtual environment $(VENV))
 	@rm -rf $(VENV) build/*/venv build/released
 	$(PYTHON) -m venv $(VENV)
-	$(VENV_PYTHON) -m pip install -q "pip>=26.2" $(BUILD_TOOLS)
+	$(VENV_PYTHON) -m pip install -q "pip>=26.3.1" $(BUILD_TOOLS)
 	@touch $@
 
-# With build isolation: some packages come as source and need setuptools, which an environment lacks from Python 3.12 on.
+# With build isolation: some packages come as source and need setuptools, which an environment lacks.
 # pip takes no lock of its own, and under `make -j` two extras would write the packages that they share at once.
 # Most modules of these packages are never imported, so none is compiled ahead.
 $(STAMPS)/extra-%: pyproject.toml $(STAMPS)/venv
@@ -99,9 +100,12 @@ build/outside/installed: tests/outside/package.json
 	@touch $@
 
 # py-libp2p pins other versions than the tests have.
-$(STAMPS)/libp2p-venv: docs/examples/libp2p/pyproject.toml $(STAMPS)/venv | test-package
+$(STAMPS)/libp2p-venv: $(addprefix docs/examples/libp2p/,pyproject.toml build-constraints.txt) $(STAMPS)/venv | test-package
 	$(call step,The plug-in for libp2p)
 	@.ci/venv-on-top build/libp2p/venv
+	@.ci/install-debian libffi-dev libgmp-dev libsecp256k1-dev pkg-config
+	COINCURVE_IGNORE_SYSTEM_LIB=OFF CMAKE_ARGS=-DVENDORED_LIBRARY_PKG_CONFIG_VERSION=0.2 \
+	  build/libp2p/venv/bin/python -m pip install -q --build-constraint $(<D)/build-constraints.txt coincurve==21.0.0
 	build/libp2p/venv/bin/python -m pip install -q --no-warn-conflicts -e $(<D)
 	@touch $@
 

@@ -1,7 +1,7 @@
 # The parts of `test` and `test-integration`, and the test targets that are too long for every change.
 #
 #   make SOAK_S=600 soak    seconds of the services and of a mesh under load and faults
-#   make PLATFORMS="oldest newest" test-platforms
+#   make PLATFORMS="wheel servers" test-platforms
 
 test-changed-cpp: cpp-tests
 	$(call step,C++ tests without the slow ones)
@@ -39,7 +39,7 @@ test-outside: $(STAMPS)/extra-examples,typecheck
 	$(call step,Tests of the plug-in for libp2p)
 	build/libp2p/venv/bin/python -m pytest $(call marked,libp2p) -m libp2p $(PYTEST_ARGS)
 
-test-platforms: deps-build  ## other toolchains, distributions and servers, and the manylinux wheel; needs root
+test-platforms: deps-build  ## other distributions and servers, and the manylinux wheel; needs root
 	@for platform in $(PLATFORMS); do tests/platforms/$$platform; done
 
 # What only some of the scripts need.

@@ -5,9 +5,6 @@ require_pybind11()
 # The sources that use pybind11 are the module's own. Those that use only CPython's API compile quickly, and share many
 # private names, so they are a library with a lighter precompiled header and without groups.
 file(GLOB_RECURSE sources RELATIVE "${CMAKE_CURRENT_SOURCE_DIR}" CONFIGURE_DEPENDS *.cpp)
-if(APPLE)
-  list(REMOVE_ITEM sources base/gil.cpp)  # macOS ends a thread without unwinding its stack
-endif()
 foreach(source IN LISTS sources)
   file(STRINGS "${source}" uses_pybind11 REGEX "py::|pybind11::" LIMIT_COUNT 1)
   if(uses_pybind11)
@@ -23,8 +20,6 @@ target_link_libraries(
   c_api_bindings PUBLIC peercore_ratelimit peercore_storage peercore_crypto peercore_registry peercore_pool
                         peercore_routing peercore_wire peercore_net peercore_node peercore_onion peercore_dht
                         peercore_members peercore_spaces peercore_outbox peercore_flags OpenSSL::SSL pybind11::module)
-# Here and not in a header: whichever include reaches Python.h first, pybind11's too, has to find it defined.
-target_compile_definitions(c_api_bindings PUBLIC PY_SSIZE_T_CLEAN)
 target_precompile_headers(
   c_api_bindings PUBLIC <Python.h> <algorithm> <array> <chrono> <deque> <functional> <map> <memory> <mutex> <optional>
                         <span> <string> <string_view> <unordered_map> <utility> <variant> <vector>)
@@ -38,22 +33,26 @@ elseif(CMAKE_BUILD_TYPE STREQUAL "Development")
   target_compile_options(_core PRIVATE -O0)  # these units take the longest to compile, and hold no hot loop
 endif()
 # pybind11 puts 100 KB of code of its own into every unit, so several folders are compiled as one.
+set_target_properties(_core PROPERTIES UNITY_BUILD ${PEERCORE_UNITY} UNITY_BUILD_MODE GROUP)
+set_source_files_properties(${pybind11_sources} PROPERTIES UNITY_GROUP others)
 foreach(folders "pool|wire|crypto" "queue|ratelimit" "registry|routing" "node|onion" outbox)
   set(group ${pybind11_sources})
   list(FILTER group INCLUDE REGEX "^(${folders})/")
-  list(REMOVE_ITEM pybind11_sources ${group})
   string(REPLACE "|" "_" name "${folders}")
-  unity_group(_core ${name} ${group})
+  set_source_files_properties(${group} PROPERTIES UNITY_GROUP ${name})
 endforeach()
-unity_group(_core others ${pybind11_sources})
-# Which function, and why: gil.cpp.
-if(Python_VERSION VERSION_LESS 3.14 AND NOT APPLE)
-  target_link_options(_core PRIVATE -Wl,--wrap=__gxx_personality_v0)
-endif()
 if(APPLE)
   # asio exports its symbols, which the loader would merge with those of another extension's version of it.
   target_link_options(
     _core PRIVATE LINKER:-exported_symbol,_PyInit__core LINKER:-exported_symbol,_peercore_set_sodium_random)
+elseif(NOT PEERCORE_SANITIZE)
+  # The compiler is often newer than the system's libstdc++, or than the one that Python or another extension has
+  # loaded. So the module has a private copy. Fedora packages the archive separately, and its compiler needs none.
+  include(CheckLinkerFlag)
+  check_linker_flag(CXX -static-libstdc++ PEERCORE_HAS_STATIC_LIBSTDCXX)
+  if(PEERCORE_HAS_STATIC_LIBSTDCXX OR PEERCORE_PORTABLE)
+    target_link_options(_core PRIVATE -static-libstdc++ LINKER:--exclude-libs,libstdc++.a,--gc-sections)
+  endif()
 endif()
 target_compile_definitions(
   _core PRIVATE PEERCORE_VERSION="${PROJECT_VERSION}" PEERCORE_BUILD_TYPE="${CMAKE_BUILD_TYPE}"

@@ -8,19 +8,22 @@ else()
 endif()
 find_program(compiler_path NAMES ${compiler_names} NO_CACHE)
 
+# Distributions often have an older compiler, so no package is suggested.
+set(compiler_advice "To get one, see ${PROJECT_SOURCE_DIR}/docs/services/install.md#the-toolchain")
+
 if(CMAKE_CXX_COMPILER OR compiler_path OR EXISTS "$ENV{CXX}")
   enable_language(CXX)
 else()
   list(JOIN compiler_names ", " compiler_names)
-  note_unmet("a C++ compiler was not found (looked for ${compiler_names})" APT g++ DNF gcc-c++)
+  note_unmet("a C++ compiler was not found (looked for ${compiler_names}): GCC 16 is required. ${compiler_advice}")
 endif()
 
-if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 11)
-  note_unmet("GCC ${CMAKE_CXX_COMPILER_VERSION} is too old: 11 or later is required" APT g++ DNF gcc-c++)
-elseif(CMAKE_CXX_COMPILER_ID STREQUAL "Clang" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 14)
-  note_unmet("Clang ${CMAKE_CXX_COMPILER_VERSION} is too old: 14 or later is required" APT clang DNF clang)
-elseif(CMAKE_CXX_COMPILER_ID STREQUAL "AppleClang" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 16)
-  note_unmet("Apple Clang ${CMAKE_CXX_COMPILER_VERSION} is too old: the Command Line Tools 16 or later are required")
+if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 16)
+  note_unmet("GCC ${CMAKE_CXX_COMPILER_VERSION} is too old: 16 or later is required. ${compiler_advice}")
+elseif(CMAKE_CXX_COMPILER_ID STREQUAL "Clang" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 22)
+  note_unmet("Clang ${CMAKE_CXX_COMPILER_VERSION} is too old: 22 or later is required. ${compiler_advice}")
+elseif(CMAKE_CXX_COMPILER_ID STREQUAL "AppleClang" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 21)
+  note_unmet("Apple Clang ${CMAKE_CXX_COMPILER_VERSION} is too old: the Command Line Tools 26.4 or later are required")
 endif()
 
 # The compiler is asked, because it chooses the deployment target itself if none is set. tests/macos builds for 14.

@@ -21,17 +21,14 @@ if(SQLite3_LIBRARY MATCHES "\\.tbd$")
   unset(SQLite3_LIBRARY CACHE)  # so that the next attempt searches again
   unset(SQLite3_INCLUDE_DIR CACHE)
 endif()
-# Older versions of CMake have only the name that newer ones deprecate.
-if(TARGET SQLite::SQLite3 AND NOT TARGET SQLite3::SQLite3)
-  add_library(SQLite3::SQLite3 ALIAS SQLite::SQLite3)
-endif()
 
 require_package(sodium MINIMUM 1.0.18 APT libsodium-dev DNF libsodium-devel BREW libsodium MODULE)
 require_package(asio APT libasio-dev DNF asio-devel BREW asio MODULE)
 
 if(PEERCORE_PYTHON)
   set(Python_FIND_UNVERSIONED_NAMES FIRST)  # the `python3` of the PATH, not the newest one
-  require_package(Python APT python3-dev DNF python3-devel BREW python 3.10 COMPONENTS Interpreter Development.Module)
+  require_package(Python MINIMUM 3.15 APT python3.15-dev DNF python3.15-devel BREW python@3.15
+                  COMPONENTS Interpreter Development.Module)
 endif()
 if(PEERCORE_TESTS)
   require_package(GTest APT "libgtest-dev libgmock-dev" DNF "gtest-devel gmock-devel" BREW googletest)

@@ -60,9 +60,6 @@ function(limit_jobs_by_memory memory)
   # GCC's link-time optimization starts its own process for every core.
   cmake_host_system_information(RESULT cores QUERY NUMBER_OF_LOGICAL_CORES)
   if(CMAKE_INTERPROCEDURAL_OPTIMIZATION AND CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND jobs LESS cores)
-    # Older versions of GCC let -flto=auto, even that of an object file, override the number.
-    string(REPLACE -flto=auto -flto ipo_options "${CMAKE_CXX_COMPILE_OPTIONS_IPO}")
-    set(CMAKE_CXX_COMPILE_OPTIONS_IPO "${ipo_options}" PARENT_SCOPE)
     add_link_options(-flto=${jobs})
   endif()
 endfunction()

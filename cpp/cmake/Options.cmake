@@ -35,7 +35,7 @@ if(CMAKE_BUILD_TYPE STREQUAL "Development")
   set(CMAKE_INTERPROCEDURAL_OPTIMIZATION OFF)  # if this is unset, pybind11 enables link-time optimization
 endif()
 
-set(CMAKE_CXX_STANDARD 20)
+set(CMAKE_CXX_STANDARD 23)
 set(CMAKE_CXX_STANDARD_REQUIRED ON)
 set(CMAKE_CXX_EXTENSIONS OFF)
 set(CMAKE_CXX_SCAN_FOR_MODULES OFF)  # there are none, and the scan defeats the compiler cache
@@ -43,6 +43,7 @@ set(CMAKE_POSITION_INDEPENDENT_CODE ON)
 set(CMAKE_CXX_VISIBILITY_PRESET hidden)
 set(CMAKE_VISIBILITY_INLINES_HIDDEN ON)
 set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
+set(CMAKE_UNITY_BUILD_RELOCATABLE ON)  # so that the compiler cache also serves a clone in another folder
 
 find_program(CCACHE ccache)
 if(CCACHE AND NOT CMAKE_CXX_COMPILER_LAUNCHER)
@@ -67,11 +68,6 @@ if(NOT CMAKE_SYSTEM_PROCESSOR STREQUAL "x86_64")
 endif()
 if(CMAKE_CXX_COMPILER_ID MATCHES "Clang")
   target_compile_options(peercore_flags INTERFACE -Wthread-safety)
-endif()
-if(CMAKE_CXX_COMPILER_ID STREQUAL "GNU" AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 13)
-  # GCC 12 takes joined std::strings for copies that overlap, or for endless ones with precompiled headers:
-  # https://gcc.gnu.org/bugzilla/show_bug.cgi?id=105651
-  target_compile_options(peercore_flags INTERFACE -Wno-restrict -Wno-stringop-overflow -Wno-array-bounds)
 endif()
 if(PEERCORE_WERROR)
   target_compile_options(peercore_flags INTERFACE -Werror)

@@ -47,10 +47,10 @@ function(fail_if_unmet)
   get_property(brew GLOBAL PROPERTY PEERCORE_UNMET_BREW)
   # CMake does not wrap indented lines, so the commands can be copied.
   set(advice "")
-  if(NOT APPLE)
+  if(NOT APPLE AND apt)
     string(APPEND advice "On Debian or Ubuntu:\n  apt-get update\n  apt-get install${apt}\n"
                          "On Fedora, or on RHEL with the EPEL and CRB repositories:\n  dnf install${dnf}\n")
-  elseif(brew)
+  elseif(APPLE AND brew)
     string(APPEND advice "With Homebrew:\n  brew install${brew}\n")
   endif()
   message(FATAL_ERROR

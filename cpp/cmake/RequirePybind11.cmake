@@ -38,8 +38,8 @@ macro(require_pybind11)
     find_package(pybind11 3.1...<4 CONFIG QUIET)
   endif()
   if(NOT pybind11_FOUND)
-    message(FATAL_ERROR "${PYBIND11_REQUIREMENT} was not found for ${Python_EXECUTABLE} and could not be fetched (that "
-                        "needs Debian's python3-venv). Install it: pip install '${PYBIND11_REQUIREMENT}', "
+    message(FATAL_ERROR "${PYBIND11_REQUIREMENT} was not found for ${Python_EXECUTABLE} and could not be fetched. "
+                        "Install it: pip install '${PYBIND11_REQUIREMENT}', "
                         "or build without the extension: -DPEERCORE_PYTHON=OFF")
   endif()
 endmacro()

@@ -20,7 +20,7 @@ gtest_discover_tests(link_sim TEST_PREFIX "sim." NO_PRETTY_VALUES DISCOVERY_TIME
 # Real nodes on an in-memory network; 8 seeds a test, with PEERCORE_SOAK 500.
 add_executable(node_sim node_network.cpp node_cluster_test.cpp node_peers_test.cpp node_addresses_test.cpp
                         node_shared_key_test.cpp)
-unity_batches(node_sim 3)
+set_target_properties(node_sim PROPERTIES UNITY_BUILD ${PEERCORE_UNITY} UNITY_BUILD_BATCH_SIZE 3)
 target_include_directories(node_sim PRIVATE "${PROJECT_SOURCE_DIR}/tests" "${PROJECT_SOURCE_DIR}/tests/cpp")
 target_link_libraries(node_sim PRIVATE peercore_node peercore_flags peercore_test_flags GTest::gmock GTest::gtest_main)
 gtest_discover_tests(node_sim TEST_PREFIX "sim." NO_PRETTY_VALUES DISCOVERY_TIMEOUT 60)

@@ -84,7 +84,7 @@ CHANGES = {
     "compiler flags": lambda clone: clone.environment.update(CXXFLAGS="-O0"),
     "sanitizer options": lambda clone: clone.environment.update(ASAN_OPTIONS="detect_leaks=0"),
     "variable of the Makefile": lambda clone: clone.environment.update(FUZZ_S="1"),
-    "compiler": lambda clone: clone.tool("clang++-14", "another"),
+    "compiler": lambda clone: clone.tool("clang++-22", "another"),
     "cmake": lambda clone: clone.tool("cmake", "another"),
     "library": lambda clone: clone.tool("dpkg-query", "echo libssl3 3.0.2"),
     "no list of libraries": lambda clone: clone.tool("dpkg-query", "exit 1"),
@@ -164,7 +164,7 @@ def test_nothing_is_skipped_where_git_lists_no_sources(clone, spoil):
 
 
 def test_a_clone_without_a_release_s_commit_is_told_how_to_get_it(clone):
-    done = clone.run(".ci/build-release", "0.12.0")
+    done = clone.run(".ci/build-release", "0.13.0")
     assert (done.returncode, "git fetch --unshallow" in done.stdout) == (1, True)
 
 
@@ -175,11 +175,14 @@ def test_a_cache_that_cannot_be_written_fails_nothing(clone):
 
 
 def test_a_signal_to_the_run_ends_its_stage(clone):
-    clone.tool("make", "echo $$; exec sleep 200")
+    os.mkfifo(clone.folder / "pipe")  # the stage is its only writer, so end-of-file means that the stage has ended
+    stage = os.open(clone.folder / "pipe", os.O_RDONLY | os.O_NONBLOCK)
+    clone.tool("make", "exec 3>../pipe; echo started; exec sleep 200")
     with subprocess.Popen([".ci/run"], cwd=clone.root, env=clone.environment, stdout=subprocess.PIPE, text=True) as run:
-        stage = os.pidfd_open(int(next(line for line in run.stdout if line.strip().isdigit())))
+        next(line for line in run.stdout if line == "started\n")
         run.terminate()
         assert select.select([stage], [], [], 60)[0]
+        assert os.read(stage, 1) == b""
         os.close(stage)
         run.stdout.read()
     assert run.returncode == 130
@@ -204,7 +207,8 @@ def test_a_pass_is_not_recorded_if_a_source_changed_meanwhile(clone):
 
 
 def test_the_extension_is_linked_again_only_for_other_inputs(clone):
-    clone.tool("linker", f'{CHECK}; cat build/a.o >"$3"')
+    clone.tool("linker", f'[ "$1" != --version ] || exec cat ../version; {CHECK}; cat build/a.o >"$3"')
+    clone.write("../version", "16.1")
     clone.write("build/a.o", "first")
 
     def link(*flags):
@@ -219,8 +223,10 @@ def test_the_extension_is_linked_again_only_for_other_inputs(clone):
     assert link("-O0") == ("first", 2)
     clone.write("build/a.o", " and second")
     assert link() == ("first and second", 3)
-    clone.tool("dpkg-query", "echo gcc 13")
+    clone.tool("dpkg-query", "echo libc6 2.41")
     assert link() == ("first and second", 4)
+    clone.write("../version", ".1")
+    assert link() == ("first and second", 5)
     for entry in (clone.folder / "cache/links").iterdir():
         entry.write_bytes(b"")
-    assert link() == link() == ("first and second", 5)
+    assert link() == link() == ("first and second", 6)

@@ -63,6 +63,16 @@ def test_without_a_compiler_the_error_names_the_packages_of_the_dockerfile(tmp_p
     assert " ".join(sorted(packages)) in (ROOT / "docs/services/install.md").read_text()
 
 
+@pytest.mark.integration
+def test_an_old_compiler_gets_one_message_that_suggests_no_package(tmp_path):
+    result = configure(tmp_path, CXX="g++", CXXFLAGS="-U__GNUC__ -D__GNUC__=14")
+
+    assert result.stderr.count("CMake Error") == 1
+    assert re.search(r"GCC 14\.[\d.]+ is too old: 16 or later is required", result.stderr)
+    assert "install.md#the-toolchain" in result.stderr
+    assert "apt-get" not in result.stderr
+
+
 APPLE_SDK = {
     "sdk/include/zlib.h": "",
     "sdk/lib/libz.tbd": "",
@@ -196,7 +206,7 @@ def test_libsodium_is_static_if_its_archive_can_be_part_of_a_module(tmp_path, fl
 )
 def test_compiler_jobs_are_limited_by_memory(tmp_path, cgroup, limits, jobs):
     project = f"""
-        cmake_minimum_required(VERSION 3.25)
+        cmake_minimum_required(VERSION 4.4)
         project(limited NONE)
         include("{ROOT}/cpp/cmake/MemoryLimit.cmake")
         available_memory(memory "{tmp_path}")
@@ -225,7 +235,7 @@ def test_every_compiler_runs_in_the_limited_pool(tmp_path):
 @pytest.mark.skipif(os.cpu_count() == 1, reason="one core needs no limit")
 def test_link_time_optimization_is_limited_by_memory(tmp_path):
     project = f"""
-        cmake_minimum_required(VERSION 3.25)
+        cmake_minimum_required(VERSION 4.4)
         project(limited CXX)
         set(CMAKE_INTERPROCEDURAL_OPTIMIZATION ON)
         include("{ROOT}/cpp/cmake/MemoryLimit.cmake")
