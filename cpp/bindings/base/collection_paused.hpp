@@ -4,8 +4,8 @@
 
 namespace peercore::bindings {
 
-/// Keeps the garbage collector off for its lifetime. Any allocation may start a collection, whose finalizers run Python
-/// code: that could enter the caller again, or let another thread in.
+/// Keeps the garbage collector off for its lifetime. Any Python code may start a collection, whose finalizers are the
+/// application's code: they could enter the caller again.
 class CollectionPaused {
  public:
   CollectionPaused() noexcept : was_enabled_(PyGC_Disable() != 0) {}

@@ -111,19 +111,19 @@ PySendResult fetch_result(PyObject** result) {
   if (PyErr_ExceptionMatches(PyExc_StopIteration) == 0) {
     return PYGEN_ERROR;
   }
-  const Ref stop = fetch_exception();
+  const Ref stop = take_exception();
   *result = Py_XNewRef(stop_iteration_value(stop.get()));
   return PYGEN_RETURN;
 }
 
 // Makes the StopIteration that is set the cause of a RuntimeError, as CPython does when one leaves a coroutine.
 void wrap_stop_iteration() {
-  const Ref stop = fetch_exception();
+  const Ref stop = take_exception();
   Ref error = Ref::steal(PyObject_CallFunction(PyExc_RuntimeError, "s", "coroutine raised StopIteration"));
   if (error) {
     PyException_SetCause(error.get(), Py_NewRef(stop.get()));
     PyException_SetContext(error.get(), Py_NewRef(stop.get()));
-    PyErr_Restore(Py_NewRef(PyExc_RuntimeError), error.release(), nullptr);
+    PyErr_SetRaisedException(error.release());
   }
 }
 
@@ -178,11 +178,7 @@ PyObject* get_frame(PyObject* object, void* /*unused*/) {
   if (self->state == State::done) {
     return Py_NewRef(Py_None);
   }
-  PyFrameObject* frame = new_frame(self);
-  if (frame != nullptr) {
-    detach_frame(frame, self->state != State::created);
-  }
-  return reinterpret_cast<PyObject*>(frame);
+  return reinterpret_cast<PyObject*>(new_frame(self));
 }
 
 // inspect.iscoroutine, and so every framework that uses it, asks isinstance(x, types.CoroutineType).
@@ -379,11 +375,9 @@ PyObject* coroutine_next(PyObject* object) {
 
 // A method that an iterator need not have to be awaited. Nothing, with no error set, if it is missing.
 Ref optional_method(PyObject* iterator, const char* name) {
-  Ref found = Ref::steal(PyObject_GetAttrString(iterator, name));
-  if (!found && PyErr_ExceptionMatches(PyExc_AttributeError) != 0) {
-    PyErr_Clear();
-  }
-  return found;
+  PyObject* found = nullptr;
+  PyObject_GetOptionalAttrString(iterator, name, &found);
+  return Ref::steal(found);
 }
 
 PyObject* throw_into_inner(Coroutine* self, PyObject* const* args, Py_ssize_t count) {

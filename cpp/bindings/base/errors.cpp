@@ -111,13 +111,4 @@ std::nullptr_t raise(const Error& error) {
   return nullptr;
 }
 
-Ref take_exception() {
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
-  PyErr_NormalizeException(&type, &value, &traceback);
-  Py_XDECREF(type);
-  Py_XDECREF(traceback);
-  return Ref::steal(value);
-}
-
 }  // namespace peercore::bindings

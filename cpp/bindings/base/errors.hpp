@@ -11,9 +11,6 @@ namespace peercore::bindings {
 /// Sets the Python exception that stands for `error` and returns null, to be returned in turn.
 std::nullptr_t raise(const Error& error);
 
-/// The exception that is set, as an object without its traceback. Clears it.
-[[nodiscard]] Ref take_exception();
-
 /// The Python exception class for a core error (borrowed).
 [[nodiscard]] PyObject* exception_class(Errc code) noexcept;
 

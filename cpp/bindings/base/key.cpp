@@ -25,7 +25,8 @@ std::uint64_t number_in(const KeyView& key) noexcept {
 
 bool KeyRing::resolve_known(PyObject* key, KeyView& out) {
   if (is_text(key)) {
-    return text_view(key, out);
+    out = text_view(key);
+    return true;
   }
   std::uint64_t number = 0;
   if (!number_of(key, false, number)) {

@@ -53,7 +53,7 @@ class KeyRing {
   [[nodiscard]] static bool is_text(PyObject* key) noexcept;
 
  private:
-  [[nodiscard]] static bool text_view(PyObject* key, KeyView& out);
+  [[nodiscard]] static KeyView text_view(PyObject* key);
   [[nodiscard]] bool number_of(PyObject* key, bool add, std::uint64_t& number);
   void object_view(std::uint64_t number, KeyView& out) noexcept;
   void drop_leaving();
@@ -78,24 +78,21 @@ inline bool KeyRing::is_text(PyObject* key) noexcept {
                                        Py_TYPE(key)->tp_richcompare == PyUnicode_Type.tp_richcompare);
 }
 
-inline bool KeyRing::text_view(PyObject* key, KeyView& out) {
-  if (!make_str_ready(key)) {
-    return false;
-  }
+inline KeyView KeyRing::text_view(PyObject* key) {
   Py_hash_t hash = cached_str_hash(key);
   if (hash == -1) {
     hash = PyObject_Hash(key);
   }
   const auto width = static_cast<std::uint8_t>(PyUnicode_KIND(key));
-  out = {{static_cast<const char*>(PyUnicode_DATA(key)), static_cast<std::size_t>(PyUnicode_GET_LENGTH(key)) * width},
-         static_cast<std::uint64_t>(hash),
-         width};
-  return true;
+  return {{static_cast<const char*>(PyUnicode_DATA(key)), static_cast<std::size_t>(PyUnicode_GET_LENGTH(key)) * width},
+          static_cast<std::uint64_t>(hash),
+          width};
 }
 
 inline bool KeyRing::resolve(PyObject* key, KeyView& out) {
   if (is_text(key)) [[likely]] {
-    return text_view(key, out);
+    out = text_view(key);
+    return true;
   }
   std::uint64_t number = 0;
   if (!number_of(key, true, number)) {

@@ -163,16 +163,12 @@ bool LoopIo::clients_have_events() const noexcept {
 }
 
 bool LoopIo::has_loop() const noexcept {
-#if PY_VERSION_HEX >= 0x030D0000
   PyObject* found = nullptr;
   return weak_loop_ && PyWeakref_GetRef(weak_loop_.get(), &found) == 1 && Ref::steal(found);
-#else
-  return weak_loop_ && PyWeakref_GET_OBJECT(weak_loop_.get()) != Py_None;
-#endif
 }
 
 bool LoopIo::is_running() const noexcept {
-  if (state_ == State::batch && on_own_thread()) [[likely]] {  // asking asyncio costs a system call up to CPython 3.11
+  if (state_ == State::batch && on_own_thread()) [[likely]] {  // saves a call into asyncio
     return true;
   }
   const Ref loop = running_loop();

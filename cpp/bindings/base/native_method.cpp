@@ -239,7 +239,7 @@ std::vector<KnownOperation>& operations() {
 }
 
 bool register_native_method(PyObject* module) {
-  // CPython 3.11 specialises calls of immutable descriptors only.
+  // CPython specialises calls of immutable descriptors only.
   return add_type<NativeMethod>(
       module, {.name = "peercore._core.NativeMethod",
                .flags = Py_TPFLAGS_HAVE_VECTORCALL | Py_TPFLAGS_METHOD_DESCRIPTOR | Py_TPFLAGS_IMMUTABLETYPE,

@@ -10,7 +10,7 @@
 //   void clear()                breaks a cycle, in place of `clear_references`
 //   void destroy()              frees its C++ state, before the fields are released
 //
-// Any allocation may start a collection, and `init` may fail, so `traverse` and `destroy` must accept null fields.
+// A collection may start during `init`, which may also fail, so `traverse` and `destroy` must accept null fields.
 #pragma once
 
 #include <Python.h>
@@ -49,12 +49,6 @@ PyObject* new_object(PyTypeObject* type, PyObject* /*args*/, PyObject* /*kwargs*
   bool ok = self != nullptr;
   if constexpr (requires { self->init(); }) {
     ok = ok && self->init();
-  }
-  if constexpr (PY_VERSION_HEX < 0x030C0000 && requires { self->dict; }) {
-    if (ok) {
-      self->dict = PyDict_New();  // CPython 3.11 specialises method calls only on objects that have their dict
-      ok = self->dict != nullptr;
-    }
   }
   return ok ? object.release() : nullptr;
 }

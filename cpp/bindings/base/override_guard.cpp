@@ -8,7 +8,6 @@ bool OverrideGuard::watch(PyObject* owner, std::initializer_list<const char*> na
   PEERCORE_ASSERT(names.size() <= kMaxNames);
   count_ = 0;
   known_type_ = nullptr;
-  known_dict_ = kNoDict;
   for (const char* text : names) {
     Ref name = Ref::steal(PyUnicode_InternFromString(text));
     PyObject* original = name ? lookup_in_type(reinterpret_cast<PyTypeObject*>(owner), name.get()) : nullptr;
@@ -35,14 +34,12 @@ bool OverrideGuard::watch(PyObject* owner, std::initializer_list<const char*> na
 }
 
 [[gnu::noinline]] bool OverrideGuard::instance_is_pristine(PyObject* dict) {
-  const std::uint64_t version = dict_version_tag(dict);
   for (std::size_t i = 0; i < count_; ++i) {
     if (PyDict_GetItemWithError(dict, names_[i]) != nullptr) {
       return false;
     }
     PyErr_Clear();
   }
-  known_dict_ = version != 0 ? version : kNoDict;
   return true;
 }
 

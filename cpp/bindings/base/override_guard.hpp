@@ -1,7 +1,7 @@
 #pragma once
 
 #include <array>
-#include <cstdint>
+#include <cstddef>
 
 #include "base/python_api.hpp"
 
@@ -25,8 +25,6 @@ class OverrideGuard {
   [[nodiscard]] bool pristine(PyTypeObject* type, PyObject* dict);
 
  private:
-  static constexpr std::uint64_t kNoDict = UINT64_MAX;
-
   [[nodiscard]] bool type_is_pristine(PyTypeObject* type);
   [[nodiscard]] bool instance_is_pristine(PyObject* dict);
 
@@ -36,7 +34,6 @@ class OverrideGuard {
   PyTypeObject* known_type_ =
       nullptr;  ///< compared, never dereferenced: a new type at the same address has another tag
   unsigned int known_version_ = 0;
-  std::uint64_t known_dict_ = kNoDict;  ///< version of the last dict that overrode nothing
 };
 
 [[gnu::always_inline]] inline bool OverrideGuard::pristine(PyTypeObject* type, PyObject* dict) {
@@ -45,13 +42,7 @@ class OverrideGuard {
       return false;
     }
   }
-  if (dict == nullptr) [[unlikely]] {
-    return true;
-  }
-  if (dict_version_tag(dict) == known_dict_) [[likely]] {
-    return true;
-  }
-  return PyDict_GET_SIZE(dict) == 0 || instance_is_pristine(dict);
+  return dict == nullptr || PyDict_GET_SIZE(dict) == 0 || instance_is_pristine(dict);
 }
 
 }  // namespace peercore::bindings

@@ -40,33 +40,22 @@ class Ref {
 /// Moves the Python error that is set, if any, out of the way and restores it at the end of the scope.
 class SavedError {
  public:
-  SavedError() noexcept { PyErr_Fetch(&type_, &value_, &traceback_); }
+  SavedError() noexcept : error_(PyErr_GetRaisedException()) {}
   SavedError(const SavedError&) = delete;
   SavedError& operator=(const SavedError&) = delete;
-  ~SavedError() { PyErr_Restore(type_, value_, traceback_); }
+  ~SavedError() { PyErr_SetRaisedException(error_); }
 
  private:
-  PyObject *type_ = nullptr, *value_ = nullptr, *traceback_ = nullptr;
+  PyObject* error_;
 };
 
 /// Takes the exception that is set, with its traceback.
-[[nodiscard]] inline Ref fetch_exception() noexcept {
-  PyObject *type = nullptr, *value = nullptr, *traceback = nullptr;
-  PyErr_Fetch(&type, &value, &traceback);
-  PyErr_NormalizeException(&type, &value, &traceback);
-  if (traceback != nullptr) {
-    PyException_SetTraceback(value, traceback);
-  }
-  Py_XDECREF(type);
-  Py_XDECREF(traceback);
-  return Ref::steal(value);
-}
+[[nodiscard]] inline Ref take_exception() noexcept { return Ref::steal(PyErr_GetRaisedException()); }
 
 /// An attribute of a module, imported on first use and kept in `cache`. Borrowed; null with a Python error set.
 [[nodiscard]] inline PyObject* import_cached(PyObject*& cache, const char* module, const char* name) noexcept {
   if (cache == nullptr) {
-    const Ref imported = Ref::steal(PyImport_ImportModule(module));
-    cache = imported ? PyObject_GetAttrString(imported.get(), name) : nullptr;
+    cache = PyImport_ImportModuleAttrString(module, name);
   }
   return cache;
 }

@@ -6,17 +6,21 @@
 namespace peercore::bindings {
 namespace {
 
-PyObject* copy_of(PyObject* value);
+// Python's default recursion limit. CPython's own check allows as many levels as fit on the stack, and a payload that
+// contains itself would be copied that many times.
+constexpr int kMaxDepth = 1000;
 
-PyObject* copy_dict(PyObject* value) {
+PyObject* copy_of(PyObject* value, int depth);
+
+PyObject* copy_dict(PyObject* value, int depth) {
   Ref copy = Ref::steal(PyDict_New());
   PyObject *key = nullptr, *item = nullptr;
   Py_ssize_t position = 0;
   while (copy && next_item(value, position, key, item)) {
     const Ref held_key = Ref::share(key);  // a copy that runs Python code may change the dict
     const Ref held_item = Ref::share(item);
-    const Ref name = Ref::steal(copy_of(key));
-    const Ref copied = name ? Ref::steal(copy_of(item)) : Ref();
+    const Ref name = Ref::steal(copy_of(key, depth));
+    const Ref copied = name ? Ref::steal(copy_of(item, depth)) : Ref();
     if (!copied || PyDict_SetItem(copy.get(), name.get(), copied.get()) < 0) {
       return nullptr;
     }
@@ -24,11 +28,11 @@ PyObject* copy_dict(PyObject* value) {
   return copy.release();
 }
 
-PyObject* copy_list(PyObject* value) {
+PyObject* copy_list(PyObject* value, int depth) {
   Ref copy = Ref::steal(PyList_New(0));
   for (Py_ssize_t i = 0; copy && i < PyList_GET_SIZE(value); ++i) {
     const Ref item = Ref::share(PyList_GET_ITEM(value, i));
-    const Ref copied = Ref::steal(copy_of(item.get()));
+    const Ref copied = Ref::steal(copy_of(item.get(), depth));
     if (!copied || PyList_Append(copy.get(), copied.get()) < 0) {
       return nullptr;
     }
@@ -42,7 +46,7 @@ PyObject* deep_copy(PyObject* value) {
 }
 
 // Plain containers are copied here; what is no plain value goes through copy.deepcopy, with whatever it does.
-PyObject* copy_of(PyObject* value) {
+PyObject* copy_of(PyObject* value, int depth) {
   if (value == Py_None || PyUnicode_CheckExact(value) || PyLong_CheckExact(value) || PyFloat_CheckExact(value) ||
       PyBool_Check(value) || PyBytes_CheckExact(value)) {
     return Py_NewRef(value);
@@ -51,16 +55,20 @@ PyObject* copy_of(PyObject* value) {
   if (!dict && !PyList_CheckExact(value)) {
     return deep_copy(value);
   }
+  if (depth == kMaxDepth) {
+    PyErr_SetNone(PyExc_RecursionError);
+    return nullptr;
+  }
   if (Py_EnterRecursiveCall(" while copying a payload") != 0) {
     return nullptr;
   }
-  PyObject* copy = dict ? copy_dict(value) : copy_list(value);
+  PyObject* copy = dict ? copy_dict(value, depth + 1) : copy_list(value, depth + 1);
   Py_LeaveRecursiveCall();
   return copy;
 }
 
 PyObject* snapshot(PyObject* /*module*/, PyObject* value) {
-  PyObject* copy = copy_of(value);
+  PyObject* copy = copy_of(value, 0);
   if (copy == nullptr) {
     report_depth_as_value_error();
   }

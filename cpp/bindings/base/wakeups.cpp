@@ -74,7 +74,7 @@ bool call(const Wakeup& wakeup) {
 
 // What Handle._run does with an exception that is not to end the loop.
 void report(const Wakeup& wakeup) {
-  const Ref exception = fetch_exception();
+  const Ref exception = take_exception();
   const Ref message = Ref::steal(PyUnicode_FromFormat("Exception in callback %R", wakeup.callback.get()));
   const Ref context = message ? Ref::steal(Py_BuildValue("{sOsOsO}", "message", message.get(), "exception",
                                                          exception.get(), "future", wakeup.future.get()))

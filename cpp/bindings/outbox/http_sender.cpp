@@ -192,7 +192,7 @@ class HttpSender final : private Exchange::Listener {
     Seconds age{};
 
     /// Takes the Python error that is set.
-    void fail() { request = py::reinterpret_steal<py::object>(fetch_exception().release()); }
+    void fail() { request = py::reinterpret_steal<py::object>(take_exception().release()); }
     [[nodiscard]] py::tuple to_python() const { return py::make_tuple(lease, request, context, age.count()); }
     int traverse(visitproc visit, void* arg) const {
       Py_VISIT(lease.ptr());

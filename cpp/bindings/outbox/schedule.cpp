@@ -20,7 +20,6 @@ using Self = BoundSchedule;
 // Python's limits may be huge, and the core multiplies two of them.
 outbox::Count count_of(double limit) { return static_cast<outbox::Count>(std::clamp(limit, 1.0, 0x1p30)); }
 
-// The references come first, because allocating the list can start a garbage collection, and so run Python code.
 std::vector<py::object> objects_of(const Leases& leases) {
   std::vector<py::object> objects;
   objects.reserve(leases.size());

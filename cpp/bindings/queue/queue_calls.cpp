@@ -36,7 +36,7 @@ void resolve(const py::object& future, Result<storage::Response>& response, cons
     set_future_result(future.ptr(), response_to_python(value_or_raise(std::move(response)), context).ptr());
   } catch (const py::error_already_set& error) {
     if (sqlite_name != nullptr) {
-      py::setattr(error.value(), "sqlite_errorname", py::str(sqlite_name));  // as sqlite3 does since Python 3.11
+      py::setattr(error.value(), "sqlite_errorname", py::str(sqlite_name));  // as sqlite3 does
     }
     set_future_exception(future.ptr(), error.value().ptr());
   }

@@ -146,17 +146,11 @@ PyObject* make_info(const ResolvedConfig& config, const InfoValues& values) {
   Ref info;
   if (RateLimitConfigObject* object = config.object) [[likely]] {
     PyObject*& cached = values.retry_after ? object->denied_info : object->allowed_info;
-    // Own references: an allocation may run the garbage collector, and so code that changes the config.
-    Ref info_template = Ref::share(cached);
-    if (!info_template) [[unlikely]] {
-      const Ref fields = Ref::share(object->fields);
-      info_template = Ref::steal(make_template(PyTuple_GET_ITEM(fields.get(), kLimitField),
-                                               PyTuple_GET_ITEM(fields.get(), kWindowField), !values.retry_after));
-      if (object->fields == fields.get()) {
-        Py_XSETREF(cached, Py_XNewRef(info_template.get()));
-      }
+    if (cached == nullptr) [[unlikely]] {
+      cached = make_template(PyTuple_GET_ITEM(object->fields, kLimitField),
+                             PyTuple_GET_ITEM(object->fields, kWindowField), !values.retry_after);
     }
-    info = info_template ? Ref::steal(PyDict_Copy(info_template.get())) : Ref();
+    info = cached != nullptr ? Ref::steal(PyDict_Copy(cached)) : Ref();
   } else {
     info = Ref::steal(make_template(config.limit.get(), config.window.get(), !values.retry_after));
   }

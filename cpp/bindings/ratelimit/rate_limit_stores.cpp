@@ -179,7 +179,7 @@ bool SharedBuckets::digest(PyObject* key, SharedTable::Digest& out) const {
     described = keys ? Ref::steal(PyObject_CallMethod(keys.get(), "describe", "(O)", key)) : Ref();
     key = described.get();
   }
-  if (key == nullptr || !make_str_ready(key)) {
+  if (key == nullptr) {
     return false;
   }
   // Equal bytes are different keys in strings of different widths, and in a description.

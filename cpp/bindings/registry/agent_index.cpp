@@ -5,7 +5,6 @@
 #include <numeric>
 #include <utility>
 
-#include "base/collection_paused.hpp"
 #include "base/datetime.hpp"
 #include "base/dict_items.hpp"
 #include "peercore/base/assert.hpp"
@@ -122,7 +121,6 @@ void AgentIndex::drop(Slot slot, std::vector<Ref>& garbage) {
 PyObject* AgentIndex::list_all() {
   escaped_ = std::max(escaped_, Escaped::all_agents);
   std::vector<Ref> garbage;
-  const CollectionPaused no_collection;
   if (escaped_ == Escaped::dict && Py_REFCNT(agents_.get()) == 1) {
     sync_with_dict(garbage);
   }
@@ -142,7 +140,6 @@ PyObject* AgentIndex::list_all() {
 
 PyObject* AgentIndex::select(const AgentQuery& query) {
   std::vector<Ref> garbage;  // released last, since that may run Python code
-  const CollectionPaused no_collection;
   if (escaped_ == Escaped::dict) {
     sync_with_dict(garbage);
   }
@@ -291,10 +288,9 @@ Ref AgentIndex::read_fields(Entry& entry) {
     checked_type_ = type;
   }
   Ref fields = Ref::steal(PyObject_GenericGetDict(entry.agent.get(), nullptr));
-  if (!fields || (entry.version != 0 && entry.version == dict_version_tag(fields.get()))) {
-    return fields;
+  if (!fields) {
+    return {};
   }
-  entry.version = 0;
   PyObject* const heartbeat = PyDict_GetItemWithError(fields.get(), heartbeat_name_);
   entry.capabilities = PyDict_GetItemWithError(fields.get(), capabilities_name_);
   ZonedTime time;
@@ -304,7 +300,6 @@ Ref AgentIndex::read_fields(Entry& entry) {
     return {};
   }
   entry.heartbeat_us = time.us;
-  entry.version = dict_version_tag(fields.get());
   return fields;
 }
 

@@ -68,8 +68,7 @@ class AgentIndex {
     Ref id;
     Ref agent;  ///< null in the gap that a removed agent leaves
     bool has_escaped = false;
-    /// As long as the agent's `__dict__` has this version, the next two fields are valid.
-    std::uint64_t version = 0;
+    /// What `read_fields` has read last. The list is borrowed, and valid until Python code runs.
     std::int64_t heartbeat_us = 0;
     PyObject* capabilities = nullptr;
     /// The capabilities under which `index_` lists the agent, as a TextList's bytes.

@@ -45,15 +45,11 @@ Ref EntryTable::live_object_of(Slot slot) {
     escaped_[slot] = 1;
     return Ref::share(object);
   }
-  const std::uint64_t order = registry_.order(slot);
-  const Ref object = Ref::steal(new_entry());
-  if (!object || !still_there({slot, order})) {
-    return {};
-  }
-  if (object_at(slot) == nullptr) {  // a finalizer may have asked for the same entry
+  Ref object = Ref::steal(new_entry());
+  if (object) {
     attach_object(slot, *as_entry(object.get()));
   }
-  return Ref::share(objects_[slot]);
+  return object;
 }
 
 void EntryTable::attach_object(Slot slot, EntryObject& entry) {

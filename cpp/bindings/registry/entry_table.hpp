@@ -23,9 +23,8 @@ namespace peercore::bindings {
 ///
 /// `detach_object` leads from every state to none.
 ///
-/// Thread safety: the GIL. Whatever allocates Python objects can run Python code (a finalizer, on CPython up to 3.11),
-/// and that can change the table. So queries take two steps: slots are collected, then objects are made for
-/// those that still hold the same entry.
+/// Thread safety: the GIL. A query may run Python code, and that can change the table. So queries take two steps: slots
+/// are collected, then objects are made for those that still hold the same entry.
 class EntryTable {
  public:
   struct Options {

@@ -125,7 +125,7 @@ py::object find_by_capability(EntryTable& table, py::handle capability, double s
 
 py::list stored_ids(EntryTable& table) {
   py::list ids;
-  for (const OrderedSlots::Item& item : table.core().slots().items()) {  // strs never start a collection
+  for (const OrderedSlots::Item& item : table.core().slots().items()) {
     if (item.slot != OrderedSlots::kErased) {
       ids.append(table.core().entry(item.slot).entity_id());
     }

@@ -191,7 +191,7 @@ bool TrustedHeartbeats::allows(const crdt::Entry& stored) const {
 }
 
 void TrustedHeartbeats::note_renewed(const crdt::Entry& stored) {
-  renewed_[py::str(stored.entity_id())] = py::str(stored.view().public_key);  // strs never start a collection
+  renewed_[py::str(stored.entity_id())] = py::str(stored.view().public_key);
 }
 
 std::vector<EntryTable::Found> unexpired(EntryTable& table, std::int64_t now) {
@@ -206,7 +206,7 @@ std::vector<EntryTable::Found> unexpired(EntryTable& table, std::int64_t now) {
 
 py::dict digest_of(EntryTable& table, std::int64_t now) {
   py::dict digest;
-  for (const EntryTable::Found& each : unexpired(table, now)) {  // strs and ints never start a collection
+  for (const EntryTable::Found& each : unexpired(table, now)) {
     const crdt::Entry& entry = table.core().entry(each.slot);
     digest[py::str(entry.entity_id())] = entry.version();
   }

@@ -160,7 +160,7 @@ PyObject* new_entry() {
 }
 
 PyObject* new_entry(const crdt::EntryView& view, std::uint64_t id_hash) {
-  auto content = std::make_unique<crdt::Entry>(view);  // first: allocating the object may run Python code
+  auto content = std::make_unique<crdt::Entry>(view);  // first, since it may throw
   PyObject* entry = new_entry();
   if (entry != nullptr) {
     detach(*as_entry(entry), std::move(content), id_hash);

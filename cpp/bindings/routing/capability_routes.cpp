@@ -24,11 +24,7 @@ Ref call_by_name(PyObject* object, PyObject* method_name, Arguments... arguments
 // `getattr(object, name, None)`, without the cost of an AttributeError. Null with a Python error set.
 Ref attribute_or_none(PyObject* object, PyObject* name) {
   PyObject* value = nullptr;
-#if PY_VERSION_HEX >= 0x030D0000
   const int found = PyObject_GetOptionalAttr(object, name, &value);
-#else
-  const int found = _PyObject_LookupAttr(object, name, &value);
-#endif
   return found == 0 ? Ref::share(Py_None) : Ref::steal(value);
 }
 

@@ -42,7 +42,7 @@ void RouterState::release(const MessageId& id) {
 bool RouterState::to_message_id(PyObject* object, bool add, MessageId& id) {
   if (KeyRing::is_text(object)) [[likely]] {
     id.text = object;
-    return PyUnicode_GetLength(object) >= 0;  // before CPython 3.12 this also readies a legacy str
+    return true;
   }
   KeyView view;
   if (!(add ? object_keys_.resolve(object, view) : object_keys_.resolve_known(object, view))) {

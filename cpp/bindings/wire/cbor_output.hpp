@@ -5,6 +5,8 @@
 #include <string>
 #include <string_view>
 
+#include "peercore/base/large_memory.hpp"
+
 namespace peercore::bindings {
 
 /// Writes into a string whose end it keeps itself: one comparison for each piece, however many bytes it has. What the
@@ -27,16 +29,7 @@ class CborOutput {
     *room(1) = byte;
     ++at_;
   }
-  void put(std::string_view bytes) {
-    if (static_cast<std::size_t>(end_ - at_) < bytes.size()) [[unlikely]] {
-      // Copied at once: room would have to be cleared first.
-      text_.resize(size());
-      text_.append(bytes);
-      go_on(text_.size());
-      return;
-    }
-    at_ = std::copy(bytes.begin(), bytes.end(), at_);
-  }
+  void put(std::string_view bytes) { at_ = std::copy(bytes.begin(), bytes.end(), room(bytes.size())); }
 
   [[nodiscard]] std::size_t size() const noexcept { return static_cast<std::size_t>(at_ - text_.data()); }
   void truncate(std::size_t size) noexcept { at_ = text_.data() + size; }
@@ -56,7 +49,7 @@ class CborOutput {
     constexpr std::size_t kMinGrowth = 512;
     const std::size_t written = size();
     const std::size_t needed = written + bytes;
-    text_.resize(std::max(written + kMinGrowth, needed + needed / 2));
+    resize_for_overwrite(text_, needed + std::max(kMinGrowth, written / 2));
     go_on(written);
   }
 

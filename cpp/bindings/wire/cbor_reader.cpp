@@ -207,8 +207,7 @@ class PythonValues {
 };
 
 void raise_cbor_error(const std::string& message) {
-  const Ref module = Ref::steal(PyImport_ImportModule("peercore.cbor"));
-  const Ref error = Ref::steal(module ? PyObject_GetAttrString(module.get(), "CborError") : nullptr);
+  const Ref error = Ref::steal(PyImport_ImportModuleAttrString("peercore.cbor", "CborError"));
   if (error) {
     PyErr_SetString(error.get(), message.c_str());
   }

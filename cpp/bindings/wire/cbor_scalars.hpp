@@ -75,9 +75,6 @@ class CborScalars {
   bool buffer(PyObject* object);
 
   bool text(PyObject* text) {
-    if (!make_str_ready(text)) {
-      return false;
-    }
     if (PyUnicode_IS_COMPACT_ASCII(text)) [[likely]] {
       ascii(ascii_of(text));
       return true;

@@ -12,6 +12,7 @@
 
 #include "base/dict_items.hpp"
 #include "peercore/base/json_string.hpp"
+#include "peercore/base/large_memory.hpp"
 #include "peercore/base/short_text.hpp"
 #include "peercore/wire/json/scan.hpp"
 #include "wire/json_plain.hpp"
@@ -58,6 +59,9 @@ class AsciiText {
   Ref text_;
 };
 
+using peercore::resize_for_overwrite;
+void resize_for_overwrite(AsciiText& text, std::size_t size) { text.resize(size); }
+
 // The output buffer. Callers reserve space once for each item or closing bracket, not for each character.
 template <class Bytes>
 class Output {
@@ -82,7 +86,7 @@ class Output {
   [[gnu::noinline]] void grow(std::size_t more) {
     const std::size_t used = size();
     const std::size_t needed = used + more;
-    bytes_.resize(std::max(kMinGrowth, needed + needed / 2));
+    resize_for_overwrite(bytes_, std::max(kMinGrowth, needed + needed / 2));
     continue_at(used);
   }
   void continue_at(std::size_t used) noexcept {
@@ -279,14 +283,11 @@ class Writer {
         return true;
       }
     }
-    return any_text(text);
+    any_text(text);
+    return true;
   }
 
-  [[gnu::noinline]] bool any_text(PyObject* text) {
-    if (!make_str_ready(text)) {
-      PyErr_Clear();
-      return false;
-    }
+  [[gnu::noinline]] void any_text(PyObject* text) {
     const auto length = static_cast<std::size_t>(PyUnicode_GET_LENGTH(text));
     out_.put('"');
     switch (PyUnicode_KIND(text)) {
@@ -300,7 +301,6 @@ class Writer {
         wide(PyUnicode_4BYTE_DATA(text), length);
     }
     out_.put('"');
-    return true;
   }
 
   // Whole runs of characters that stand for themselves at once.

@@ -27,13 +27,11 @@ IN_PYTHON = [
     ),
     ("node/runtime.py", "_thread_id", "Checks the caller's loop without a system call."),
     ("base/abandoned_tasks.py registry/upkeep.py", "_log_destroy_pending", "Keeps the tasks of a closed loop quiet."),
-    ("base/eager_task.py", "_enter_task _leave_task", "CPython has eager tasks only from 3.12 on."),
     ("base/open_files.py", "_sockets", "Lets a server notice that it has no file descriptor left."),
     ("mesh/tasks/child.py", "_ready _scheduled", "Finds the callbacks that a job has left behind."),
     ("mesh/tasks/exits.py", "_context _exception", "Finds the job whose callback or task has raised SystemExit."),
     ("outbox/store.py", "_result", "The public method would silence a task's unretrieved exception."),
     # The rest of the standard library
-    ("pool/tls.py", "_sslobj", "The verified chain is public only from CPython 3.13 on."),
     ("__init__.py", "_sqlite3", "Loads Python's SQLite before the extension can load another."),
     ("mesh/tasks/child.py", "_threads_queues", "Tells an executor's threads from others."),
     ("mesh/tasks/children.py", "_args_from_interpreter_flags", "Gives a child our flags, as multiprocessing does."),
@@ -66,13 +64,12 @@ IN_BINDINGS = [
     # CPython. Naming one of its structs counts, because their fields are private.
     (
         "base/cpython_compat.hpp",
-        "PyASCIIObject PyDictObject PyFrameObject PyLongObject PyStopIterationObject PyThreadState_Get()->context "
+        "PyASCIIObject PyLongObject PyStopIterationObject PyThreadState_Get()->context "
         "PyThreadState_Get()->coroutine_origin_tracking_depth PyUnstable_Long_CompactValue PyUnstable_Long_IsCompact "
         "Py_SET_REFCNT _PyDict_NewPresized _PyType_Lookup _Py_NewReference _warn_unawaited_coroutine tp_version_tag",
         "Each function in that file gives its reason.",
     ),
     ("base/coroutine.cpp", "PyCodeObject PyFrameObject PyFrame_New", "Shows debuggers what a Python coroutine would."),
-    ("routing/capability_routes.cpp", "_PyObject_LookupAttr", "It is public from 3.13 on, under another name."),
     ("base/gil.hpp", "PyThreadState", "Only keeps the pointer while the GIL is released."),
     ("base/runtime.cpp", "_is_gil_enabled", "Refuses to run without the GIL."),
     (

@@ -9,7 +9,7 @@ namespace peercore {
 
 /// Between the order of the network and that of this machine.
 [[nodiscard]] constexpr std::uint64_t big_endian(std::uint64_t value) noexcept {
-  return std::endian::native == std::endian::big ? value : __builtin_bswap64(value);
+  return std::endian::native == std::endian::big ? value : std::byteswap(value);
 }
 
 /// Writes the last `Size` bytes of a number, the highest first; returns where they end.

@@ -3,6 +3,7 @@
 #include <cstddef>
 #include <cstdlib>
 #include <memory>
+#include <string>
 
 namespace peercore {
 
@@ -21,6 +22,11 @@ void bring_in(void* memory, std::size_t size) noexcept;
 /// Has the kernel put each whole large page of this memory, written or not, in one piece. That commits it, and copies
 /// what is written. Only a hint, from Linux 6.1 on at once and before some time later; thread-safe.
 void join_pages(void* memory, std::size_t size) noexcept;
+
+/// Resizes a buffer without clearing the new bytes, so the pages that are never written cost nothing.
+inline void resize_for_overwrite(std::string& buffer, std::size_t size) {
+  buffer.resize_and_overwrite(size, [size](char* /*bytes*/, std::size_t /*room*/) noexcept { return size; });
+}
 
 struct FreeMemory {
   void operator()(char* memory) const noexcept { std::free(memory); }

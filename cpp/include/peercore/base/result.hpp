@@ -1,48 +1,24 @@
 #pragma once
 
-#include <optional>
+#include <expected>
 #include <utility>
-#include <variant>
 
 #include "peercore/base/errc.hpp"
 
 namespace peercore {
 
-/// A value or the error that prevented it. Core functions that can fail return one; none of them throws.
+/// A value or the error that prevented it. Core functions that can fail return one; none of them throws. Unlike a plain
+/// `std::expected`, it cannot be ignored, and a function returns an error without `std::unexpected`.
 /// Not thread-safe, as any value. `value()` on an error, or `error()` on a value, is a programming mistake.
 template <class T>
-class [[nodiscard]] Result {
+class [[nodiscard]] Result : public std::expected<T, Error> {
  public:
-  Result(T value) : state_(std::in_place_index<0>, std::move(value)) {}      // NOLINT(google-explicit-constructor)
-  Result(Error error) : state_(std::in_place_index<1>, std::move(error)) {}  // NOLINT(google-explicit-constructor)
-  Result(Errc code) : Result(Error{code, {}}) {}                             // NOLINT(google-explicit-constructor)
+  using std::expected<T, Error>::expected;
+  // NOLINTNEXTLINE(google-explicit-constructor)
+  Result(Error error) : std::expected<T, Error>(std::unexpect, std::move(error)) {}
+  Result(Errc code) : Result(Error{code, {}}) {}  // NOLINT(google-explicit-constructor)
 
-  [[nodiscard]] bool ok() const noexcept { return state_.index() == 0; }
-  explicit operator bool() const noexcept { return ok(); }
-
-  [[nodiscard]] T& value() & { return std::get<0>(state_); }
-  [[nodiscard]] const T& value() const& { return std::get<0>(state_); }
-  [[nodiscard]] T&& value() && { return std::get<0>(std::move(state_)); }
-  [[nodiscard]] const Error& error() const { return std::get<1>(state_); }
-
- private:
-  std::variant<T, Error> state_;
-};
-
-/// Success without a value, or the error that prevented it. A default-constructed one is a success.
-template <>
-class [[nodiscard]] Result<void> {
- public:
-  Result() = default;
-  Result(Error error) : error_(std::move(error)) {}  // NOLINT(google-explicit-constructor)
-  Result(Errc code) : Result(Error{code, {}}) {}     // NOLINT(google-explicit-constructor)
-
-  [[nodiscard]] bool ok() const noexcept { return !error_.has_value(); }
-  explicit operator bool() const noexcept { return ok(); }
-  [[nodiscard]] const Error& error() const { return *error_; }
-
- private:
-  std::optional<Error> error_;
+  [[nodiscard]] bool ok() const noexcept { return this->has_value(); }
 };
 
 }  // namespace peercore
