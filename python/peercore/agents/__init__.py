@@ -27,20 +27,13 @@ docs/internals/formats/agents.md specifies the wire format.
 """
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
 
 from peercore.agents.access import caller
 from peercore.agents.records import Peer
 from peercore.agents.rpc import RpcError
 from peercore.base import submodules
-
-if TYPE_CHECKING:
-    from peercore.agents.node import P2PNode
+lazy from peercore.agents.node import P2PNode
 
 __all__ = ["P2PNode", "Peer", "RpcError", "caller"]
 __dir__ = partial(submodules.names, __name__)
-
-
-def __getattr__(name: str) -> Any:
-    """Import `P2PNode` and the submodules on first use."""
-    return submodules.load(__name__, "node").P2PNode if name == "P2PNode" else submodules.load(__name__, name)
+__getattr__ = partial(submodules.load, __name__)

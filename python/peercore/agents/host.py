@@ -31,6 +31,8 @@ from peercore.base.waiting import is_set_within
 from peercore.members import Members
 from peercore.node.gate import HandlerKind
 from peercore.node.protocol import Protocol
+lazy from peercore.agents.process import Process
+lazy from peercore.agents.stdio import StdioAgent
 
 NODE = "node"
 """The reserved name of the built-in agent that describes a `P2PNode`."""
@@ -269,9 +271,6 @@ def _make_agent(name: str, agent: Any, server: Server, roots: Roots) -> Agent:
         if not agent or not all(isinstance(word, str | os.PathLike) and "\0" not in str(word) for word in agent):
             raise TypeError(f'the command of the agent {name!r} must be a list of strings, such as ["mcp-server-time"]')
         command = [user_path("the command", agent[0]), *map(os.fspath, agent[1:])]
-        from peercore.agents.process import Process
-        from peercore.agents.stdio import StdioAgent
-
         mask = Mask(secrets_in_command(command)).keeping_program(command[0])
         made = StdioAgent(name, partial(Process.start, name, command, Launch(mask=mask)), roots)
         made.mask = mask

@@ -19,7 +19,7 @@ from concurrent.futures import CancelledError
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -54,10 +54,8 @@ from peercore.cli.node_options import (
 )
 from peercore.cli.program import PROGRAM
 from peercore.identity import check_peer_id
-
-if TYPE_CHECKING:  # the mesh's commands share parts of this module, and need neither
-    from peercore.agents import P2PNode
-    from peercore.agents.bridge import Bridge
+lazy from peercore.agents import P2PNode
+lazy from peercore.agents.bridge import Bridge
 
 _EPILOG = f"""\
 These commands run a `P2PNode`, which has no members and no tickets.
@@ -166,8 +164,6 @@ def serve(
 
     The first line of output is a JSON object with the node's peer id and addresses. Runs until Ctrl-C or SIGTERM.
     """
-    from peercore.agents import P2PNode
-
     program = program_in(command[0], "COMMAND")
     servers = stun_and_turn(stun, turn, listen or [])
     if network_key is None and (relays or not all(map(is_local, listen or ()))):
@@ -199,8 +195,6 @@ def connect(target: Target, identity: KeyFile = None, bootstrap: Seeds = None, n
     Add this command to the configuration of an MCP client, such as an editor. It reconnects automatically, and exits
     once stdin is closed and all requests have completed.
     """
-    from peercore.agents.bridge import Bridge
-
     logging.basicConfig(format=f"{PROGRAM} agent connect: %(message)s")
     node = _guest(identity, bootstrap, network_key)
     run_async(bridge_stdio(node, Bridge(partial(node._open_session, target))))
@@ -267,8 +261,6 @@ def _guest(path: Path | None, seeds: list[str] | None, network_key: Path | None)
 
     The node has a new identity and a delegation from that key, so that many commands can use the key at once.
     """
-    from peercore.agents import P2PNode
-
     if not seeds:
         raise typer.BadParameter("specify the address of a running node", param_hint="--bootstrap")
     node = P2PNode(Identity.create(), None, seeds, allow=(), network_key=network_key_in(network_key))

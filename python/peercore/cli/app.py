@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Any
+lazy import json
 
 import typer
 from typer.core import TyperGroup
@@ -18,6 +19,7 @@ from typer.core import TyperGroup
 from peercore.cli.commands import command_of, new_app, require_command
 from peercore.cli.failures import reported, whoever_reads
 from peercore.cli.program import PROGRAM, loading
+lazy from peercore.cli import run
 
 # A line of \\b keeps the line breaks of the paragraph below it.
 _EPILOG = f"""\b
@@ -233,8 +235,6 @@ for _name, _summary in PARTS.items():
 @app.command(epilog=f"Example: {PROGRAM} dashboard > peercore.json")
 def dashboard() -> None:
     """Print a Grafana dashboard for peercore's metrics, as JSON."""
-    import json
-
     with reported("dashboard", ImportError):
         from peercore.metrics import dashboard as contents
 
@@ -244,8 +244,6 @@ def dashboard() -> None:
 @app.command("run", context_settings=_PASS_ON, add_help_option=False)
 def run_program(context: typer.Context) -> None:
     """Run an unmodified Python program on peercore's services."""
-    from peercore.cli import run
-
     raise typer.Exit(run.main(context.args))
 
 

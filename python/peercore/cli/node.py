@@ -19,6 +19,7 @@ from collections.abc import Coroutine, Iterator
 from itertools import filterfalse
 from pathlib import Path
 from typing import Annotated, Any
+lazy import statistics
 
 import typer
 
@@ -338,8 +339,6 @@ async def _serve(running: Node, status_for: list[str]) -> None:
 
 
 async def _ping(own: Node, address: str, peer_id: str | None, count: int) -> None:
-    import statistics
-
     async with own:
         begun = time.perf_counter()
         peer = await own.dial(address, peer_id)

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from importlib.machinery import BuiltinImporter, ModuleSpec, SourceFileLoader, SourcelessFileLoader
 from types import CodeType, ModuleType
 from typing import Any, NamedTuple
+lazy import shutil
 
 import peercore
 from peercore.base.paths import user_path
@@ -279,8 +280,6 @@ def _read(path: str, script: str) -> bytes:
 
 def _suggest_module_option(script: str) -> None:
     """Suggest ``-m`` if a missing script is really a module or a command, as in ``peercore run uvicorn``."""
-    import shutil  # imported here to keep it out of every program's startup
-
     # Dotted names are skipped, because looking one up would run its parent package.
     is_module = script.isidentifier() and script != "__main__" and importlib.util.find_spec(script) is not None
     if is_module:

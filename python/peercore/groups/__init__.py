@@ -33,15 +33,12 @@ See docs/advanced/groups.md for usage, and docs/internals/formats/groups.md for 
 # Imports point one way: an object is given the collaborators and callbacks that it uses, never its owner.
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
 
 from peercore.base import submodules
 from peercore.groups.errors import BacklogFull, GroupError, InvalidToken, NotAMember, NotPermitted
-
-if TYPE_CHECKING:
-    from peercore.groups.group import Group, GroupMessage
-    from peercore.groups.protocol import Groups
-    from peercore.groups.sending import Receipt
+lazy from peercore.groups.group import Group, GroupMessage
+lazy from peercore.groups.protocol import Groups
+lazy from peercore.groups.sending import Receipt
 
 __all__ = [
     "BacklogFull",
@@ -54,11 +51,5 @@ __all__ = [
     "NotPermitted",
     "Receipt",
 ]
-# These are imported on first use, since the mesh's commands need only the errors.
-_MODULES = {"Group": "group", "GroupMessage": "group", "Groups": "protocol", "Receipt": "sending"}
 __dir__ = partial(submodules.names, __name__)
-
-
-def __getattr__(name: str) -> Any:
-    module = submodules.load(__name__, _MODULES.get(name, name))
-    return getattr(module, name) if name in _MODULES else module
+__getattr__ = partial(submodules.load, __name__)

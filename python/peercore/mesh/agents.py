@@ -34,6 +34,7 @@ from peercore.base.options import check_seconds
 from peercore.mesh.member_list import REMOVED
 from peercore.node.connector import Allow
 from peercore.node.node import Node
+lazy from peercore.mesh.spaces.space import Space
 
 if TYPE_CHECKING:
     from a2a.client import ClientConfig, ClientFactory
@@ -134,8 +135,6 @@ class MeshAgents:
         roots: bool = False,
     ) -> None:
         """As `Mesh.register_agent`."""
-        from peercore.mesh.spaces.space import Space  # here, since a command that only calls needs no spaces
-
         if isinstance(agent, Space):
             from peercore.mesh.spaces.mcp_server import server_of
 

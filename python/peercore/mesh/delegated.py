@@ -7,16 +7,15 @@ therefore runs its own node with a temporary key, and presents a delegation sign
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore.groups.errors import NotPermitted
 from peercore.identity import Identity
 from peercore.mesh.folder import Folder
 from peercore.mesh.participant import Participant
 from peercore.mesh.ticket import Ticket
-
-if TYPE_CHECKING:
-    from peercore.mesh.spaces.commands import CommandClient
+lazy from peercore.mesh.spaces.commands import CommandClient
+lazy from peercore.mesh.spaces.space import Spaces
 
 
 class DelegatedMesh(Participant):
@@ -32,9 +31,6 @@ class DelegatedMesh(Participant):
 
     def add_spaces(self) -> CommandClient:
         """Return a client for the member's spaces. Call this before `start`."""
-        from peercore.mesh.spaces.commands import CommandClient
-        from peercore.mesh.spaces.space import Spaces
-
         client = CommandClient(self.node, self.members, Spaces(self.node, self.members, self._roster, self._folder))
         client.set_listen("tcp://127.0.0.1:0")  # so that the running member can dial, if it does not listen
         self._parts.append(client)

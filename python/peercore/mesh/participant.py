@@ -45,6 +45,7 @@ from peercore.mesh.ticket import Contacts, Ticket, contacts_for
 from peercore.node.errors import NodeClosed, UnknownPeer
 from peercore.node.gate import Stage, awaited_by
 from peercore.node.node import Node
+lazy from peercore.mesh.mail.retirement import warning_about_mail_at
 
 _FIRST_EXCHANGE_S = 15.0
 """The timeout for linking and exchanging lists after a successful knock. That takes up to eight round trips."""
@@ -499,8 +500,6 @@ class Participant:
         OSError
             The removal is in force, but this member could not write it to its disk.
         """
-        from peercore.mesh.mail.retirement import warning_about_mail_at  # a command that only calls needs no mail
-
         self.node._runtime.check_loop()
         self._check_running()
         check_text(name=name)

@@ -27,21 +27,12 @@ Unless a class says otherwise, it must be used only on the node's event loop.
 """
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
 
 from peercore.base import submodules
-
-if TYPE_CHECKING:
-    from peercore.node.bandwidth import Bandwidth
-    from peercore.node.errors import MessageTypeInUse
-    from peercore.node.protocol import Protocol, Timer
+lazy from peercore.node.bandwidth import Bandwidth
+lazy from peercore.node.errors import MessageTypeInUse
+lazy from peercore.node.protocol import Protocol, Timer
 
 __all__ = ["Bandwidth", "MessageTypeInUse", "Protocol", "Timer"]
-_MODULES = {"Bandwidth": "bandwidth", "MessageTypeInUse": "errors"}
 __dir__ = partial(submodules.names, __name__)
-
-
-def __getattr__(name: str) -> Any:
-    if name in __all__:
-        return getattr(submodules.load(__name__, _MODULES.get(name, "protocol")), name)
-    return submodules.load(__name__, name)
+__getattr__ = partial(submodules.load, __name__)

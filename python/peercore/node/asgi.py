@@ -23,6 +23,8 @@ from peercore.node.http_post import HANDLING_FAILED
 from peercore.node.message import HttpMessage, InvalidMessage, check_unencrypted, is_from_v12
 from peercore.node.runtime import Runtime
 from peercore.transports.host import Host
+lazy from peercore.transports.websocket import SUBPROTOCOL
+lazy from peercore.transports.websocket_asgi import serve_link
 
 logger = get_logger("peercore.node")
 
@@ -59,9 +61,6 @@ class NodeApplication(MessageApplication):
         if scope["type"] != "websocket":
             await super().__call__(scope, receive, send)
             return
-        from peercore.transports.websocket import SUBPROTOCOL  # imported late, as few nodes use WebSockets
-        from peercore.transports.websocket_asgi import serve_link
-
         if _path(scope) == LINK_PATH and SUBPROTOCOL in scope.get("subprotocols", ()):
             await serve_link(self._running_host(), scope, receive, send)
         elif self._app is not None:

@@ -14,7 +14,7 @@ import asyncio
 import itertools
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore import _core
 from peercore.base import clock
@@ -24,9 +24,7 @@ from peercore.base.url import parse_url, scheme_of
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, UnknownPeer
 from peercore.node.http_post import MessageRefused, envelope, post
 from peercore.pool import unsent
-
-if TYPE_CHECKING:
-    from peercore.pool.manager import PooledConnectionManager
+lazy from peercore.pool.manager import PooledConnectionManager
 
 logger = get_logger("peercore.node")
 
@@ -257,8 +255,6 @@ class HttpPeers:
 
     def _connections(self) -> PooledConnectionManager:
         if self._pool is None:
-            from peercore.pool.manager import PooledConnectionManager  # most nodes have no HTTP peer
-
             self._pool = PooledConnectionManager(compat="native")
             for peer_id, peer in self.peers.items():
                 self._register(self._pool, peer_id, peer.url)

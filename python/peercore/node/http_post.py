@@ -19,6 +19,7 @@ from peercore.node.errors import LinkLost, RequestFailed
 from peercore.node.message import VALUE, WRAPPED
 from peercore.pool import unsent
 from peercore.pool.error_import import import_errors
+lazy from peercore.pool.config import CircuitState
 
 if TYPE_CHECKING:
     from peercore.pool.manager import PooledConnectionManager
@@ -83,8 +84,6 @@ async def post(pool: PooledConnectionManager, peer_id: str, message: dict[str, A
         status = failure.status
         content = failure.body
         if breaker := pool._circuit_breakers.get(peer_id):  # a peer that refuses messages is up
-            from peercore.pool.config import CircuitState  # the pool has imported the module by now
-
             breaker.state = CircuitState.CLOSED
             breaker.failure_count = 0
     try:

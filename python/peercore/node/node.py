@@ -14,7 +14,7 @@ import contextlib
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, overload
+from typing import Any, overload
 
 from peercore import _core
 from peercore.base import clock, life_cycle
@@ -50,11 +50,8 @@ from peercore.node.send_queues import Batch, SendQueues, key_of, wait_until
 from peercore.node.spill import Spill
 from peercore.pool import unsent
 from peercore.transports.host import Host
-
-if TYPE_CHECKING:
-    from peercore.onion.router import OnionRouter
-    from peercore.queue.offline_queue import PersistentOfflineQueue
-
+lazy from peercore.onion.router import OnionRouter
+lazy from peercore.queue.offline_queue import PersistentOfflineQueue
 
 _MAX_POSTING = 1000
 """How many calls of `post` to one peer may be in progress over HTTP or to a queue."""
@@ -620,8 +617,6 @@ class Node(_core.NodeCalls):
     def onion(self) -> OnionRouter:
         """The node's `OnionRouter`, which sends messages over relays to hide who talks to whom."""
         if self._onion is None:
-            from peercore.onion.router import OnionRouter
-
             self._onion = OnionRouter(self, self._is_onion_relay)
         return self._onion
 

@@ -15,12 +15,16 @@ import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any
+lazy import sqlite3
 
 from peercore import cbor
 from peercore.base import randomness
 from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import MessageTooLarge, SendQueueFull
 from peercore.outbox.sender import Undeliverable
+lazy from peercore.queue.delivery import DeliveryWorker
+lazy from peercore.queue.errors import PayloadTooLarge, QueueFull, is_write_failure
+lazy from peercore.queue.internals import QueueInternals
 
 _CONCURRENCY = 1000  # each absent peer occupies one send
 _MAX_ATTEMPTS = 1_000_000  # in effect no limit: a message ends by expiry or by a final refusal
@@ -40,9 +44,6 @@ class Spill:
     """
 
     def __init__(self, own_id: str, queue: Any, send: Send) -> None:
-        from peercore.queue.delivery import DeliveryWorker  # this imports sqlite3, which only a spill needs
-        from peercore.queue.internals import QueueInternals
-
         self._own_id = own_id
         self._queue = queue
         self._internals = QueueInternals(queue)
@@ -100,8 +101,6 @@ class Spill:
         Raises MessageTooLarge and SendQueueFull when the queue's limits say so, TypeError or ValueError for a payload
         that cannot be encoded, and sqlite3's errors.
         """
-        from peercore.queue.errors import PayloadTooLarge, QueueFull, is_write_failure
-
         stored: dict[str, object] = {_CBOR: base64.b64encode(cbor.encode(payload)).decode()}
         if not options.compress:
             stored[_COMPRESS] = False
@@ -153,8 +152,6 @@ class Spill:
 
     async def _purge_delivered(self) -> None:
         """Delete the delivered messages, which are otherwise kept for a week."""
-        import sqlite3
-
         self._disk_was_full = True
         with contextlib.suppress(sqlite3.Error):  # the next refusal tries again
             await self._queue.purge(status="delivered")
@@ -164,8 +161,6 @@ class Spill:
         if not self._disk_was_full and self._internals.is_deferring_writes(self._worker):
             await self._purge_delivered()
         if self._disk_was_full:  # marking a row as delivered needs room, and deleting it makes some
-            import sqlite3
-
             async with self._deleting:
                 with contextlib.suppress(sqlite3.Error):  # the worker marks it when there is room
                     await self._internals.delete(message.message_id)

@@ -15,6 +15,7 @@ import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, cast
+lazy from importlib.metadata import entry_points
 
 from peercore import _core
 from peercore.base.logs import get_logger
@@ -200,8 +201,6 @@ class Transports:
 
 
 def _plug_in(address: str) -> Callable[[Host], Transport]:
-    from importlib.metadata import entry_points  # slow to import
-
     installed = entry_points(group=ENTRY_POINTS)
     if scheme_of(address) not in installed.names:
         known = ", ".join(f"{scheme}://" for scheme in (*NATIVE, *BUILT_IN, *sorted(installed.names)))

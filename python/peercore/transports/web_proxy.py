@@ -12,6 +12,8 @@ import re
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+lazy from base64 import b64encode
+lazy from urllib.parse import unquote_to_bytes
 
 from peercore.base.attempts import Attempts
 from peercore.base.race import first_success
@@ -132,9 +134,6 @@ async def _tunnel(proxy: str, to: Url) -> socket.socket:
 
 def _parse_proxy(proxy: str) -> tuple[Url, str]:
     """Return where a proxy is, and the header line with its login."""
-    from base64 import b64encode  # slow to import, and rarely needed
-    from urllib.parse import unquote_to_bytes
-
     # A URL parser would stop at an unescaped "/" or "#" in the password, and take a part of that for the host.
     login, _, place = (proxy.partition("://")[2] if scheme_of(proxy) else proxy).rpartition("@")
     with suppress(ValueError):

@@ -46,6 +46,10 @@ from peercore.mesh.delegated import DelegatedMesh
 from peercore.mesh.member_list import Member, logger
 from peercore.mesh.names import check_name
 from peercore.mesh.ticket import Ticket
+lazy from peercore.agents.bridge import Bridge
+lazy from peercore.mesh.gateway.catalog import Catalog
+lazy from peercore.mesh.mesh import Mesh
+lazy from peercore.mesh.wake.subscription import read_origin
 
 _TICKET = re.compile(r"""[\s"']*peercore\d+_\w{60}""", re.IGNORECASE)
 _MEMBER_FIELDS = "name peer_id status region labels presence rtt score is_admin is_hub version"
@@ -95,8 +99,6 @@ def _check_uses(text: str) -> None:
 
 
 def _check_push_origin(text: str) -> None:
-    from peercore.mesh.wake.subscription import read_origin
-
     read_origin(text)
 
 
@@ -177,8 +179,6 @@ def up(
     Once ready, prints a line of JSON with the member's name and addresses. If the mesh was just created, the line also
     includes a single-use ticket.
     """
-    from peercore.mesh.mesh import Mesh
-
     servers = _servers_in(serve or [])
     options: dict[str, Any] = {"create": create, "advertise": advertise or None, "hub": hub, "region": region}
     options |= {"push_origins": push_origin, "grace": grace, "ephemeral": ephemeral}
@@ -447,9 +447,6 @@ def connect(
     Add this command to the configuration of an MCP client, such as an editor. It reconnects automatically, and exits
     once stdin is closed and all requests have completed.
     """
-    from peercore.agents.bridge import Bridge
-    from peercore.mesh.gateway.catalog import Catalog
-
     mesh = open_mesh(DelegatedMesh, home, join, network_key, name=name)
     open_session = Catalog(mesh.agents).open_session if target is None else partial(mesh.agents.open_session, target)
     bridge = Bridge(open_session)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -14,10 +14,8 @@ from peercore.cli.commands import argument
 from peercore.cli.mesh.options import Home, default_home, table_of
 from peercore.cli.node import print_json, run_async
 from peercore.mesh.folder import Folder
-
-if TYPE_CHECKING:
-    from peercore.mesh.mail.dead_letters import DeadLetterStore
-    from peercore.mesh.mail.retry_file import RetryFile, Retrying
+lazy from peercore.mesh.mail.dead_letters import DeadLetterStore
+lazy from peercore.mesh.mail.retry_file import RetryFile, Retrying
 
 _MAX_TYPE_WIDTH = 60
 _IF_RETRYING = ". If the message was being retried, start the member and wait until `dead-letters retrying` lists it"
@@ -76,9 +74,6 @@ def _check_usage(action: str, has_ids: bool, everything: bool, as_json: bool) ->
 
 
 def _files_in(home: Path | None) -> tuple[DeadLetterStore, RetryFile]:
-    from peercore.mesh.mail.dead_letters import DeadLetterStore
-    from peercore.mesh.mail.retry_file import RetryFile
-
     with closing(Folder(home or default_home(), may_be_new=False)) as folder:
         path = folder.part("mail")
     return DeadLetterStore(path), RetryFile(path)

@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -23,10 +23,12 @@ from peercore.cli.node import print_json, run_async, termination
 from peercore.mesh.folder import Folder
 from peercore.mesh.member_list import logger
 from peercore.mesh.roster import Roster
-
-if TYPE_CHECKING:
-    from peercore.mesh.tasks.store.archive import Archive
-    from peercore.mesh.tasks.store.table import JobTable, Record
+lazy from peercore.cli.mesh.reruns import Selection, list_reruns, repeat_failed
+lazy from peercore.mesh.tasks.job_state import describe, key_of
+lazy from peercore.mesh.tasks.schedules.reruns import record_reruns
+lazy from peercore.mesh.tasks.store.archive import Archive
+lazy from peercore.mesh.tasks.store.schedule_table import ScheduleTable
+lazy from peercore.mesh.tasks.store.table import REQUESTS, SUMMARY, JobTable, Record, backend_for
 
 _STATUSES = ("running", "waiting", "failed", "cancelled", "done")
 _LIST_LIMIT = 100
@@ -104,11 +106,6 @@ def jobs(
     Operates on the jobs that this member submitted, even while it is stopped. Cancel and repeat requests take effect
     once the member is running. Failed jobs are kept for 30 days, and other finished jobs for one day.
     """
-    from peercore.cli.mesh.reruns import Selection, list_reruns, repeat_failed
-    from peercore.mesh.tasks.job_state import describe
-    from peercore.mesh.tasks.store.archive import Archive
-    from peercore.mesh.tasks.store.table import SUMMARY
-
     _check_usage(action, ids or [], status or [], watch, failed)
     for name, is_given in {
         "--since": since is not None,
@@ -140,8 +137,6 @@ def jobs(
 
 
 def _check_usage(action: str, ids: list[str], statuses: list[str], watch: bool, failed: bool) -> None:
-    from peercore.mesh.tasks.store.table import REQUESTS
-
     if action not in ("list", "show", *REQUESTS):
         raise typer.BadParameter(f"expected list, show, cancel or repeat, not {action!r}")
     if failed and action != "repeat":
@@ -166,8 +161,6 @@ def _read_since(since: str | None) -> float:
 @asynccontextmanager
 async def open_jobs(home: Path | None, url: str | None) -> AsyncIterator[JobTable]:
     """Open the job store that the --home and --tasks-url options select."""
-    from peercore.mesh.tasks.store.table import JobTable, backend_for
-
     with closing(Folder(home or default_home(), may_be_new=False)) as folder:
         await folder.open(is_exclusive=False)
         if "proof" not in (settings := await folder.settings()):
@@ -191,10 +184,6 @@ async def _find(table: JobTable, archive: Archive, ids: list[str]) -> list[Recor
 
 
 async def _request(table: JobTable, archive: Archive, ids: list[str], request: str, limit: int | None) -> None:
-    from peercore.mesh.tasks.job_state import key_of
-    from peercore.mesh.tasks.schedules.reruns import record_reruns
-    from peercore.mesh.tasks.store.schedule_table import ScheduleTable
-
     records = await _find(table, archive, list(dict.fromkeys(ids)))
     if request == "repeat":  # a step that came before its input would get that input's old outcome
         records.sort(key=lambda each: each.submitted_at)
@@ -273,8 +262,6 @@ def _as_text(listed: list[dict[str, Any]], counts: dict[str, int], width: int) -
 
 
 def _status_of(job: dict[str, Any]) -> str:
-    from peercore.mesh.tasks.store.table import REQUESTS
-
     is_pending = job["status"] in REQUESTS.get(job["request"], ())
     return f"{job['status']}, to {job['request']}" if is_pending else str(job["status"])
 

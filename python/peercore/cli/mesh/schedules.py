@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -10,9 +10,9 @@ from peercore.base.logs import printable
 from peercore.cli.mesh.jobs import TasksUrl, open_jobs
 from peercore.cli.mesh.options import Home, table_of
 from peercore.cli.node import print_json, run_async
-
-if TYPE_CHECKING:
-    from peercore.mesh.tasks.store.schedule_table import ScheduleRow
+lazy from peercore.mesh.tasks.schedules.timing import format_time, wall_ms
+lazy from peercore.mesh.tasks.store.archive import Archive
+lazy from peercore.mesh.tasks.store.schedule_table import ScheduleRow, ScheduleTable
 
 _OVERDUE_MS = 60_000
 """How late a run must be to show as overdue. A running member would have started it by then."""
@@ -27,8 +27,6 @@ def schedules(
 
     Times are in UTC. A schedule becomes overdue if no running member declares it.
     """
-    from peercore.mesh.tasks.store.archive import Archive
-    from peercore.mesh.tasks.store.schedule_table import ScheduleTable
 
     async def run() -> None:
         async with open_jobs(home, tasks_url) as jobs:
@@ -57,8 +55,6 @@ def _as_dict(row: ScheduleRow, status: str | None) -> dict[str, Any]:
 
 
 def _as_cells(row: ScheduleRow, status: str | None) -> list[str]:
-    from peercore.mesh.tasks.schedules.timing import format_time, wall_ms
-
     last_run = "-" if row.job_ms is None else format_time(row.job_ms)
     next_run = format_time(row.next_ms)
     if wall_ms() > row.next_ms + _OVERDUE_MS:

@@ -14,7 +14,7 @@ import select
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -26,9 +26,7 @@ from peercore.cli.program import PROGRAM
 from peercore.mesh.delegated import DelegatedMesh
 from peercore.mesh.member_list import logger
 from peercore.mesh.spaces.definition import Definition
-
-if TYPE_CHECKING:
-    from peercore.mesh.spaces.tools import Json
+lazy from peercore.mesh.spaces.tools import MAX_PAGE_ITEMS, Json
 
 _Ask = Callable[..., Awaitable[Any]]
 _FOLLOW_S = 0.1  # the polling interval of `log --follow`
@@ -195,8 +193,6 @@ def log(
     """
 
     async def act(ask: _Ask) -> None:
-        from peercore.mesh.spaces.tools import MAX_PAGE_ITEMS
-
         read = partial(ask, "read", limit=MAX_PAGE_ITEMS, kind=kind, author=author)
         page = await read()
         while page["events"] or follow:
@@ -266,8 +262,6 @@ async def _sync(ask: _Ask, *, has_written: bool = False) -> None:
 
 async def _whole(ask: _Ask, name: str) -> Any:
     """Read all pages of a collection. Return a dict for a map, a sorted list for a set, or a counter's value."""
-    from peercore.mesh.spaces.tools import MAX_PAGE_ITEMS
-
     read = partial(ask, "list", map=name, limit=MAX_PAGE_ITEMS)
     entries = (page := await read())["entries"]
     while page["next"] is not None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Literal
 
 from peercore.outbox.errors import DoNotRetry, RetryLater, ungrouped
+lazy from peercore.outbox.sender import Undeliverable
 
 type RetryAdvice = float | Literal["never"] | None
 """The seconds of a `RetryLater`, "never" for a `DoNotRetry`, and None if the job's own options decide."""
@@ -28,8 +29,6 @@ def advice_for(error: BaseException) -> RetryAdvice:
     if isinstance(error, RetryLater):
         return clamp_delay(error.seconds)
     if isinstance(error, DoNotRetry):
-        from peercore.outbox.sender import Undeliverable  # few workers need this module
-
         # This subclass is older than `DoNotRetry`, and existing tasks that raise it rely on their retries.
         return None if isinstance(error, Undeliverable) else "never"
     return None

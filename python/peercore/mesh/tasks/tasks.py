@@ -53,6 +53,7 @@ from peercore.mesh.tasks.wire import Wire
 from peercore.mesh.tasks.worker import Service, Worker
 from peercore.node.errors import NodeClosed
 from peercore.node.gate import HandlerKind
+lazy from peercore.mesh.tasks.child import locate_class
 
 _COUNTERS = ("submitted", "done", "failed", "cancelled", "attempts", "wait_ms", "run_ms")
 _MAX_CONCURRENCY = 100_000
@@ -397,8 +398,6 @@ class Tasks:
         location = None
         if read_flag("processes", processes):
             require_linux("processes=True")
-            from peercore.mesh.tasks.child import locate_class
-
             location = locate_class(cls)
         if max_tasks_per_child is not None:
             check_int("max_tasks_per_child", max_tasks_per_child)

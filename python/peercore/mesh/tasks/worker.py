@@ -32,7 +32,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from peercore.base import randomness
 from peercore.base.reused_threads import ReusedThreads
@@ -67,10 +67,8 @@ from peercore.mesh.tasks.wire import (
     read_key,
     scope_of,
 )
-
-if TYPE_CHECKING:  # few workers need them
-    from peercore.mesh.tasks.child import ClassLocation
-    from peercore.mesh.tasks.children import Children
+lazy from peercore.mesh.tasks.child import ClassLocation
+lazy from peercore.mesh.tasks.children import Children
 
 _KNOWN_ITEMS = ("hello", "want", "run", "pass", "watch", "await", "drop", "ping")
 _OFFER_TIMEOUT_S = 0.25
@@ -420,8 +418,6 @@ class Worker:
         return encode_result(service.cls, result)
 
     def _children_for(self, route: str, location: ClassLocation) -> Children:
-        from peercore.mesh.tasks.children import Children
-
         if route not in self._children:
             service = self._services[route]
             self._children[route] = (service, Children(location, service.max_tasks_per_child))

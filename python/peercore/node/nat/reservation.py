@@ -19,6 +19,7 @@ from peercore.node.nat.address_holder import AddressHolder
 from peercore.node.nat.hole_punch import HolePunch
 from peercore.node.nat.relay_client import RelayClient, token_in
 from peercore.transports.addresses import WEB_RELAY_SCHEMES
+lazy from peercore.node.nat.web_relay_client import WebRelayClient
 
 logger = get_logger("peercore.node")
 
@@ -113,8 +114,6 @@ def client_for(address: str) -> RelayClient:
     """Return a client that can reach the relay at an address."""
     if scheme_of(address) not in WEB_RELAY_SCHEMES:
         return RelayClient()
-    from peercore.node.nat.web_relay_client import WebRelayClient  # few nodes need WebSockets
-
     return WebRelayClient()
 
 

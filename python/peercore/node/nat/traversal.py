@@ -18,6 +18,7 @@ from peercore.node.nat.relay_client import check_address
 from peercore.node.nat.reservation import Reservation
 from peercore.node.nat.servers import read_all, read_stun, read_turn
 from peercore.node.nat.udp_addresses import StunAddress, TurnAddress
+lazy from peercore.node.nat.upnp import PortMapping
 
 Addresses = str | Iterable[str] | None
 
@@ -38,8 +39,6 @@ class Traversal:
         ]
         self._timeout = _START_TIMEOUT_WITH_UPNP_S if upnp else _START_TIMEOUT_S
         if upnp:
-            from peercore.node.nat.upnp import PortMapping
-
             self._holders.append(PortMapping(connector))
         for protocol in (HolePunch(connector.protocols, connector.host, request), *self._holders):
             protocol.attach()

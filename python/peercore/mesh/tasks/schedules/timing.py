@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from abc import ABC, abstractmethod
 from datetime import UTC, datetime, timedelta, tzinfo
+lazy from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from peercore.base import clock
 from peercore.base.extras import needs_extra
@@ -161,8 +162,6 @@ def _name_of(zone: str | tzinfo | None) -> str:
 def _find_zone(name: str) -> tzinfo:
     if name == "UTC":  # it must also work on a slim image, which has no time zone database
         return UTC
-    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
-
     try:
         return ZoneInfo(name)
     except ZoneInfoNotFoundError, ValueError, OSError:
