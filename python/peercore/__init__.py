@@ -26,23 +26,21 @@ Importing this package configures no logging, opens no file, starts no thread an
 
 import contextlib
 import importlib
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore.base import submodules
 from peercore.overlay import OverlayError, install, installed, uninstall
+lazy from peercore.identity import Identity
+lazy from peercore.mesh.mesh import Mesh
+lazy from peercore.mesh.sync_mesh import SyncMesh
+lazy from peercore.node.message import Message
+lazy from peercore.node.node import Node
+lazy from peercore.node.relay import Relay
 
 # A wheel bundles SQLite, but should share Python's library where it can, so that the process has only one copy.
 # The library that is loaded first is used, and every import of the core leads through this module.
 with contextlib.suppress(ImportError):
     importlib.import_module("_sqlite3")
-
-if TYPE_CHECKING:
-    from peercore.identity import Identity
-    from peercore.mesh.mesh import Mesh
-    from peercore.mesh.sync_mesh import SyncMesh
-    from peercore.node.message import Message
-    from peercore.node.node import Node
-    from peercore.node.relay import Relay
 
 __all__ = [
     "Identity",
@@ -58,29 +56,16 @@ __all__ = [
     "uninstall",
 ]
 
-_CLASSES = {
-    "Identity": "peercore.identity",
-    "Mesh": "peercore.mesh.mesh",
-    "Message": "peercore.node.message",
-    "Node": "peercore.node.node",
-    "Relay": "peercore.node.relay",
-    "SyncMesh": "peercore.mesh.sync_mesh",
-}
-"""The module that defines each lazily imported class."""
-
 __version__: str
 
 
 def __getattr__(name: str) -> Any:
-    """Load ``__version__``, the classes and the submodules on first use, so that ``import peercore`` stays fast."""
+    """Load ``__version__`` and the submodules on first use, so that ``import peercore`` stays fast."""
     if name == "__version__":
         from peercore import _core
 
         version = globals()["__version__"] = _core.build_info()["version"]
         return version
-    if name in _CLASSES:
-        found = globals()[name] = getattr(importlib.import_module(_CLASSES[name]), name)
-        return found
     return submodules.load(__name__, name)
 
 

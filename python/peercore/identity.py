@@ -12,7 +12,7 @@ import contextlib
 import os
 import re
 import stat
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, Self
 
 from peercore import _core
 from peercore.base import text_files
@@ -53,8 +53,6 @@ _OTHER_ALGORITHMS = {
 }
 """The names of unsupported algorithms, by the DER encoding of their object identifier in hex."""
 
-_Self = TypeVar("_Self", bound="Identity")
-
 
 class Identity:
     """An Ed25519 key pair and its peer id. An identity is immutable and thread-safe.
@@ -77,7 +75,7 @@ class Identity:
         self._peer_id = peer_id_of(self._public_key)
 
     @classmethod
-    def create(cls: type[_Self]) -> _Self:
+    def create(cls) -> Self:
         """Return a new identity, made from the operating system's random numbers.
 
         Raises
@@ -88,7 +86,7 @@ class Identity:
         return cls(_core.SigningKey.generate())
 
     @classmethod
-    def from_seed(cls: type[_Self], seed: bytes | bytearray | memoryview) -> _Self:
+    def from_seed(cls, seed: bytes | bytearray | memoryview) -> Self:
         """Return the identity for a raw private key.
 
         Parameters
@@ -111,7 +109,7 @@ class Identity:
         return made
 
     @classmethod
-    def load(cls: type[_Self], path: str | os.PathLike[str]) -> _Self:
+    def load(cls, path: str | os.PathLike[str]) -> Self:
         """Return the identity in a key file.
 
         The file holds a PKCS #8 key as PEM or DER. `save` and ``openssl genpkey -algorithm ed25519`` write such files.
@@ -129,7 +127,7 @@ class Identity:
         return cls._load(_key_path(path), checks_mode=True)
 
     @classmethod
-    def _load(cls: type[_Self], name: str, *, checks_mode: bool) -> _Self:
+    def _load(cls, name: str, *, checks_mode: bool) -> Self:
         descriptor = os.open(name, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             status = os.fstat(descriptor)
@@ -147,7 +145,7 @@ class Identity:
             raise ValueError(f"{name} holds no Ed25519 private key that can be read: {error}") from None
 
     @classmethod
-    def load_or_create(cls: type[_Self], path: str | os.PathLike[str]) -> _Self:
+    def load_or_create(cls, path: str | os.PathLike[str]) -> Self:
         """Return the identity in a key file. If the file does not exist, first create it with a new key.
 
         A new file gets the mode 0600, and a missing folder is created too. The method logs a warning when it creates
@@ -231,10 +229,10 @@ class Identity:
     def __hash__(self) -> int:
         return hash(self._public_key)
 
-    def __copy__(self: _Self) -> _Self:
+    def __copy__(self) -> Self:
         return self
 
-    def __deepcopy__(self: _Self, memo: dict[int, Any]) -> _Self:
+    def __deepcopy__(self, memo: dict[int, Any]) -> Self:
         return self
 
     def __reduce_ex__(self, protocol: Any) -> NoReturn:

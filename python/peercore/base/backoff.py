@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+lazy from peercore.base import randomness
+
 
 def backoff_delay(
     retries: float,
@@ -36,7 +38,5 @@ def backoff_delay(
     if not jitter:
         return delay
     if random is None:
-        from peercore.base import randomness  # slow to import, and only failures need it
-
         random = randomness.source.random
     return delay * (1.0 + jitter * (2.0 * random() - 1.0))

@@ -13,13 +13,11 @@ import errno
 import os
 import re
 import sqlite3
-import sys
-import warnings
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore import _core
 from peercore.base.fork import reset_after_fork
@@ -28,7 +26,6 @@ from peercore.base.owners import make_file_for_owner
 from peercore.base.platform.files import enable_full_sync
 from peercore.base.serial_thread import SerialThread
 
-_Result = TypeVar("_Result")
 _Work = Callable[[sqlite3.Connection], Any]
 _Outcome = tuple[Any, Exception | None]
 
@@ -43,7 +40,7 @@ _LOG_SETTINGS = (
     f"wal_autocheckpoint = {_LOG_PAGES}",
     f"journal_size_limit = {_LOG_BYTES}",
 )
-# By SQLite's message, because the errors of the sqlite3 module have no code before Python 3.11.
+# By SQLite's message, because the errors of a guard have no code.
 _ERRNOS = {"database or disk is full": errno.ENOSPC, "database is locked": errno.EBUSY}
 _WRITE_STATEMENT = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
 
@@ -140,13 +137,13 @@ class Database:
             if self.path is not None:
                 unmark_log(self.path)
 
-    def transact(self, work: Callable[[sqlite3.Connection], _Result]) -> asyncio.Future[_Result]:
+    def transact[Result](self, work: Callable[[sqlite3.Connection], Result]) -> asyncio.Future[Result]:
         """Run ``work(connection)`` after all earlier work. The future has its result once its writes are on disk.
 
         Calls that wait share one commit. If that fails, each runs again alone, so `work` must be safe to repeat.
         Errors of SQLite, and a ValueError, become OSError. Cancelling the future does not stop the work.
         """
-        future: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         if self._thread is None:
             future.set_exception(self.unusable("it is closed"))
         else:
@@ -182,10 +179,6 @@ class Database:
         return error
 
     def _connect(self, is_exclusive: bool, timeout: float) -> None:
-        if (3, 12) <= sys.version_info < (3, 12, 4):
-            # In these versions, sqlite3 mistakes `?1` for a named parameter. The filter is set for each connection,
-            # because pytest discards the filters that were set during an import.
-            warnings.filterwarnings("ignore", r"Binding \d+ \('\?\d", DeprecationWarning, r"peercore\.")
         if self.path is not None:
             check_log(self.path)
             make_file_for_owner(self.path, 0o600)
@@ -264,7 +257,6 @@ class Database:
     def _run_alone(self, work: _Work) -> _Outcome:
         """Repeat one function of a failed batch in its own transaction, so that it cannot fail the others."""
         with suppress(sqlite3.Error):
-            self._db.rollback()  # before Python 3.11, a failed commit may leave its transaction open
             # On a full disk the log cannot grow. Once it is copied to the database, its room is used again.
             self._db.execute("PRAGMA wal_checkpoint")
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+lazy from importlib import metadata
 
 
 @contextmanager
@@ -26,8 +27,6 @@ def _outdated_mcp() -> str | None:
 
     Many frameworks install an older SDK, whose missing modules would look like a missing extra.
     """
-    from importlib import metadata
-
     with suppress(metadata.PackageNotFoundError, ValueError):
         version = metadata.version("mcp")
         if [int(number) for number in version.split(".")[:2]] < [2, 4]:

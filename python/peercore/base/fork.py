@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 from weakref import ref
-
-_Owner = TypeVar("_Owner")
 
 _resets: dict[int, tuple[ref[Any], Callable[[Any], object]]] = {}
 
 
-def reset_after_fork[Owner](owner: _Owner, reset: Callable[[_Owner], object]) -> None:
+def reset_after_fork[Owner](owner: Owner, reset: Callable[[Owner], object]) -> None:
     """Have a forked child call `reset(owner)` while `owner` is alive. Each owner can have one such function.
 
     `reset` must not refer to `owner`, as a bound method does, or it would keep the owner alive.

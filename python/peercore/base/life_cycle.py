@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 
 class _Service(Protocol):
@@ -11,11 +11,8 @@ class _Service(Protocol):
     async def stop(self) -> object: ...
 
 
-_Self = TypeVar("_Self", bound=_Service)
-
-
 # These are functions, because a mixin class could conflict with users' base classes and with the native ones.
-async def enter[Self: _Service](self: _Self) -> _Self:
+async def enter[Service: _Service](self: Service) -> Service:
     """Start the service and return it. A class assigns this function to `__aenter__`."""
     await self.start()
     return self

@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import functools
 import os
-from typing import Any, TypeVar
+from typing import Any
 
 COLLECTOR = "PEERCORE_METRICS_COLLECTOR"
 """Set by ``run --metrics``: the name of the collector's socket and a secret, with a blank between them."""
 
-_Class = TypeVar("_Class", bound=type[Any])
 
-
-def monitored[Class: type[Any]](component: _Class) -> _Class:
+def monitored[Class: type[Any]](component: Class) -> Class:
     """Decorate a class so that its instances report their metrics under ``run --metrics``."""
     if collector := os.environ.get(COLLECTOR):
         construct = component.__init__

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from peercore import _core
 
-_Method = TypeVar("_Method", bound=Callable[..., Any])
 
-
-def native(operation: str) -> Callable[[_Method], _Method]:
+def native[Method: Callable[..., Any]](operation: str) -> Callable[[Method], Method]:
     """Return a decorator that makes the named native `operation` handle the calls of a synchronous or async method.
 
     The Python function supplies the signature and the docstring. Its body is the fallback for calls that the operation
     does not handle. If the operation handles every valid call, the body only needs to raise.
     """
-    return cast("Callable[[_Method], _Method]", functools.partial(_core.NativeMethod, operation))
+    return cast("Callable[[Method], Method]", functools.partial(_core.NativeMethod, operation))
 
 
 def steps_of(coroutine: Awaitable[Any]) -> Generator[Any, None, Any]:

@@ -9,26 +9,23 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore.base.task_group import TaskGroup
 
-_Candidate = TypeVar("_Candidate")
-_Result = TypeVar("_Result")
-
 
 async def first_success[Candidate, Result](
-    candidates: Iterable[_Candidate],
-    attempt: Callable[[_Candidate], Coroutine[Any, Any, _Result | None]],
+    candidates: Iterable[Candidate],
+    attempt: Callable[[Candidate], Coroutine[Any, Any, Result | None]],
     head_start_s: float,
-) -> _Result | None:
+) -> Result | None:
     """Return the first result of ``attempt(candidate)`` that is not None, and cancel the others. An exception ends all.
 
     The next attempt begins when one has failed, or after `head_start_s`.
     """
     waiting = deque(candidates)
     tasks = TaskGroup()
-    pending: set[asyncio.Task[_Result | None]] = set()
+    pending: set[asyncio.Task[Result | None]] = set()
     try:
         while waiting or pending:
             if waiting:

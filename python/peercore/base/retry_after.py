@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC
+lazy from email.utils import parsedate_to_datetime
 
 
 def parse_retry_after(value: str, now: float) -> float:
@@ -13,8 +14,6 @@ def parse_retry_after(value: str, now: float) -> float:
     """
     if value.isascii() and value.replace(".", "", 1).isdigit():
         return float(value)
-    from email.utils import parsedate_to_datetime  # slow to import
-
     try:
         date = parsedate_to_datetime(value)
     except ValueError, OverflowError, IndexError:

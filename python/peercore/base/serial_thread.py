@@ -13,9 +13,8 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
-_Result = TypeVar("_Result")
 _Item = Callable[[], None] | None
 
 
@@ -29,9 +28,9 @@ class SerialThread:
         # None tells the thread to end.
         weakref.finalize(self, self._queue.put, None).atexit = False
 
-    def submit(self, work: Callable[[], _Result]) -> Future[_Result]:
+    def submit[Result](self, work: Callable[[], Result]) -> Future[Result]:
         """Run `work` after all earlier work."""
-        future: Future[_Result] = Future()
+        future: Future[Result] = Future()
         self._queue.put(partial(_fulfil, future, work))
         return future
 

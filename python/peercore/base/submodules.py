@@ -8,6 +8,7 @@ from __future__ import annotations
 import importlib
 import sys
 from types import ModuleType
+lazy import pkgutil
 
 
 def load(package: str, name: str) -> ModuleType:
@@ -23,8 +24,6 @@ def load(package: str, name: str) -> ModuleType:
 
 def names(package: str) -> list[str]:
     """Return what a package has, and its public modules, for its ``__dir__``."""
-    import pkgutil  # takes longer than importing peercore
-
     module = sys.modules[package]
     found = {each.name for each in pkgutil.iter_modules(module.__path__) if not each.name.startswith("_")}
     return sorted({*vars(module), *vars(module).get("__all__", ()), *found})

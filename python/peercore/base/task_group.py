@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-_Result = TypeVar("_Result")
+from typing import Any
 
 
 class TaskGroup(set["asyncio.Task[Any]"]):
@@ -15,11 +13,11 @@ class TaskGroup(set["asyncio.Task[Any]"]):
     Unlike in `asyncio.TaskGroup`, a task that fails ends no other, and the group can be used again after `stop`.
     """
 
-    def spawn(self, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
+    def spawn[Result](self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         """Start a task on the running loop, and keep it until it is done."""
         return self.keep(asyncio.create_task(work))
 
-    def keep(self, task: asyncio.Task[_Result]) -> asyncio.Task[_Result]:
+    def keep[Result](self, task: asyncio.Task[Result]) -> asyncio.Task[Result]:
         """Keep a task until it is done."""
         self.add(task)
         task.add_done_callback(self.discard)

@@ -15,11 +15,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import Connection, Pipe
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore.bench.child_environment import without_leak_check
 
-Result = TypeVar("Result")
 _RETURNED = "returned"
 _RAISED = "raised"
 

@@ -13,9 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from statistics import fmean, median, quantiles
 from types import FunctionType
-from typing import Any, TypeVar
-
-Driver = TypeVar("Driver", bound=Callable[..., Any])
+from typing import Any
 
 Samples = dict[str, list[float]]
 """Side -> its value in each round."""
@@ -77,8 +75,8 @@ def quiet_gc(collect: bool = True) -> Iterator[None]:
 def own_code[Driver: Callable[..., Any]](driver: Driver) -> Driver:
     """Return a copy of `driver` with a code object of its own.
 
-    The interpreter specialises the code it runs (from 3.11 on). Sides that shared a driver would keep undoing each
-    other's specialisation, which costs the quicker one more.
+    The interpreter specialises the code it runs. Sides that shared a driver would keep undoing each other's
+    specialisation, which costs the quicker one more.
     """
     assert isinstance(driver, FunctionType)
     copy = FunctionType(

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypeVar
-
-Amount = TypeVar("Amount")
 
 
 @dataclass(frozen=True)
@@ -21,7 +18,7 @@ class Scale:
     wall_rounds: int
     short: bool = False
 
-    def pick(self, full: Amount, quick: Amount) -> Amount:
+    def pick[Amount](self, full: Amount, quick: Amount) -> Amount:
         """Return the amount of work for this kind of run."""
         return quick if self.quick else full
 

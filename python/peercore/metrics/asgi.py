@@ -171,7 +171,8 @@ def _add_metrics(monitor: Collector, registry: Any, scope: Scope, response: _Res
         encode, content_type = choose_encoder(_header(scope["headers"], b"accept"))
         body = encode(_everything(monitor, registry))
     encodings = _header(scope["headers"], b"accept-encoding")
-    is_refused = re.search(r"(?i)\bgzip *; *q=0\.?0* *(,|$)", encodings)  # which an older prometheus-client overlooks
+    # The application may have a prometheus-client of its own that is too old to notice this.
+    is_refused = re.search(r"(?i)\bgzip *; *q=0\.?0* *(,|$)", encodings)
     compress = gzip_accepted(encodings) and not is_refused
     response.replace(200, gzip.compress(body) if compress else body, content_type)
     vary = f"Accept, Accept-Encoding, {_header(response.headers, b'vary')}".removesuffix(", ").encode("latin-1")

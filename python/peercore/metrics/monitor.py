@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 from peercore.base.logs import get_logger
 from peercore.metrics.components import COMPONENTS, Component, kinds_of
 from peercore.metrics.health import UNHEALTHY, Growth, reasons, worst
+lazy from peercore.metrics.asgi import MonitorApplication
 
 if TYPE_CHECKING:
-    from peercore.metrics.asgi import MonitorApplication
     from peercore.metrics.prometheus import Metric as Family
     from peercore.node.handlers import Handler
 
@@ -202,8 +202,6 @@ class Monitor:
             request for ``/metrics``, that response is sent unchanged. Without an application, there is no
             authentication.
         """
-        from peercore.metrics.asgi import MonitorApplication
-
         return MonitorApplication(lambda: self.health(), self, self._registry, app)  # `health` may be patched later
 
     def answer_to(self, *peer_ids: str) -> Handler:

@@ -100,7 +100,7 @@ class RouteLearner:
                     self._in_flight.add(neighbour)
                     dispatcher.spawn(self._advertise(neighbour))
             await asyncio.sleep(min(_MIN_INTERVAL_S, self._interval))
-            with contextlib.suppress(asyncio.TimeoutError):
+            with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), self._interval)
             self._changed.clear()
 

@@ -8,15 +8,14 @@ list of JSON messages as bytes. The reply lists their outcomes, like `results` o
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore import _core
 from peercore.multi_hop.receiver import HopReceiver
 from peercore.multi_hop.transport import MAX_BATCH_SIZE, HopTransport, response_of, warn_send_failed
-
-if TYPE_CHECKING:
-    from peercore.node.node import Node
-    from peercore.onion.message import AnonymousMessage
+lazy from peercore.node.errors import MessageTooLarge, NodeError, RequestFailed
+lazy from peercore.node.node import Node
+lazy from peercore.onion.message import AnonymousMessage
 
 TYPE = "multi_hop"
 PRIVATE_TYPE = "multi_hop_private"
@@ -95,8 +94,6 @@ async def _request(
 
     `routerless` holds the nodes that have responded but run no router, so that each is logged only once.
     """
-    from peercore.node.errors import MessageTooLarge, NodeError, RequestFailed
-
     try:
         results = await request(hop, message_type, list(messages), timeout=_TIMEOUT_S)
     except (TimeoutError, NodeError) as error:

@@ -20,7 +20,8 @@ import inspect
 import math
 from collections.abc import Awaitable, Callable, Hashable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Dict, List, Optional, Unpack  # noqa: UP035  # v1.2's annotations
+from typing import Any, Dict, List, Optional, Unpack  # noqa: UP035  # v1.2's annotations
+lazy from pathlib import Path
 
 from peercore import _core
 from peercore.base import life_cycle
@@ -42,11 +43,7 @@ from peercore.multi_hop.trace import HopTrace
 from peercore.multi_hop.transport import NO_RESPONSE, Endpoints, HopTransport
 from peercore.multi_hop.types import DeliveryConfirmation, QueuedMessage, RoutingEntry, SendOutcome, message_of
 from peercore.originals import Originals
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from peercore.multi_hop.file import HopFile
+lazy from peercore.multi_hop.file import HopFile
 
 logger = get_logger("services.multi_hop_router")
 
@@ -165,9 +162,7 @@ class MultiHopRouter(_core.HopRouter):
         self._shutdown_task: asyncio.Task[None] | None = None
         self._stopped = False
         self._handling = 0  # the number of handlers that are running
-        if storage_path:  # few routers have a file, and pathlib is slow to import
-            from peercore.multi_hop.file import HopFile
-
+        if storage_path:
             self._file = HopFile(storage_path, self._forwarding, chosen.max_sends)
             self.storage_path = self._file.path
 
@@ -215,7 +210,7 @@ class MultiHopRouter(_core.HopRouter):
         else:
             lock = self._lifecycle_lock()
             await lock.acquire()
-            # The shutdown itself may cancel the caller: on CPython 3.11 a handler's `wait_for` has its own task.
+            # The shutdown itself may cancel the caller, if that is a task for which a handler waits.
             self._shutdown_task = asyncio.ensure_future(self._shut_down())
             self._shutdown_task.add_done_callback(lambda _: lock.release())
             await asyncio.shield(self._shutdown_task)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 import json
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore.asgi import PATH
 from peercore.base.logs import get_logger
@@ -17,10 +17,8 @@ from peercore.multi_hop.options import HopOptions, Resolver
 from peercore.pool import unsent
 from peercore.registry import moves
 from peercore.routing.stack import find_peer_service, find_registry
-
-if TYPE_CHECKING:
-    from peercore.pool.manager import PooledConnectionManager
-    from peercore.pool.options import PeerKeywords
+lazy from peercore.pool.manager import PooledConnectionManager
+lazy from peercore.pool.options import PeerKeywords
 
 logger = get_logger("services.multi_hop_router")
 
@@ -145,9 +143,7 @@ class HopTransport:
         if url is None:
             logger.warning("No URL is known for next hop %s", hop, extra={"peer_id": hop})
             return None
-        if self._pool is None:  # the pool is slow to import, and a router that has links never needs it
-            from peercore.pool.manager import PooledConnectionManager
-
+        if self._pool is None:
             self._pool = PooledConnectionManager(compat="native")
         peer = self._pool_key(hop)
         if self._urls.get(peer) != url:

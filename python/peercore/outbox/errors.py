@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Any
 
 from peercore.base.options import read_number
 
@@ -59,15 +58,10 @@ def ungrouped(error: BaseException) -> BaseException:
 def errors_inside(error: BaseException) -> list[BaseException]:
     """Return the errors in an exception group and in its nested groups, in order. Any other error has none."""
     found: list[BaseException] = []
-    unvisited: list[Any] = [error] if _is_group(error) else []
+    unvisited: list[BaseException] = [error] if isinstance(error, BaseExceptionGroup) else []
     while unvisited:
-        if _is_group(each := unvisited.pop()):
+        if isinstance(each := unvisited.pop(), BaseExceptionGroup):
             unvisited.extend(reversed(each.exceptions))
         else:
             found.append(each)
     return found
-
-
-def _is_group(error: object) -> bool:
-    # By name, because on Python 3.10 the class comes from the `exceptiongroup` package.
-    return any(base.__name__ == "BaseExceptionGroup" for base in type(error).__mro__)

@@ -12,7 +12,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from peercore.base.fork import reset_after_fork
 from peercore.outbox.store import Claim, ClaimRequest, LeaseMark, SendResult, Verdict, Watcher
@@ -48,10 +48,7 @@ class Lane:
     timer: tuple[float, int, Lane] | None = None  # the lane's item in the heap: (due time, position, lane)
 
 
-_Entry = TypeVar("_Entry", bound=Entry)
-
-
-class MemoryStore[_Entry: Entry]:
+class MemoryStore[E: Entry]:
     """Implements `peercore.outbox.store.Store`, and lets a caller send without an outbox.
 
     Such a caller uses `lease`, `begin_attempt`, `end_attempt` and `end_lease`, in that order.
@@ -68,11 +65,11 @@ class MemoryStore[_Entry: Entry]:
         *,
         in_order: bool,
         clock: Callable[[], float],
-        on_result: Callable[[_Entry, SendResult, bool], float | None],
+        on_result: Callable[[E, SendResult, bool], float | None],
     ) -> None:
         self.now = clock
         self.lock = threading.RLock()  # finalizers may re-enter
-        self.waiting: dict[int, _Entry] = {}  # by position, in no order; without those in flight
+        self.waiting: dict[int, E] = {}  # by position, in no order; without those in flight
         self.in_flight = 0
         self.last_position = 0
         self._in_order = in_order
@@ -86,12 +83,12 @@ class MemoryStore[_Entry: Entry]:
 
     # -- entries
 
-    def put(self, entry: _Entry, recipient_id: Hashable, due: float | None = None) -> None:
+    def put(self, entry: E, recipient_id: Hashable, due: float | None = None) -> None:
         """Append an entry that is due at once, or at `due`."""
         with self.lock:
             self.put_locked(entry, recipient_id, due)
 
-    def put_locked(self, entry: _Entry, recipient_id: Hashable, due: float | None = None) -> None:
+    def put_locked(self, entry: E, recipient_id: Hashable, due: float | None = None) -> None:
         """Do what `put` does, for a caller that holds `lock`."""
         position = self.last_position = self.last_position + 1
         key = recipient_id if self._in_order else position
@@ -113,7 +110,7 @@ class MemoryStore[_Entry: Entry]:
             lane.head = entry
             self._schedule(lane)
 
-    def remove(self, entry: _Entry) -> None:
+    def remove(self, entry: E) -> None:
         """Take an entry out, whether it waits or is in flight."""
         with self.lock:
             if entry.removed:
@@ -139,26 +136,26 @@ class MemoryStore[_Entry: Entry]:
                 lane.head = following
                 self._schedule(lane)
 
-    def entries(self) -> list[_Entry]:
+    def entries(self) -> list[E]:
         """Return the waiting entries in order."""
         with self.lock:
             return [entry for _, entry in sorted(self.waiting.items())]
 
-    def oldest(self) -> _Entry | None:
+    def oldest(self) -> E | None:
         """Return the first waiting entry."""
         with self.lock:
             while self.waiting and self._lowest not in self.waiting:
                 self._lowest += 1
             return self.waiting.get(self._lowest)
 
-    def next_retry(self) -> _Entry | None:
+    def next_retry(self) -> E | None:
         """Return the entry whose back-off ends first, among the lanes that are not leased."""
         with self.lock:
             while self._timers and self._timers[0][2].timer is not self._timers[0]:
                 heapq.heappop(self._timers)
             return self._timers[0][2].head if self._timers else None
 
-    def reschedule(self, due_of: Callable[[_Entry], float | None]) -> None:
+    def reschedule(self, due_of: Callable[[E], float | None]) -> None:
         """Set the due time of every waiting entry."""
         with self.lock:
             for entry in self.entries():
@@ -197,17 +194,17 @@ class MemoryStore[_Entry: Entry]:
                 lanes.append(lane)
             return lanes
 
-    def begin_attempt(self, lane: Lane, owner: object) -> _Entry | None:
+    def begin_attempt(self, lane: Lane, owner: object) -> E | None:
         """Mark the first entry of a lane as in flight; None if there is none, or the lease was lost."""
         with self.lock:
-            entry: _Entry | None = lane.head if lane.owner is owner else None
+            entry: E | None = lane.head if lane.owner is owner else None
             if entry is not None:
                 del self.waiting[entry.position]
                 entry.in_flight = True
                 self.in_flight += 1
             return entry
 
-    def end_attempt(self, owner: object, entry: _Entry, result: SendResult, *, counted: bool = True) -> Verdict:
+    def end_attempt(self, owner: object, entry: E, result: SendResult, *, counted: bool = True) -> Verdict:
         """Record an attempt, and keep the lease."""
         with self.lock:
             delivered = result.error is None
@@ -270,7 +267,7 @@ class MemoryStore[_Entry: Entry]:
             # `_ready` keeps the position of a scan, so the cursor only has to say whether lanes are left.
             return Claim(entries, "more" if self._ready else "", None if retry is None else retry.due)
 
-    def claim_next(self, owner: str, previous: _Entry) -> _Entry | None:
+    def claim_next(self, owner: str, previous: E) -> E | None:
         """Claim the entry behind `previous`, if it is due and no other lane is."""
         with self.lock:
             lane = previous.lane
@@ -282,12 +279,12 @@ class MemoryStore[_Entry: Entry]:
     async def renew(self, owner: str, messages: list[Any], lease_s: float, mark: LeaseMark = "") -> list[str]:
         return [entry.message_id for entry in messages if entry.lane.owner is owner]
 
-    async def release(self, owner: str, messages: list[_Entry]) -> int:
+    async def release(self, owner: str, messages: list[E]) -> int:
         count = sum(self.end_lease(entry.lane, owner) for entry in messages)
         self.notify()
         return count
 
-    async def record(self, owner: str, message: _Entry, result: SendResult) -> Verdict:
+    async def record(self, owner: str, message: E, result: SendResult) -> Verdict:
         verdict = self.end_attempt(owner, message, result)
         self.end_lease(message.lane, owner)
         if message.lane.head is not None:
@@ -299,7 +296,7 @@ class MemoryStore[_Entry: Entry]:
 
     # -- internals
 
-    def _put_back(self, entry: _Entry) -> None:
+    def _put_back(self, entry: E) -> None:
         """Move an entry that is in flight back to the waiting entries."""
         if entry.in_flight:
             entry.in_flight = False

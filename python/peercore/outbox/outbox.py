@@ -374,7 +374,7 @@ class Outbox:
         """After a claim that has shared their commit, wait until the callers of the enqueues have their ids.
 
         The store completes calls in order, so the enqueuing tasks have resumed already. But if one has ended with that,
-        as in `wait_for` or `gather`, its result is still on the way. The message then takes a commit of its own, as it
+        as in `gather`, its result is still on the way. The message then takes a commit of its own, as it
         would have without sharing one.
         """
         if any(each.has_task_returned() for each in self._claiming_early):
@@ -635,7 +635,7 @@ class Outbox:
                 timer.stop()
 
     def _is_being_cancelled(self, lease: Lease) -> bool:
-        return self.is_aborted or (lease.lost and self._sends[lease].cancel_requested)
+        return self.is_aborted or (lease.lost and self._sends[lease].cancelling() > 0)
 
     # -- recording deliveries in batches
 

@@ -12,7 +12,6 @@ import contextvars
 import functools
 import inspect
 import os
-import sys
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -44,14 +43,12 @@ class GuardedTask(asyncio.Task[None]):
     """
 
     cancellable = False
-    cancel_requested = False  # `Task.cancelling` needs Python 3.11
     on_ignored_cancel: Callable[[], None] | None = None
     on_end: Callable[[], None]  # for the done callback of whoever starts the task
 
     def cancel(self, msg: Any | None = None) -> bool:
         """Cancel the task if it is `cancellable`, or else call `on_ignored_cancel`."""
         if self.cancellable:
-            self.cancel_requested = True
             return super().cancel(msg)
         if self.on_ignored_cancel is not None:
             self.on_ignored_cancel()
@@ -59,18 +56,15 @@ class GuardedTask(asyncio.Task[None]):
 
     def guard(self) -> None:
         """Ignore cancellation again, and forget earlier requests."""
-        self.cancellable = self.cancel_requested = False
-        if sys.version_info >= (3, 11):
-            while self.cancelling() > 0:
-                self.uncancel()
+        self.cancellable = False
+        while self.cancelling():
+            self.uncancel()
 
 
 def is_cancelled() -> bool:
     """Whether the current task was asked to end. If not, a CancelledError is an error like any other."""
-    task: Any = asyncio.current_task()
-    if isinstance(task, GuardedTask):
-        return task.cancel_requested
-    return not hasattr(task, "cancelling") or task.cancelling() > 0  # Python 3.10 does not tell
+    task = asyncio.current_task()
+    return task is None or task.cancelling() > 0
 
 
 def ends_task(error: BaseException) -> bool:

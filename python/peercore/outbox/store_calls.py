@@ -7,12 +7,9 @@ import functools
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from peercore.base.backoff import backoff_delay
 from peercore.outbox.sender import ends_task
-
-_T = TypeVar("_T")
 
 backoff_s = functools.partial(backoff_delay, initial=0.05, maximum=5.0)
 """The delay before the next call, given the number of earlier failures."""
@@ -30,7 +27,7 @@ class StoreCalls:
         self._log = log
         self._aborted = aborted
 
-    async def attempt(self, operation: str, call: Awaitable[_T]) -> _T | None:
+    async def attempt[T](self, operation: str, call: Awaitable[T]) -> T | None:
         """Return the result of a call, or None if it failed. `operation` completes "the queue cannot"."""
         try:
             result = await call
@@ -49,7 +46,7 @@ class StoreCalls:
                 self._log(logging.WARNING, "the queue works again")
         return result
 
-    async def retry(self, operation: str, call: Callable[[], Awaitable[_T]]) -> _T | None:
+    async def retry[T](self, operation: str, call: Callable[[], Awaitable[T]]) -> T | None:
         """Repeat a call until it succeeds. Returns None if the outbox is aborted first."""
         failures = 0
         while (result := await self.attempt(operation, call())) is None and not self._aborted.done():

@@ -45,6 +45,7 @@ from peercore.pool.response import (
 from peercore.pool.retry import is_retryable, retry_delay
 from peercore.pool.span import span_attributes
 from peercore.pool.upload import send_with_upload
+lazy from peercore.pool import errors
 
 if TYPE_CHECKING:
     Exchange = _core.HttpExchange | AiohttpExchange
@@ -178,16 +179,15 @@ async def _pause(peer: Peer, seconds: float) -> None:
 
 def _next_delay(peer: Peer, call: Call, error: Exception, retries: int, ends: float | None) -> float | None:
     """Return the seconds to wait before the next attempt, None when there is none."""
-    from peercore.pool.errors import ServerError, TooManyRequests
-
     options = peer.options
     if call.single_post or retries + 1 >= peer.config.max_retries or not is_retryable(error, options):
         return None
-    if not _can_resend_body(call, rate_limited=isinstance(error, TooManyRequests)):
+    if not _can_resend_body(call, rate_limited=isinstance(error, errors.TooManyRequests)):
         return None
     if call.sent and not (call.idempotent or (options.retry_non_idempotent and not call.json_post)):
         return None
-    retry_after = error.headers.get("retry-after") if isinstance(error, (ServerError, TooManyRequests)) else None
+    with_headers = (errors.ServerError, errors.TooManyRequests)
+    retry_after = error.headers.get("retry-after") if isinstance(error, with_headers) else None
     delay = retry_delay(retries, options.retry_jitter or 0.0, retry_after)
     return None if delay is None or (ends is not None and time.monotonic() + delay >= ends) else delay
 
@@ -219,8 +219,6 @@ async def _record_failure(
 
     A failure `is_outdated` if the breaker has learned of a later success already.
     """
-    from peercore.pool import errors
-
     # Errors that this side causes do not count against the peer. Those in `theirs` are ValueErrors too, but the peer's
     # response causes them.
     ours = (errors.PoolSaturated, errors.AnswerTooLarge, errors.BodyIsGone, ValueError, TypeError)
@@ -264,7 +262,7 @@ async def _open_long_lived_stream(peer: Peer, call: Call, ends: float | None) ->
         return await asyncio.wait_for(opening, call.timeouts.total)
     except BaseException as error:
         opening.add_done_callback(_discard_response)  # it may have arrived just as the caller was cancelled
-        if isinstance(error, asyncio.TimeoutError) and opening.cancelled():  # the error of `wait_for` has no message
+        if isinstance(error, TimeoutError) and opening.cancelled():  # the error of `wait_for` has no message
             raise TimeoutError(f"no response within total_timeout ({call.timeouts.total:g} s)") from None
         raise
 
@@ -462,7 +460,7 @@ class _Hop:
                 base, ascii_url(location).encode(errors="surrogateescape")
             )
         except Exception as error:
-            errors = await import_errors()
+            await import_errors()
             if re.match(r"(?!https?:)[a-z][a-z0-9+.-]*:", location, re.IGNORECASE):
                 raise errors.NonHttpRedirect(location) from None
             raise errors.InvalidRedirect(str(error), location) from None
@@ -540,7 +538,7 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
         content = response._error_body()
     if status >= SERVER_ERROR:
         exchange.cancel()
-        errors = await import_errors()
+        await import_errors()
         kind = errors.ServerStatusError if check and not callable(check) else errors.ServerError
         raise kind(status, Headers(exchange.headers), content, exchange.reason, info)
     if call.whole:
@@ -557,7 +555,7 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
 
 async def _refuse_by_default(call: Call, response: FullResponse) -> _Refusal:
     """Return the error for a status whose body would pass for a result. Raise it if the peer asks for a retry."""
-    errors = await import_errors()
+    await import_errors()
     info = response.request_info
     if response.status == TOO_MANY_REQUESTS and "retry-after" in response.headers:
         call.record_rejection(after_redirect=info.method != call.method)

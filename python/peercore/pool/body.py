@@ -15,6 +15,8 @@ import io
 import os
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
 from typing import Any, NamedTuple
+lazy import mimetypes
+lazy from urllib.parse import urlencode
 
 from peercore import _core
 from peercore.pool.error_import import import_errors
@@ -139,8 +141,6 @@ def _form(fields: list[tuple[Any, Any]]) -> Body:
         except ImportError:
             raise TypeError("form fields that are files need aiohttp, which is not installed") from None
         return _form_data(FormData(fields))
-    from urllib.parse import urlencode  # slow to import, and agents send JSON
-
     return _whole(urlencode(fields, doseq=True).encode(), "application/x-www-form-urlencoded")
 
 
@@ -157,8 +157,6 @@ def _form_data(form: Any) -> Body:
 
 def _file(file: io.IOBase) -> Body:
     """Return a body that streams a file from its current position."""
-    import mimetypes  # slow to import, and rarely needed
-
     name = getattr(file, "name", None)
     guessed = mimetypes.guess_type(os.path.basename(name))[0] if isinstance(name, str) else None
     if not isinstance(file, io.TextIOBase):
@@ -180,10 +178,7 @@ def _binary_file(file: Any, content_type: str) -> Body:
 
 
 def _is_binary_temporary_file(data: Any) -> bool:
-    """Recognize the binary files of `tempfile`.
-
-    A NamedTemporaryFile is not an `io.IOBase`, and neither is a SpooledTemporaryFile before Python 3.11.
-    """
+    """Recognize the binary files of `tempfile`. A NamedTemporaryFile is not an `io.IOBase`."""
     return type(data).__module__ == "tempfile" and "b" in getattr(data, "mode", "")
 
 

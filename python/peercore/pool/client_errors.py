@@ -5,7 +5,6 @@ The exceptions in `errors` derive from aiohttp's, but aiohttp is optional. Witho
 
 from __future__ import annotations
 
-import asyncio
 import ssl
 
 
@@ -49,7 +48,7 @@ class ServerDisconnectedError(ServerConnectionError):
     """The server ended the connection."""
 
 
-class ServerTimeoutError(ServerConnectionError, asyncio.TimeoutError):
+class ServerTimeoutError(ServerConnectionError, TimeoutError):
     """The server took too long."""
 
 

@@ -7,6 +7,7 @@ we use aiohttp's jar. `attempts` calls `store` for a response that sets cookies,
 from __future__ import annotations
 
 from typing import Any
+lazy from http.cookies import CookieError, SimpleCookie
 
 from peercore.base.logs import get_logger
 from peercore.base.url import parse_url
@@ -40,8 +41,6 @@ class Cookies:
 
     async def store(self, url: str, fields: list[str]) -> bool:
         """Keep the Set-Cookie `fields` of a response from `url`. Return False if none from that host is ever kept."""
-        from http.cookies import CookieError, SimpleCookie
-
         host = parse_url(url).host
         if ":" in host or host.replace(".", "").isdigit():  # aiohttp's jar ignores cookies from IP addresses
             return False

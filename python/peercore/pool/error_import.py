@@ -1,7 +1,8 @@
 """Imports the pool's exceptions without blocking the event loop.
 
 `peercore.pool.errors` imports aiohttp, which takes half a second. Most processes never need it, so the pool imports it
-only when it has an error to raise or needs aiohttp itself.
+only when it has an error to raise or needs aiohttp itself. Await `import_errors` before you use a name that is imported
+lazily from that module.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ import weakref
 from contextlib import suppress
 from typing import Any
 
+lazy from peercore.pool.errors import BodyIsGone
+
 
 class _SharedFile:
     """What the cursors of one file share. `lock` guards the file's position, `start` and `left_at`."""
@@ -110,8 +112,6 @@ class FileCursor:
         try:
             self._file.seek(position)
         except OSError as error:
-            from peercore.pool.errors import BodyIsGone
-
             raise BodyIsGone("the file in the request's body could not be rewound") from error
 
     def read(self, size: int = -1) -> Any:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from typing import Any, NamedTuple
+lazy from urllib.request import getproxies_environment
 
 from peercore.base.url import parse_url, scheme_of
 from peercore.pool.basic_auth import basic_authorization
@@ -43,8 +44,6 @@ def proxy_from_environment(base_url: str) -> Proxy | None:
     The variables are found by urllib's rules, as in aiohttp. Unlike in the mesh, loopback is proxied unless an entry
     names it. An invalid proxy raises ValueError.
     """
-    from urllib.request import getproxies_environment  # slow to import
-
     try:
         url = parse_url(base_url)
     except ValueError:  # the first request reports it

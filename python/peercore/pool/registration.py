@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import string
 from typing import Any, NamedTuple
+lazy from urllib.parse import quote
 
 from peercore import _core
 from peercore.pool.config import PeerConnectionPool
@@ -37,8 +38,6 @@ class PostTargets(dict[str, str]):
         self._url = url
 
     def __missing__(self, path: str) -> str:
-        from urllib.parse import quote  # slow to import
-
         target = append_path(re.sub(r"^[^/]*//[^/?#]*", "", self._url), path)
         target = self[path] = quote(target if target.startswith("/") else f"/{target}", safe=string.punctuation)
         return target

@@ -12,17 +12,17 @@ from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
-from types import TracebackType
+from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple
+lazy from http.cookies import CookieError, SimpleCookie
 
 from peercore import _core
 from peercore.pool.body_reader import BodyReader
 from peercore.pool.error_import import import_errors
 from peercore.pool.headers import Headers
+lazy from peercore.pool.errors import StatusError
 
 if TYPE_CHECKING:
-    from http.cookies import SimpleCookie
-
     from peercore.pool.call import Call
 
 # A streamed error response may be endless or stall, so only its beginning goes into the exception.
@@ -131,8 +131,6 @@ class _ResponseHead:
     @property
     def cookies(self) -> SimpleCookie:
         """The cookies that this response sets."""
-        from http.cookies import CookieError, SimpleCookie
-
         cookies = SimpleCookie()
         for value in self.headers.getall("set-cookie"):
             with suppress(CookieError):
@@ -151,8 +149,6 @@ class _ResponseHead:
 
     def _read_by_aiohttp(self, name: str) -> Any:
         """Evaluate a property of aiohttp's response class on a stand-in object, to reuse its header parser."""
-        from types import SimpleNamespace
-
         from aiohttp import ClientResponse
 
         head = SimpleNamespace(headers=self.headers, _headers=self.headers, url=self.url, _cache={})
@@ -329,8 +325,6 @@ class PooledResponse(_ResponseHead):
         if self.status >= 400:
             body = self._error_body()
             self.release()
-            from peercore.pool.errors import StatusError
-
             error = StatusError(self.status, self.reason, self.headers, self.request_info)
             error.body = body
             raise error
@@ -397,7 +391,7 @@ class _Source:
 
     async def _failure(self) -> Exception:
         error: Exception = (await import_errors()).failure_of(self._exchange)
-        ran_out_of_time = type(error) is asyncio.TimeoutError  # its subclasses report other timeouts
+        ran_out_of_time = type(error) is TimeoutError  # its subclasses report other timeouts
         if ran_out_of_time and self.total_timeout is not None:
             return TimeoutError(
                 f"the response was still streaming after total_timeout ({self.total_timeout:g} s); "

@@ -5,13 +5,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 import time
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.retry_after import parse_retry_after
 from peercore.pool.options import HttpPoolOptions
+lazy from peercore.pool import errors
 
 MAX_DELAY_S = 30.0
 MAX_RETRY_AFTER_S = 60.0
@@ -20,11 +20,9 @@ MAX_RETRY_AFTER_S = 60.0
 
 def is_retryable(error: Exception, options: HttpPoolOptions) -> bool:
     """Return whether another attempt might end differently."""
-    from peercore.pool import errors
-
     if isinstance(error, errors.ClientError):
         return not isinstance(error, errors.FINAL)
-    return isinstance(error, asyncio.TimeoutError) and bool(options.retry_timeouts)
+    return isinstance(error, TimeoutError) and bool(options.retry_timeouts)
 
 
 def retry_delay(retries: int, jitter: float, retry_after: str | None) -> float | None:

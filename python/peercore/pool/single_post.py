@@ -8,7 +8,6 @@ The queue stores the errors, so they name only the origin of a URL. Slack's toke
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -68,12 +67,12 @@ async def perform_single_post(peer: Peer, call: Call, first: FirstAttempt | None
         errors = await import_errors()
         if isinstance(error, errors.ServerError):
             return _post_response(call, error.status, error.message, error.headers, error.body)
-        is_network_error = isinstance(error, (errors.ClientError, asyncio.TimeoutError))
+        is_network_error = isinstance(error, (errors.ClientError, TimeoutError))
         if not is_network_error or isinstance(error, (errors.PoolSaturated, errors.InvalidAddress)):
             raise
         text = re.sub(r"(://[^\s/?]*)[/?]\S*", r"\1", str(error))  # some of aiohttp's errors quote the URL
         if not call.sent:
-            timed_out = isinstance(error, asyncio.TimeoutError)
+            timed_out = isinstance(error, TimeoutError)
             message = f"no connection to peer {peer.peer_id} at {origin_for_log(call.registration.config.base_url)}"
             raise ConnectFailedError(f"{message}: {text or 'timed out'}", timed_out) from None
         if text != str(error):

@@ -6,6 +6,8 @@ their tokens in its path. The call's own path follows, with every query value re
 
 from __future__ import annotations
 
+lazy from urllib.parse import quote
+
 from peercore.base.url import parse_url
 from peercore.pool.call import Call
 from peercore.pool.peer import Peer
@@ -32,8 +34,6 @@ def span_attributes(peer: Peer, call: Call) -> dict[str, str | int]:
 
 def _redacted_target(call: Call) -> str:
     """Return the call's path, with the names of the query's parameters."""
-    from urllib.parse import quote  # slow to import
-
     path, _, query = call.path.partition("#")[0].partition("?")
     fields = query.split("&")
     if isinstance(call.params, str):

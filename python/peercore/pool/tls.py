@@ -129,7 +129,8 @@ class ContextConnection:
         self._pins = settings["spki_pins"]
         self._incoming = ssl_module.MemoryBIO()
         self._outgoing = ssl_module.MemoryBIO()
-        self._tls = settings["context"].wrap_bio(self._incoming, self._outgoing, server_hostname=server_name)
+        context: ssl_module.SSLContext = settings["context"]
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_name)
         self._state = "handshake"
 
     def __call__(self, received: bytes, to_send: bytes) -> tuple[bytes, bytes, str, str]:
@@ -176,5 +177,4 @@ class ContextConnection:
         """Return the verified chain in DER. Without verification only the server's own certificate proves anything."""
         if self._tls.context.verify_mode == ssl_module.CERT_NONE:
             return [self._tls.getpeercert(binary_form=True) or b""]
-        chain = self._tls._sslobj.get_verified_chain() or ()  # the public method came with Python 3.13
-        return [ssl_module.PEM_cert_to_DER_cert(each.public_bytes()) for each in chain]
+        return self._tls.get_verified_chain()

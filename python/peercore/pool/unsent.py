@@ -11,17 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, TypeVar
-
-_Error = TypeVar("_Error", bound=BaseException)
-_Function = TypeVar("_Function", bound=Callable[..., Any])
+from typing import Any
 
 _MARK = "_peercore_unsent"  # cpp/bindings/node/node_host.cpp sets it too
 _reporters: list[Callable[..., Any]] = []
 _report: ContextVar[bool] = ContextVar("peercore_unsent", default=False)
 
 
-def mark[Error: BaseException](error: _Error, is_unsent: bool = True) -> _Error:
+def mark[Error: BaseException](error: Error, is_unsent: bool = True) -> Error:
     """Record in an exception whether the recipient certainly did not take the message. Return the exception."""
     vars(error)[_MARK] = is_unsent  # an application's exception may forbid `setattr`, as a frozen dataclass does
     return error
@@ -32,7 +29,7 @@ def is_marked(error: BaseException) -> bool:
     return vars(error).get(_MARK) is True
 
 
-def reporter[Function: Callable[..., Any]](send_message: _Function) -> _Function:
+def reporter[Function: Callable[..., Any]](send_message: Function) -> Function:
     """Decorate a ``send_message`` that has called `report` whenever it returns False."""
     _reporters.append(send_message)
     return send_message

@@ -13,6 +13,7 @@ import re
 from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote, unquote_plus
+lazy import ssl
 
 from peercore.base.url import with_escaped_options, without_credentials
 
@@ -203,8 +204,6 @@ def _translate_tls(given: dict[str, str]) -> None:
         if not os.environ.get("PGSSLROOTCERT") and not os.path.exists(os.path.expanduser("~/.postgresql/root.crt")):
             given.setdefault("sslrootcert", "system")
     if given.get("sslrootcert") == "system":
-        import ssl
-
         if given.setdefault("sslmode", "verify-full") != "verify-full":
             raise ValueError("sslrootcert=system in a queue's URL needs sslmode=verify-full")
         paths = ssl.get_default_verify_paths()

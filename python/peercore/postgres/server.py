@@ -126,7 +126,7 @@ class Server:
             await asyncio.sleep(_LOOKUP_INTERVAL_S)
             host = self._hosts[0]
             address = self._last_address
-            with contextlib.suppress(OSError, asyncio.TimeoutError, Unavailable):  # keep using the current server
+            with contextlib.suppress(OSError, Unavailable):  # keep using the current server
                 if address not in (None, host.name) and address not in await self._addresses(host):
                     (await self.connect()).connection.terminate()
 
@@ -259,7 +259,7 @@ class Server:
                     return f"no such file for {name}: {path}"
         if isinstance(error, ssl.SSLCertVerificationError):
             return f"{error}; sslmode=verify-full and channel_binding=require need the server's CA in sslrootcert"
-        if isinstance(error, asyncio.TimeoutError) and self.timeout:
+        if isinstance(error, TimeoutError) and self.timeout:
             return f"no response within {self.timeout:g} s"
         return str(error) or type(error).__name__
 

@@ -6,6 +6,7 @@ This is v1.2's public class, on top of the shared `backoff_delay` function. The 
 from __future__ import annotations
 
 from typing import Any
+lazy import random
 
 from peercore.base.backoff import backoff_delay
 from peercore.compat import check_compat
@@ -73,13 +74,12 @@ class ExponentialBackoff:
         The delay is ``initial_delay * multiplier ** retry_count``, limited to `max_delay`, with jitter. It is never
         shorter than 0.1 s. A very large count does not overflow.
         """
-        from random import random  # as in v1.2, a program may seed it; slow to import
-
         exponent = max(-_MAX_EXPONENT, min(_MAX_EXPONENT, retry_count))
         first = self.initial_delay
         longest = self.max_delay
         jitter = self.jitter_percent
-        delay = backoff_delay(exponent, first, longest, multiplier=self.multiplier, jitter=jitter, random=random)
+        # As in v1.2, the jitter comes from the global generator, which a program may seed.
+        delay = backoff_delay(exponent, first, longest, multiplier=self.multiplier, jitter=jitter, random=random.random)
         if not self.cap_before_jitter:
             delay = float(min(delay, self.max_delay))
         return delay if delay > MIN_DELAY_S else MIN_DELAY_S

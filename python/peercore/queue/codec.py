@@ -34,7 +34,7 @@ def _long_integer(digits: str) -> int:
 
 # A payload may have integers of 4300 digits, Python's usual limit. An interpreter with a lower one has to read them as
 # well: a worker that fails to would deliver nothing at all.
-_has_low_limit = 0 < getattr(sys, "get_int_max_str_digits", int)() < 4300
+_has_low_limit = 0 < sys.get_int_max_str_digits() < 4300
 scan: Callable[[str, int], tuple[Any, int]] = vars(
     json.JSONDecoder(parse_int=_long_integer if _has_low_limit else None)
 )["scan_once"]
@@ -44,8 +44,6 @@ US_PER_HOUR = 3_600_000_000
 _MAX_US = 2**62
 _MAX_ID_LENGTH = 255
 _MAX_DELAY_DAYS = 366
-# What sqlite3 raises for a value that it cannot bind depends on the version of Python.
-_CannotBind = sqlite3.InterfaceError if sys.version_info < (3, 11) else sqlite3.ProgrammingError
 
 
 def text(value: Any, column: str) -> str:
@@ -61,7 +59,7 @@ def text(value: Any, column: str) -> str:
         raise sqlite3.IntegrityError(f"NOT NULL constraint failed: {column}")
     if isinstance(value, (int, float)):
         return str(int(value)) if isinstance(value, bool) else str(value)
-    raise _CannotBind(f"{column}: type {type(value).__name__!r} is not supported")
+    raise sqlite3.ProgrammingError(f"{column}: type {type(value).__name__!r} is not supported")
 
 
 def _adapted(value: Any) -> Any:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Iterable, Sequence
-from typing import Any, NamedTuple, Protocol, TypedDict, TypeVar
+from typing import Any, NamedTuple, Protocol, TypedDict
 
 from peercore._core import Lease
 from peercore.outbox.store import ClaimRequest, Generation, LeaseMark, Verdict
 from peercore.queue.messages import QueuedMessage, QueueStats
 from peercore.queue.records import Record
 
-_T_co = TypeVar("_T_co", covariant=True)
-
-Call = tuple[Awaitable[_T_co], Any]
+type Call[T] = tuple[Awaitable[T], Any]
 """The future of a started operation, on the running loop, and an opaque ticket for `Engine.withdraw`."""
 Messages = list[QueuedMessage]
 Deleted = tuple[int, int, int | None]
@@ -47,10 +45,10 @@ class Filter(TypedDict):
     message_ids: list[str]
 
 
-class BlockingCall(Protocol[_T_co]):
+class BlockingCall[T](Protocol):
     """A started operation, for a caller without an event loop."""
 
-    def result(self, timeout: float) -> _T_co:
+    def result(self, timeout: float) -> T:
         """Return the result or raise its error. Raises TimeoutError after `timeout` seconds, and may be retried."""
 
     def cancel(self) -> bool:

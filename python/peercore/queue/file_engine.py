@@ -13,7 +13,7 @@ import select
 import sqlite3
 import time
 from collections.abc import Callable
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from peercore._core import (
     RECORD_COLUMNS,
@@ -33,8 +33,6 @@ from peercore.queue.messages import MessageStatus, QueuedMessage, QueueStats
 from peercore.queue.options import QueueOptions
 from peercore.queue.records import Record
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 _ATTEMPT_COLUMNS = ("id", "message_id", "attempted_at", "error_message")
 
 
@@ -54,15 +52,15 @@ IS_SAFE_WITH_SQLITE3 = _share_locks_with_sqlite3()
 
 
 def _with_io[**P, T](
-    operation: Callable[Concatenate[QueueEngine, LoopIo, _P], _T],
-) -> Callable[Concatenate[FileEngine, _P], _T]:
+    operation: Callable[Concatenate[QueueEngine, LoopIo, P], T],
+) -> Callable[Concatenate[FileEngine, P], T]:
     """Wrap a native operation as a method that supplies the running loop's `LoopIo`."""
     return lambda self, /, *args, **kwargs: operation(self.native, _running_io(), *args, **kwargs)
 
 
 def _with_factory[**P, T](
-    operation: Callable[Concatenate[QueueEngine, LoopIo, MessageFactory[QueuedMessage, QueueStats], _P], _T],
-) -> Callable[Concatenate[FileEngine, _P], _T]:
+    operation: Callable[Concatenate[QueueEngine, LoopIo, MessageFactory[QueuedMessage, QueueStats], P], T],
+) -> Callable[Concatenate[FileEngine, P], T]:
     """Wrap a native operation as a method that supplies the `LoopIo` and the `MessageFactory`."""
     return lambda self, /, *args, **kwargs: operation(self.native, _running_io(), self.factory, *args, **kwargs)
 
@@ -208,13 +206,13 @@ class _NoLoop:
 class _PolledCall[T]:
     """A `BlockingCall` that polls a `LoopIo` of its own. Not thread-safe."""
 
-    def __init__(self, start: Callable[[LoopIo], tuple[asyncio.Future[_T], int]]) -> None:
+    def __init__(self, start: Callable[[LoopIo], tuple[asyncio.Future[T], int]]) -> None:
         loop: Any = _NoLoop()
         self._loop = loop  # LoopIo holds only a weak reference to its loop
         self._io = LoopIo(loop)
         self._future, self._ticket = start(self._io)
 
-    def result(self, timeout: float) -> _T:
+    def result(self, timeout: float) -> T:
         poller = select.poll()
         poller.register(self._io.fileno(), select.POLLIN)
         deadline = time.monotonic() + timeout

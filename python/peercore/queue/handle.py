@@ -18,7 +18,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from peercore import _core
 from peercore.base import loop_io
@@ -46,8 +46,6 @@ _LOCK_POLL_S = 0.105
 
 They poll the lock every 100 ms, and v1.2 gives up after 5 s.
 """
-_Self = TypeVar("_Self", bound="QueueHandle")
-_T = TypeVar("_T")
 
 
 class QueueHandle:
@@ -98,7 +96,7 @@ class QueueHandle:
             await self._call(lambda engine: engine.open())
             self._initialized = True
 
-    async def _write(self, operation: Callable[[Engine], Call[_T]]) -> _T:
+    async def _write[T](self, operation: Callable[[Engine], Call[T]]) -> T:
         """Run a write operation of the engine and return its result. Writes run in the order of their calls."""
         if self._initialize_is_overridden():
             await self.initialize()
@@ -116,7 +114,7 @@ class QueueHandle:
         size = _SLICE
         max_size = _MAX_SLICE
 
-        async def write_slice(operation: Callable[[Engine], Call[_T]]) -> _T:
+        async def write_slice[T](operation: Callable[[Engine], Call[T]]) -> T:
             nonlocal size, max_size
             while True:
                 try:
@@ -148,7 +146,7 @@ class QueueHandle:
             pass
         return deleted
 
-    async def _read(self, operation: Callable[[Engine], Call[_T]]) -> _T:
+    async def _read[T](self, operation: Callable[[Engine], Call[T]]) -> T:
         """Run a read operation of the engine and return its result."""
         if not self._initialized or self._initialize_is_overridden():
             await self.initialize()
@@ -162,11 +160,11 @@ class QueueHandle:
         """
         return type(self).initialize is not QueueHandle.initialize or "initialize" in vars(self)
 
-    def _call(self, operation: Callable[[Engine], Call[_T]]) -> Awaitable[_T]:
+    def _call[T](self, operation: Callable[[Engine], Call[T]]) -> Awaitable[T]:
         engine = self._ensure_engine()
         return self._wait(engine, operation(engine))
 
-    async def _wait(self, engine: Engine, call: Call[_T]) -> _T:
+    async def _wait[T](self, engine: Engine, call: Call[T]) -> T:
         """Wait for a response. Work that has not begun when the wait is cancelled never will."""
         future, ticket = call
         try:
@@ -273,7 +271,7 @@ class QueueHandle:
         """Close the queue. This is another name for `close`."""
         await self.close()
 
-    async def __aenter__(self: _Self) -> _Self:
+    async def __aenter__(self) -> Self:
         await self.initialize()
         return self
 

@@ -9,11 +9,11 @@ The queue does not import the connection pool, which is in the same layer and sl
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
+lazy from urllib.parse import quote
 
 from peercore import _core
 from peercore.base.options import check_text, read_flag
@@ -245,7 +245,7 @@ class HttpDeliveryWorker(DeliveryWorker):
             is_stalled = getattr(error.__cause__, "timed_out", False)
             # A delivery shows that connections can be made. It does not show that a rate limit has room.
             return Health(pause_s, is_stalled, is_pause_optional=True, ends_with_delivery=error.status is None)
-        return Health(is_stalled=result.timed_out or isinstance(error, asyncio.TimeoutError))
+        return Health(is_stalled=result.timed_out or isinstance(error, TimeoutError))
 
     def _concerns_all_messages(self, error: BaseException | None) -> bool:
         """Return whether a recipient's other messages would fail in the same way. One payload may cause a 5xx."""
@@ -287,6 +287,4 @@ def _idempotency_key(message_id: str) -> str:
     """
     if message_id.isascii() and message_id.isprintable() and message_id == message_id.strip():
         return message_id
-    from urllib.parse import quote  # slow to import
-
     return quote(message_id, safe="")

@@ -37,7 +37,7 @@ _KNOWN = {*_core.RECORD_COLUMNS, VERBATIM, ATTEMPTS, OFFLINE}
 _DEFAULTS = {"priority": 5, "status": "pending", "retry_count": 0, "max_retries": 5}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _STORED_TIME = re.compile(r"\d{4}-\d\d-\d\d (?!24)\d\d:\d\d:\d\d(?:(?:\.\d{6})?\+00:00)?", re.ASCII)
-# datetime.fromisoformat reads few of these forms before Python 3.11.
+# datetime.fromisoformat does not read slashes, one-digit hours or the names of zones.
 _ISO_TIME = re.compile(
     r"(\d{4})[-/](\d\d)[-/](\d\d)"
     r"(?:[T ](\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d+))?)? ?(?:Z|UTC|GMT|([+-])(\d\d)(?::?([0-5]\d))?)?)?",

@@ -378,7 +378,7 @@ class MessageQueue:
             except Exception:
                 logger.exception("Processing the message queue failed")
                 pause_s = _ROUND_ERROR_PAUSE_S
-            with contextlib.suppress(asyncio.TimeoutError):
+            with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(changed.wait(), pause_s)
         finally:
             self._store.unwatch(wake)

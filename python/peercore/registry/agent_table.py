@@ -21,7 +21,8 @@ import logging
 import os
 from collections.abc import Callable, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from pathlib import Path
 
 from peercore.base.atomic_file import DISK_FULL
 from peercore.base.logs import get_logger
@@ -33,9 +34,6 @@ from peercore.registry.registry_file import Document, RegistryFile, Stamp
 from peercore.registry.service_info import Record, ServiceInfo, entry_of
 from peercore.registry.shared_agents import SharedAgents
 from peercore.registry.shared_log import Guard, Kind
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 logger = get_logger("services.registry")
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection
 from typing import Any
+lazy import random
 
 from peercore import _core
 from peercore.registry.callbacks import ENTRIES_PER_MESSAGE, GossipCallback, GossipCallbacks
@@ -135,8 +136,6 @@ class Announcements:
     def _choose_recipients(self, nodes: list[str], linked: Collection[str]) -> list[str]:
         """Return the recipients of a batch: the seeds, then the others, and in each group the linked nodes first."""
         if len(nodes) > MAX_RECIPIENTS:
-            import random  # slow to import
-
             random.shuffle(nodes)
         return sorted(nodes, key=lambda each: (each not in self._seeds, each not in linked))[:MAX_RECIPIENTS]
 

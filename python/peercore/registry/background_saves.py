@@ -26,15 +26,13 @@ import time
 import weakref
 from collections.abc import Callable
 from enum import Enum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+lazy from pathlib import Path
 
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.base.marked_lock import MarkedLock, thread_sleep
 from peercore.registry.agent_table import AgentTable
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 logger = get_logger("services.registry")
 

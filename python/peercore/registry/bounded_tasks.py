@@ -78,5 +78,5 @@ class BoundedTaskSet:
 
 
 async def _with_timeout(work: Coroutine[Any, Any, None]) -> None:
-    with contextlib.suppress(asyncio.TimeoutError):
+    with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(work, TIMEOUT_S)

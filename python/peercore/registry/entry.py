@@ -6,7 +6,6 @@ therefore a dataclass with a native base, and the end of this module replaces it
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -30,13 +29,11 @@ class EntryStatus(Enum):
 
 
 def as_time(value: str | datetime) -> datetime:
-    """Return an aware datetime: ISO 8601 text parsed (a `Z` suffix on every Python), a missing offset taken as UTC.
+    """Return an aware datetime: ISO 8601 text parsed, a missing offset taken as UTC.
 
     Raises ValueError for other text, TypeError for other values.
     """
     if isinstance(value, str):
-        if sys.version_info < (3, 11) and value.endswith(("Z", "z")):
-            value = value[:-1] + "+00:00"
         value = datetime.fromisoformat(value)
     if not isinstance(value, datetime):
         raise TypeError(f"a timestamp must be a string or a datetime, not {type(value).__name__}")

@@ -11,12 +11,9 @@ import fcntl
 import json
 import os
 import re
-from typing import TYPE_CHECKING
+lazy from pathlib import Path
 
 from peercore.registry.change import DAMAGED, Change
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 _VERSION = 1
 # A full disk can truncate a line, and the next record then follows without a newline. This pattern finds its start. It

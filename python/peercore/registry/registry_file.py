@@ -25,7 +25,8 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
+lazy from pathlib import Path
 
 from peercore import _core
 from peercore.base.atomic_file import atomic_write
@@ -35,9 +36,6 @@ from peercore.base.owners import hand_over
 from peercore.registry import json_text
 from peercore.registry.listings import entry_of_listing
 from peercore.registry.service_info import ServiceInfo, agent_of, entry_problem, moment, usual_agents, utc_now
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 logger = get_logger("services.registry")
 

@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any, Optional, TypeVar
+from typing import Any, Optional, Self
 
 from peercore import _core
 from peercore.compat import check_compat
@@ -29,7 +29,6 @@ _from_iso = datetime.fromisoformat
 
 Record = dict[str, Any]
 """An agent's entry in `registry.json`."""
-_Info = TypeVar("_Info", bound="ServiceInfo")
 
 
 def utc_now() -> datetime:
@@ -85,7 +84,7 @@ class ServiceInfo:
         }
 
     @classmethod
-    def from_dict(cls: type[_Info], data: dict[str, Any]) -> _Info:
+    def from_dict(cls, data: dict[str, Any]) -> Self:
         """Create an agent from a dict such as `to_dict` returns.
 
         Only ``capabilities`` and ``solana_address`` may be missing. Unknown keys are ignored. A time without a UTC
@@ -173,7 +172,7 @@ def alive_at(info: ServiceInfo, now: datetime, timeout_s: float, max_clock_skew_
     return -max_clock_skew_s <= age.total_seconds() < timeout_s
 
 
-def copied[Info: "ServiceInfo"](info: _Info) -> _Info:
+def copied[Info: ServiceInfo](info: Info) -> Info:
     """Return a copy that shares nothing mutable with `info`; attributes that a caller has added are kept."""
     if type(info) is ServiceInfo:  # `copy.copy` takes five times as long
         twin = object.__new__(type(info))
@@ -210,7 +209,7 @@ def moment(value: Any, name: str, *, reject_naive: bool = False) -> datetime:
     try:
         if not _ISO_START.match(written):
             raise ValueError("it does not start with a date, year first")
-        when = _from_iso(re.sub(r" ?(Z|z|UTC)$", "+00:00", written))  # Python 3.10 knows no "Z"
+        when = _from_iso(re.sub(r" ?(Z|z|UTC)$", "+00:00", written))
     except ValueError as error:
         raise ValueError(f"{name} must be a time like 2026-01-02T03:04:05Z, got {_shown(value)}: {error}") from None
     if reject_naive and when.utcoffset() is None:

@@ -10,7 +10,8 @@ import functools
 import math
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Optional
+from typing import Any, Optional
+lazy from pathlib import Path
 
 from peercore.base.monitored import monitored
 from peercore.base.owners import make_folder
@@ -19,9 +20,6 @@ from peercore.compat import check_compat
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.background_saves import BackgroundSaves, Task, on_event_loop, others_on
 from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, alive_at, copied, text, text_or_none, texts
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 DEFAULT_DATA_DIR = "data/agents"
 """Relative to the working folder, as in v1.2."""
@@ -105,8 +103,6 @@ class ServiceRegistry:
             raise ValueError(f"max_clock_skew must be a number of seconds, not negative, got {max_clock_skew!r}")
         if clock is not None and not callable(clock):
             raise TypeError(f"clock must be callable, not {type(clock).__name__}")
-        from pathlib import Path  # slow to import, and most distributed registries have no local one
-
         self.data_dir = Path(user_path("data_dir", data_dir or DEFAULT_DATA_DIR))
         self.data_file = self.data_dir / "registry.json"
         self.max_clock_skew = max_clock_skew

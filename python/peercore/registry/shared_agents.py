@@ -17,7 +17,7 @@ import contextlib
 import json
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import TYPE_CHECKING
+lazy from pathlib import Path
 
 from peercore import _core
 from peercore.base.logs import get_logger
@@ -27,9 +27,6 @@ from peercore.registry.merge import same_but_heartbeat
 from peercore.registry.registry_file import Stamp
 from peercore.registry.service_info import Record, ServiceInfo, aware, entry_of, text_or_none
 from peercore.registry.shared_log import Guard, Kind, LogFile, changes_in, remove_abandoned_logs
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 logger = get_logger("services.registry")
 

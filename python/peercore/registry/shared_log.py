@@ -19,7 +19,7 @@ import os
 import time
 from collections.abc import Iterator
 from enum import IntEnum
-from typing import TYPE_CHECKING
+lazy from pathlib import Path
 
 from peercore import _core
 from peercore.base import shared_memory
@@ -28,9 +28,6 @@ from peercore.base.platform.shared_memory import PIN_DIRECTORY
 from peercore.registry.change import DAMAGED, HEARTBEAT, Change
 from peercore.registry.journal import Journal
 from peercore.registry.registry_file import RegistryFile
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 _LOCK_TIMEOUT_S = 1.0  # an exclusive lock is held for microseconds, unless its holder is stopped
 _ABANDONED_S = 24 * 3600

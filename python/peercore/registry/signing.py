@@ -8,16 +8,16 @@ the table's own entry, whereas `table.stored` may return a copy.
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peercore import _core
 from peercore.registry.callbacks import logger
 from peercore.registry.entry import RegistryEntry
 from peercore.registry.options import Validator
 from peercore.registry.ownership import is_signed
-
-if TYPE_CHECKING:
-    from peercore.identity import Identity
+lazy from peercore.identity import Identity
+lazy from peercore.registry.key_manager import signing_identity, text_of
+lazy from peercore.registry.validator import EntrySignatureValidator
 
 
 class OwnSignatures:
@@ -33,10 +33,7 @@ class OwnSignatures:
         self.enabled = identity is not None
         self._identity: Identity | None = None
         self._signed: dict[str, tuple[RegistryEntry, Any]] = {}  # id -> the entry, and its `_signed_state` then
-        if identity is not None:  # registries that sign nothing are spared these imports
-            from peercore.registry.key_manager import signing_identity, text_of
-            from peercore.registry.validator import EntrySignatureValidator
-
+        if identity is not None:
             self._identity = signing_identity(identity)
             self._public_key = text_of(self._identity.public_key)
             self._signer = EntrySignatureValidator(compat="native")

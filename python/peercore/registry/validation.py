@@ -15,6 +15,7 @@ from typing import Any
 from peercore import _core
 from peercore.registry.options import Validator
 from peercore.registry.ownership import Owners, is_signed
+lazy from peercore.registry.validator import keys_trusted_again
 
 
 class SignatureGate:
@@ -60,8 +61,6 @@ class SignatureGate:
         if self._validator is None or not skip_checks:
             yield _core.TrustedHeartbeats([])
             return
-        from peercore.registry.validator import keys_trusted_again  # registries without a validator are spared this
-
         trusted = _core.TrustedHeartbeats(keys_trusted_again(self._validator))
         yield trusted
         self._owners.note_renewed(trusted.renewed)

@@ -11,7 +11,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Optional, Set, TypeVar, cast  # noqa: UP035  # v1.2's annotations
+from typing import Any, Optional, Set, cast  # noqa: UP035  # v1.2's annotations
 
 from peercore import _core
 from peercore.base.logs import get_logger
@@ -31,7 +31,6 @@ MAX_CACHE_BYTES = 16 << 20
 STUB_SIGNATURE = "stub-signature"
 STUB_PUBLIC_KEY = "stub-public-key"
 
-_Entry = TypeVar("_Entry")
 
 _FAILED = "Signature verification failed"
 _UNSIGNED = "Missing signature"
@@ -191,7 +190,7 @@ class EntrySignatureValidator:
 
     # -- signing
 
-    def sign_entry(self, entry: _Entry, private_key: Any) -> _Entry:
+    def sign_entry[Entry](self, entry: Entry, private_key: Any) -> Entry:
         """Sign an entry in place, and return it.
 
         The method sets the entry's ``signature`` and ``public_key`` to base64 text. With the scheme v2, it also sets

@@ -21,10 +21,13 @@ from peercore.base.options import check_text
 from peercore.pool import unsent
 from peercore.pool.options import PeerKeywords
 from peercore.pool.refusals import PeerNotRegisteredError
+lazy from peercore.pool.manager import PooledConnectionManager
+lazy from peercore.pool.peer_defaults import read_defaults
+lazy from peercore.pool.registration import append_path
+lazy from peercore.pool.tls import client_tls
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # `dataclass` would resolve a lazy import that a field's annotation names
     from peercore.pool.config import PeerConnectionPool
-    from peercore.pool.manager import PooledConnectionManager
 
 SWEEP_INTERVAL_S = 120.0
 """An agent is removed from the pool once it has been unused for one whole interval."""
@@ -132,8 +135,6 @@ class HttpPeerService:
 
     def _register(self, agent_id: str, address: object) -> _PooledAgent:
         """Make an agent a peer of the pool, or give it a new address. Requests in flight finish at the old one."""
-        from peercore.pool.registration import append_path
-
         if not address or not isinstance(address, str):  # a registry can hold anything
             advice = "add its URL to the HttpPeerService's peers"
             if not returns_replies(self):
@@ -172,10 +173,7 @@ class HttpPeerService:
 
 def _check_peer_options(options: PeerKeywords) -> None:
     """Raise TypeError or ValueError now. The pool would raise at each send, which looks like an outage."""
-    # These are slow to import, unless the application has a pool.
     from peercore.pool.config import PeerConnectionPool
-    from peercore.pool.peer_defaults import read_defaults
-    from peercore.pool.tls import client_tls
 
     for name, value in options.items():
         if name not in PeerKeywords.__annotations__:

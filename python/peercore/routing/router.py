@@ -56,6 +56,7 @@ from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.round_robin import RoundRobin
 from peercore.routing.sampling import MIN_FLEET, sample_if_idle
 from peercore.routing.steps import Begun, finish
+lazy from peercore.base import randomness
 
 logger = get_logger("services.message_router")
 
@@ -627,8 +628,6 @@ class MessageRouter(_core.MessageRouter):
 
         Agents that registered together have their turns together, and often fail together, as when their host does.
         """
-        from peercore.base import randomness  # slow to import
-
         idle = [each for each in filter(self._is_idle, candidates) if known is None or each in known]
         return self._choose([randomness.source.choice(idle)] if idle else candidates, known)
 

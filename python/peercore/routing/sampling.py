@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+lazy from peercore.base import randomness
+
 _MIN_SAMPLE = 64
 MIN_FLEET = 2 * _MIN_SAMPLE
 
@@ -18,8 +20,6 @@ def sample_if_idle(agents: list[Any], is_idle: Callable[[str], bool]) -> list[An
 
     There must be at least `MIN_FLEET` agents. Each is equally likely to be in the sample.
     """
-    from peercore.base import randomness  # slow to import
-
     step = len(agents) // _MIN_SAMPLE  # agents that registered together often fail together
     sample = agents[randomness.source.randrange(step) :: step]
     return sample if any(is_idle(each.entity_id) for each in sample) else agents

@@ -10,6 +10,8 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+lazy from peercore.services import registry as own_registry
+
 
 def find_peer_service() -> Any:
     """Return the process's peer service as v1.2's `peer_service.get_service` gives it, or None."""
@@ -48,6 +50,4 @@ def find_registry(*, create: bool = True) -> Any:
             return module.get_registry() if create or getattr(module, "_global_registry", True) else None
     if not create:
         return None
-    from peercore.services import registry as own_registry
-
     return own_registry.get_registry()

@@ -6,16 +6,13 @@ Importing it configures no logging, opens no file and starts no thread.
 from __future__ import annotations
 
 from inspect import isfunction
-from typing import TYPE_CHECKING, Any
 
 from peercore.queue.errors import MessageIdConflict, PayloadTooLarge, QueueFull, SchemaVersionError
 from peercore.queue.handle import logger
 from peercore.queue.messages import MessageStatus, PeerStatus, QueuedMessage, QueueStats
 from peercore.queue.offline_queue import PersistentOfflineQueue, create_offline_queue
-
-if TYPE_CHECKING:
-    from peercore.queue.delivery import DeliveryWorker
-    from peercore.queue.http_delivery import HttpDeliveryWorker
+lazy from peercore.queue.delivery import DeliveryWorker
+lazy from peercore.queue.http_delivery import HttpDeliveryWorker
 
 __all__ = [
     "DeliveryWorker",
@@ -48,20 +45,3 @@ for _base in PersistentOfflineQueue.__mro__[1:-1]:
         if isfunction(_member):  # warnings and tracebacks name the class that callers know
             _member.__qualname__ = f"{PersistentOfflineQueue.__name__}.{_member.__name__}"
 del _public, _base, _member
-
-
-def __getattr__(name: str) -> Any:
-    # v1.2 has no workers, so they are imported lazily to keep the startup of existing applications fast.
-    if name == "DeliveryWorker":
-        from peercore.queue.delivery import DeliveryWorker
-
-        return DeliveryWorker
-    if name == "HttpDeliveryWorker":
-        from peercore.queue.http_delivery import HttpDeliveryWorker
-
-        return HttpDeliveryWorker
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})

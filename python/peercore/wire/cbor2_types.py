@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime
 from typing import Any
+lazy from decimal import Decimal
+lazy from uuid import UUID
 
 # Registered CBOR tag numbers.
 _TIME = 0
@@ -19,9 +21,6 @@ _DATE = 1004
 
 def convert(value: Any) -> tuple[int | None, Any]:
     """Return the tag, if any, and the content that stand for `value`. Raises TypeError and ValueError."""
-    from decimal import Decimal  # slow to import, and rarely needed
-    from uuid import UUID
-
     if isinstance(value, datetime):
         if value.utcoffset() is None:
             raise ValueError(f"{value!r} needs a time zone; set its tzinfo")
@@ -44,8 +43,6 @@ def convert(value: Any) -> tuple[int | None, Any]:
 
 
 def _decimal(content: Any) -> Any:
-    from decimal import Decimal
-
     if not isinstance(content, (list, tuple)) or [type(each) for each in content] != [int, int]:
         raise ValueError("a decimal fraction is an array of two integers")
     # Convert through a string, whose length Python limits. Converting a huge integer directly takes quadratic time.
@@ -53,8 +50,6 @@ def _decimal(content: Any) -> Any:
 
 
 def _uuid(content: Any) -> Any:
-    from uuid import UUID
-
     if not isinstance(content, bytes):
         raise ValueError("a UUID is a byte string")
     return UUID(bytes=content)

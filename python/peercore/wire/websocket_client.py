@@ -15,6 +15,8 @@ import ssl as ssl_module
 import string
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
+lazy from base64 import b64encode
+lazy from urllib.parse import quote, unquote_to_bytes, urljoin
 
 from peercore import _core
 from peercore.base.url import Url, ascii_url, parse_url, url_for_log
@@ -78,17 +80,12 @@ def split_user(url: str) -> tuple[str, list[tuple[str, str]]]:
     url = ascii_url(url)
     if not (userinfo := parse_url(url).userinfo):
         return url, []
-    from base64 import b64encode  # slow to import, and rarely needed
-    from urllib.parse import unquote_to_bytes
-
     credentials = b64encode(unquote_to_bytes(userinfo if ":" in userinfo else userinfo + ":")).decode()
     return url.replace(userinfo + "@", "", 1), [("Authorization", f"Basic {credentials}")]
 
 
 def _redirected(url: str, refused: _core.WebSocketHandshake) -> tuple[str, _core.WebSocketHandshake]:
     """Return where the refused handshake with `url` redirects to, and a handshake for that."""
-    from urllib.parse import quote, urljoin  # slow to import, and rarely needed
-
     location = quote(refused.location, safe=string.punctuation)
     try:
         # Servers that know the handshake as an HTTP request only, nginx among them, name an http URL.

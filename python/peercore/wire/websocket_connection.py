@@ -42,12 +42,6 @@ def _buffer_of(loop: asyncio.AbstractEventLoop) -> memoryview:
     return buffer
 
 
-def close_lost(transport: asyncio.Transport | None) -> None:
-    """Close a transport whose connection is lost. With TLS, CPython 3.10 would else warn that it is unclosed."""
-    if transport is not None and not transport.is_closing():
-        transport.close()
-
-
 class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
     """Either side of a WebSocket, opened by `connect` or by a `WebSocketListener`. It belongs to its event loop.
 
@@ -231,7 +225,6 @@ class WebSocketConnection(_core.WebSocketStream, asyncio.BufferedProtocol):
         """Fail all waiters and call `on_closed`."""
         reason = "" if exc is None else f"{type(exc).__name__}: {exc}"
         self._finish(self._errors.WebSocketClosed(_ABNORMAL_CLOSURE, reason), cut=False)
-        close_lost(self._transport)
         self._transport = None
         if self._cut_off is not None:
             self._cut_off.cancel()

@@ -16,7 +16,7 @@ from typing import Any
 from peercore import _core
 from peercore.base.open_files import create_server
 from peercore.wire.errors import HandshakeError
-from peercore.wire.websocket_connection import WebSocketConnection, close_lost
+from peercore.wire.websocket_connection import WebSocketConnection
 
 HANDSHAKE_TIMEOUT_S = 10.0
 MAX_PENDING_HANDSHAKES = 512
@@ -150,7 +150,6 @@ class _Handshake(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._listener._remove(self)
-        close_lost(self._transport)
 
     def abort(self) -> None:
         self._transport.abort()

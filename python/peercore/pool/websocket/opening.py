@@ -16,6 +16,7 @@ from peercore.pool.error_import import import_errors
 from peercore.wire.errors import HandshakeError
 from peercore.wire.websocket_client import connect
 from peercore.wire.websocket_connection import DEFAULT_MAX_MESSAGE_BYTES, WebSocketConnection
+lazy from peercore.pool import errors
 
 DEFAULT_TIMEOUT_S = 10.0
 
@@ -71,10 +72,8 @@ async def open_websocket(
 
 def _client_error(error: BaseException, url: str) -> BaseException:
     """Translate an error of the handshake, the operating system or TLS into aiohttp's hierarchy."""
-    if not isinstance(error, (OSError, asyncio.TimeoutError)):
+    if not isinstance(error, OSError):
         return error
-    from peercore.pool import errors
-
     if isinstance(error, HandshakeError):
         kinds = {
             "malformed": errors.BadAnswer,
@@ -86,6 +85,6 @@ def _client_error(error: BaseException, url: str) -> BaseException:
         return errors.PeerCertificateError(f"{url}: {error.verify_message}")
     if isinstance(error, ssl_module.SSLError):
         return errors.PeerTlsError(f"{url}: {error.reason or error}")
-    if isinstance(error, asyncio.TimeoutError):
+    if isinstance(error, TimeoutError):
         return errors.PeerConnectTimeout(f"{url}: the WebSocket handshake timed out")
     return errors.PeerConnectError(f"{url}: {error}")

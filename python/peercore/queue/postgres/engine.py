@@ -20,7 +20,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 import asyncpg
 
@@ -45,9 +45,6 @@ _PING_S = 5.0  # the interval between checks of that connection
 _SHARED_POLL_S = 0.5  # replaces listening where a pooler's other clients would get the notifications
 _MAX_DEADLOCKS = 3  # how many times a batch is retried after a deadlock
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
-_Args = TypeVar("_Args", bound=tuple[Any, ...])
 _inherited: list[PostgresEngine] = []
 """The parent's engines, in a forked child. Collecting one would take its sockets out of the shared epoll."""
 
@@ -96,8 +93,8 @@ class _Lane:
 
 
 def _method[**P, T](
-    kind: _Kind, operation: Callable[Concatenate[QueueSession, _P], Coroutine[Any, Any, _T]]
-) -> Callable[Concatenate[PostgresEngine, _P], Call[_T]]:
+    kind: _Kind, operation: Callable[Concatenate[QueueSession, P], Coroutine[Any, Any, T]]
+) -> Callable[Concatenate[PostgresEngine, P], Call[T]]:
     """Return a method that starts `operation`, and has its parameters and its result."""
     return lambda self, /, *args, **kwargs: self._start(
         _PendingCall(kind, functools.partial(operation, **kwargs), args)
@@ -224,9 +221,9 @@ class PostgresEngine:
     def withdraw(self, ticket: _PendingCall | None) -> bool:
         return ticket is not None and ticket.cancel()
 
-    def _start_batched(
-        self, operation: Callable[[QueueSession, list[_Args]], Coroutine[Any, Any, list[_T]]], args: _Args
-    ) -> Call[_T]:
+    def _start_batched[Args: tuple[Any, ...], T](
+        self, operation: Callable[[QueueSession, list[Args]], Coroutine[Any, Any, list[T]]], args: Args
+    ) -> Call[T]:
         return self._start(_PendingCall(_Kind.BATCH, operation, args, args[0]))
 
     def _start(self, call: _PendingCall) -> Call[Any]:
@@ -238,9 +235,9 @@ class PostgresEngine:
             loop.call_soon(self._wake)
         return call.future, call
 
-    def _start_blocking(
-        self, kind: _Kind, operation: Callable[[QueueSession], Coroutine[Any, Any, _T]]
-    ) -> BlockingCall[_T]:
+    def _start_blocking[T](
+        self, kind: _Kind, operation: Callable[[QueueSession], Coroutine[Any, Any, T]]
+    ) -> BlockingCall[T]:
         self._submit(call := _PendingCall(kind, operation, future=concurrent.futures.Future()))
         self._wake()
         return call
