@@ -11,10 +11,12 @@ pytestmark = pytest.mark.integration
 def test_a_limiter_goes_back_to_redis_after_an_outage():
     run_code(
         f"""
-        import asyncio, logging, signal, subprocess, threading, time
+        import asyncio, logging, signal, subprocess, threading, time, warnings
         from peercore.services.rate_limiter import TokenBucketRateLimiter
         signal.alarm(60)
         logging.disable()
+        # gevent's Popen calls os.fork, and the limiter may have a real thread.
+        warnings.filterwarnings("ignore", "This process", DeprecationWarning)
         port = "{servers.free_port()}"
         limiter = TokenBucketRateLimiter(store=f"redis://127.0.0.1:{{port}}", on_store_error="deny")
         import gevent.monkey

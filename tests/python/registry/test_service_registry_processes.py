@@ -478,8 +478,9 @@ def test_without_threads_the_caller_saves(tmp_path, monkeypatch):
 def test_a_forked_child_has_a_registry_of_its_own(tmp_path):
     printed = run(
         """
-        import asyncio, os, sys
+        import asyncio, os, sys, warnings
         from peercore.services.registry import ServiceRegistry
+        warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # forks beside threads on purpose
         registry = ServiceRegistry(sys.argv[1])
         async def main():
             for number in range(200):
@@ -495,7 +496,6 @@ def test_a_forked_child_has_a_registry_of_its_own(tmp_path):
         print(len(registry.list_all()))
         """,
         tmp_path,
-        environ={"PYTHONWARNINGS": "ignore::DeprecationWarning"},
     )
     assert printed == "202\n"
     assert {"parent after", "child after", "parent199"} <= set(stored_ids(tmp_path))
