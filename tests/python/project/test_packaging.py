@@ -189,7 +189,7 @@ def test_a_service_imports_nothing_slow_that_few_calls_need(service: str) -> Non
     slow = {"fastapi", "starlette", "aiohttp", "prometheus_client", "typer", "rich", "mimetypes", "uuid", "secrets"}
     slow |= {"peercore.queue.delivery", "peercore.multi_hop.file"}
     if service != "connection_pool":
-        slow.add("peercore.pool.manager")
+        slow |= {"peercore.pool.manager", "peercore.pool.config"}
     if service != "rate_limiter":
         slow.add("peercore.ratelimit.config")
     if service == "distributed_registry":
@@ -198,7 +198,9 @@ def test_a_service_imports_nothing_slow_that_few_calls_need(service: str) -> Non
         slow.add("peercore.services.registry")
     if service in ("connection_pool", "distributed_registry", "message_router", "multi_hop_router"):
         slow |= {"pathlib", "urllib.parse"}
-    code = f"import sys; before = {{*sys.modules}}; import {SERVICES[service]}; print(*sys.modules.keys() - before)"
+    # No service can do without `logging`, which imports pathlib through `traceback`.
+    code = "import logging, sys; before = {*sys.modules}\n"
+    code += f"import {SERVICES[service]}; print(*sys.modules.keys() - before)"
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
     assert SERVICES[service] in imported
     assert slow.isdisjoint(imported), slow.intersection(imported)
