@@ -75,8 +75,6 @@ def test_coroutine_functions_are_known_as_such(entry: tuple[Service, Class, Meth
     instance = class_.make(service.module(implementation))
     for found in (getattr(type(instance), method.name), getattr(instance, method.name)):
         assert inspect.iscoroutinefunction(found) is method.is_async
-        if sys.version_info < (3, 14):  # later versions warn of it
-            assert asyncio.iscoroutinefunction(found) is method.is_async
         assert inspect.isroutine(found)
         assert callable(found)
 
@@ -168,7 +166,7 @@ def test_help(entry: tuple[Service, Class], implementation: str) -> None:
     text = pydoc.plain(pydoc.render_doc(getattr(service.module(implementation), class_.name)))
     for method in class_.methods:
         if not method.name.startswith("_"):
-            assert re.search(rf"\b{method.name}\([\s|]*self\b", text)  # newer Pythons wrap long signatures
+            assert re.search(rf"\b{method.name}\([\s|]*self\b", text)  # pydoc wraps long signatures
 
 
 # -- subclasses and patches

@@ -161,21 +161,17 @@ async def test_run_coroutine_threadsafe(make: Make) -> None:
     assert type(await asyncio.wrap_future(submitted)) is expected
 
 
-async def test_task_group_and_eager_tasks_where_python_has_them(make: Make) -> None:
+async def test_task_group_and_eager_tasks(make: Make) -> None:
     expected = type(await make())
-    tasks = []
-    if group_type := getattr(asyncio, "TaskGroup", None):
-        async with group_type() as group:
-            tasks.append(group.create_task(make()))
-    if eager := getattr(asyncio, "eager_task_factory", None):
-        loop = asyncio.get_running_loop()
-        loop.set_task_factory(eager)
-        try:
-            tasks.append(asyncio.create_task(make()))
-        finally:
-            loop.set_task_factory(None)
-    assert [type(await task) for task in tasks] == [expected] * len(tasks)
-    assert len(tasks) == (sys.version_info >= (3, 11)) + (sys.version_info >= (3, 12))
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(make())]
+    loop = asyncio.get_running_loop()
+    loop.set_task_factory(asyncio.eager_task_factory)
+    try:
+        tasks.append(asyncio.create_task(make()))
+    finally:
+        loop.set_task_factory(None)
+    assert [type(await task) for task in tasks] == [expected] * 2
 
 
 async def test_second_await_is_an_error(make: Make) -> None:

@@ -10,7 +10,6 @@ import dataclasses
 import enum
 import itertools
 import pickle
-import sys
 import weakref
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
@@ -197,12 +196,8 @@ def test_entry_times_keep_their_text_and_offset(registry: Side, text: str) -> No
 @pytest.mark.parametrize("text", ["2026-01-02T03:04:05Z", "2026-01-02T03:04:05.500000Z"])
 def test_entry_times_with_a_z(registry: Side, text: str) -> None:
     data = {**WIRE, "registered_at": text}
-    if registry.name == "baseline" and sys.version_info < (3, 11):
-        with pytest.raises(ValueError, match="Invalid isoformat"):
-            registry.distributed.RegistryEntry.from_dict(data)
-    else:
-        found = registry.distributed.RegistryEntry.from_dict(data).registered_at
-        assert found.replace(microsecond=0) == datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+    found = registry.distributed.RegistryEntry.from_dict(data).registered_at
+    assert found.replace(microsecond=0) == datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 
 
 def test_entry_expiry_and_life(registry: Side) -> None:

@@ -3,7 +3,6 @@
 import asyncio
 import inspect
 import io
-import sys
 
 import pytest
 
@@ -38,8 +37,7 @@ async def test_a_request_in_flight_shows_its_state_and_stack(pool, options):
     assert len(task.get_stack()) == 1
     task.print_stack(file=(printed := io.StringIO()))
     assert "peercore" in printed.getvalue()
-    if sys.version_info >= (3, 14):
-        assert "PooledConnectionManager" in asyncio.format_call_graph(task)
+    assert "PooledConnectionManager" in asyncio.format_call_graph(task)
     task.cancel()
     await asyncio.wait([task])
     assert inspect.getcoroutinestate(coroutine) == coroutine.cr_state == inspect.CORO_CLOSED

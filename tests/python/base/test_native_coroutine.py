@@ -104,8 +104,7 @@ def test_introspection_before_and_after(limiter):
     assert (coroutine.cr_running, coroutine.cr_suspended, coroutine.cr_await) == (False, False, None)
     assert coroutine.cr_frame.f_code is coroutine.cr_code
     assert repr(coroutine).startswith("<coroutine object TokenBucketRateLimiter.check_rate_limit at 0x")
-    if hasattr(inspect, "getcoroutinestate"):
-        assert inspect.getcoroutinestate(coroutine) in (inspect.CORO_CREATED, inspect.CORO_SUSPENDED)
+    assert inspect.getcoroutinestate(coroutine) in (inspect.CORO_CREATED, inspect.CORO_SUSPENDED)
     finish(coroutine)
     assert inspect.getcoroutinestate(coroutine) == inspect.CORO_CLOSED
     assert (coroutine.cr_frame, coroutine.cr_running) == (None, False)
@@ -139,12 +138,12 @@ def test_tuple_results_are_not_unpacked(limiter, step):
     with pytest.raises(StopIteration) as stop:
         step(limiter.check_rate_limit("k"))
     assert stop.value.value[0] is True
-    if step is not next or sys.version_info < (3, 12):  # later, every `await` ends in `next`, which saves on `args`
+    if step is not next:  # every `await` ends in `next`, which saves on `args`
         assert stop.value.args == (stop.value.value,)
 
 
 async def test_results_are_what_was_returned_every_time(limiter):
-    # CPython 3.12 and later are handed results in an exception object that is used again.
+    # CPython is handed results in an exception object that is used again.
     answers = [await limiter.allow("one") for _ in range(5)]
     for _ in range(5):
         answers.append(await limiter.allow("one"))
@@ -202,7 +201,7 @@ def test_values_yielded_and_sent_pass_through(suspending):
     gate = Gate("one", "two")
     coroutine = suspending(gate)
     assert coroutine.send(None) == "one"
-    assert sys.version_info < (3, 11) or coroutine.cr_suspended is True
+    assert coroutine.cr_suspended is True
     assert inspect.getcoroutinestate(coroutine) == inspect.CORO_SUSPENDED
     assert coroutine.send("sent") == "two"
     with pytest.raises(StopIteration) as stop:

@@ -127,17 +127,14 @@ def test_every_service_works_in_a_nested_loop(patched, asgi_server, tmp_path):
 
 
 if __name__ == "__main__":
-    if sys.version_info >= (3, 14):  # which only its successor supports
-        import nest_asyncio2 as nest_asyncio
-    else:
-        import nest_asyncio
+    import nest_asyncio2
 
     async def cell():
-        nest_asyncio.apply()
+        nest_asyncio2.apply()
         await main(*sys.argv[2:])
 
     faulthandler.dump_traceback_later(50, exit=True)
     asyncio.set_event_loop(loop := asyncio.new_event_loop())
     if sys.argv[1] == "before the loop":
-        nest_asyncio.apply()
+        nest_asyncio2.apply()
     loop.run_until_complete(cell())

@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import signal
-import sys
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
@@ -17,7 +16,7 @@ from waiting import SAFETY_S
 
 from benchmarks import servers
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.version_info < (3, 11), reason="LangGraph needs Python 3.11")]
+pytestmark = pytest.mark.slow
 
 DRAFT = 'Draft: "Dear team, the release is ready." Reply "yes" to send it.'
 SENT = "I have sent the email."

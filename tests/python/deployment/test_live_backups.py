@@ -244,7 +244,7 @@ OPEN_BOTH = """
 import asyncio, os, sys, warnings
 from pathlib import Path
 from peercore.base.database import Database
-warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # CPython 3.12 on fork beside threads
+warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # forks beside threads on purpose
 databases = [Database(Path(name), 1, ["numbers (value)"]) for name in ("shared.db", "exclusive.db")]
 
 async def open_both():

@@ -1,7 +1,5 @@
 """`RetryLater` and `DoNotRetry` mean the same inside a task group, wherever they are understood."""
 
-import sys
-
 import pytest
 from waiting import until
 
@@ -10,9 +8,6 @@ from peercore.errors import DoNotRetry, RetryLater, TaskFailed
 from peercore.outbox.errors import ungrouped
 from peercore.services.persistent_offline_queue import DeliveryWorker
 from peercore.tasks import Task
-
-if sys.version_info < (3, 11):
-    from exceptiongroup import ExceptionGroup
 
 
 def group(*errors):

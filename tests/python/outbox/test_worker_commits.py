@@ -115,7 +115,7 @@ async def awaited_after_its_start(call):
         asyncio.shield,
         pytest.param(lambda call: asyncio.wait_for(call, 60), id="wait_for"),
         awaited_after_its_start,
-        pytest.param(in_task_group, marks=pytest.mark.skipif(sys.version_info < (3, 11), reason="needs TaskGroup")),
+        in_task_group,
     ],
 )
 async def test_the_caller_of_enqueue_resumes_before_the_send(queue, wrap):

@@ -99,7 +99,6 @@ async def test_certificates_of_the_peer(
             await pool.get(PEER, "/", ssl="/nowhere.pem", **COOKIES)
         assert {each.headers["cookie"] for each in server.requests} == {"a=b"}
         assert len(server.requests) == 4
-        await pool.stop()  # on CPython 3.10, aiohttp leaves a TLS transport unclosed if the server goes first
 
 
 async def test_older_names_of_ssl_need_no_aiohttp(

@@ -9,6 +9,8 @@ from unittest.mock import AsyncMock
 
 import aiohttp
 import pytest
+from opentelemetry import trace
+from opentelemetry.sdk import trace as sdk
 from pool_managers import OK, PEER, Delays, busy, manager_for, outcome
 
 from peercore.base.log_throttle import LogThrottle
@@ -100,7 +102,6 @@ async def test_a_websockets_token_is_in_no_log_line_and_no_error(
 @pytest.fixture
 def spans(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """The spans that have ended, under a provider that lasts for one test."""
-    sdk = pytest.importorskip("opentelemetry.sdk.trace")
     ended: list[Any] = []
     provider, processor = sdk.TracerProvider(shutdown_on_exit=False), sdk.SpanProcessor()
     processor.on_end = ended.append
@@ -111,8 +112,6 @@ def spans(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 
 @pytest.mark.parametrize("options", [{}, {"max_headers": 99}], ids=["natively", "through aiohttp"])
 async def test_a_request_continues_the_callers_trace(spans: list[Any], options: dict[str, Any]) -> None:
-    from opentelemetry import trace
-
     headers = {"X-Own": "1"}
     with ScriptedServer(FLAWLESS) as server:
         async with manager_for(server.url) as manager:
@@ -195,7 +194,6 @@ async def test_a_failed_requests_span_has_its_status(spans: list[Any]) -> None:
 
 
 async def test_without_a_provider_a_request_stays_on_the_fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
-    pytest.importorskip("opentelemetry.trace")
     monkeypatch.delattr("peercore.pool.manager.read_call")
     with ScriptedServer(FLAWLESS) as server:
         async with manager_for(server.url) as manager:

@@ -108,17 +108,14 @@ async def test_a_large_body_that_ends_early_is_an_error() -> None:
                 await manager.get(PEER, "/")
 
 
-def test_a_lone_request_goes_on_in_the_iteration_that_reads_its_response() -> None:
-    async def main(url: str) -> None:
-        loop = asyncio.get_running_loop()
-        async with manager_for(url) as manager:
+async def test_a_lone_request_goes_on_in_the_iteration_that_reads_its_response() -> None:
+    loop = asyncio.get_running_loop()
+    with ScriptedServer([forever(request(), send(WHOLE))]) as server:
+        async with manager_for(server.url) as manager:
             assert await manager.get(PEER, "/") == OK
             with mock.patch.object(loop, "call_soon", wraps=loop.call_soon) as call_soon:
                 assert [await manager.get(PEER, "/") for _ in range(3)] == [OK] * 3
             call_soon.assert_not_called()
-
-    with ScriptedServer([forever(request(), send(WHOLE))]) as server:
-        asyncio.run(main(server.url))  # on Python 3.10, pytest-asyncio runs tests in a subclass of Task
 
 
 async def test_the_first_submit_to_a_peer_needs_no_task_either() -> None:

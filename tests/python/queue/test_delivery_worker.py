@@ -375,7 +375,7 @@ async def test_a_hook_after_a_timeout_is_not_being_cancelled(queue):
         await asyncio.Event().wait()
 
     def on_failed(message, error):
-        pending_cancels.append(getattr(asyncio.current_task(), "cancelling", lambda: 0)())
+        pending_cancels.append(asyncio.current_task().cancelling())
         raise asyncio.CancelledError
 
     queue.put("a")

@@ -139,11 +139,10 @@ def test_works_on_every_loop(new_loop):
 
 
 def test_eager_tasks_make_no_difference():
-    factory = getattr(asyncio, "eager_task_factory", None)
     peer, queue = Peer(), MessageQueue()
 
     async def main():
-        asyncio.get_running_loop().set_task_factory(factory)
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
         await queue.start_retry_processor(peer.coroutine)
         for number in range(40):
             await queue.enqueue(f"t{number % 4}", "m", {"n": number})
@@ -162,7 +161,7 @@ def test_an_eager_sender_may_stop_the_processor():
         return True
 
     async def main():
-        asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
         for _ in range(2):
             await queue.enqueue("t", "m", {})
         await queue.start_retry_processor(send)

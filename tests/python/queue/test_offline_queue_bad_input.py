@@ -415,7 +415,7 @@ def test_relative_path_does_not_follow_the_working_folder(tmp_path, monkeypatch,
 # -- plain arguments, which skip the codec
 
 
-class Name(str, enum.Enum):
+class Name(str, enum.Enum):  # noqa: UP042  # unlike in a StrEnum, `str()` is not the value
     BOB = "bob"
 
 

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.integration
 
 SETUP = """
 import asyncio, contextlib, os, sqlite3, sys, warnings
-warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # CPython 3.12 on fork beside threads: on purpose
+warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # forks beside threads on purpose
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 queue = PersistentOfflineQueue(sys.argv[1])
 
@@ -340,8 +340,6 @@ CTRL_C = {
     "many waiting for a lock": "await asyncio.gather(*(put() for _ in range(500)))",
     "reading in a loop": "while True: await queue.get_stats()",
 }
-if sys.version_info < (3, 11):  # Ctrl-C can strike inside a busy loop's own code, after which asyncio.run hangs
-    del CTRL_C["reading in a loop"]
 
 
 @pytest.mark.parametrize("what", CTRL_C)

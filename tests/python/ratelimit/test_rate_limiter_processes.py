@@ -142,8 +142,6 @@ CTRL_C = {
         await asyncio.sleep(0)
 """,
 }
-if sys.version_info < (3, 11):  # Ctrl-C can strike inside a busy loop's own code, after which asyncio.run hangs
-    del CTRL_C["checking"]
 
 
 @pytest.mark.parametrize("what", CTRL_C)

@@ -239,7 +239,7 @@ def use_in_child(limiter, tasks):
 
 
 def fork():
-    # Python 3.12 warns because threads run: that is the case to test.
+    # Python warns because threads run: that is the case to test.
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)
         return os.fork()

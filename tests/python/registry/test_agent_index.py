@@ -75,7 +75,7 @@ def test_a_change_through_the_fields_of_an_agent_is_seen(registry: ServiceRegist
 
 
 def test_members_of_an_enum_and_subclasses_of_the_agent_keep_the_native_path(registry: ServiceRegistry) -> None:
-    class Skill(str, Enum):
+    class Skill(str, Enum):  # noqa: UP042  # unlike in a StrEnum, `str()` is not the value
         A = "a"
 
     class Mine(ServiceInfo):

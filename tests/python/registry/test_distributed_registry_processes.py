@@ -9,7 +9,7 @@ pytestmark = pytest.mark.integration
 
 SETUP = """
 import asyncio, gc, json, os, sys, threading, warnings
-warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # CPython 3.12 on fork beside threads: on purpose
+warnings.filterwarnings("ignore", "This process", DeprecationWarning)  # forks beside threads on purpose
 from peercore.services.distributed_registry import DistributedRegistry, RegistryEntry
 registry = DistributedRegistry("here", gossip_interval=0.001, cleanup_interval=0.001, anti_entropy_interval=0.001)
 

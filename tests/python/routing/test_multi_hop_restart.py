@@ -420,7 +420,7 @@ def test_a_forked_child_can_start_its_copy(tmp_path: Path, monkeypatch: pytest.M
         await router.start()
         await until(writing.is_set)
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # CPython 3.12 warns of threads
+            warnings.simplefilter("ignore", DeprecationWarning)  # Python warns of threads
             child = os.fork()
         if child == 0:
             sent = False

@@ -45,7 +45,7 @@ class Level(enum.IntEnum):
     HIGH = 3
 
 
-class Mode(str, enum.Enum):
+class Mode(str, enum.Enum):  # noqa: UP042  # unlike in a StrEnum, `str()` is not the value
     FAST = "fast"
 
 
