@@ -1,5 +1,5 @@
 # Minimal Debian 13 systems in directories, which stand in for containers. They need root.
-source "$(dirname "${BASH_SOURCE[0]}")/../../.ci/common.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../.ci/conda.sh"
 
 if [ "$(id -u)" != 0 ]; then
   echo "This check creates a chroot, so it must run as root."
@@ -28,6 +28,9 @@ new_root() {
   done
   apt-config dump Acquire::http Acquire::https >"$root/etc/apt/apt.conf.d/50host"
 }
+
+# copy_micromamba DIRECTORY: installs this machine's micromamba there.
+copy_micromamba() { install "$(command -v micromamba)" "$1/usr/local/bin"; }
 
 # copy_sources DIRECTORY: a clone of this repository, with the uncommitted changes to its files.
 copy_sources() {
