@@ -1,4 +1,4 @@
-# Cross-compiles for Macs with Apple silicon. `.ci/macos` fills the directory that MACOS_TOOLS names.
+# Cross-compiles for Macs with Apple silicon. `.ci/check-macos` fills the directory that MACOS_TOOLS names.
 set(tools "$ENV{MACOS_TOOLS}")
 set(binutils "${tools}/linker/bin/arm64-apple-darwin20.0.0")
 
@@ -16,7 +16,10 @@ set(CMAKE_RANLIB "${binutils}-ranlib" CACHE FILEPATH "")
 set(CMAKE_STRIP "${binutils}-strip" CACHE FILEPATH "")
 set(CMAKE_INSTALL_NAME_TOOL "${binutils}-install_name_tool" CACHE FILEPATH "")
 
-# Nothing may come from the Linux system.
+# FindPython insists on an emulator, but is given this machine's interpreter.
+set(CMAKE_CROSSCOMPILING_EMULATOR env)
+
+# No other header or library may come from the Linux system.
 set(CMAKE_FIND_ROOT_PATH "${tools}")
 set(CMAKE_FIND_ROOT_PATH_MODE_PROGRAM NEVER)
 set(CMAKE_FIND_ROOT_PATH_MODE_LIBRARY ONLY)
