@@ -3,7 +3,6 @@
 import inspect
 import pkgutil
 import re
-import sys
 import textwrap
 from pathlib import Path
 
@@ -25,13 +24,12 @@ CLASSES_WITH_EXAMPLES = [
 
 def programs_of(page: Path) -> list[str]:
     """Return a page's Python blocks that have no title. Each is a complete program."""
-    return list(filter(_is_supported, re.findall(r"```python\n(.*?)```", page.read_text(), re.S)))
+    return re.findall(r"```python\n(.*?)```", page.read_text(), re.S)
 
 
 def files_of(page: Path) -> dict[str, str]:
     """Return a page's Python blocks that have a file name as their title. They may import each other."""
-    blocks = re.findall(r'```python title="(.*?)"\n(.*?)```', page.read_text(), re.S)
-    return {name: source for name, source in blocks if _is_supported(source)}
+    return dict(re.findall(r'```python title="(.*?)"\n(.*?)```', page.read_text(), re.S))
 
 
 def docstring_example(class_name: str) -> str:
@@ -41,8 +39,3 @@ def docstring_example(class_name: str) -> str:
     program = section.partition(".. code-block:: python\n")[2]
     assert program, f"{class_name} has no example"
     return textwrap.dedent(program)
-
-
-def _is_supported(source: str) -> bool:
-    """The `mcp` extra installs nothing on Python 3.10."""
-    return sys.version_info >= (3, 11) or "from mcp" not in source

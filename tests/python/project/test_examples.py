@@ -32,8 +32,6 @@ def test_a_program_is_short_and_uses_no_private_name(program: str) -> None:
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_program_prints_what_the_readme_shows(program: str, tmp_path: Path) -> None:
-    if sys.version_info < (3, 11) and "from mcp" in (FOLDER / program).read_text():
-        pytest.skip("the MCP SDK needs Python 3.11")
     command = [sys.executable, "-W", "error", FOLDER / program]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
     assert (result.returncode, result.stderr) == (0, "")

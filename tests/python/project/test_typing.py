@@ -32,9 +32,7 @@ PRELUDE = """
 import math
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
-
-from typing_extensions import assert_type
+from typing import Any, assert_type
 
 from peercore import Mesh, SyncMesh
 from peercore.services.connection_pool import PeerConnectionPool, PooledConnectionManager, WebSocketConnectionPool
