@@ -6,8 +6,8 @@ It does v1.2's work the straightforward way, neither slowed down nor doing less.
 
 Three things differ, and none of them can be seen in a result or a file. ``logging.basicConfig`` at import is left out:
 it would reconfigure the process that imports this. Times are turned into text here, exactly as sqlite3's default
-adapter does it, which warns from CPython 3.12 on. Connections are closed at the end of an operation, where reference
-counting closed v1.2's: CPython 3.13 warns about unclosed ones.
+adapter does it, which is deprecated. Connections are closed at the end of an operation, where reference
+counting closed v1.2's: CPython warns about unclosed ones.
 """
 
 from __future__ import annotations

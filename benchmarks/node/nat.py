@@ -14,15 +14,13 @@ import time
 from collections.abc import Coroutine, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from benchmarks import servers
 from benchmarks.namespaces import Host, NoNamespaces, connect, hosts
 from peercore import Identity, Node, Relay
 from peercore.bench.node import NodeBench
 from peercore.bench.report import Row
-
-_Result = TypeVar("_Result")
 
 ORDINARY, SYMMETRIC = "masquerade", "masquerade fully-random"
 DROPS, REJECTS, RESPONDS = "drop", "reject", "accept"
@@ -118,7 +116,7 @@ class Machine:
         with entered(host):
             self._thread.start()
 
-    def run(self, work: Coroutine[Any, Any, _Result]) -> _Result:
+    def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine there, and wait for it."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(120)
 

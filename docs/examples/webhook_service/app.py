@@ -9,7 +9,7 @@ from base64 import b64encode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from fastapi import Body, FastAPI, HTTPException
 from pydantic import HttpUrl
@@ -29,7 +29,6 @@ ENQUEUE = text("""SELECT webhooks.peercore_enqueue('shop', :customer, :type, CAS
     max_retries => 300, message_id => :id, delay => :delay)""")
 GONE = "the customer's endpoint has responded with 410 Gone"
 Endpoint = Annotated[HttpUrl, Body(embed=True)]
-Row = TypeVar("Row")
 
 engine = create_async_engine(DATABASE_URL, pool_pre_ping=True)
 sessions = async_sessionmaker(engine, expire_on_commit=False)
