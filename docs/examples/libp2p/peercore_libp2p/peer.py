@@ -1,7 +1,5 @@
 """The libp2p side, on trio: TCP, Noise and yamux, with a socket pair for each stream of a link."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """The plug-in: what the node calls, on its asyncio loop. It is the part to copy for a scheme of your own."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

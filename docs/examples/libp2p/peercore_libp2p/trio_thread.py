@@ -1,17 +1,12 @@
 """Runs trio, which py-libp2p needs, on a thread beside asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import TypeVar
 
 import trio
-
-_Result = TypeVar("_Result")
 
 
 class TrioThread:
@@ -23,12 +18,12 @@ class TrioThread:
         self._thread = threading.Thread(target=trio.run, args=(self._run, context), name="libp2p", daemon=True)
         self._thread.start()
 
-    async def call(
-        self, work: Callable[[], Awaitable[_Result]], discard: Callable[[_Result], object] = lambda result: None
-    ) -> _Result:
+    async def call[Result](
+        self, work: Callable[[], Awaitable[Result]], discard: Callable[[Result], object] = lambda result: None
+    ) -> Result:
         """Return the result of `work`. Cancelling the call cancels it, and `discard` gets a result that came anyway."""
         token, nursery = await asyncio.wrap_future(self._started)
-        outcome: Future[_Result] = Future()
+        outcome: Future[Result] = Future()
         outcome.set_running_or_notify_cancel()
         scope = trio.CancelScope()
 
