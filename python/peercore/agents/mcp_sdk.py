@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, Self
 from weakref import WeakValueDictionary
 
 from peercore.agents import rpc
@@ -295,7 +295,7 @@ class MessageStreams:
     async def aclose(self) -> None:
         """Do nothing: the session's owner closes it."""
 
-    def __aiter__(self) -> MessageStreams:
+    def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> SessionMessage | Exception:
@@ -304,7 +304,7 @@ class MessageStreams:
         except anyio.EndOfStream:
             raise StopAsyncIteration from None
 
-    async def __aenter__(self) -> MessageStreams:
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *exception: object) -> None:

@@ -149,7 +149,7 @@ class HttpPeers:
         if attempt is None:
             return True
         try:
-            await asyncio.wait([attempt], timeout=_LINK_TIMEOUT_S)
+            await asyncio.wait([attempt], timeout=_LINK_TIMEOUT_S)  # type: ignore[type-var]  # it acts as a Future
         finally:
             failed = _cancel_unless_linked(attempt)
         return not failed

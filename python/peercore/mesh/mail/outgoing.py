@@ -71,7 +71,7 @@ class Outgoing[Stored]:
         raises MailboxError if it stores none.
     """
 
-    def __init__[Stored](
+    def __init__(
         self,
         protocol: Protocol,
         channel: Channel,
@@ -103,7 +103,7 @@ class Outgoing[Stored]:
     def __bool__(self) -> bool:
         return bool(self._queue)
 
-    def add[Stored](
+    def add(
         self,
         key: bytes,
         message_type: str,

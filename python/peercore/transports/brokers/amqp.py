@@ -10,7 +10,7 @@ import asyncio
 import re
 import ssl
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 from peercore.base.extras import needs_extra
 from peercore.transports.brokers.address import Broker, Login
@@ -19,6 +19,7 @@ from peercore.transports.brokers.transport import BrokerTransport
 
 with needs_extra("amqp", "amqp://"):
     import aio_pika
+    import aiormq
     from aio_pika.connection import make_url
     from aio_pika.exceptions import AuthenticationError, ProbableAuthenticationError
 
@@ -57,7 +58,7 @@ class _AmqpClient(Client):
         channel = await self._connection.channel(publisher_confirms=False)
         channel.close_callbacks.add(self._on_closed)
         self._queue = await channel.declare_queue(exclusive=True)
-        self._channel = await channel.get_underlay_channel()
+        self._channel = cast(aiormq.Channel, await channel.get_underlay_channel())  # its base class lacks `wait`
         await self._channel.basic_consume(self._queue.name, self._on_delivery, no_ack=True)
 
     async def subscribe(self, subject: str) -> None:
