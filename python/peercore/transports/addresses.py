@@ -10,13 +10,13 @@ from __future__ import annotations
 import ipaddress
 import re
 import socket
-import traceback
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
 
 from peercore.base.platform.interfaces import interfaces
+from peercore.base.tracebacks import format_exception
 from peercore.base.url import HTTP_SCHEMES, parse_url, scheme_of, without_credentials
 
 WEB_RELAY_SCHEMES = ("relay+ws", "relay+wss")
@@ -47,7 +47,7 @@ def without_password(error: Exception, address: str) -> Exception:
     # A parser that stops at an unescaped delimiter quotes only a part.
     parts = [part for secret in secrets for part in re.split("[/?#@:]", secret) if len(part) > 2]
     secrets = [form for secret in secrets + parts for form in (secret, unquote(secret)) if form]
-    shown = "".join(traceback.format_exception(error)) + repr(error)
+    shown = "".join(format_exception(error)) + repr(error)
     if not any(secret in shown for secret in secrets):
         return error
     text = str(error).replace(address, public_form(address))

@@ -19,6 +19,9 @@ from peercore import SyncMesh
 from peercore.errors import DoNotRetry, RetryLater
 from peercore.tasks import Task
 
+NEVER_SET = asyncio.Event()
+"""It is global, because the garbage collector destroys a task that waits for an unreachable event."""
+
 
 class Act(Task):
     """Calls its method `what`."""
@@ -28,6 +31,9 @@ class Act(Task):
 
     def process(self):
         return getattr(self, self.what)()
+
+    def import_a_broken_package(self):
+        import broken_package  # noqa: F401
 
     def pid(self):
         return os.getpid()
@@ -99,7 +105,7 @@ class Act(Task):
     async def leave_a_task(self):
         async def linger():
             try:
-                await asyncio.Event().wait()
+                await NEVER_SET.wait()
             finally:
                 await asyncio.to_thread(Path(self.path).touch)
 

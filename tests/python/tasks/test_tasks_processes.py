@@ -92,6 +92,18 @@ async def test_an_attempt_that_closes_the_childs_loop_fails_no_later_one(team):
     assert len({await run(team, each) for each in acts}) == 1
 
 
+@pytest.mark.parametrize("processes", [False, True])
+async def test_a_task_fails_with_the_error_of_a_package_that_lacks_a_module(team, tmp_path, monkeypatch, processes):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "broken_package").mkdir()
+    (tmp_path / "broken_package/__init__.py").write_text("import broken_package.native")
+    team.tasks.serve(Act, processes=processes)
+    job = await team.tasks.submit(Act("import_a_broken_package"))
+    with pytest.raises(TaskFailed, match=r"No module named 'broken_package\.native'") as failure:
+        await job.result(20)
+    assert failure.value.type == "ModuleNotFoundError"
+
+
 async def test_typed_values_reach_a_child_and_come_back(team):
     team.tasks.serve(Halve, processes=True)
     assert await (await team.tasks.submit(Halve(Decimal(3)))).result() == Decimal("1.5")

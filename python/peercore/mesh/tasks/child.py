@@ -28,7 +28,6 @@ import signal
 import socket
 import sys
 import threading
-import traceback
 from concurrent.futures.thread import _threads_queues
 from contextlib import suppress
 from functools import partial, reduce
@@ -37,6 +36,7 @@ from typing import Any, NamedTuple, NoReturn
 
 from peercore import cbor
 from peercore.base import clock, tracing
+from peercore.base.tracebacks import format_exception
 from peercore.mesh.tasks import base_task, django_setup, log_setup
 from peercore.mesh.tasks.attempt_input import AttemptInput
 from peercore.mesh.tasks.base_task import BaseTask
@@ -132,7 +132,7 @@ def main(descriptor: int) -> None:
         try:
             cls = _load(ClassLocation(*location), *django_settings)
         except BaseException as error:
-            traceback.print_exc()
+            print(*format_exception(error), sep="", end="", file=sys.stderr)
             # The file may have changed under this worker, and another worker may have a good one.
             return send(connection, "refused", encode_error("Unfit", f"a child cannot import the class: {error!r}"))
         send(connection, "done", b"")

@@ -9,8 +9,9 @@ from __future__ import annotations
 import importlib
 import os
 import sys
-import traceback
 from collections.abc import Iterable
+
+from peercore.base.tracebacks import format_exception
 
 
 def settings_module() -> str | None:
@@ -27,9 +28,9 @@ def set_up(settings: str) -> None:
     os.environ["DJANGO_SETTINGS_MODULE"] = settings
     try:
         importlib.import_module("django").setup()
-    except Exception:
+    except Exception as error:
         print("django.setup() failed in a worker's child process, which imports the task anyway:", file=sys.stderr)
-        traceback.print_exc()
+        print(*format_exception(error), sep="", end="", file=sys.stderr)
         _allow_another_setup()
 
 

@@ -12,13 +12,13 @@ Received data is untrusted. Readers raise ValueError if it is malformed, and ski
 from __future__ import annotations
 
 import asyncio
-import traceback
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from peercore import cbor
+from peercore.base.tracebacks import format_exception
 from peercore.members import Members
 from peercore.mesh.member_list import MemberList, logger
 from peercore.mesh.tasks.room import Demand, read_needs
@@ -248,7 +248,7 @@ def encode_error(kind: str, text: str, traceback_text: str = "") -> bytes:
 
 def encode_exception(error: BaseException) -> bytes:
     """As `encode_error`, for any exception."""
-    parts = traceback.format_exception(error)
+    parts = format_exception(error)
     if sum(map(len, parts)) > _MAX_ERROR_CHARACTERS:  # one long message must not displace the frames and the causes
         parts = [each[:_MAX_TRACEBACK_PART_CHARACTERS].removesuffix("\n") + "\n" for each in parts]
     return encode_error(type(error).__name__, error_text(error), "".join(parts))
