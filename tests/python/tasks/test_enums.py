@@ -44,6 +44,12 @@ class Pair(NamedTuple):
     mode: Mode
 
 
+type Same[T] = T
+type Table[Value, Key] = dict[Key, Value]
+type Tree[T] = T | list[Tree[T]]
+type Deep[T] = T | Deep[list[T]] | Deep[set[T]]
+
+
 @pytest.mark.parametrize(
     ("annotation", "value"),
     [
@@ -59,6 +65,10 @@ class Pair(NamedTuple):
         (Literal[Mode.LIVE], Mode.LIVE),
         (NewType("Chosen", Mode), Mode.LIVE),
         (TypeAliasType("Modes", list[Mode]), [Mode.LIVE]),
+        (Same[Mode], Mode.LIVE),
+        (Table[Mode, str], {"live": Mode.LIVE}),
+        (Tree[Mode], [Mode.LIVE, [Mode.LIVE]]),
+        (Deep[int], [1]),
         (Plan, {"title": "live", "steps": [{"mode": Mode.LIVE, "unknown": "live"}]}),
         (Pair, ["live", Mode.LIVE]),
         (tuple[Mode, Mode], ["live"]),
@@ -90,6 +100,13 @@ def test_another_annotation_may_name_what_only_type_checkers_import():
         options: OnlyForTypeCheckers  # noqa: F821
 
     assert build_task(Lazy, encode_fields(Lazy(Mode.LIVE, {}))[0]).mode is Mode.LIVE
+
+
+def test_a_string_annotation_may_name_type_parameters():
+    class Tagged[T, Kind: Mode](Task):
+        value: "tuple[T, Kind]"  # noqa: UP037 - as with `from __future__ import annotations`
+
+    assert build_task(Tagged, encode_fields(Tagged((1, Mode.LIVE)))[0]).value[1] is Mode.LIVE
 
 
 async def test_the_task_its_hook_and_its_result_get_the_enum(team):

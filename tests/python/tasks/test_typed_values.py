@@ -277,3 +277,17 @@ async def use(mesh: Mesh, other: SyncMesh) -> Job:
     environment = os.environ | {"PYTHONPATH": str(Path(peercore.__file__).parents[1])}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+type Prices = Decimal | list[Prices]
+type Numbers = int | list[Numbers]
+
+
+def test_an_alias_shows_whether_a_result_is_typed():
+    class Quote(Task):
+        def process(self) -> Prices: ...
+
+    class Count(Task):
+        def process(self) -> Numbers: ...
+
+    assert (may_return_typed(Quote), may_return_typed(Count)) == (True, False)

@@ -19,6 +19,8 @@ from typing import Any
 from peercore.mesh.tasks.typed import annotation_of
 
 _QUALIFIERS = typing.Annotated, typing.Final, typing.Required, typing.NotRequired, typing.ReadOnly
+_MAX_ALIAS_DEPTH = 8
+"""Ends the expansion of an alias whose arguments grow, such as ``type Deep[T] = T | Deep[list[T]]``."""
 
 
 def restore_enums(cls: type, name: str, value: Any) -> Any:
@@ -109,8 +111,12 @@ def _alternatives(annotation: Any) -> tuple[Any, ...]:
     """Return the annotations that a union, an alias or another wrapper stands for."""
     origin = typing.get_origin(annotation)
     inner = typing.get_args(annotation)
-    if origin is None:  # it may be a NewType, or come from a `type` statement
-        return tuple(getattr(annotation, each) for each in ("__supertype__", "__value__") if hasattr(annotation, each))
+    if origin is None:  # it may be a NewType, the name in a `type` statement, or a type parameter
+        return tuple(
+            filter(None, (getattr(annotation, each, None) for each in ("__supertype__", "__value__", "__bound__")))
+        )
+    if isinstance(origin, typing.TypeAliasType):
+        return (_expanded(origin, inner),) if _depth(annotation) <= _MAX_ALIAS_DEPTH else ()
     if origin is UnionType:
         return inner
     if origin in (Awaitable, Coroutine):
@@ -118,6 +124,20 @@ def _alternatives(annotation: Any) -> tuple[Any, ...]:
     if origin is typing.Literal:
         return tuple(map(type, inner))
     return inner[:1] if origin in _QUALIFIERS else ()
+
+
+@lru_cache(maxsize=1024)  # a recursive alias must yield the same object again, since `_restorer` goes by ids
+def _expanded(alias: typing.TypeAliasType, arguments: tuple[Any, ...]) -> Any:
+    """Return what a generic alias stands for with these arguments."""
+    given = dict(zip(alias.__type_params__, arguments, strict=False))
+    value = alias.__value__
+    if typing.get_origin(value) and (parameters := value.__parameters__):
+        return value[tuple(given.get(each, each) for each in parameters)]
+    return given.get(value, value)
+
+
+def _depth(annotation: Any) -> int:
+    return 1 + max(map(_depth, typing.get_args(annotation)), default=0)
 
 
 def _fields(annotation: Any) -> dict[str, Any]:

@@ -167,6 +167,8 @@ def annotation_of(cls: Any, name: str) -> Any:
     # The module's names take precedence, because `date: date = None` also makes an attribute of the class.
     names = {key: each for base in cls.__mro__[::-1] for key, each in vars(base).items() if inspect.isclass(each)}
     names |= getattr(owner, "__globals__", None) or vars(sys.modules[owner.__module__])
+    for scope in (*cls.__mro__[::-1], owner):
+        names |= {each.__name__: each for each in getattr(scope, "__type_params__", ())}
     alone = SimpleNamespace(__annotations__={name: annotations[name]})
     annotation = typing.get_type_hints(alone, names, include_extras=True)[name]
     is_iterator = (typing.get_origin(annotation) or annotation) in (Generator, Iterator, Iterable)
@@ -176,11 +178,13 @@ def annotation_of(cls: Any, name: str) -> Any:
     return annotation
 
 
-def _needs_conversion(annotation: Any) -> bool:
-    """Return whether an annotation contains a type that CBOR cannot encode."""
+def _needs_conversion(annotation: Any, aliases: tuple[object, ...] = ()) -> bool:
+    """Return whether an annotation contains a type that CBOR cannot encode. `aliases` are those that it is part of."""
+    if isinstance(annotation, typing.TypeAliasType):
+        return annotation not in aliases and _needs_conversion(annotation.__value__, (*aliases, annotation))
     if (origin := typing.get_origin(annotation)) is not None:
         inner = typing.get_args(annotation)[: 1 if origin is typing.Annotated else None]
-        return any(map(_needs_conversion, (origin, *inner)))
+        return any(_needs_conversion(each, aliases) for each in (origin, *inner))
     # An aware datetime needs no conversion, nor does an enum that is also a number or a string.
     if not isinstance(annotation, type) or issubclass(annotation, (*_CBOR_SCALARS, datetime.datetime)):
         return False
