@@ -308,7 +308,8 @@ class SourceReader(ast.NodeVisitor):
         *others, last = node.generators
         for each in others:
             self._loop(each.target, each.iter, each.ifs)
-        parts = [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
+        # In `{**each for ...}`, the key is the mapping, and there is no value.
+        parts = [node.key, node.value or ast.Constant(None)] if isinstance(node, ast.DictComp) else [node.elt]
         rows = self._loop(last.target, last.iter, [*parts, *last.ifs])
         self._values = outer
         return {_text(row[0]): row[1] for row in rows} if isinstance(node, ast.DictComp) else [row[0] for row in rows]

@@ -425,3 +425,13 @@ def test_a_method_that_the_stack_has_added_to_a_service_and_calls_is_named(stack
     report = doctor.examine(stack)
     assert any(told.endswith("lacks them: TokenBucketRateLimiter.extra") for told in report["warnings"])
     assert "the application is compatible" not in report["verdict"]
+
+
+def test_lazy_imports_and_the_newest_syntax_are_read(stack: Path) -> None:
+    (stack / "modern.py").write_text(
+        "lazy from services import rate_limiter\n"
+        "merged = {**rate_limiter.first for _ in range(2)}\n"
+        "joined = [*rate_limiter.second for _ in range(2)]\n"
+        "text = t'{rate_limiter.third}'\n"
+    )
+    assert {use.name for use in fits(stack)["rate_limiter"].nowhere} >= {"first", "second", "third"}

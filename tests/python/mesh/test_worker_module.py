@@ -44,6 +44,7 @@ class LogOrder(Task):
         ("shop/tasks.py", "import prices", ["__init__.py"], "tasks"),
         ("shop/tasks.py", "import shop.prices", ["__init__.py", "shop.py"], "shop.tasks"),
         ("shop/tasks.py", "from . import prices", [], "shop.tasks"),
+        ("shop/tasks.py", "lazy from . import prices", [], "shop.tasks"),
         ("shop/eu/tasks.py", "from .. import prices", ["__init__.py", "eu/__init__.py"], "shop.eu.tasks"),
         ("shop/eu/../eu/tasks.py", "import shop.prices", [], "shop.eu.tasks"),
         ("shop/__init__.py", "import shop.prices", [], "shop"),
@@ -57,6 +58,21 @@ def test_a_file_is_imported_within_its_package_only_if_it_needs_that(tmp_path, p
         (tmp_path / "shop" / other).touch()
     (tmp_path / path).write_text(statement + TASK)
     assert subprocess.check_output([sys.executable, "-c", IMPORT, path], text=True).strip() == name
+
+
+@pytest.mark.parametrize(
+    ("statement", "name"),
+    [
+        ("lazy from .orders import LogOrder", "shop.orders"),
+        ("lazy from orders import LogOrder; __all__ = ['LogOrder']", "orders"),
+    ],
+)
+def test_a_lazy_import_is_resolved_only_if_it_may_be_a_class_to_serve(tmp_path, statement, name):
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/prices.py").touch()
+    (tmp_path / "shop/__init__.py").write_text(f"{statement}\nlazy from not_installed import Model")
+    (tmp_path / f"{name.replace('.', '/')}.py").write_text(TASK)
+    assert subprocess.check_output([sys.executable, "-c", IMPORT, "shop"], text=True).strip() == name
 
 
 async def test_a_missing_dependency_is_not_blamed_on_a_neighbouring_file(tmp_path):

@@ -11,7 +11,7 @@ import os
 import sys
 from importlib.machinery import PathFinder
 from pathlib import Path
-from types import ModuleType
+from types import LazyImportType, ModuleType
 from typing import TYPE_CHECKING, cast
 
 import typer
@@ -28,6 +28,7 @@ def task_classes(given: str) -> list[type[Task]]:
     from peercore.tasks import Task
 
     module = _import_file(given) if given.endswith(".py") else _import_from(Path.cwd(), given, given)
+    _resolve_lazy_imports(module)
     kinds = [
         each
         for key, each in vars(module).items()
@@ -37,6 +38,15 @@ def task_classes(given: str) -> list[type[Task]]:
     if not kinds:
         raise typer.BadParameter(f"{given} defines no subclass of Task, and has none in __all__", param_hint="MODULE")
     return list(dict.fromkeys(kinds))
+
+
+def _resolve_lazy_imports(module: ModuleType) -> None:
+    """Load the lazy imports that may be task classes to serve. The others stay lazy, since they may be slow."""
+    for key, each in list(vars(module).items()):
+        if isinstance(each, LazyImportType):
+            is_from_submodule = f"'{module.__name__}." in repr(each)  # only the repr tells what it imports
+            if is_from_submodule or key in getattr(module, "__all__", ()):
+                getattr(module, key)
 
 
 def _import_file(given: str) -> ModuleType:
