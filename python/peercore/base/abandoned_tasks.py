@@ -29,16 +29,21 @@ def silence_tasks(loop: asyncio.AbstractEventLoop) -> None:
             continue
         task._log_destroy_pending = False  # type: ignore[attr-defined]
         if loop.is_closed():
-            _close(work)
+            _close(work, loop)
 
 
-def _close(work: Coroutine[Any, Any, Any]) -> None:
-    """Close a coroutine, ignoring the errors that its clean-up code raises on a closed loop.
+def _close(work: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> None:
+    """Close a coroutine, ignoring the errors that its clean-up code raises on its closed loop.
 
     Clean-up code that awaits suspends the coroutine again, so one call of `close` may not be enough.
     """
-    with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "coroutine .* was never awaited")
-        for _ in range(_MAX_CLOSES):
-            with suppress(Exception, asyncio.CancelledError):
-                work.close()
+    running = asyncio._get_running_loop()
+    asyncio._set_running_loop(loop)  # or the clean-up code would start its tasks on the caller's loop
+    try:
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "coroutine .* was never awaited")
+            for _ in range(_MAX_CLOSES):
+                with suppress(Exception, asyncio.CancelledError):
+                    work.close()
+    finally:
+        asyncio._set_running_loop(running)

@@ -20,6 +20,33 @@ def printable(text: str) -> str:
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
+def format_exception(error: BaseException) -> list[str]:
+    """As `traceback.format_exception`, but without importing anything.
+
+    To add a hint about a missing ``package.module``, `traceback` imports the package, and lets any error escape. That
+    happens whenever the package itself needs the missing module, so such names are hidden from it.
+    """
+    errors = [error]
+    seen = {id(error)}
+    for each in errors:  # the loop appends the causes, and the members of groups
+        for inner in (
+            each.__cause__,
+            each.__context__,
+            *(each.exceptions if isinstance(each, BaseExceptionGroup) else ()),
+        ):
+            if inner is not None and id(inner) not in seen:
+                seen.add(id(inner))
+                errors.append(inner)
+    hidden = [(each, each.name) for each in errors if isinstance(each, ModuleNotFoundError) and "." in str(each.name)]
+    try:
+        for missing, _ in hidden:
+            missing.name = None
+        return traceback.format_exception(error)
+    finally:
+        for missing, name in hidden:
+            missing.name = name
+
+
 def get_logger(name: str) -> logging.Logger:
     """Return the logger `name`. What this package logs to it is escaped, so no call site has to remember that."""
     logger = logging.getLogger(name)
@@ -44,7 +71,7 @@ def _escape(record: logging.LogRecord) -> bool:
 
 def _escape_traceback(record: logging.LogRecord, error: BaseException) -> None:
     """Escape a traceback, whose messages may quote peers. Formatters print `exc_text` in its place if that is set."""
-    parts = traceback.format_exception(error)
+    parts = format_exception(error)
     escaped = [_escape_part(part) for part in parts]
     if escaped != parts:
         record.exc_text = "".join(escaped).rstrip("\n")

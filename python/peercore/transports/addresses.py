@@ -15,8 +15,8 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
 
+from peercore.base.logs import format_exception
 from peercore.base.platform.interfaces import interfaces
-from peercore.base.tracebacks import format_exception
 from peercore.base.url import HTTP_SCHEMES, parse_url, scheme_of, without_credentials
 
 WEB_RELAY_SCHEMES = ("relay+ws", "relay+wss")

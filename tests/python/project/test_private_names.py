@@ -25,7 +25,7 @@ IN_PYTHON = [
         "_get_running_loop",
         "Returns None where the public function would raise.",
     ),
-    ("node/runtime.py", "_thread_id", "Checks the caller's loop without a system call."),
+    ("base/abandoned_tasks.py", "_get_running_loop _set_running_loop", "Keeps a clean-up off the next event loop."),
     ("base/abandoned_tasks.py registry/upkeep.py", "_log_destroy_pending", "Keeps the tasks of a closed loop quiet."),
     ("base/open_files.py", "_sockets", "Lets a server notice that it has no file descriptor left."),
     ("mesh/tasks/child.py", "_ready _scheduled", "Finds the callbacks that a job has left behind."),
@@ -56,8 +56,8 @@ IN_PYTHON = [
     ("transports/brokers/redis.py", "_writer", "Reaches redis-py's transport."),
     (
         "transports/brokers/nats.py",
-        "_io_writer _pending_data_size _process_msg _stop_processing _subs",
-        "Reaches nats-py's transport, buffer and subscriptions.",
+        "_io_writer _pending_data_size _process_msg",
+        "Reaches nats-py's transport and buffer.",
     ),
 ]
 IN_BINDINGS = [

@@ -36,7 +36,7 @@ from typing import Any, NamedTuple, NoReturn
 
 from peercore import cbor
 from peercore.base import clock, tracing
-from peercore.base.tracebacks import format_exception
+from peercore.base.logs import format_exception
 from peercore.mesh.tasks import base_task, django_setup, log_setup
 from peercore.mesh.tasks.attempt_input import AttemptInput
 from peercore.mesh.tasks.base_task import BaseTask

@@ -11,7 +11,7 @@ import os
 import sys
 from collections.abc import Iterable
 
-from peercore.base.tracebacks import format_exception
+from peercore.base.logs import format_exception
 
 
 def settings_module() -> str | None:

@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from peercore import cbor
-from peercore.base.tracebacks import format_exception
+from peercore.base.logs import format_exception
 from peercore.members import Members
 from peercore.mesh.member_list import MemberList, logger
 from peercore.mesh.tasks.room import Demand, read_needs
