@@ -1,4 +1,4 @@
-"""Registries with validators keep exchanging signed agents at each step of an upgrade."""
+"""Registries of the last release and of this one gossip with each other, with and without signatures."""
 
 import asyncio
 import json
@@ -14,47 +14,6 @@ from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.entry_validator import EntrySignatureValidator
 
 pytestmark = pytest.mark.released
-
-# Takes an entry, and prints all entries that it then has, with its own.
-_RELEASED_NODE = """
-import asyncio, json, sys
-import peercore
-from peercore.services.distributed_registry import DistributedRegistry
-from peercore.services.entry_validator import EntrySignatureValidator
-
-async def main(release, entry):
-    assert peercore.__file__.startswith(release)
-    registry = DistributedRegistry("old", identity=peercore.Identity.create(), validator=EntrySignatureValidator())
-    await registry.register_local("old agent", "Old", "http://127.0.0.1:1", ["sum"])
-    registry.on_gossip("new", {"type": "gossip_entries", "entries": [json.loads(entry)]})
-    await registry.stop()
-    print(json.dumps([each.to_dict() for each in registry.find_by_capability("sum")]))
-
-asyncio.run(main(*sys.argv[1:]))
-"""
-
-
-async def found_after(registry, entries):
-    registry.on_gossip("old", {"type": "gossip_entries", "entries": entries})
-    await registry.stop()  # waits for the checks
-    return {each.entity_id for each in registry.find_by_capability("sum")}
-
-
-async def test_a_node_with_scheme_v1_works_with_a_released_node_and_with_an_upgraded_one():
-    validator = EntrySignatureValidator(signature_scheme="v1")
-    new = DistributedRegistry("new", identity=Identity.create(), validator=validator)
-    own = await new.register_local("new agent", "New", "http://127.0.0.1:2", ["sum"])
-    release = str(last_release.FOLDER)
-    command = [sys.executable, "-c", _RELEASED_NODE, release, json.dumps(own.to_dict())]
-    output = await asyncio.to_thread(subprocess.check_output, command, env={**os.environ, "PYTHONPATH": release})
-    relayed = json.loads(output)
-    assert {each["entity_id"] for each in relayed} == await found_after(new, relayed) == {"old agent", "new agent"}
-
-    upgraded = DistributedRegistry("upgraded", identity=Identity.create(), validator=EntrySignatureValidator())
-    assert "new agent" in await found_after(upgraded, relayed)
-    latest = await upgraded.register_local("upgraded agent", "Upgraded", "http://127.0.0.1:3", ["sum"])
-    assert "upgraded agent" in await found_after(new, [latest.to_dict()])
-
 
 # Owns agents, and exchanges lines of JSON: it reads a command, and prints the gossip that it has sent since.
 _GOSSIPING_NODE = """
@@ -89,8 +48,7 @@ asyncio.run(main(*sys.argv[1:]))
 @pytest.mark.parametrize("signed", ["", "signed"])
 @pytest.mark.parametrize("agents", [100, 1500], ids=["within a sketch", "beyond the largest sketch"])
 async def test_heartbeats_and_changes_pass_between_this_release_and_the_last(agents, signed):
-    validator = EntrySignatureValidator(signature_scheme="v1")  # the released node makes no other signatures
-    signing = {"identity": Identity.create(), "validator": validator} if signed else {}
+    signing = {"identity": Identity.create(), "validator": EntrySignatureValidator()} if signed else {}
     new, sent = DistributedRegistry("new", bootstrap=["old"], **signing), []
     new.add_gossip_callback(lambda _, message: sent.append(message))
     release = str(last_release.FOLDER)

@@ -65,12 +65,27 @@ async def test_an_older_submitter_gets_its_isolated_child_job_past_a_waiting_par
     assert await old.ask(RESULT.format("a")) == 8
 
 
+# Up to 0.12.0, `where` could be a function. Such a job was stored with the accepted peer ids, and no `has_worker_list`.
+WITHOUT_WORKER_LIST = """
+from peercore.mesh.tasks import tasks
+
+def new_job(*arguments, original=tasks._new_job):
+    job = original(*arguments)
+    job.spec = job.spec._replace(has_worker_list=None)
+    return job
+
+tasks._new_job = new_job
+"""
+
+
 async def test_a_job_that_was_stored_with_a_where_function_keeps_to_the_members_that_it_accepted(team):
     member = await team.start(LAST, "member", create=True)
     chosen = await team.join(NEW, "chosen", member)
+    peer_id = await chosen.ask("mesh.node.peer_id")
     await member.until("'chosen' in mesh.members")
     await chosen.stop()
-    await member.ask("mesh.tasks.submit(Double(4), id='a', where=lambda member: member.name == 'chosen')")
+    await member.ask(f"exec({WITHOUT_WORKER_LIST!r}, {{}})")
+    await member.ask(f"mesh.tasks.submit(Double(4), id='a', where={peer_id!r})")
     await member.stop()
 
     member = await team.start(NEW, "member")
@@ -87,4 +102,4 @@ async def test_the_dashboards_of_both_releases_list_each_others_jobs(team):
         await member.ask("mesh.tasks.submit(Double(4), id='a', where='nobody')")
     for member in (old, new):
         await member.until("sorted(job['member'] for job in mesh._overview.read()['jobs'])", ["new", "old"])
-    assert await new.ask("mesh._overview.read()['job_totals']") == {"total": 2, "failed": 0, "is_complete": False}
+    assert await new.ask("mesh._overview.read()['job_totals']") == {"total": 2, "failed": 0, "is_complete": True}
