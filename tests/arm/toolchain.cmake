@@ -7,10 +7,11 @@ set(CMAKE_SYSROOT "$ENV{QEMU_LD_PREFIX}")
 
 # The compiler may not know Debian's directories for one architecture.
 set(CMAKE_LIBRARY_ARCHITECTURE aarch64-linux-gnu)
-set(libraries "${CMAKE_SYSROOT}/usr/lib/aarch64-linux-gnu")
-set(CMAKE_CXX_FLAGS_INIT "-B${libraries} -isystem ${CMAKE_SYSROOT}/usr/include/aarch64-linux-gnu")
+set(CMAKE_CXX_FLAGS_INIT
+    "-B${CMAKE_SYSROOT}/usr/lib/aarch64-linux-gnu -isystem ${CMAKE_SYSROOT}/usr/include/aarch64-linux-gnu")
 # Debian's libstdc++ is older than the compiler's.
-set(CMAKE_EXE_LINKER_FLAGS_INIT "-static-libstdc++ -static-libgcc -Wl,-rpath-link,${CMAKE_SYSROOT}/lib/aarch64-linux-gnu")
+set(CMAKE_EXE_LINKER_FLAGS_INIT
+    "-static-libstdc++ -static-libgcc -Wl,-rpath-link,${CMAKE_SYSROOT}/lib/aarch64-linux-gnu")
 
 set(CMAKE_FIND_ROOT_PATH_MODE_PROGRAM NEVER)
 set(CMAKE_FIND_ROOT_PATH_MODE_LIBRARY ONLY)
