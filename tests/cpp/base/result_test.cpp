@@ -69,8 +69,8 @@ TEST(Result, ValueCanBeChangedInPlace) {
 
 // A programming mistake ends in an exception, not in reading the wrong alternative.
 TEST(Result, TheWrongSideIsNeverRead) {
-  EXPECT_THROW(static_cast<void>(half(7).value()), std::bad_variant_access);
-  EXPECT_THROW(static_cast<void>(half(8).error()), std::bad_variant_access);
+  EXPECT_THROW(static_cast<void>(half(7).value()), std::bad_expected_access<Error>);
+  EXPECT_THROW(static_cast<void>(half(8).error()), std::logic_error);
 }
 
 }  // namespace

@@ -1,6 +1,7 @@
 #pragma once
 
 #include <expected>
+#include <stdexcept>
 #include <utility>
 
 #include "peercore/base/errc.hpp"
@@ -9,7 +10,7 @@ namespace peercore {
 
 /// A value or the error that prevented it. Core functions that can fail return one; none of them throws. Unlike a plain
 /// `std::expected`, it cannot be ignored, and a function returns an error without `std::unexpected`.
-/// Not thread-safe, as any value. `value()` on an error, or `error()` on a value, is a programming mistake.
+/// Not thread-safe, as any value. `value()` on an error, or `error()` on a value, is a programming mistake, and throws.
 template <class T>
 class [[nodiscard]] Result : public std::expected<T, Error> {
  public:
@@ -19,6 +20,12 @@ class [[nodiscard]] Result : public std::expected<T, Error> {
   Result(Errc code) : Result(Error{code, {}}) {}  // NOLINT(google-explicit-constructor)
 
   [[nodiscard]] bool ok() const noexcept { return this->has_value(); }
+  [[nodiscard]] const Error& error() const {
+    if (ok()) [[unlikely]] {
+      throw std::logic_error("a successful result has no error");
+    }
+    return std::expected<T, Error>::error();
+  }
 };
 
 }  // namespace peercore
