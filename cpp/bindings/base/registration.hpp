@@ -10,6 +10,7 @@ namespace peercore::bindings {
 
 [[nodiscard]] bool register_agent_records(PyObject* module);
 [[nodiscard]] bool register_agent_store(PyObject* module);
+[[nodiscard]] bool register_balancer(PyObject* module);
 [[nodiscard]] bool register_cbor(PyObject* module);
 [[nodiscard]] bool register_circuit_breaker(PyObject* module);
 [[nodiscard]] bool register_coroutine(PyObject* module);

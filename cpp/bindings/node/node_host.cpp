@@ -34,6 +34,14 @@ constexpr Py_ssize_t kPrefetchDistance = 6;
 // A larger encode buffer is freed after the batch.
 constexpr std::size_t kMaxRetainedBytes = std::size_t{1} << 20U;
 
+// Says in an exception that its message was certainly not sent. False with a Python error set.
+bool mark_unreachable(PyObject* exception) {
+  const Ref unsent = Ref::steal(PyImport_ImportModule("peercore.pool.unsent"));
+  const Ref reasons = Ref::steal(unsent ? PyObject_GetAttrString(unsent.get(), "Unsent") : nullptr);
+  const Ref reason = Ref::steal(reasons ? PyObject_GetAttrString(reasons.get(), "UNREACHABLE") : nullptr);
+  return reason && Ref::steal(PyObject_CallMethod(unsent.get(), "mark", "OO", exception, reason.get()));
+}
+
 // A class of peercore.node.errors (borrowed); null with a Python error set.
 PyObject* errors_class(const char* name) {
   const Ref module = Ref::steal(PyImport_ImportModule("peercore.node.errors"));
@@ -615,7 +623,7 @@ void NodeHost::fail_ticket(node::Ticket ticket, const Error& error, bool is_unse
     raise(error);
   }
   const Ref exception = take_exception();
-  if (is_unsent && PyObject_SetAttrString(exception.get(), "_peercore_unsent", Py_True) < 0) {
+  if (is_unsent && !mark_unreachable(exception.get())) {
     PyErr_Clear();  // without the mark, callers assume that the message may have arrived
   }
   set_future_exception(future.get(), exception.get());

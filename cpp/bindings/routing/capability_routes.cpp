@@ -3,6 +3,7 @@
 #include <array>
 
 #include "peercore/base/clock.hpp"
+#include "routing/balancer.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -11,8 +12,8 @@ namespace {
 constexpr Seconds kMaxBusy{0.001};
 
 struct CapabilityNames {
-  PyObject *registry, *copy_on_read, *find_by_capability, *entity_id, *endpoint, *peers, *send, *takes_addresses;
-  PyObject *deliver_multicast, *deliver_anycast, *continue_multicast, *continue_anycast;
+  PyObject *registry, *copy_on_read, *find_by_capability, *entity_id, *endpoint, *peers, *send, *send_to_chosen;
+  PyObject *deliver_multicast, *deliver_anycast, *continue_multicast, *choose_for_anycast;
 } capability_names_{};
 
 template <class... Arguments>
@@ -75,23 +76,11 @@ bool are_configured(PyObject* peers, PyObject* recipients) {
 
 // Runs a send until it ends or suspends. Returns its outcome, or a tuple of its coroutine and what that has yielded.
 // Null with a Python error set.
-Ref begin_send(const CapabilityRoute& route, PyObject* peer) {
-  const Ref sending = call_by_name(route.router, capability_names_.send, peer, route.message, peer, Py_None);
+Ref begin_send(const CapabilityRoute& route, PyObject* method_name, PyObject* peer) {
+  const Ref sending = call_by_name(route.router, method_name, peer, route.message, peer, Py_None);
   PyObject* value = nullptr;
   const PySendResult step = sending ? PyIter_Send(sending.get(), Py_None, &value) : PYGEN_ERROR;
   return Ref::steal(step == PYGEN_NEXT ? Py_BuildValue("(ON)", sending.get(), value) : value);
-}
-
-// The id to try first in the dict `candidates`, which is not empty. Null with a Python error set.
-Ref first_choice(const CapabilityRoute& route, PyObject* candidates, PyObject* peers, bool first_only) {
-  if (first_only) {
-    PyObject* first = nullptr;
-    Py_ssize_t position = 0;
-    PyDict_Next(candidates, &position, &first, nullptr);
-    return Ref::share(first);
-  }
-  const Ref takes_addresses = call_by_name(route.router, capability_names_.takes_addresses);
-  return takes_addresses ? route.state.choose(candidates, takes_addresses.get() == Py_True ? Py_None : peers) : Ref();
 }
 
 Ref delivered_to(PyObject* recipients) { return Ref::steal(Py_BuildValue("(O[][])", recipients)); }
@@ -118,7 +107,7 @@ Ref begin_multicast(const CapabilityRoute& route, bool include_self) {
   }
   const Seconds busy_until = SystemClock().monotonic() + kMaxBusy;
   for (Py_ssize_t i = 0; i < PyList_GET_SIZE(recipients.get()); ++i) {
-    const Ref begun = begin_send(route, PyList_GET_ITEM(recipients.get(), i));
+    const Ref begun = begin_send(route, capability_names_.send, PyList_GET_ITEM(recipients.get(), i));
     if (!begun) {
       return {};
     }
@@ -132,33 +121,22 @@ Ref begin_multicast(const CapabilityRoute& route, bool include_self) {
   return delivered_to(recipients.get());
 }
 
-Ref begin_anycast(const CapabilityRoute& route, bool first_only) {
-  const Ref candidates = find_endpoints(route);
-  if (!candidates || candidates.get() == Py_None) {
-    return candidates ? call_by_name(route.router, capability_names_.deliver_anycast, route.message, route.capability)
-                      : Ref();
-  }
+Ref begin_anycast(const CapabilityRoute& route) {
   const Ref peers = attribute_or_none(route.peer_service, capability_names_.peers);
-  if (!peers) {
+  const Ref choice = peers ? call_by_name(route.router, capability_names_.choose_for_anycast, route.capability) : Ref();
+  if (!choice) {
     return {};
   }
-  if (!PyDict_CheckExact(peers.get()) || PyDict_GET_SIZE(candidates.get()) == 0) {
-    return call_by_name(route.router, capability_names_.deliver_anycast, route.message, route.capability,
-                        candidates.get());
-  }
-  const Ref best = first_choice(route, candidates.get(), peers.get(), first_only);
-  if (!best) {
-    return {};
-  }
-  const Ref begun = is_configured(peers.get(), best.get()) ? begin_send(route, best.get()) : Ref::share(Py_None);
-  if (!begun) {
-    return {};
-  }
-  if (begun.get() != Py_True) {
-    return call_by_name(route.router, capability_names_.continue_anycast, route.message, candidates.get(), best.get(),
+  PyObject* const agent = PyTuple_Check(choice.get()) ? PyTuple_GetItem(choice.get(), 0) : nullptr;
+  const Ref begun = agent != nullptr && is_configured(peers.get(), agent)
+                        ? begin_send(route, capability_names_.send_to_chosen, agent)
+                        : Ref::share(Py_None);
+  if (begun && begun.get() != Py_True) {
+    return call_by_name(route.router, capability_names_.deliver_anycast, route.message, route.capability, choice.get(),
                         begun.get());
   }
-  const Ref recipients = Ref::steal(Py_BuildValue("[O]", best.get()));
+  end_counted_send(route.balancer, agent, static_cast<bool>(begun));
+  const Ref recipients = Ref::steal(begun ? Py_BuildValue("[O]", agent) : nullptr);
   return recipients ? delivered_to(recipients.get()) : Ref();
 }
 
@@ -171,11 +149,11 @@ void init_capability_routes() {
                        .endpoint = intern("endpoint"),
                        .peers = intern("peers"),
                        .send = intern("_send"),
-                       .takes_addresses = intern("_takes_addresses"),
+                       .send_to_chosen = intern("_send_to_chosen"),
                        .deliver_multicast = intern("_deliver_multicast"),
                        .deliver_anycast = intern("_deliver_anycast"),
                        .continue_multicast = intern("_continue_multicast"),
-                       .continue_anycast = intern("_continue_anycast")};
+                       .choose_for_anycast = intern("_choose_for_anycast")};
 }
 
 }  // namespace peercore::bindings

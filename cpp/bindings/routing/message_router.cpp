@@ -5,7 +5,6 @@
 #include <cstddef>
 #include <cstdint>
 #include <new>
-#include <string_view>
 
 #include "base/errors.hpp"
 #include "base/native_method.hpp"
@@ -13,15 +12,13 @@
 #include "peercore/crypto/random.hpp"
 #include "queue/queue_messages.hpp"
 #include "routing/await_then.hpp"
+#include "routing/balancer.hpp"
 #include "routing/capability_routes.hpp"
 #include "routing/router_state.hpp"
 #include "routing/routing_result.hpp"
 
 namespace peercore::bindings {
 namespace {
-
-// The option `anycast`. The state of a round robin is in Python, so only the others begin here.
-enum class AnycastChoice : std::uint8_t { ranked, first, round_robin };
 
 struct RouterObject {
   PyObject_HEAD
@@ -31,14 +28,14 @@ struct RouterObject {
   PyObject* agents;          // dict: agent id -> handler
   PyObject* routes;          // dict: destination -> route
   PyObject* registry_peers;  // dict: peers whose address came from the registry
+  PyObject* balancer;
   RouterState* state;
   bool raise_errors;     // whether exceptions of the peer service reach the caller
   bool reports_v1_2_id;  // a result has v1.2's `message_id`, and not the id of the duplicate check
   bool multicast_self;   // a multicast goes to this node too
   bool uses_routes;      // otherwise `routes` is only stored
-  AnycastChoice anycast;
 
-  auto references() noexcept { return std::array{&peer_service, &agents, &routes, &registry_peers}; }
+  auto references() noexcept { return std::array{&peer_service, &agents, &routes, &registry_peers, &balancer}; }
   bool init() {
     const Result<crypto::HashKey> key = crypto::random_hash_key();
     if (!key) {
@@ -50,7 +47,8 @@ struct RouterObject {
     agents = PyDict_New();
     routes = PyDict_New();
     registry_peers = PyDict_New();
-    return agents != nullptr && routes != nullptr && registry_peers != nullptr;
+    balancer = new_balancer();
+    return agents != nullptr && routes != nullptr && registry_peers != nullptr && balancer != nullptr;
   }
   int traverse(visitproc visit, void* arg) const { return state != nullptr ? state->traverse(visit, arg) : 0; }
   // The dicts break their own cycles, so they stay valid for a finalizer that still reaches this object.
@@ -118,25 +116,19 @@ Ref start_send(const RouterObject& router, PyObject* message, PyObject* next_hop
 // result, or null with its exception set.
 Ref finish_send(const RouterObject& router, const SendState& send, PyObject* value) {
   const int arrived = value == nullptr ? -1 : send.to_agent ? 1 : PyObject_IsTrue(value);
-  if (arrived < 0 && (router.raise_errors || PyErr_ExceptionMatches(PyExc_Exception) == 0)) {
-    // A cancellation counts as a failure too. If the caller's timeout is shorter than the peer service's, it is the
-    // only sign of a dead peer.
-    const SavedError saved;
-    router.state->end_send(send.peer, false, send.suspended_at);
+  if (send.is_counted) {
+    end_counted_send(router.balancer, send.peer, arrived == 1);
+  }
+  if (arrived < 0 && (send.raises || PyErr_ExceptionMatches(PyExc_Exception) == 0)) {
     return {};
   }
-  Ref outcome = arrived < 0 ? take_exception() : Ref::share(arrived == 1 ? Py_True : Py_False);
-  router.state->end_send(send.peer, arrived == 1, send.suspended_at);
-  return outcome;
+  return arrived < 0 ? take_exception() : Ref::share(arrived == 1 ? Py_True : Py_False);
 }
 
 // A send counts as running from its first suspension. No other task can choose a peer before that.
 void count_as_running(NativeCall& call) noexcept {
-  SendState& send = as_result(call.state)->send;
-  try {
-    send.suspended_at = as_router(call.self).state->begin_send(send.peer);
-  } catch (const std::bad_alloc&) {
-    send.suspended_at = Seconds{0.0};  // the send goes on uncounted
+  if (SendState& send = as_result(call.state)->send; send.peer != Py_None) {
+    send.is_counted = begin_direct_send(as_router(call.self).balancer, send.peer);
   }
 }
 
@@ -145,6 +137,7 @@ Step resume_send(NativeCall& call, PyObject* value, PyObject** result) {
   return return_value(call, outcome.get(), result);
 }
 
+template <bool IsChosen>
 Step run_send(NativeCall& call, PyObject** result) {
   const auto [peer, message, next_hop, on_wait, address] = call.first<5>();
   call.state = new_result(Ref::share(Py_None), peer).release();
@@ -152,6 +145,7 @@ Step run_send(NativeCall& call, PyObject** result) {
     return Step::raised;
   }
   SendState& send = as_result(call.state)->send;
+  send.raises = !IsChosen && as_router(call.self).raise_errors;
   return await_then<resume_send>(start_send(as_router(call.self), message, next_hop, address, send), call, result);
 }
 
@@ -165,12 +159,22 @@ void send_suspended(NativeCall& call) {
 
 constexpr NativeOperation kSend{
     .name = "message_router.send",
-    .run = Guarded<run_send, Step::raised>::call,
+    .run = Guarded<run_send<false>, Step::raised>::call,
     .parameters = {"peer", "message", "next_hop", "on_wait", "address"},
     .required = 4,
     .positional = 5,
     .resume = Guarded<resume_send, Step::raised>::call,
     .suspended = send_suspended,
+};
+
+// The same for an agent that the balancer has chosen, and so counts already. It has to learn of every failure.
+constexpr NativeOperation kSendToChosen{
+    .name = "message_router.send_to_chosen",
+    .run = Guarded<run_send<true>, Step::raised>::call,
+    .parameters = {"peer", "message", "next_hop", "on_wait", "address"},
+    .required = 4,
+    .positional = 5,
+    .resume = Guarded<resume_send, Step::raised>::call,
 };
 
 // ---- route_message
@@ -214,13 +218,12 @@ Ref start_delivery(NativeCall& call, PyObject* strategy) {
       capability != nullptr && PyUnicode_CheckExact(capability) && PyUnicode_GET_LENGTH(capability) != 0;
   if (has_capability && router.peer_service != Py_None && PyDict_GET_SIZE(router.agents) == 0) {
     const Ref service = Ref::share(router.peer_service);
-    const CapabilityRoute route{call.self, *router.state, service.get(), message, capability};
+    const CapabilityRoute route{call.self, router.balancer, service.get(), message, capability};
     if (strategy == multicast_) {
       return begin_multicast(route, router.multicast_self);
     }
-    if (strategy == anycast_ && router.anycast != AnycastChoice::round_robin &&
-        (target == nullptr || target == Py_None)) {
-      return begin_anycast(route, router.anycast == AnycastChoice::first);
+    if (strategy == anycast_ && (target == nullptr || target == Py_None)) {
+      return begin_anycast(route);
     }
   }
   const std::array arguments{call.self, message, strategy, target != nullptr ? target : Py_None,
@@ -282,6 +285,7 @@ Step run_route(NativeCall& call, PyObject** result) {
       break;
   }
   if (direct) [[likely]] {
+    as_result(pending)->send.raises = router.raise_errors;
     return await_then<resume_route>(start_send(router, message, target, nullptr, as_result(pending)->send), call,
                                     result);
   }
@@ -327,27 +331,18 @@ constexpr NativeOperation kRequest{
 
 // ---- the type
 
-AnycastChoice anycast_choice(std::string_view name) {
-  if (name == "first") {
-    return AnycastChoice::first;
-  }
-  return name == "ranked" ? AnycastChoice::ranked : AnycastChoice::round_robin;
-}
-
 PyObject* configure(PyObject* object, PyObject* args) {
   int v1_2 = 0, raise_errors = 0, keep_failed = 0, multicast_self = 0, uses_routes = 0;
   double keep_for = 0.0;
   Py_ssize_t max_ids = 0;
-  const char* anycast = nullptr;
-  if (PyArg_ParseTuple(args, "ppdnppsp:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed,
-                       &multicast_self, &anycast, &uses_routes) == 0) {
+  if (PyArg_ParseTuple(args, "ppdnppp:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed,
+                       &multicast_self, &uses_routes) == 0) {
     return nullptr;
   }
   as_router(object).reports_v1_2_id = v1_2 != 0;
   as_router(object).raise_errors = raise_errors != 0;
   as_router(object).multicast_self = multicast_self != 0;
   as_router(object).uses_routes = uses_routes != 0;
-  as_router(object).anycast = anycast_choice(anycast);
   as_router(object).state->configure({Seconds{keep_for}, static_cast<std::size_t>(max_ids), keep_failed != 0});
   Py_RETURN_NONE;
 }
@@ -356,31 +351,6 @@ PyObject* sent_ages(PyObject* object, PyObject* /*unused*/) { return as_router(o
 
 PyObject* sent_count(PyObject* object, PyObject* /*unused*/) {
   return PyLong_FromSize_t(as_router(object).state->sent_count());
-}
-
-PyObject* choose(PyObject* object, PyObject* args) {
-  PyObject *candidates = nullptr, *known = nullptr;
-  const bool parsed = PyArg_UnpackTuple(args, "_choose", 2, 2, &candidates, &known) != 0;
-  return parsed ? as_router(object).state->choose(candidates, known).release() : nullptr;
-}
-
-PyObject* is_idle(PyObject* object, PyObject* peer) {
-  return Py_NewRef(as_router(object).state->is_idle(peer) ? Py_True : Py_False);
-}
-
-PyObject* begin_send(PyObject* object, PyObject* peer) {
-  return PyFloat_FromDouble(as_router(object).state->begin_send(peer).count());
-}
-
-PyObject* end_send(PyObject* object, PyObject* args) {
-  PyObject* peer = nullptr;
-  int delivered = 0;
-  double began_at = 0.0;
-  if (PyArg_ParseTuple(args, "Opd:_end_send", &peer, &delivered, &began_at) == 0) {
-    return nullptr;
-  }
-  as_router(object).state->end_send(peer, delivered != 0, Seconds{began_at});
-  Py_RETURN_NONE;
 }
 
 PyObject* bind(PyObject* /*type*/, PyObject* args) {
@@ -397,18 +367,15 @@ PyObject* bind(PyObject* /*type*/, PyObject* args) {
 
 PyMethodDef methods[] = {
     {"_configure", configure, METH_VARARGS,
-     "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed, multicast_self, anycast, uses_routes)."},
+     "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed, multicast_self, uses_routes)."},
     {"_sent_ages", Guarded<sent_ages>::call, METH_NOARGS, "Return a dict: id -> seconds since the message was begun."},
     {"_sent_count", sent_count, METH_NOARGS, "Return the number of known ids."},
-    {"_choose", Guarded<choose>::call, METH_VARARGS, "_choose(candidates, known): the id to try next."},
-    {"_is_idle", Guarded<is_idle>::call, METH_O, "_is_idle(peer): whether it has no running send or recent failure."},
-    {"_begin_send", Guarded<begin_send>::call, METH_O, "_begin_send(peer): count a send as running; return the time."},
-    {"_end_send", Guarded<end_send>::call, METH_VARARGS, "_end_send(peer, delivered, began_at)."},
     {"_bind", bind, METH_VARARGS | METH_CLASS, "Called once, with DIRECT, MULTICAST, ANYCAST and `as_strategy`."}};
 
 PyMemberDef members[] = {
     {"_peer_service", T_OBJECT_EX, offsetof(RouterObject, peer_service), 0, "The peer service, or None."},
     {"_agents", T_OBJECT_EX, offsetof(RouterObject, agents), READONLY, "dict: agent id -> handler."},
+    {"_balancer", T_OBJECT_EX, offsetof(RouterObject, balancer), READONLY, "Balancer: counts the running sends."},
     {"_routing_table", T_OBJECT_EX, offsetof(RouterObject, routes), READONLY, "dict: destination -> route."},
     {"_registry_peers", T_OBJECT_EX, offsetof(RouterObject, registry_peers), READONLY,
      "dict: peer id -> the address that the router copied from the registry to its node."}};
@@ -421,7 +388,7 @@ bool register_message_router(PyObject* module) {
             intern("msg_type"),     intern("message"),  intern("unknown"),
             intern("send_message"), intern("_deliver"), Py_BuildValue("(N)", intern("registry_address"))};
   init_capability_routes();
-  add_operations<RouterObject>({&kRoute, &kSend, &kRequest});
+  add_operations<RouterObject>({&kRoute, &kSend, &kSendToChosen, &kRequest});
   return add_type<RouterObject>(module, {.name = "peercore._core.MessageRouter",
                                          .create = Guarded<new_object<RouterObject>>::call,
                                          .methods = methods,

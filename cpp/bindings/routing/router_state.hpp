@@ -5,13 +5,12 @@
 
 #include "base/key.hpp"
 #include "peercore/crypto/siphash.hpp"
-#include "peercore/routing/peer_scores.hpp"
 #include "peercore/routing/sent_messages.hpp"
 
 namespace peercore::bindings {
 
-/// What a message router remembers: the ids of recent messages, to reject duplicates, and each peer's running
-/// sends and failures, to rank the peers. Ids and peers are Python objects. Thread safety: the GIL.
+/// What a message router remembers: the ids of recent messages, to reject duplicates. They are Python objects.
+/// Thread safety: the GIL.
 class RouterState {
  public:
   explicit RouterState(const crypto::HashKey& key);
@@ -29,16 +28,6 @@ class RouterState {
   [[nodiscard]] std::size_t sent_count() const noexcept { return sent_.size(); }
   /// A new dict from each remembered id to the seconds since its `begin_message`. Null with a Python error set.
   [[nodiscard]] PyObject* sent_ages() const;
-
-  /// Counts a send to a str peer as running, and returns the monotonic time.
-  [[nodiscard]] Seconds begin_send(PyObject* peer);
-  /// `began_at`: the result of `begin_send`, or 0 for a send that never had to wait.
-  void end_send(PyObject* peer, bool delivered, Seconds began_at);
-  /// The best id in `candidates`, an iterable that is not empty. Null with a Python error set. `known`: the container
-  /// of the ids that the peer service can reach, or None if it can reach all.
-  [[nodiscard]] Ref choose(PyObject* candidates, PyObject* known);
-  /// Whether the peer is known to have no load.
-  [[nodiscard]] bool is_idle(PyObject* peer);
 
   [[nodiscard]] int traverse(visitproc visit, void* arg) const { return object_keys_.traverse(visit, arg); }
 
@@ -60,7 +49,6 @@ class RouterState {
   KeyRing object_keys_;
   crypto::HashKey hash_key_;
   routing::SentMessages<MessageId> sent_{{}};
-  routing::PeerScores scores_;
 };
 
 }  // namespace peercore::bindings

@@ -3,6 +3,7 @@
 #include <cstddef>
 
 #include "base/registration.hpp"
+#include "peercore/base/clock.hpp"
 
 namespace peercore::bindings {
 namespace {

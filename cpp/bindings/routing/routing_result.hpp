@@ -6,7 +6,6 @@
 #include <cstdint>
 
 #include "base/python_api.hpp"
-#include "peercore/base/clock.hpp"
 
 namespace peercore::bindings {
 
@@ -22,9 +21,10 @@ inline constexpr std::size_t kResultFields = 6;
 
 /// What is known of a send to one peer while it is in flight.
 struct SendState {
-  PyObject* peer;        ///< None: the recipients are chosen in Python
-  Seconds suspended_at;  ///< monotonic; 0 if the send never waited
-  bool to_agent;         ///< a local agent, which has the message whatever its handler returns
+  PyObject* peer;   ///< None: the recipients are chosen in Python
+  bool is_counted;  ///< as running, by the balancer
+  bool raises;      ///< an exception of the send goes on to the caller, instead of being its outcome
+  bool to_agent;    ///< a local agent, which has the message whatever its handler returns
 };
 
 /// `peercore._core.RoutingResult`, the base of v1.2's dataclass. Most callers read only `success`, so the lists and

@@ -1,8 +1,7 @@
 """Outlier detection: keeps calls away from a provider that fails all of them, or all those of one method or tool.
 
-The balancer prefers the provider with the fewest running calls. One that fails instantly never has any, so it would
-attract nearly all calls. As in Envoy, consecutive internal errors therefore *eject* a provider for a while. An ejected
-provider is only the balancer's later choice, and still gets the calls that no other provider accepts.
+`error_streak` has the rule. An ejected provider is only the balancer's later choice, and still gets the calls that no
+other provider accepts.
 
 Each call counts in two *scopes*: its capability, and its method or tool. The first alone would miss a provider whose
 reads succeed between its failing writes. The second alone would cost five errors for each tool of a broken provider.
@@ -10,25 +9,17 @@ reads succeed between its failing writes. The second alone would cost five error
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
-from peercore.base import clock
-from peercore.base.backoff import backoff_delay
 from peercore.base.log_throttle import LogThrottle
+from peercore.routing.error_streak import MAX_STREAKS, ErrorStreak
 
 Provider = tuple[str, str]
 """A node's id, and the name of one of its agents."""
 
-_ERRORS_TO_EJECT = 5
-_ERRORS_TO_SUSPECT = 3  # fewer, since providers that fail for the same cause do not reach the limit together
-_FIRST_EJECTION_S = 10.0
-_MAX_EJECTION_S = 60.0
-_MAX_STREAKS = 10_000
 _MAX_OPERATION_CHARACTERS = 200  # the name may come from a gateway's client
 
 
@@ -53,33 +44,12 @@ def _scopes_of(capability: str, operation: str) -> list[Scope]:
     return [Scope(capability), Scope(capability, operation)] if operation else [Scope(capability)]
 
 
-@dataclass(slots=True)
-class _ErrorStreak:
-    """A provider's consecutive internal errors."""
-
-    first_call: int  # the number of the call whose error began the streak
-    errors: int = 0
-    ejected_until: float = -math.inf
-
-    @property
-    def is_ejected(self) -> bool:
-        return clock.monotonic() < self.ejected_until
-
-    @property
-    def ejection_s(self) -> float:
-        return backoff_delay(self.errors - _ERRORS_TO_EJECT, _FIRST_EJECTION_S, _MAX_EJECTION_S)
-
-
 class Outliers:
-    """Tracks each scope separately, since an agent may fail at only one. `name_of` names a node in the log.
-
-    Calls are numbered in the order in which they begin. Errors during an ejection are ignored, because most belong to
-    calls that began before it.
-    """
+    """Tracks each scope separately, since an agent may fail at only one. `name_of` names a node in the log."""
 
     def __init__(self, name_of: Callable[[str], str]) -> None:
         self._name_of = name_of
-        self._streaks: dict[tuple[Scope, Provider], _ErrorStreak] = {}  # in the order of their latest errors
+        self._streaks: dict[tuple[Scope, Provider], ErrorStreak] = {}  # in the order of their latest errors
         self._throttle = LogThrottle(3, 60.0)
 
     def ejected(self, capability: str, operation: str, providers: list[Provider]) -> list[Provider]:
@@ -94,10 +64,7 @@ class Outliers:
             return
         for scope in _scopes_of(capability, operation):
             streak = self._streaks.get((scope, provider))
-            # During an ejection, only a call that began after the streak's first call shows a recovery. That also
-            # undoes a false alarm: bad requests fail faster than good ones succeed, so a few in a batch look
-            # consecutive at first.
-            if streak and (call_number > streak.first_call or not streak.is_ejected):
+            if streak and streak.is_ended_by(call_number):
                 del self._streaks[scope, provider]
 
     def on_error(
@@ -126,8 +93,6 @@ class Outliers:
         ejected = [each for each in providers if self._is_ejected(scope, each)]
         if not ejected or not all(self._is_failing(scope, each) for each in providers):
             return ejected
-        # The cause is shared, such as bad requests or a database that is down. Otherwise the one provider that
-        # happened not to be ejected would carry the whole load afterwards.
         for provider in providers:
             self._streaks.pop((scope, provider), None)
         return []
@@ -138,17 +103,17 @@ class Outliers:
 
     def _is_failing(self, scope: Scope, provider: Provider) -> bool:
         streak = self._streaks.get((scope, provider))
-        return streak is not None and streak.errors >= _ERRORS_TO_SUSPECT
+        return streak is not None and streak.is_failing
 
     def _count_error(self, scope: Scope, provider: Provider, call_number: int) -> None:
         """Extend a provider's streak. From the threshold on, each error ejects it, with exponential backoff."""
-        streak = self._streaks.pop((scope, provider), None) or _ErrorStreak(call_number)
+        streak = self._streaks.pop((scope, provider), None) or ErrorStreak(call_number)
         self._streaks[scope, provider] = streak
-        if len(self._streaks) > _MAX_STREAKS:
+        if len(self._streaks) > MAX_STREAKS:
             del self._streaks[next(iter(self._streaks))]
         streak.errors += 1
-        if streak.errors >= _ERRORS_TO_EJECT:
-            streak.ejected_until = clock.monotonic() + streak.ejection_s
+        if streak.calls_for_ejection:
+            streak.eject()
 
     def _log_ejection(self, scope: Scope, provider: Provider, error: rpc.RpcError) -> None:
         if self._throttle.admit() is not None:

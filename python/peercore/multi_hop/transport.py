@@ -124,7 +124,7 @@ class HopTransport:
         except Exception as error:  # the network or HTTP has failed, or the URL is invalid
             warn_send_failed(hop, len(messages), error)
             response = None
-            if len(messages) == 1 and not unsent.is_marked(error):  # such as a 500 or a timeout
+            if len(messages) == 1 and not unsent.reason_of(error):  # such as a 500 or a timeout
                 failure = "error"
         if response is None:
             self._batch_sizes.pop(self._pool_key(hop), None)  # the next node at that address may accept fewer

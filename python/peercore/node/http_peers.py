@@ -193,7 +193,7 @@ class HttpPeers:
             logger.warning("Not delivered: %s", refusal, extra={"peer_id": peer_id, "message_type": message_type})
             if refusal.temporary and self._has_queue:
                 raise LinkLost(str(refusal)) from refusal
-            unsent.report(unsent.is_marked(refusal))
+            unsent.report(unsent.reason_of(refusal))
             return False
         return True
 
@@ -224,7 +224,7 @@ class HttpPeers:
                 try:
                     return await self._post(peer_id, peer, message_type, payload)
                 except NodeError as error:
-                    unsent.mark(error, unsent.is_marked(error) and unsent.is_marked(refusal))  # every attempt counts
+                    unsent.mark(error, unsent.reason_of(refusal) and unsent.reason_of(error))  # every attempt counts
                     if not isinstance(error, MessageRefused):
                         raise
                     refusal = error

@@ -19,6 +19,7 @@ from peercore.node.errors import LinkLost, RequestFailed
 from peercore.node.message import VALUE, WRAPPED
 from peercore.pool import unsent
 from peercore.pool.error_import import import_errors
+from peercore.pool.unsent import Unsent
 lazy from peercore.pool.config import CircuitState
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ async def post(pool: PooledConnectionManager, peer_id: str, message: dict[str, A
         failure: Any = error
         if not isinstance(error, (await import_errors()).ServerError) or failure.status in _GATEWAY_ERRORS:
             text = f"the peer {peer_id} does not respond: {str(error) or type(error).__name__}"
-            raise unsent.mark(LinkLost(text), unsent.is_marked(error)) from error
+            raise unsent.mark(LinkLost(text), unsent.reason_of(error)) from error
         status = failure.status
         content = failure.body
         if breaker := pool._circuit_breakers.get(peer_id):  # a peer that refuses messages is up
@@ -100,4 +101,5 @@ async def post(pool: PooledConnectionManager, peer_id: str, message: dict[str, A
     what = f"the peer {peer_id} refused a message of type {message['msg_type']!r} with status {status}: {reason}"
     # The API server refuses an address that is over its rate with a plain-text 500.
     limited = reason.removeprefix(HANDLING_FAILED) == "rate_limited" or (status == 500 and not is_json)
-    raise unsent.mark(MessageRefused(what, status, reason, temporary=limited or status in (429, 503)), status == 429)
+    refusal = MessageRefused(what, status, reason, temporary=limited or status in (429, 503))
+    raise unsent.mark(refusal, Unsent.REFUSED if status == 429 else None)

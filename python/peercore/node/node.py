@@ -49,6 +49,7 @@ from peercore.node.runtime import Runtime
 from peercore.node.send_queues import Batch, SendQueues, key_of, wait_until
 from peercore.node.spill import Spill
 from peercore.pool import unsent
+from peercore.pool.unsent import Unsent
 from peercore.transports.host import Host
 lazy from peercore.onion.router import OnionRouter
 lazy from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -645,7 +646,7 @@ class Node(_core.NodeCalls):
             if sent is None:
                 sent = await self._queues.retry_until(end, core, peer_id, attempt, options.priority)
         except (UnknownPeer, SendQueueFull) as error:
-            unsent.mark(error)
+            unsent.mark(error, Unsent.INVALID if isinstance(error, UnknownPeer) else Unsent.SATURATED)
             raise
         arrived: bool = await sent
         return arrived
@@ -745,11 +746,11 @@ class Node(_core.NodeCalls):
         It still raises `NodeClosed` if the node is not running at the time of the call.
         """
         self._runtime.require_core()
-        unsent.report(False)  # `send` also returns False for a message that it has stored for later
+        unsent.report(None)  # `send` also returns False for a message that it has stored for later
         try:
             return await self.send(target_id, message_type, payload)
         except NodeError as error:
-            unsent.report(unsent.is_marked(error))
+            unsent.report(unsent.reason_of(error))
             return False
 
     async def broadcast_message(

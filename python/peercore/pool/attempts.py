@@ -44,6 +44,7 @@ from peercore.pool.response import (
 )
 from peercore.pool.retry import is_retryable, retry_delay
 from peercore.pool.span import span_attributes
+from peercore.pool.unsent import Unsent
 from peercore.pool.upload import send_with_upload
 lazy from peercore.pool import errors
 
@@ -56,10 +57,11 @@ CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"})
 CLIENT_ERROR = 400
 TOO_MANY_REQUESTS = 429
 SERVER_ERROR = 500
+SERVICE_UNAVAILABLE = 503
 
 
 class _Refusal(NamedTuple):
-    """Wraps the error for a status below 500, which the breaker counts as a success."""
+    """Wraps the error for a status below 500 or a busy agent's refusal, which the breaker counts as a success."""
 
     error: Exception
 
@@ -80,7 +82,7 @@ async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> 
     ends = None if call.deadline is None else time.monotonic() - _age(first) + call.deadline
     for file in call.body.files:
         file.begin_upload()
-    may_be_taken = False  # unlike `call.sent`, it stays true if a later attempt gets a 429
+    may_be_taken = False  # unlike `call.sent`, it stays true if a later attempt is refused
     try:
         if admission is None:
             admission = await peer.admit()
@@ -90,8 +92,10 @@ async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> 
             try:
                 taken_over, first = first, None
                 call.status = 0
+                call.was_refused = False
                 exchange, info = await _start_attempt(peer, call, taken_over, ends)
                 call.status = exchange.status
+                call.was_refused = exchange.status >= CLIENT_ERROR and _is_refusal(peer, call, exchange)
                 may_be_taken |= bool(info.history)
                 successes = metrics.successful_requests
                 await _prepare_to_raise(call, exchange)
@@ -110,7 +114,7 @@ async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> 
                     raise value.error
                 return value
             finally:
-                may_be_taken |= call.sent and call.status != TOO_MANY_REQUESTS
+                may_be_taken |= call.sent and not call.was_refused
             delay = _next_delay(peer, call, error, retries, ends)
             if not await _record_failure(peer, admission, error, delay, is_outdated):
                 metrics.record_failure()
@@ -123,13 +127,32 @@ async def perform(peer: Peer, call: Call, begun: FirstAttempt | None = None) -> 
             metrics.record_retry()
             call.bind(peer.registration)  # a retry follows a new URL, API key or proxy
     except Exception as raised:
-        unsent.mark(raised, not may_be_taken)
+        unsent.mark(raised, None if may_be_taken else _unsent_reason(call, raised))
         raise
     finally:
         for file in call.body.files:
             file.end_upload(sent=call.sent)
         if admission is not None:
             await _settle(admission, "neutral")  # does nothing if it is settled already
+
+
+def _is_refusal(peer: Peer, call: Call, exchange: Exchange) -> bool:
+    """Return whether a response says that the peer has not started the work. A bare 429 may be its provider's."""
+    if call.json_post and exchange.status in peer.busy_statuses:
+        return True
+    may_refuse = exchange.status == TOO_MANY_REQUESTS or (call.json_post and exchange.status == SERVICE_UNAVAILABLE)
+    return may_refuse and "retry-after" in Headers(exchange.headers)
+
+
+def _unsent_reason(call: Call, error: Exception) -> Unsent:
+    """Return why a request has failed of which no attempt was taken."""
+    if call.was_refused:
+        return Unsent.REFUSED
+    if reason := unsent.reason_of(error):
+        return reason
+    if isinstance(error, (TypeError, ValueError, PeerNotRegisteredError)):
+        return Unsent.INVALID
+    return Unsent.SILENT if isinstance(error, TimeoutError) else Unsent.UNREACHABLE
 
 
 def perform_maybe_traced(peer: Peer, call: Call) -> Coroutine[Any, Any, Any]:
@@ -540,7 +563,10 @@ async def result_of(call: Call, exchange: Exchange, info: RequestInfo) -> Any:
         exchange.cancel()
         await import_errors()
         kind = errors.ServerStatusError if check and not callable(check) else errors.ServerError
-        raise kind(status, Headers(exchange.headers), content, exchange.reason, info)
+        arguments = status, Headers(exchange.headers), content, exchange.reason, info
+        if call.was_refused:
+            return _Refusal(kind(*arguments))
+        raise kind(*arguments)
     if call.whole:
         return full_response(exchange, content, info)
     if (status >= CLIENT_ERROR and check is None) or (call.json_post and not 200 <= status < 300):

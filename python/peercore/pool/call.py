@@ -95,6 +95,8 @@ class Call:
         The task that sends a streamed body.
     status
         The status of the latest attempt's response, or 0 if it got none.
+    was_refused
+        That response says that the peer has not started the work.
     """
 
     method: str
@@ -125,6 +127,7 @@ class Call:
     rare_options: frozenset[str] = frozenset()  # the given options that need aiohttp
     uploading: asyncio.Task[None] | None = None
     status: int = 0
+    was_refused: bool = False
     registration: Registration = field(init=False)
     foreign: frozenset[str] = field(init=False)
     _sent: bool = field(default=False, init=False)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.base.url import parse_url
 from peercore.pool.headers import Headers
+from peercore.pool.unsent import Unsent
 
 if TYPE_CHECKING:
     from peercore.pool import client_errors as base
@@ -123,6 +124,8 @@ class PeerConnectTimeout(ConnectionTimeoutError):  # type: ignore[misc]
 
 class PoolSaturated(ConnectionTimeoutError):  # type: ignore[misc]
     """All of the pool's connections to the peer stayed busy for `connect_timeout`. The peer has not failed."""
+
+    _unsent = Unsent.SATURATED
 
 
 class PeerReadTimeout(_SocketTimeout):  # type: ignore[misc]

@@ -43,6 +43,7 @@ from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
 from peercore.pool.response import FullResponse, RequestInfo, full_response
 from peercore.pool.single_post import PostResponse, perform_single_post, read_single_post
 from peercore.pool.tls import client_tls
+from peercore.pool.unsent import Unsent
 
 _CONFIG = frozenset(field.name for field in fields(PeerConnectionPool) if field.name not in ("peer_id", "base_url"))
 _TLS = ("verify", "ca_file", "client_cert", "client_key", "spki_pins")
@@ -540,8 +541,9 @@ class PooledConnectionManager(_core.HttpPool):
             The peer is not registered, or was unregistered during the request.
         CircuitBreakerOpenError
             The peer's circuit breaker refuses the request. Nothing was sent.
-        peercore.pool.single_post.ConnectFailedError
-            No connection was made, so nothing was sent. This includes DNS and TLS failures, and connect timeouts.
+        ConnectionPoolError
+            No connection was made, so nothing was sent. This includes DNS and TLS failures, and connect timeouts. Its
+            `unsent.reason_of` is ``UNREACHABLE`` or ``SILENT``.
         peercore.pool.errors.PoolSaturated
             No connection became free within ``connect_timeout``. Nothing was sent. Check for it before
             `asyncio.TimeoutError`, which is one of its base classes.
@@ -649,7 +651,7 @@ class PooledConnectionManager(_core.HttpPool):
     def _peer(self, peer_id: str) -> Peer:
         peer = self._find_peer(peer_id)
         if peer is None:
-            raise unsent.mark(PeerNotRegisteredError(f"Peer {peer_id} not registered"))
+            raise unsent.mark(PeerNotRegisteredError(f"Peer {peer_id} not registered"), Unsent.INVALID)
         return peer
 
     def _read(self, peer: Peer, method: str, path: str, read_response: bool, options: dict[str, Any]) -> Call:

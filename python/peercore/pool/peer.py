@@ -62,6 +62,7 @@ class Peer:
         self.options = options
         self.defaults = defaults
         self.closed = False
+        self.busy_statuses: frozenset[int] = frozenset()  # with which an agent refuses a job of `_post_json`
         self.through_aiohttp = 0  # the number of attempts that aiohttp has sent
         self.shared_slots: set[_core.HttpExchange] = set()  # reserved for connections of a variant
         self.pauses: set[asyncio.Future[None]] = set()  # the backoff sleeps of requests, which `close` cancels

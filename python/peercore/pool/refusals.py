@@ -5,6 +5,8 @@ Unlike the exceptions in `errors`, these do not derive from aiohttp's, so they a
 
 from __future__ import annotations
 
+from peercore.pool.unsent import Unsent
+
 
 class ConnectionPoolError(Exception):
     """The base class of the errors with which the pool itself refuses a request."""
@@ -15,6 +17,8 @@ class CircuitBreakerOpenError(ConnectionPoolError):
 
     Unlike in v1.2, it is a `ConnectionPoolError`.
     """
+
+    _unsent = Unsent.BREAKER_OPEN
 
 
 class PeerNotRegisteredError(ConnectionPoolError):

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from peercore.base.url import origin_for_log, scheme_of
+from peercore.pool import unsent
 from peercore.pool.attempts import FirstAttempt, perform, perform_maybe_traced
 from peercore.pool.body import json_body
 from peercore.pool.call import Call, read_call
@@ -31,20 +32,6 @@ class PostResponse(NamedTuple):
     headers: Headers
     body: bytes  # the decompressed beginning, or empty if it is unreadable
     redirect_origin: str  # the origin that the Location header leads to, or empty
-
-
-class ConnectFailedError(ConnectionPoolError):
-    """No connection to the peer was made, so nothing was sent.
-
-    Attributes
-    ----------
-    timed_out
-        The attempt ran into a timeout, instead of failing promptly.
-    """
-
-    def __init__(self, message: str, timed_out: bool = False) -> None:
-        super().__init__(message)
-        self.timed_out = timed_out
 
 
 def read_single_post(
@@ -71,10 +58,9 @@ async def perform_single_post(peer: Peer, call: Call, first: FirstAttempt | None
         if not is_network_error or isinstance(error, (errors.PoolSaturated, errors.InvalidAddress)):
             raise
         text = re.sub(r"(://[^\s/?]*)[/?]\S*", r"\1", str(error))  # some of aiohttp's errors quote the URL
-        if not call.sent:
-            timed_out = isinstance(error, TimeoutError)
+        if reason := unsent.reason_of(error):
             message = f"no connection to peer {peer.peer_id} at {origin_for_log(call.registration.config.base_url)}"
-            raise ConnectFailedError(f"{message}: {text or 'timed out'}", timed_out) from None
+            raise unsent.mark(ConnectionPoolError(f"{message}: {text or 'timed out'}"), reason) from None
         if text != str(error):
             raise errors.ClientError(text) from None
         raise

@@ -21,10 +21,12 @@ from peercore.outbox.errors import DoNotRetry, RetryLater, ungrouped
 from peercore.outbox.sender import call_hook, is_async
 from peercore.outbox.settings import Health, HttpRoute
 from peercore.outbox.store import SendResult
+from peercore.pool import unsent
+from peercore.pool.unsent import Unsent
 from peercore.queue import codec
 from peercore.queue.delivery import DeliveryWorker
 from peercore.queue.messages import QueuedMessage
-from peercore.queue.postponement import PeerUnavailable, is_instance, retry_after_delay, was_rejected_by_pool
+from peercore.queue.postponement import PeerUnavailable, retry_after_delay, was_rejected_by_pool
 
 if TYPE_CHECKING:
     from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -209,7 +211,7 @@ class HttpDeliveryWorker(DeliveryWorker):
         try:
             response = await request
         except Exception as error:
-            if is_instance(error, "peercore.pool.single_post", "ConnectFailedError"):
+            if unsent.reason_of(error) in (Unsent.UNREACHABLE, Unsent.SILENT):
                 raise PeerUnavailable(str(error)) from error
             raise
         if response is None:
@@ -242,7 +244,7 @@ class HttpDeliveryWorker(DeliveryWorker):
         if error is not None and was_rejected_by_pool(error):  # no request was made
             return Health(pause_s, is_pause_optional=True)
         if isinstance(error, PeerUnavailable):
-            is_stalled = getattr(error.__cause__, "timed_out", False)
+            is_stalled = unsent.reason_of(error.__cause__) is Unsent.SILENT
             # A delivery shows that connections can be made. It does not show that a rate limit has room.
             return Health(pause_s, is_stalled, is_pause_optional=True, ends_with_delivery=error.status is None)
         return Health(is_stalled=result.timed_out or isinstance(error, TimeoutError))
@@ -253,7 +255,7 @@ class HttpDeliveryWorker(DeliveryWorker):
             is_throttled = self._pause_after_429 and error.status == _TOO_MANY_REQUESTS
             # A Retry-After has paused the recipient already.
             return (error.status is None or is_throttled) and error.retry_after is None
-        return error is not None and is_instance(error, "peercore.pool.refusals", "CircuitBreakerOpenError")
+        return unsent.reason_of(error) is Unsent.BREAKER_OPEN
 
 
 def _has_attempt_left(message: QueuedMessage) -> bool:

@@ -8,13 +8,14 @@ is therefore left for attempts that count. `expiry` looks after the messages tha
 
 from __future__ import annotations
 
-import sys
 from typing import Any
 
 from peercore import _core
 from peercore.base.retry_after import parse_retry_after
 from peercore.outbox.errors import RetryLater
 from peercore.outbox.store import SendResult, to_epoch
+from peercore.pool import unsent
+from peercore.pool.unsent import Unsent
 from peercore.queue.backoff import MIN_DELAY_S
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import REPLAY_LIFETIME_S
@@ -86,31 +87,19 @@ def retry_after_delay(header: str, now: float) -> float:
 
 def was_rejected_by_pool(error: BaseException) -> bool:
     """Return whether one of the pools refused to send, without contacting the peer."""
-    # A plain `RateLimitExceeded` does not count: the rate limiter may raise it after `send` has had an effect.
-    return (
-        is_instance(error, "peercore.ratelimit.errors", "PeerRateLimitExceeded")
-        or is_instance(error, "peercore.pool.refusals", "CircuitBreakerOpenError")
-        or is_instance(error, "peercore.pool.errors", "PoolSaturated")
-    )
+    return unsent.reason_of(error) in (Unsent.BREAKER_OPEN, Unsent.SATURATED)
 
 
 def _retry_after(error: Any) -> str | None:
     """Return the Retry-After header of a `PeerUnavailable`, or of a 429 for a request that the peer has not handled."""
     if isinstance(error, PeerUnavailable):
         return error.retry_after
-    is_from_pool = is_instance(error, "peercore.pool.errors", "StatusError")
-    if not (is_from_pool or is_instance(error, "aiohttp", "ClientResponseError")):
-        return None
-    if error.status != _TOO_MANY_REQUESTS or not error.headers:
+    # The errors of the pool and of an application's own aiohttp session have the same attributes.
+    if not hasattr(error, "request_info") or getattr(error, "status", None) != _TOO_MANY_REQUESTS or not error.headers:
         return None
     if error.history and error.history[0].method != error.request_info.method:
         return None  # a POST that was redirected to a GET has had its effect
     return next((str(value) for name, value in error.headers.items() if name.lower() == "retry-after"), None)
-
-
-def is_instance(error: BaseException, module: str, class_name: str) -> bool:
-    """Check a type without importing its module. aiohttp is slow to import, and an unloaded module raised nothing."""
-    return isinstance(error, getattr(sys.modules.get(module), class_name, ()))
 
 
 def _clamp(seconds: float, low: float, high: float) -> float:

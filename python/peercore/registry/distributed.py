@@ -351,6 +351,11 @@ class DistributedRegistry(_core.DistributedRegistry):
         """
         return self._queries().find(capability, self._clock())
 
+    def _find_provider(self, entity_id: str, capability: str) -> RegistryEntry | None:
+        """Return an agent's entry if `find_by_capability` would list it. The router checks a large fleet this way."""
+        entry: RegistryEntry | None = self._queries().get(entity_id, self._clock())
+        return entry if entry is not None and capability in entry.capabilities else None
+
     def get_all_entries(self) -> List[RegistryEntry]:  # noqa: UP006
         """Return all entries that have not expired, without tombstones, in the order in which they were stored."""
         return self._queries().all(self._clock())

@@ -251,6 +251,12 @@ class ServiceRegistry:
         found = self._select(True, _ALIVE_S, capability)
         return list(map(copied, found)) if self.copy_on_read else found
 
+    def _find_provider(self, entity_id: str, capability: str) -> ServiceInfo | None:
+        """Return an agent if `find_by_capability` would list it. The router checks a large fleet this way."""
+        info = self._table.get(entity_id)
+        offers = info is not None and capability in info.capabilities
+        return info if offers and self._is_alive(info, self._table.now(), _ALIVE_S) else None
+
     def find_endpoints(self, capability: str) -> dict[str, str]:
         """Return a dict from id to endpoint for the agents that `find_by_capability` returns."""
         return {info.entity_id: info.endpoint for info in self._select(True, _ALIVE_S, capability)}

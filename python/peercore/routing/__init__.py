@@ -6,17 +6,17 @@ services. `peercore.multi_hop` is a separate router, for peers that can be reach
 
 A message for any one agent with some capability takes these steps:
 
-1. `route_message` in `router` starts in the C++ core, which rejects a message whose id was sent already. In the usual
-   case, the core does the other steps too, until a send fails or has to wait. `steps` then continues that send.
-2. `stack` finds the application's registry, and asks it for the agents with the capability.
-3. `router` chooses the least busy of these candidates, or `round_robin` rotates them, as the `options` say.
+1. `route_message` in `router` starts in the C++ core, which rejects a message whose id was sent already.
+2. `stack` finds the application's registry, and `fleets` gives the C++ balancer its agents with the capability.
+3. The balancer chooses the least busy of these candidates, or as the `options` say. If all are full, the message waits
+   in `line`.
 4. The peer service sends the message. `addresses` decides whether it gets the candidate's address from the registry.
-   If the candidate certainly did not take the message, the router tries the next one. A multicast sends to all of them
-   through `fan_out`. `added_peers` makes such agents peers of a `Node`, until they leave.
-5. `delivery` turns the outcomes into lists of recipients and errors, which the caller gets as a `result`.
+   `added_peers` makes such agents peers of a `Node`, until they leave.
+5. If the candidate certainly did not take the message, `search` finds the next one. Other failures go to `ejections`.
+6. `delivery` turns the outcomes into lists of recipients and errors, which the caller gets as a `result`.
 
-`call` takes steps 2 to 4 in Python, with `sampling` and `failover`. It returns the agent's reply, or raises one of the
-`errors`.
+`call` takes steps 2 to 5. It returns the agent's reply, or raises one of the `errors`. A multicast begins in the core,
+and `steps` and `fan_out` continue it once a send fails or has to wait.
 
 Terms:
 

@@ -38,12 +38,20 @@ class AddressParameter:
     def __init__(self) -> None:
         self._inspected: Any = None
         self._exists = False
+        self._is_node = False
+
+    def reaches_all(self, service: Any) -> bool:
+        """Return whether the service can reach an agent at the registry's address, by the parameter or as a `Node`."""
+        if getattr(service, "send_message", None) != self._inspected:
+            self.exists_in(service)
+        return self._exists or self._is_node
 
     def exists_in(self, service: Any) -> bool:
         """Return whether the service's ``send_message`` has the parameter."""
         method: Any = getattr(service, "send_message", None)
         if method != self._inspected:  # `peer_messaging` or a test may replace it at any time
             self._inspected = method
+            self._is_node = is_node(service)
             try:
                 function = inspect.unwrap(method, stop=_ends_search)
                 # An override with ``**kwargs`` passes the address on, like a decorator.

@@ -10,17 +10,20 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-import sys
-from collections.abc import Iterator
+import math
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Unpack
 
+from peercore.base import clock
 from peercore.base.options import check_text
+from peercore.base.retry_after import parse_retry_after
 from peercore.pool import unsent
 from peercore.pool.options import PeerKeywords
 from peercore.pool.refusals import PeerNotRegisteredError
+from peercore.pool.unsent import Unsent
 lazy from peercore.pool.manager import PooledConnectionManager
 lazy from peercore.pool.peer_defaults import read_defaults
 lazy from peercore.pool.registration import append_path
@@ -34,6 +37,10 @@ SWEEP_INTERVAL_S = 120.0
 
 # The router tries another agent instead of retrying. The pool's 30 s would leave a restarted agent idle for too long.
 _DEFAULT_PEER_OPTIONS: PeerKeywords = {"max_retries": 1, "recovery_timeout": 2.0}
+_DEFAULT_REFUSAL_S = 0.5
+_MIN_REFUSAL_S = 0.1
+_MAX_REFUSAL_S = 60.0
+_MAX_CAPACITY = 2**31
 _OPTIONAL_TIMEOUTS = ("connect_timeout", "total_timeout")
 _service_numbers = itertools.count(1)
 _replies: ContextVar[dict[str, Any] | None] = ContextVar("peercore_replies", default=None)  # see `collect_replies`
@@ -68,6 +75,10 @@ class HttpPeerService:
         The `PooledConnectionManager` to send through. The service does not close it.
     path
         A path to append to each agent's address. By default, requests go to exactly that address.
+    busy_statuses
+        The statuses with which an agent refuses a job that it has not started, such as ``[503]`` for uvicorn,
+        llama.cpp, vLLM and Ollama. A 429 or 503 with ``Retry-After`` always means that. The router then gives the job
+        to another agent, or lets it wait.
     **peer_options
         The keywords of ``pool.register_peer`` for every agent, such as ``total_timeout``, ``max_connections`` and
         ``headers``. Two defaults differ: ``max_retries`` is 1, and ``recovery_timeout`` is 2 s. A POST that may have
@@ -85,7 +96,14 @@ class HttpPeerService:
         An argument has the wrong type, or an option is unknown or invalid.
     """
 
-    def __init__(self, pool: PooledConnectionManager, path: str = "", **peer_options: Unpack[PeerKeywords]) -> None:
+    def __init__(
+        self,
+        pool: PooledConnectionManager,
+        path: str = "",
+        *,
+        busy_statuses: Iterable[int] = (),
+        **peer_options: Unpack[PeerKeywords],
+    ) -> None:
         if not hasattr(pool, "_post_json"):
             raise TypeError(f"pool must be a PooledConnectionManager, not {type(pool).__name__}")
         check_text(path=path)
@@ -93,6 +111,7 @@ class HttpPeerService:
         self.peers: dict[str, str] = {}
         self._pool = pool
         self._path = path
+        self._busy_statuses = _read_statuses(busy_statuses)
         self._peer_options: PeerKeywords = {**_DEFAULT_PEER_OPTIONS, **peer_options}
         self._id_suffix = f"@router-{next(_service_numbers)}"
         self._pooled: dict[str, _PooledAgent] = {}
@@ -133,6 +152,23 @@ class HttpPeerService:
             agent.running -= 1
             agent.was_used = True
 
+    def _limits(self) -> tuple[int, float]:
+        """Return how many sends may run at one agent, with 0 for any number, and how long a job may wait for room."""
+        from peercore.pool.config import PeerConnectionPool
+
+        connections = self._peer_options.get("max_connections", self._pool.default_max_connections)
+        timeout = self._peer_options.get("connect_timeout", PeerConnectionPool.connect_timeout)
+        return int(min(max(connections, 0), _MAX_CAPACITY)), timeout if timeout and timeout > 0 else math.inf
+
+    def _breaker_open_for(self, agent_id: str) -> float:
+        """Return the seconds for which an agent's circuit breaker will reject every request."""
+        agent = self._pooled.get(agent_id)
+        breaker = agent and self._pool._circuit_breakers.get(agent.peer_id)
+        if not breaker or breaker.state.value != "open":
+            return 0.0
+        open_for: float = breaker.recovery_timeout - max(clock.wall() - (breaker.last_failure_time or 0.0), 0.0)
+        return max(open_for, 0.0)
+
     def _register(self, agent_id: str, address: object) -> _PooledAgent:
         """Make an agent a peer of the pool, or give it a new address. Requests in flight finish at the old one."""
         if not address or not isinstance(address, str):  # a registry can hold anything
@@ -140,13 +176,14 @@ class HttpPeerService:
             if not returns_replies(self):
                 advice += ", or let your send_message take registry_address and pass it on"
             text = f"agent {agent_id!r} has no address; {advice}"
-            raise unsent.mark(PeerNotRegisteredError(text))
+            raise unsent.mark(PeerNotRegisteredError(text), Unsent.INVALID)
         agent = self._pooled.get(agent_id) or _PooledAgent(f"{agent_id}{self._id_suffix}")
         try:
             url = append_path(address, self._path)
             agent.config = self._pool.register_peer(agent.peer_id, url, **self._peer_options)
+            self._pool._peer(agent.peer_id).busy_statuses = self._busy_statuses
         except Exception as error:
-            unsent.mark(error)
+            unsent.mark(error, Unsent.INVALID)
             raise
         agent.address = address
         self._pooled[agent_id] = agent
@@ -200,10 +237,23 @@ def collect_replies() -> Iterator[dict[str, Any]]:
         _replies.reset(token)
 
 
-def is_saturation(error: Exception) -> bool:
-    """Return whether an error is the pool's `PoolSaturated`, without importing its module, which is slow."""
-    errors = sys.modules.get("peercore.pool.errors")
-    return isinstance(error, getattr(errors, "PoolSaturated", ()))
+def refusal_delay(error: object) -> float | None:
+    """Return the seconds for which an agent has said that it is busy, or None if `error` has no response."""
+    headers = getattr(error, "headers", None)
+    if headers is None:
+        return None
+    if (retry_after := headers.get("retry-after")) is None:
+        return _DEFAULT_REFUSAL_S
+    return min(max(parse_retry_after(retry_after, clock.wall()), _MIN_REFUSAL_S), _MAX_REFUSAL_S)
+
+
+def _read_statuses(given: Iterable[int]) -> frozenset[int]:
+    statuses = list(given) if isinstance(given, Iterable) else [None]
+    if not all(isinstance(each, int) for each in statuses):
+        raise TypeError(f"busy_statuses must be a list of HTTP statuses, such as [503], not {given!r}")
+    if not all(400 <= each <= 599 for each in statuses):
+        raise ValueError(f"busy_statuses must be from 400 to 599, got {given!r}")
+    return frozenset(statuses)
 
 
 def returns_replies(service: Any) -> bool:

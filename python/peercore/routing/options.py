@@ -14,6 +14,9 @@ from peercore.compat import V1_2, check_compat
 RANKED = "ranked"
 FIRST = "first"
 ROUND_ROBIN = "round_robin"
+# The numbers of `Balancer::Policy` for them.
+LEAST_BUSY = 0
+POLICIES = {RANKED: LEAST_BUSY, FIRST: 1, ROUND_ROBIN: 2}
 
 
 @dataclass(frozen=True)

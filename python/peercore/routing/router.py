@@ -3,14 +3,16 @@
 A direct message to a known peer is the common case, so the C++ base class sends it by itself. For any other message,
 the base class checks for a duplicate, calls `_deliver`, and builds the `RoutingResult` from the returned lists.
 
-The base class also begins a multicast, or an anycast other than a round robin, in ``capability_routes.cpp``. If it
-cannot choose the recipients, it calls `_deliver_multicast` or `_deliver_anycast` with the agents that it has found. If
-a send fails, has to wait or needs the registry's address, it calls `_continue_multicast` or `_continue_anycast`.
+`call` and an anycast share `_send_to_one`, for which the balancer chooses the agent.
+
+The base class also begins a multicast or an anycast, in ``capability_routes.cpp``. If it cannot choose a multicast's
+recipients, it calls `_deliver_multicast` with the agents that it has found. If a send fails, has to wait or needs the
+registry's address, it calls `_continue_multicast` or `_deliver_anycast`.
 
 The base class is in ``cpp/bindings/routing/message_router.cpp``. It implements the methods marked ``@native``, and
-provides `_configure`, `_sent_count` and `_sent_ages`. Its `_choose` picks the least busy agent. It counts its own sends
-for that, and `call` reports to `_begin_send` and `_end_send`. It also holds `_peer_service`, `_routing_table`,
-`_agents` (the local handlers by id) and `_registry_peers` (the addresses that a node got from the registry).
+provides `_configure`, `_sent_count` and `_sent_ages`. It also holds `_peer_service`, `_routing_table`, `_agents` (the
+local handlers by id), `_registry_peers` (the addresses that a node got from the registry) and `_balancer`, to which it
+reports its own sends.
 
 An *endpoint* is an agent's address according to the registry.
 """
@@ -21,11 +23,10 @@ import asyncio
 import inspect
 import math
 import sys
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from itertools import islice
-from operator import attrgetter
+from types import EllipsisType
 from typing import Any, Optional
 from weakref import WeakSet
 
@@ -34,8 +35,9 @@ from peercore.base import clock
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
-from peercore.outbox.errors import RetryLater
+from peercore.base.options import read_duration
 from peercore.pool import unsent
+from peercore.pool.unsent import Unsent
 from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
 from peercore.routing.delivery import (
@@ -47,27 +49,27 @@ from peercore.routing.delivery import (
     summarize_anycast,
     summarize_direct,
 )
+from peercore.routing.ejections import Ejections
 from peercore.routing.errors import NoAgentAvailable
-from peercore.routing.failover import Failover
 from peercore.routing.fan_out import OnWait, fan_out
+from peercore.routing.fleets import Fleets, Send
 from peercore.routing.http_service import HttpPeerService, collect_replies, returns_replies
-from peercore.routing.options import FIRST, ROUND_ROBIN, RouterOptions
+from peercore.routing.line import Line
+from peercore.routing.options import FIRST, LEAST_BUSY, POLICIES, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
-from peercore.routing.round_robin import RoundRobin
-from peercore.routing.sampling import MIN_FLEET, sample_if_idle
+from peercore.routing.search import Search
 from peercore.routing.steps import Begun, finish
-lazy from peercore.base import randomness
 
 logger = get_logger("services.message_router")
 
 Message = dict[str, Any]
 
 _NO_SERVICE = "PeerService not available"
-_MAX_ANYCAST_ATTEMPTS = 3
-_MAX_ROUND_ROBINS = 10_000
+_NO_CANDIDATE = "No suitable peer found for anycast"
+_MAX_ANYCAST_AGENTS = 3
+_MAX_CALL_AGENTS = 32
 _V1_2_STRATEGY_METHODS = ("_route_direct", "_route_broadcast", "_route_multicast", "_route_anycast")
 _checked_classes: WeakSet[type] = WeakSet()
-_id_of = attrgetter("entity_id")
 # Looking up an enum member is slow.
 _BROADCAST = RoutingStrategy.BROADCAST
 _MULTICAST = RoutingStrategy.MULTICAST
@@ -100,10 +102,10 @@ class MessageRouter(_core.MessageRouter):
     raise_transport_errors
         Raise the peer service's exceptions instead of listing them in the result's ``errors``.
     anycast
-        With ``"ranked"``, an anycast tries up to three candidates, the least busy one first. An agent's load is its
-        running sends plus its recent failures. With ``"first"``, an anycast tries only the first candidate in the
-        registry. With ``"round_robin"``, the candidates of each capability take turns. An anycast then tries up to
-        three too, and the share of a candidate that fails is spread evenly over the others.
+        With ``"ranked"``, an anycast goes to the agent with the fewest running sends, and tries up to three agents. If
+        all agents of an `HttpPeerService` are full, it waits as `call` does. With ``"first"``, an anycast tries only
+        the first candidate in the registry. With ``"round_robin"``, the candidates of each capability take turns. An
+        anycast then tries up to three too, and the share of a candidate that fails is spread evenly over the others.
 
         An anycast goes on to the next candidate only if the previous one certainly did not take the message. A `Node`,
         ``peer_messaging`` and the connection pool's errors tell the router so. Any other ``send_message`` or handler
@@ -150,11 +152,15 @@ class MessageRouter(_core.MessageRouter):
     __slots__ = (
         "_added_peers",
         "_address_parameter",
-        "_call_anycast",
+        "_anycast_rule",
+        "_call_policy",
+        "_default_wait",
+        "_ejections",
+        "_fleets",
+        "_line",
         "_message_handlers",
         "_options",
         "_registry",
-        "_round_robins",
     )
 
     def __init__(
@@ -196,13 +202,15 @@ class MessageRouter(_core.MessageRouter):
             max_ids,
             options.dedup_failed,
             options.multicast_self,
-            options.anycast,
             options.use_routing_table,
         )
         self._options = options
-        self._call_anycast = anycast  # `compat` does not override it for `call`
+        self._anycast_rule = POLICIES[options.anycast], 1 if options.anycast == FIRST else _MAX_ANYCAST_AGENTS
+        self._call_policy = POLICIES.get(anycast, LEAST_BUSY)  # `compat` does not override it for `call`
+        self._fleets = Fleets(self._balancer)
+        self._line = Line(self._balancer)
+        self._ejections = Ejections(self._balancer)
         self._registry: Any = None
-        self._round_robins: dict[str | None, RoundRobin] = {}
         self._message_handlers: dict[str, Any] = {}
         self._added_peers = AddedPeers(self._registry_peers)
         self.peer_service = peer_service
@@ -218,6 +226,10 @@ class MessageRouter(_core.MessageRouter):
     @peer_service.setter
     def peer_service(self, service: Any) -> None:
         self._peer_service = service or stack.find_peer_service()
+        capacity, wait = service._limits() if isinstance(service, HttpPeerService) else (0, 0.0)
+        self._default_wait: float = wait
+        self._fleets.capacity = capacity
+        self._fleets.forget_listings()
         self._registry_peers.clear()
         self._address_parameter = addresses.AddressParameter()
         self._added_peers = AddedPeers(self._registry_peers)
@@ -232,6 +244,7 @@ class MessageRouter(_core.MessageRouter):
     @registry.setter
     def registry(self, registry: Any) -> None:
         self._registry = registry
+        self._fleets.forget_listings()
 
     # -- messages
 
@@ -271,12 +284,23 @@ class MessageRouter(_core.MessageRouter):
         """
         raise _not_a_router(self)  # for a router, the native operation always runs
 
-    async def call(self, message: dict[str, Any], *, capability: str) -> Any:
+    async def call(self, message: dict[str, Any], *, capability: str, wait: float | EllipsisType | None = ...) -> Any:
         """Send a message to one agent with a capability, and return the agent's reply.
 
-        The agent is chosen as for an ``ANYCAST``. If it certainly did not take the message, the router tries another.
-        It gives up when no agent is left, or when two have had no free connection. The message is not checked for
-        duplicates, and ``compat`` has no effect.
+        The least busy agent gets the message. If all agents of an `HttpPeerService` are full or refuse it, the call
+        waits for the first that has room, in order of arrival. If an agent certainly did not take the message, the
+        router tries another, and gives up after 32 that it could not reach. The message is not checked for duplicates,
+        and ``compat`` has no effect.
+
+        Parameters
+        ----------
+        message
+            The job.
+        capability
+            The capability that the agent must have.
+        wait
+            The seconds for which the call may wait for room, or None for no limit. The default is the
+            `HttpPeerService`'s ``connect_timeout``. The wait does not count toward ``total_timeout``.
 
         Returns
         -------
@@ -287,12 +311,12 @@ class MessageRouter(_core.MessageRouter):
         Raises
         ------
         peercore.errors.NoAgentAvailable
-            No agent has the capability, or none got the message.
+            No agent has the capability, none could be reached, or none had room in time.
         ConnectionError
             The result of another peer service's ``send_message`` is false, or a local handler has raised
             `NoAgentAvailable`. The agent may have got the message.
-        TypeError
-            `message` is not a dict, or `capability` is not a string.
+        TypeError, ValueError
+            `message` is not a dict, `capability` is not a string, or `wait` is not a duration.
         Exception
             Whatever the send or the handler raises, if the agent may have got the message.
         """
@@ -300,66 +324,88 @@ class MessageRouter(_core.MessageRouter):
             raise TypeError(f"message must be a dict, not {type(message).__name__}")
         if not isinstance(capability, str):
             raise TypeError(f"capability must be str, not {type(capability).__name__}")
-        listed_at = clock.monotonic()
-        agents = fleet = list(self.registry.find_by_capability(capability))
-        if not fleet:
-            raise NoAgentAvailable(f"no agent has the capability {capability!r}")
-        service = self.peer_service
-        is_http = returns_replies(service)
-        reaches_all = is_http or self._takes_addresses()
-        if len(fleet) >= MIN_FLEET and reaches_all and self._call_anycast not in (ROUND_ROBIN, FIRST):
-            agents = sample_if_idle(fleet, self._is_idle)
-        ids = list(map(_id_of, agents))
-        order: Iterator[str] | None = None  # None: the least busy first
-        round_robin = None
-        if self._call_anycast == ROUND_ROBIN:
-            round_robin = self._round_robin(capability)
-            order = round_robin.attempts(ids)
-        elif self._call_anycast == FIRST:
-            order = iter(ids)
-        failover = None
-        while True:
-            if order is None:
-                known = None if reaches_all else self._known_among(ids)
-                choose = self._choose_at_random if failover and failover.was_slow else self._choose
-                peer = choose(ids, known)
-            else:
-                peer = next(filter(ids.__contains__, order), ids[0])
-            # Reading every agent's endpoint, as an anycast does, would cost a tenth of an HTTP request.
-            endpoint = getattr(agents[ids.index(peer)], "endpoint", None)
-            is_local = peer in self._agents
-            has_replied = False
-            began_at = self._begin_send(peer)
-            try:
-                if is_local:
-                    reply = await self.request(peer, message)
-                elif is_http and peer not in self._routing_table:
-                    reply = await service._post(peer, message, endpoint)
-                else:
-                    reply = await self._call_through_service(peer, message, endpoint)
-                has_replied = True
-                return reply
-            except Exception as error:
-                if is_local and isinstance(error, NoAgentAvailable):  # the caller would send the message again
-                    raise ConnectionError(f"agent {peer!r} took the message, and then failed: {error}") from error
-                if not self._was_not_taken(error, is_local=is_local):
-                    raise
-                failover = failover or Failover(self.registry, capability, fleet, listed_at)
-                failover.remove_failed(peer, error)
-                agents, ids = failover.agents, failover.ids
-                if failover.is_exhausted:
-                    text = f"no agent with the capability {capability!r} took the message"
-                    raise NoAgentAvailable(f"{text}; the last one tried was {peer!r} ({describe(error)})") from error
-            finally:  # a send that the caller's timeout cancels has failed too
-                self._end_send(peer, has_replied, began_at)
-                if round_robin:
-                    round_robin.record(peer, has_replied)
+        limit = self._default_wait if wait is ... else _read_wait(wait)
+        return await self._send_to_one(message, capability, self._call_policy, _MAX_CALL_AGENTS, limit)
+
+    async def _send_to_one(
+        self,
+        message: Message,
+        capability: str,
+        policy: int,
+        max_agents: int,
+        wait: float,
+        outcomes: dict[str, Outcome] | None = None,
+        choice: Send | bool | None = None,
+        begun: Begun | None = None,
+    ) -> Any:
+        """Send to one agent after the other, until one may have taken the message.
+
+        For `call`, return the reply or raise. An anycast gets the outcome of each send in `outcomes` instead, and the
+        result says why it has given up, if it has. It may have made a `choice`, and `begun` that
+        send.
+        """
+        search: Search | None = None  # most jobs need none
+        outcome: Outcome = False
+        began_at = clock.monotonic()
+        if choice is None:
+            choice = self._fleets.choose(self, capability, policy, began_at)
+        try:
+            while True:
+                if type(choice) is not tuple:
+                    search = search or Search(self, capability, policy, max_agents, wait)
+                    if (choice := await search.next_send(choice)) is None:
+                        return search.give_up(raises=outcomes is None)
+                    began_at = clock.monotonic()
+                peer, endpoint, number = choice
+                reply = None
+                try:
+                    try:
+                        if outcomes is None:
+                            reply = await self._call_agent(peer, message, endpoint)
+                            outcome = True
+                        elif begun is None:
+                            outcome = outcomes[peer] = await self._send_to(peer, message, endpoint, is_chosen=True)
+                        else:
+                            outcome = outcomes[peer] = await finish(begun)
+                    except Exception as error:
+                        outcome = error
+                    if outcome is True:
+                        if self._ejections.streaks:
+                            self._ejections.record(capability, peer, number, True)
+                        return reply
+                    search = search or Search(self, capability, policy, max_agents, wait)
+                    may_go_on = search.record_failure(choice, outcome, began_at)
+                finally:  # a cancellation says nothing about the agent
+                    self._balancer.end_send(peer, outcome is True)
+                raises = not may_go_on if outcomes is None else self._options.raise_transport_errors
+                if raises and isinstance(outcome, Exception):
+                    raise outcome
+                if not may_go_on or max_agents == 1:
+                    return None
+                choice = begun = None
+        finally:  # an error's traceback refers to this frame, so keeping the error would make a cycle
+            del search, outcome, begun
+
+    def _call_agent(self, peer: str, message: Message, endpoint: Any) -> Awaitable[Any]:
+        if peer in self._agents:
+            return self._call_local_agent(peer, message)
+        service = self._peer_service
+        if returns_replies(service) and peer not in self._routing_table:
+            reply: Awaitable[Any] = service._post(peer, message, endpoint)
+            return reply
+        return self._call_through_service(peer, message, endpoint)
+
+    async def _call_local_agent(self, peer: str, message: Message) -> Any:
+        try:
+            return await self.request(peer, message)
+        except NoAgentAvailable as error:  # the caller would send the message again
+            raise ConnectionError(f"agent {peer!r} took the message, and then failed: {error}") from error
 
     async def _call_through_service(self, peer: str, message: Message, endpoint: Any) -> Any:
         """Return the reply that the peer service gets. Raises ConnectionError if ``send_message`` returns none."""
         service = self.peer_service
         if not service:
-            raise unsent.mark(ConnectionError(_NO_SERVICE))
+            raise unsent.mark(ConnectionError(_NO_SERVICE), Unsent.INVALID)
         next_hop, address = self._prepare_send(peer, endpoint)
         if returns_replies(service):
             return await service._post(next_hop, message, address)
@@ -369,7 +415,7 @@ class MessageRouter(_core.MessageRouter):
             result = await sent if inspect.isawaitable(sent) else sent
         if not result:
             error = ConnectionError(f"sending to {peer!r} failed: send_message returned {result!r}")
-            raise unsent.mark(error, unsent.was_reported(service.send_message))
+            raise unsent.mark(error, unsent.reported_reason(service.send_message))
         return replies.get(next_hop, True) if result is True else result
 
     # -- local agents
@@ -383,9 +429,11 @@ class MessageRouter(_core.MessageRouter):
         if not callable(handler):
             raise TypeError(f"handler must be callable, not {type(handler).__name__}")
         self._agents[agent_id] = handler
+        self._fleets.forget_listings()
 
     def unregister_agent(self, agent_id: str) -> bool:
         """Remove a local agent, and return whether it was registered."""
+        self._fleets.forget_listings()
         return self._agents.pop(agent_id, None) is not None
 
     @native("message_router.request")
@@ -469,19 +517,19 @@ class MessageRouter(_core.MessageRouter):
 
     _failed = staticmethod(summarize_direct)  # called by `route_message`
 
-    async def _deliver_direct(self, message: Message, target: str | None, endpoint: str | None = None) -> Delivery:
+    async def _deliver_direct(self, message: Message, target: str | None) -> Delivery:
         """Send to the target: a local agent, a peer, or the next hop that the routing table names."""
         if not target:
             return [], [], ["Target required for direct routing"]
         service = self.peer_service
         if not service and target not in self._agents:
             return [], [target], [_NO_SERVICE]
-        if not endpoint and target in self._registry_peers:
+        if target in self._registry_peers:
             if target in self._added_peers.departed:
                 self._added_peers.add_if_listed(service, self.registry, target)
             else:
                 self._added_peers.refresh(service, self.registry, target)
-        return summarize_direct(target, await self._send_to(target, message, endpoint))
+        return summarize_direct(target, await self._send_to(target, message, None))
 
     async def _deliver_broadcast(self, message: Message) -> Delivery:
         """Send to all peers: through the peer service's `broadcast_message`, or one by one if it has none."""
@@ -555,100 +603,47 @@ class MessageRouter(_core.MessageRouter):
         notes = [] if options.v1_2 else [f"Target not reachable: {target}"]
         return await self._deliver_anycast(message, None if options.anycast_strict_target else capability, notes=notes)
 
+    def _choose_for_anycast(self, capability: str) -> Send | bool | None:
+        """Make the first choice of an anycast that the base class begins, or return None if Python has to send it."""
+        if self._ejections.streaks:  # they need to learn of a success
+            return None
+        return self._fleets.choose(self, capability, self._anycast_rule[0], clock.monotonic())
+
     async def _deliver_anycast(
         self,
         message: Message,
         capability: str | None,
-        candidates: dict[str, Any] | None = None,
+        choice: Send | bool | None = None,
+        begun: Begun | None = None,
         notes: Iterable[str] = (),
     ) -> Delivery:
-        """Send to one agent with the capability. `candidates` has them if they are known. `notes` join the errors."""
-        service = self.peer_service
-        if candidates is None and capability:
+        """Send to one agent with the capability. `notes` join the errors.
+
+        The base class passes the first `choice`, and the send if it has `begun` that.
+        """
+        if not capability:
+            return [], [], [_NO_CANDIDATE, *notes]
+        if self._peer_service is None and not self.peer_service:
             candidates = stack.agents_with(self.registry, capability)
-        if not candidates:
-            return [], [], ["No suitable peer found for anycast", *notes]
-        if self._options.anycast == FIRST:
-            recipients, failed, errors = await self._deliver_direct(message, *next(iter(candidates.items())))
-            return recipients, failed, [*errors, *notes]
-        if not service and candidates.keys().isdisjoint(self._agents):
-            return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
-        if self._options.anycast == ROUND_ROBIN:
-            round_robin = self._round_robin(capability)
-            order = islice(round_robin.attempts(list(candidates)), _MAX_ANYCAST_ATTEMPTS)
-            return summarize_anycast(await self._try_in_order(message, candidates, order, round_robin), notes)
-        return summarize_anycast(
-            await self._try_in_order(message, candidates, self._ranked_attempts(candidates)), notes
-        )
-
-    async def _continue_anycast(
-        self, message: Message, candidates: dict[str, Any], best: str, begun: Begun | None
-    ) -> Delivery:
-        """Finish an anycast of the base class, which has chosen the `best` candidate and may have `begun` the send."""
-        outcome = await (self._send_to(best, message, candidates[best]) if begun is None else finish(begun))
-        if outcome is True or self._options.anycast == FIRST:
-            return summarize_direct(best, outcome)
-        outcomes: dict[str, Outcome] = {best: outcome}
-        if self._was_not_taken(outcome, is_local=False):
-            outcomes |= await self._try_in_order(message, candidates, self._ranked_attempts(candidates, best))
-        return summarize_anycast(outcomes)
-
-    async def _try_in_order(
-        self, message: Message, candidates: dict[str, Any], order: Iterable[str], round_robin: RoundRobin | None = None
-    ) -> dict[str, Outcome]:
-        """Send to one candidate after the other, until one may have taken the message."""
+            if candidates and candidates.keys().isdisjoint(self._agents):
+                return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
+        policy, max_agents = self._anycast_rule
         outcomes: dict[str, Outcome] = {}
-        for peer in order:
-            is_local = peer in self._agents
-            try:
-                outcomes[peer] = await self._send_to(peer, message, candidates[peer])
-            finally:  # a send that the caller's timeout cancels has failed too
-                if round_robin:
-                    round_robin.record(peer, outcomes.get(peer) is True)
-            if not self._was_not_taken(outcomes[peer], is_local=is_local):
-                break
-        return outcomes
+        gave_up = await self._send_to_one(
+            message, capability, policy, max_agents, self._default_wait, outcomes, choice, begun
+        )
+        if not outcomes:
+            reasons = [gave_up] if self._balancer.size(capability) else []
+            return [], [], [_NO_CANDIDATE, *notes, *reasons]
+        if len(outcomes) == 1 and (max_agents == 1 or True in outcomes.values()):
+            recipients, failed, errors = summarize_direct(*outcomes.popitem())
+            return recipients, failed, [*errors, *notes]
+        return summarize_anycast(outcomes, notes)
 
-    def _ranked_attempts(self, candidates: Iterable[str], *tried: str) -> Iterator[str]:
-        """Yield the candidates for the attempts that an anycast has left, with a known peer if any is a candidate.
-
-        The registry's addresses may all be unreachable from here. They must not use up every attempt just because a
-        working peer has failed once.
-        """
-        known = self._known_among(candidates)
-        while len(tried) < _MAX_ANYCAST_ATTEMPTS and (choices := [each for each in candidates if each not in tried]):
-            if len(tried) == _MAX_ANYCAST_ATTEMPTS - 1 and not any(each in known for each in tried):
-                choices = [each for each in choices if each in known] or choices
-            choose = self._choose_at_random if tried else self._choose
-            yield (peer := choose(choices, None if self._takes_addresses() else known))
-            tried += (peer,)
-
-    def _choose_at_random(self, candidates: list[str], known: Container[str] | None) -> str:
-        """Choose like `_choose`, but at random among idle agents. This is for a failover.
-
-        Agents that registered together have their turns together, and often fail together, as when their host does.
-        """
-        idle = [each for each in filter(self._is_idle, candidates) if known is None or each in known]
-        return self._choose([randomness.source.choice(idle)] if idle else candidates, known)
-
-    def _known_among(self, candidates: Iterable[str]) -> Container[str]:
-        """Return a container that has those of the candidates that are local agents or the service's peers."""
-        local = self._agents
-        peers: Container[str] = getattr(self._peer_service, "peers", ())
-        return {peer for peer in candidates if peer in local or peer in peers} if local else peers
-
-    def _takes_addresses(self) -> bool:
-        """Return whether the peer service can reach an agent at the registry's address. The base class calls it too."""
-        service = self._peer_service
-        return self._address_parameter.exists_in(service) or addresses.is_node(service)
-
-    def _was_not_taken(self, outcome: Outcome, *, is_local: bool) -> bool:
-        """Return whether the agent certainly did not take the message of the send that has just ended in this task."""
-        if isinstance(outcome, bool):
-            return not outcome and unsent.was_reported(self._peer_service.send_message)
-        if is_local:  # a handler may have done its work before a request or a `call` of its own failed
-            return isinstance(outcome, RetryLater) and not isinstance(outcome, NoAgentAvailable)
-        return isinstance(outcome, RetryLater) or unsent.is_marked(outcome)
+    def _known_peers(self) -> Container[str] | None:
+        """Return the ids that the peer service can reach, or None if it also reaches agents by their endpoints."""
+        service = self._peer_service or self.peer_service
+        return None if self._address_parameter.reaches_all(service) else getattr(service, "peers", ())
 
     def _update_registry_peers(self, service: Any) -> None:
         """Follow the departures, returns and moves of the peers whose addresses came from the registry."""
@@ -657,14 +652,6 @@ class MessageRouter(_core.MessageRouter):
             added.add_returned(service, self.registry)
         for peer in self._registry_peers.keys() - added.departed.keys():
             added.refresh(service, self.registry, peer)
-
-    def _round_robin(self, capability: str | None) -> RoundRobin:
-        """Return the rotation of a capability, from an LRU cache."""
-        known = self._round_robins  # the least recently used capability comes first
-        round_robin = known[capability] = known.pop(capability) if capability in known else RoundRobin()
-        if len(known) > _MAX_ROUND_ROBINS:
-            del known[next(iter(known))]
-        return round_robin
 
     def _route_to(self, target: str) -> dict[str, Any] | None:
         return self._routing_table.get(target) if self._options.use_routing_table else None
@@ -679,20 +666,27 @@ class MessageRouter(_core.MessageRouter):
         """
         raise _not_a_router(self)
 
-    def _send_to(self, peer: str, message: Message, endpoint: Any, on_wait: OnWait = None) -> Awaitable[Outcome]:
+    @native("message_router.send_to_chosen")
+    async def _send_to_chosen(
+        self, peer: str, message: Message, next_hop: str, on_wait: OnWait, address: str = ""
+    ) -> Outcome:
+        """Like `_send`, for a send that the balancer counts already. An exception is always its outcome."""
+        raise _not_a_router(self)
+
+    def _send_to(
+        self, peer: str, message: Message, endpoint: Any, on_wait: OnWait = None, *, is_chosen: bool = False
+    ) -> Awaitable[Outcome]:
         """Send once to a peer: by its route, at its configured address, or at `endpoint` if the service takes that."""
         if self._options.v1_2 and not isinstance(self._peer_service, HttpPeerService):
             endpoint = None
         try:
             next_hop, address = self._prepare_send(peer, endpoint)
         except Exception as error:
-            self._end_send(peer, False, 0.0)
             if self._options.raise_transport_errors:
                 raise
             return finish(error)
-        if address:
-            return self._send(peer, message, next_hop, on_wait, address)
-        return self._send(peer, message, next_hop, on_wait)
+        send = self._send_to_chosen if is_chosen else self._send
+        return send(peer, message, next_hop, on_wait, address) if address else send(peer, message, next_hop, on_wait)
 
     def _prepare_send(self, peer: str, endpoint: Any) -> tuple[str, str | None]:
         """Return the next hop for a peer, and the ``registry_address`` to pass, if any. A `Node` is given it here."""
@@ -707,7 +701,7 @@ class MessageRouter(_core.MessageRouter):
             try:
                 self._added_peers.offer(service, peer, endpoint)
             except Exception as error:
-                unsent.mark(error)
+                unsent.mark(error, Unsent.INVALID)
                 raise
         return peer, None
 
@@ -729,6 +723,10 @@ class MessageRouter(_core.MessageRouter):
         if next_hop in self._added_peers.departed:
             self._added_peers.add_if_listed(self._peer_service, self.registry, next_hop)
         return next_hop
+
+
+def _read_wait(wait: object) -> float:
+    return math.inf if wait is None else read_duration("wait", wait, allow_zero=True, allow_infinite=True)
 
 
 def _warn_of_overrides(router_class: type) -> None:

@@ -20,6 +20,7 @@ from peercore.node.errors import LinkLost
 from peercore.node.http_post import HANDLING_FAILED, MessageRefused, envelope, post
 from peercore.pool import unsent
 from peercore.pool.manager import PooledConnectionManager
+from peercore.pool.unsent import Unsent
 
 __all__ = ["broadcast_message", "send_message"]
 
@@ -82,7 +83,7 @@ async def send_message(
     # A given address gets its own entry in the pool, so that requests to the peer's usual address do not close it.
     is_discovered = registry_address is not None
     name = f"{target_id} (discovered)" if is_discovered else target_id
-    is_unsent = True
+    reason: Unsent | None = Unsent.UNREACHABLE  # None once an attempt may have arrived
     for attempt in range(0 if encrypt else max(max_retries, 1)):
         if attempt:
             await asyncio.sleep(backoff_delay(attempt - 1, base_delay, math.inf))
@@ -94,16 +95,16 @@ async def send_message(
                 await post(pool, name, envelope(self.entity_id, target_id, message_type, payload))
         except LinkLost as error:
             cause = error
-            is_unsent &= unsent.is_marked(error)
+            reason = reason and unsent.reason_of(error)
         except MessageRefused as refusal:
             cause = refusal
-            is_unsent &= unsent.is_marked(refusal)
+            reason = reason and unsent.reason_of(refusal)
             if not refusal.temporary and (refusal.status in _FINAL or refusal.reason.startswith(HANDLING_FAILED)):
                 break
         else:
             return True
     logger.warning("A message to %s was not delivered: %s", target_id, cause, extra={"peer_id": target_id})
-    unsent.report(is_unsent)
+    unsent.report(reason)
     return False
 
 

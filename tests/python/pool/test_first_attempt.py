@@ -120,7 +120,7 @@ async def test_a_request_that_was_received_still_counts_as_sent_if_its_resend_fi
         for was_received in True, False:
             with pytest.raises(aiohttp.ClientConnectorError) as raised:
                 await pool.post(PEER, "/", json={}, headers={"Idempotency-Key": "1"})
-            assert unsent.is_marked(raised.value) != was_received
+            assert bool(unsent.reason_of(raised.value)) != was_received
 
 
 async def test_a_rejection_raises_with_its_body_once_and_leaves_the_breaker_closed():

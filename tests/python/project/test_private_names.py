@@ -91,8 +91,6 @@ IN_BINDINGS = [
     ("node/node.cpp", "detail::get_type_info detail::type_caster_generic detail::type_info", "Saves a type's lookup."),
     # OpenTelemetry
     ("pool/http_pool.cpp", "_TRACER_PROVIDER", "Has the same reason as base/tracing.py."),
-    # peercore's own, which the scan misses because Python has it only as a string
-    ("node/node_host.cpp", "_peercore_unsent", "Is the mark of pool/unsent.py."),
 ]
 
 PRIVATE = re.compile(r"_[A-Za-z]\w*")

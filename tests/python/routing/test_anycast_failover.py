@@ -94,7 +94,7 @@ async def test_the_second_agent_can_end_it_too():
 @pytest.mark.parametrize("error", [RetryLater(1), DoNotRetry(), LinkLost()], ids=repr)
 async def test_only_retry_later_counts_for_a_local_handler(error):
     def handle(message):
-        unsent.mark(error)  # as if a request of its own had failed
+        unsent.mark(error, unsent.Unsent.UNREACHABLE)  # as if a request of its own had failed
         raise error
 
     router = with_local_spare(None, "a", None)
@@ -258,7 +258,7 @@ async def test_a_failed_batch_may_have_been_taken_in_part():
     async with Node(identity(1), give_up_after=0.05) as node:
         node.add_peer(AGENT, f"tcp://{CLOSED_PORT}")
         sends = node.send(AGENT, "job"), node.send_many(AGENT, "job", [1, 2])
-        assert [unsent.is_marked(error) for error in await asyncio.gather(*sends, return_exceptions=True)] == [
+        assert [bool(unsent.reason_of(error)) for error in await asyncio.gather(*sends, return_exceptions=True)] == [
             True,
             False,
         ]

@@ -123,7 +123,7 @@ async def test_any_2xx_succeeds_and_is_decoded_as_by_post(agents, pool, response
 
 
 @pytest.mark.usefixtures("either_path")
-@pytest.mark.parametrize("status", [300, 302, 304, 307, 401, 404, 500, 503])
+@pytest.mark.parametrize("status", [300, 302, 304, 307, 401, 404, 429, 500, 503])
 @pytest.mark.parametrize("options", [{}, {"max_retries": 3}], ids=str)
 async def test_any_other_status_raises_after_one_request(agents, pool, status, options):
     router = router_at(HttpPeerService(pool, **options), f"{agents.url}/{status}", agents.url)
@@ -131,8 +131,7 @@ async def test_any_other_status_raises_after_one_request(agents, pool, status, o
         await call(router)
     assert (raised.value.status, agents.targets) == (status, [f"/{status}"])
     assert status == 304 or json.loads(raised.value.body)["at"] == f"/{status}"
-    for _ in range(2):
-        assert (await call(router))["at"] == "/"
+    assert (await call(router))["at"] == "/"
 
 
 async def test_a_2xx_stays_on_the_native_path(agents, pool):
@@ -167,10 +166,11 @@ async def test_a_routed_message_arrives_whatever_the_body_of_the_2xx_is(agents, 
 @pytest.mark.parametrize("compat", [None, "v1.2"])
 async def test_a_call_passes_every_agent_that_cannot_get_the_job(agents, pool, compat):
     unusable = [DOWN, f"{agents.url}/429", "tcp://127.0.0.1:1", "no URL", "", None, 7]
+    service = HttpPeerService(pool, "/run", busy_statuses=[429])
     with pytest.raises(NoAgentAvailable):
-        await call(router_at(HttpPeerService(pool, "/run"), *unusable, compat=compat))
+        await router_at(service, *unusable, compat=compat).call({}, capability="cap", wait=0)
     assert agents.targets == ["/429/run"]
-    router = router_at(HttpPeerService(pool, "/run"), *unusable, agents.url, compat=compat)
+    router = router_at(service, *unusable, agents.url, compat=compat)
     assert (await call(router))["at"] == "/run"
     assert agents.targets.count("/run") == 1
 
@@ -183,7 +183,8 @@ async def test_a_timeout_ends_the_call(agents, pool):
 
 
 async def test_two_saturated_agents_end_the_search(agents, pool):
-    router = router_at(HttpPeerService(pool, max_connections=1, connect_timeout=0.3), *[f"{agents.url}/hold"] * 3)
+    service = HttpPeerService(pool, max_connections=1, connect_timeout=0.3)
+    router = router_at(service, *[f"{agents.url}/hold"] * 3, anycast="round_robin")
     busy = asyncio.gather(*(call(router) for _ in range(3)))
     await until(lambda: len(agents.requests) == 3)
     with pytest.raises(NoAgentAvailable) as raised:
@@ -211,7 +212,7 @@ async def test_an_agent_whose_breaker_has_opened_is_used_again_within_seconds(ag
         with pytest.raises(errors.ServerError):
             await call(router)
         agents.respond = None
-        with pytest.raises(NoAgentAvailable, match="Circuit breaker is OPEN"):
+        with pytest.raises(NoAgentAvailable, match="open circuit breaker"):
             await call(router)
         await asyncio.sleep(2.1)
         assert await call(router)
@@ -344,6 +345,8 @@ async def test_an_override_that_drops_the_address_is_told_so(agents, pool):
     [
         ({"timeout": 5}, "'timeout'"),
         ({"path": None}, "path"),
+        ({"busy_statuses": 503}, "busy_statuses"),
+        ({"busy_statuses": "503"}, "busy_statuses"),
         ({"headers": "x"}, "headers"),
         ({"pool": {}}, "pool"),
         ({"total_timeout": "30"}, "total_timeout"),

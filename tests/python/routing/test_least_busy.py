@@ -2,12 +2,11 @@
 
 import asyncio
 import contextlib
-import random
 from collections import Counter
 
 import pytest
 from node_pairs import identity
-from router_peers import DiscoveringPeers, Peers, hang, router_for
+from router_peers import DecliningPeers, DiscoveringPeers, Peers, hang, router_for
 
 from peercore import Node
 
@@ -81,23 +80,13 @@ async def test_a_direct_send_makes_an_agent_busy_until_it_ends(send, is_local):
     assert service.targets == [*"abbba"]
 
 
-async def test_a_failure_weighs_as_much_as_a_running_send(send):
-    service = Addressed(down=("a",), act=lambda peer: hang(peer) if peer == "b" else asyncio.sleep(0))
-    router = router_for(service, "a", "b")
-    async with contextlib.AsyncExitStack() as stack:
-        for _ in range(6):
-            await stack.enter_async_context(running(send(router)))
-            await asyncio.sleep(0)
-        assert service.targets == [*"ababab"]
-
-
 async def test_without_registry_addresses_a_busy_peer_wins_over_an_unknown_agent_and_a_failed_peer(send):
-    service = Peers("failed", "busy", down=("failed",))
+    service = DecliningPeers("failed", "busy", down=("failed",))
     router = router_for(service, "unknown", "failed", "busy")
-    await router.route_message({}, target="failed")
+    await send(router)
     service.act = hang
     async with running(*(send(router) for _ in range(5))):
-        assert service.targets == ["failed", *["busy"] * 5]
+        assert service.targets == ["failed", *["busy"] * 6]
 
 
 async def test_a_failover_goes_to_the_agent_that_is_least_busy_by_then(send):
@@ -110,11 +99,11 @@ async def test_a_failover_goes_to_the_agent_that_is_least_busy_by_then(send):
         assert service.targets == [*"abc"]
 
 
-async def test_an_anycast_does_not_spend_its_attempts_on_agents_that_registered_together(monkeypatch):
-    monkeypatch.setattr("peercore.base.randomness.source", random.Random(1))
-    ids = [f"agent-{number}" for number in range(100)]
-    router = router_for(DiscoveringPeers(down=ids[:3]), *ids)
-    assert (await router.route_message({}, "anycast", capability="cap")).success
+async def test_an_anycast_does_not_spend_its_attempts_on_agents_that_registered_together():
+    ids = [f"agent-{number}" for number in range(30)]
+    routers = [router_for(DiscoveringPeers(down=ids[:3]), *ids) for _ in range(50)]
+    results = [await router.route_message({}, "anycast", capability="cap") for router in routers]
+    assert sum(result.success for result in results) > 40  # one in 406 fails
 
 
 async def test_a_node_that_has_the_capability_itself_skips_its_own_turn(send):

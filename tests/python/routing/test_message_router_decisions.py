@@ -50,10 +50,9 @@ async def test_decision_exceptions_of_the_peer_service(options: dict[str, Any], 
 async def test_decision_anycast_choice() -> None:
     service = Peers("a", "b", "failing", down=("failing",))
     router = router_for(service, "unknown", "failing", "a", "b")
-    await router.route_message({}, target="failing")
-    for _ in range(3):
+    for _ in range(18):
         await router.route_message({}, ANYCAST, capability="cap")
-    assert service.targets == ["failing", "a", "b", "a"]
+    assert service.targets == ["failing", "a", "b"] * 5 + ["a", "b", "a"]
     for options in ({"anycast": "first"}, V1_2):
         first = router_for(service, "failing", "a", **options)  # type: ignore[arg-type]
         result = await first.route_message({}, ANYCAST, capability="cap")

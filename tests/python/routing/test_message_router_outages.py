@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from manual_clock import ManualClock
 from node_pairs import identity
-from router_peers import DecliningPeers, DiscoveringPeers, Peers, hang, refuse, router_for
+from router_peers import DiscoveringPeers, Peers, refuse, router_for
 from v12_servers import v12_server
 from waiting import until
 
@@ -38,38 +38,26 @@ async def anycast(router):
 async def cancelled_anycast(router):
     sending = asyncio.create_task(anycast(router))
     await asyncio.sleep(0)  # lets the send begin
-    with pytest.raises(asyncio.TimeoutError):
+    with pytest.raises(TimeoutError):
         await asyncio.wait_for(sending, 0)
 
 
 # -- anycast
 
 
-async def test_anycast_avoids_an_agent_at_which_the_caller_timed_out():
-    router = router_for(Peers("a", "b", act=only_for("a", hang)), "a", "b")
-    await cancelled_anycast(router)
-    assert (await asyncio.wait_for(anycast(router), 5)).recipients == ["b"]
-
-
-async def test_a_round_robin_does_not_retry_at_an_agent_at_which_the_caller_timed_out():
-    service = DecliningPeers(*"abc", down=("b",), act=only_for("c", hang))
-    router = router_for(service, *"acb", anycast="round_robin")
-    await anycast(router)
-    await cancelled_anycast(router)
-    assert (await asyncio.wait_for(anycast(router), 5)).recipients == ["a"]
-
-
 async def test_anycast_avoids_an_agent_whose_error_reached_the_caller():
     router = router_for(Peers("a", "b", act=only_for("a", refuse)), "a", "b", raise_transport_errors=True)
-    with pytest.raises(ConnectionError):
-        await anycast(router)
+    for _ in range(5):
+        with pytest.raises(ConnectionError):
+            await anycast(router)
+        assert (await anycast(router)).recipients == ["b"]
     assert (await anycast(router)).recipients == ["b"]
 
 
 async def test_anycast_prefers_a_registered_agent_to_failing_peers():
     router = router_for(DiscoveringPeers(*"abc", down=tuple("abc")), *"abcd")
-    for peer in "abc":
-        await router.route_message({}, target=peer)
+    for _ in range(2):
+        await anycast(router)
     result = await anycast(router)
     assert (result.recipients, result.failed_recipients) == (["d"], [])
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import random
 import sys
 import weakref
 from collections.abc import Awaitable, Callable
@@ -469,13 +468,16 @@ class SlowName(str):
     """A capability that the native code leaves to Python, because it is not an exact str."""
 
 
-@pytest.mark.parametrize("options", [{}, {"compat": "v1.2"}, {"anycast": "first", "multicast_self": True}], ids=str)
+# The default policy fails over at random, so the two runs would differ.
+@pytest.mark.parametrize(
+    "options", [{"anycast": "round_robin"}, {"compat": "v1.2"}, {"anycast": "first", "multicast_self": True}], ids=str
+)
 @pytest.mark.parametrize("strategy", [MULTICAST, RoutingStrategy.ANYCAST])
 @pytest.mark.parametrize("known", ["abc", "ab", "bc", ""])
 @pytest.mark.parametrize("down", ["", "a", "b", "ab", "abc"])
 @pytest.mark.parametrize("waiting", ["", "a", "b", "abc"])
 async def test_the_native_start_of_a_delivery_gives_the_results_of_python(
-    strategy: RoutingStrategy, known: str, down: str, waiting: str, options: dict[str, Any], monkeypatch
+    strategy: RoutingStrategy, known: str, down: str, waiting: str, options: dict[str, Any]
 ) -> None:
     async def act(peer: str) -> None:
         if peer in waiting:
@@ -483,7 +485,6 @@ async def test_the_native_start_of_a_delivery_gives_the_results_of_python(
 
     seen = []
     for capability in ("cap", SlowName("cap")):
-        monkeypatch.setattr("peercore.base.randomness.source", random.Random(1))
         service = (Peers if "compat" in options else DecliningPeers)(*known, down=tuple(down), act=act)
         service.entity_id = "c" if options else "d"
         router = router_for(service, *"abc", **options)

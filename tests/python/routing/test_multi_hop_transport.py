@@ -98,7 +98,7 @@ def test_a_method_that_is_patched_in_the_class_is_used(monkeypatch: pytest.Monke
 async def test_a_failed_connection_is_not_blamed_on_the_message() -> None:
     class Down(Hop):
         async def request_full(self, *_: Any, **__: Any) -> Any:
-            raise unsent.mark(ConnectionError())
+            raise unsent.mark(ConnectionError(), unsent.Unsent.UNREACHABLE)
 
     assert await transport_to(Down()).send("b", MESSAGES[:1]) == ["unreachable"]
 

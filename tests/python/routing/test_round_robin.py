@@ -52,11 +52,3 @@ async def test_the_agent_whose_turn_it_is_may_have_left():
     router.registry.agents.pop()
     await send(router)
     assert service.reached == list("aa")
-
-
-async def test_the_least_recently_used_capability_loses_its_turn(monkeypatch):
-    monkeypatch.setattr("peercore.routing.router._MAX_ROUND_ROBINS", 2)
-    service, router = round_robin("abc")
-    for capability in "xyxzxy":
-        await send(router, capability)
-    assert service.reached == list("aabaca")

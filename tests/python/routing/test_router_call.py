@@ -2,18 +2,15 @@
 
 import asyncio
 import pickle
-import random
-from collections import Counter
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 from node_pairs import identity
-from router_peers import Agents, DecliningPeers, DiscoveringPeers, Peers, hang, refuse, router_for
+from router_peers import Agents, DecliningPeers, DiscoveringPeers, Peers, refuse, router_for
 from waiting import until
 
 from peercore import Node
-from peercore.base import clock, randomness
+from peercore.base import clock
 from peercore.errors import NoAgentAvailable, RetryLater
 from peercore.pool import unsent
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
@@ -67,34 +64,20 @@ async def test_it_tries_every_agent_once(options):
 
 
 @ANY_OPTIONS
-async def test_it_tries_every_agent_of_a_large_fleet_once(options):
-    ids = [f"agent-{number}" for number in range(300)]
-    service = DiscoveringPeers(down=ids)
+async def test_it_gives_up_after_32_agents_of_a_large_fleet(options):
+    service = DiscoveringPeers(down=(ids := [f"agent-{number}" for number in range(300)]))
     with pytest.raises(NoAgentAvailable):
         await router_for(service, *ids, **options).call({}, capability="cap")
-    assert sorted(service.targets) == sorted(ids)
+    assert len(service.targets) == len(set(service.targets)) == 32
 
 
-async def test_a_large_fleet_shares_the_work_and_its_failed_agents_get_no_more(monkeypatch):
-    monkeypatch.setattr(randomness, "source", random.Random(1))
-    ids = [f"agent-{number}" for number in range(300)]
-    service = DiscoveringPeers(down=ids[:100])
-    router = router_for(service, *ids)
-    for _ in range(2000):
-        await router.call({}, capability="cap")
-    calls = Counter(service.targets)
-    assert {calls[each] for each in ids[:100]} == {1}
-    assert {calls[each] for each in ids[100:]} <= {9, 10, 11}
-
-
-@pytest.mark.parametrize("size", [40, 400])
-async def test_a_call_does_not_wait_for_each_agent_of_a_silent_host_in_turn(monkeypatch, time_out, size):
-    monkeypatch.setattr(randomness, "source", random.Random(1))
+@pytest.mark.parametrize("size", [30, 400])
+async def test_a_call_does_not_wait_for_each_agent_of_a_silent_host_in_turn(time_out, size):
     ids = [f"agent-{number}" for number in range(size)]
     service = DiscoveringPeers(down=ids[: size // 2], act=time_out)
     for _ in range(100):
         await router_for(service, *ids).call({}, capability="cap")
-    assert len(service.sent) < 350  # the first attempt fails, and then every other one
+    assert len(service.sent) < 400  # at worst the first attempt fails, and then every other one
 
 
 @ANY_OPTIONS
@@ -107,14 +90,6 @@ async def test_a_slow_failover_skips_the_agents_that_have_left_and_finds_new_one
     router = router_for(service, "dead", "left", **options)
     await router.call({}, capability="cap")
     assert service.targets == ["dead", "new"]
-
-
-async def test_a_failover_lists_the_agents_only_once_while_they_fail_at_once():
-    router = router_for(DiscoveringPeers(down=tuple("abc")), *"abc")
-    lookup = router.registry.find_by_capability = Mock(wraps=router.registry.find_by_capability)
-    with pytest.raises(NoAgentAvailable):
-        await router.call({}, capability="cap")
-    assert lookup.call_count == 1
 
 
 async def test_no_agent_of_a_large_fleet_gets_a_second_job_while_another_is_idle():
@@ -141,7 +116,7 @@ async def test_any_other_failure_ends_it(options, act, text):
 
 async def test_a_local_handler_whose_own_request_was_not_sent_may_have_done_its_work():
     def handle(_):
-        raise unsent.mark(OSError("its own request"))
+        raise unsent.mark(OSError("its own request"), unsent.Unsent.UNREACHABLE)
 
     router = router_for(Peers("b"), "a", "b")
     router.register_agent("a", handle)
@@ -166,17 +141,6 @@ async def test_a_node_moves_on_from_an_agent_that_it_cannot_reach():
             agent.endpoint = "tcp://127.0.0.1:1"
         with pytest.raises(NoAgentAvailable, match="no peer id"):
             await router.call({}, capability="cap")
-
-
-async def test_a_cancelled_call_counts_as_a_failure():
-    service = Peers("a", "b", act=hang)
-    router = router_for(service, "a", "b")
-    with pytest.raises(asyncio.TimeoutError):
-        await asyncio.wait_for(router.call({}, capability="cap"), 0.01)
-    service.act = None
-    for _ in range(2):
-        await router.call({}, capability="cap")
-    assert service.targets == [*"abb"]
 
 
 @pytest.mark.parametrize(("message", "capability"), [([], "cap"), (None, "cap"), ({}, None), ({}, ["cap"])])

@@ -21,9 +21,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
+from peercore.pool import unsent
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
 from peercore.pool.failure_log import logger
+from peercore.pool.unsent import Unsent
 from peercore.pool.websocket.link import Heartbeat, Link, Redial, cancel, running_loop
 from peercore.pool.websocket.offline import Message, OfflineMessages
 from peercore.pool.websocket.options import WebSocketPoolOptions
@@ -159,7 +161,8 @@ class Peer:
         if limit is None or type(message) is Heartbeat:
             return None
         if not self.ensure_rate().try_acquire(limit):
-            raise PeerRateLimitExceeded(f"Rate limit exceeded for peer {self.id}: {limit} messages per minute")
+            text = f"Rate limit exceeded for peer {self.id}: {limit} messages per minute"
+            raise unsent.mark(PeerRateLimitExceeded(text), Unsent.SATURATED)
         return self.rate
 
     # -- receiving

@@ -12,7 +12,7 @@ import pytest
 from pool_managers import OK, PEER, make_manager, manager_for
 from waiting import until
 
-from peercore.pool.single_post import ConnectFailedError
+from peercore.pool.refusals import ConnectionPoolError
 from tests.servers.scripted import (
     ScriptedServer,
     answer,
@@ -106,7 +106,7 @@ async def test_a_failed_connect_has_sent_nothing(delays, steps, kind, text):
                 await pool.request_full(PEER, "POST", "/", json={}, raise_for_status=False)
             assert len(delays.waited) == 1  # even a POST is tried again
             assert f"proxy at 127.0.0.1:{proxy.port}" in str(raised.value)
-            with pytest.raises(ConnectFailedError, match=text):
+            with pytest.raises(ConnectionPoolError, match=text):
                 await pool._post_once(PEER, b"{}")
 
 

@@ -22,7 +22,7 @@ from pool_managers import OK, PEER, Delays, make_manager, manager_for
 from peercore.bench.certificates import Authority
 from peercore.pool.errors import PoolSaturated
 from peercore.pool.proxy import proxy_from_environment
-from peercore.pool.single_post import ConnectFailedError
+from peercore.pool.refusals import ConnectionPoolError
 from tests.servers.scripted import ScriptedServer, answer, forever, json_answer, request, send, start_tls
 
 WORKING = [forever(request(), send(json_answer()))]
@@ -339,7 +339,7 @@ async def test_failures_do_not_show_the_credentials(
             shown = [caplog.text, error, error.args, manager.snapshot(), manager._pools, vars(manager._peers[PEER])]
             shown += [*traceback.format_exception(error), getattr(getattr(error, "request_info", ""), "headers", "")]
             if scheme == "https" or failure is None:
-                with pytest.raises(ConnectFailedError) as not_connected:
+                with pytest.raises(ConnectionPoolError) as not_connected:
                     await manager._post_once(PEER, b"{}")
                 shown.append(not_connected.value)
     assert not re.search(f"s3cret|{TOKEN}", repr(shown))

@@ -16,7 +16,8 @@ from pool_managers import PEER, busy, make_manager
 from peercore.pool import single_post
 from peercore.pool.call import read_call
 from peercore.pool.errors import PoolSaturated
-from peercore.pool.single_post import ConnectFailedError
+from peercore.pool.refusals import ConnectionPoolError
+from peercore.pool.unsent import Unsent, reason_of
 from peercore.services.connection_pool import CircuitBreakerOpenError, PeerNotRegisteredError, PooledConnectionManager
 from tests.servers.scripted import ScriptedServer, answer, forever, hang, pause, request, reset, send
 
@@ -278,9 +279,9 @@ async def test_a_refused_connection(pool: PooledConnectionManager) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         pool.register_peer(PEER, f"http://a:secret@127.0.0.1:{closed.getsockname()[1]}/bot@secret?key=secret")
-        with pytest.raises(ConnectFailedError, match=r"127\.0\.0\.1") as raised:
+        with pytest.raises(ConnectionPoolError, match=r"127\.0\.0\.1") as raised:
             await pool._post_once(PEER, b"{}")
-    assert not raised.value.timed_out
+    assert reason_of(raised.value) is Unsent.UNREACHABLE
     assert "secret" not in repr(raised.value)
 
 
@@ -288,9 +289,9 @@ async def test_a_refused_connection(pool: PooledConnectionManager) -> None:
 async def test_a_timeout_while_connecting(pool: PooledConnectionManager, timeout: str) -> None:
     with ScriptedServer([hang()]) as server:  # it never completes the TLS handshake
         pool.register_peer(PEER, f"https://127.0.0.1:{server.port}/?key=secret", **{timeout: 0.05})
-        with pytest.raises(ConnectFailedError) as raised:
+        with pytest.raises(ConnectionPoolError) as raised:
             await pool._post_once(PEER, b"{}")
-    assert raised.value.timed_out
+    assert reason_of(raised.value) is Unsent.SILENT
     assert "secret" not in repr(raised.value)
 
 

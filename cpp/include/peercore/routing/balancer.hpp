@@ -1,0 +1,207 @@
+#pragma once
+
+#include <cstddef>
+#include <cstdint>
+#include <limits>
+#include <memory>
+#include <optional>
+#include <random>
+#include <set>
+#include <span>
+#include <utility>
+#include <vector>
+
+#include "peercore/base/clock.hpp"
+
+namespace peercore::routing {
+
+/// Decides which agent gets each job of a router, and which waiting call gets each free slot.
+///
+/// A *fleet* is the agents with one capability, and has a *line* of waiting calls. An agent may be in several fleets.
+/// It has *room* while its running sends, over all fleets, are below its limit. Each member of a fleet has a tier:
+///
+///   Tier      Entered by                               Gets a job
+///   ready                                              if it has room and the fewest running sends
+///   unknown   a listing in which `is_known` is false   likewise, if no agent is ready
+///   suspect   `suspect`, after it was not reached      likewise, if none is above, but no call waits for it
+///   ejected   `eject`, after it failed several jobs    likewise, if none is above
+///   blocked   `block`, while its breaker is open       never
+///
+/// A call waits for a full agent of a better tier instead of using one of a worse tier. Once `next_grant` has returned
+/// nothing, no call waits while an agent of its fleet's best tier has room. So take all grants after every change,
+/// before the next `choose`, and no call overtakes another.
+///
+/// Up to `kMaxRotation` members of a fleet take turns, so that their connections stay open. The others are *spares*,
+/// which get jobs while those are busier. A member that fails leaves the rotation, and a spare takes its place.
+///
+/// A send costs O(log n) for each fleet that its agent is in. Times are one clock's, any epoch. Not thread-safe.
+class Balancer {
+ public:
+  using AgentId = std::uint32_t;
+  using FleetId = std::uint32_t;
+  /// From one increasing sequence. A send has one, and a call's place in line is the first that the call has got.
+  using Number = std::uint64_t;
+
+  static constexpr std::size_t kMaxRotation = 32;
+  static constexpr std::uint32_t kUnlimited = std::numeric_limits<std::uint32_t>::max();
+
+  /// Ends what has expired by `now`. The other methods go by the latest time that was given here.
+  void advance(Seconds now);
+  /// When `advance` will next change something.
+  [[nodiscard]] std::optional<Seconds> next_expiry() const noexcept;
+
+  // Agents and fleets. The ids are small, and are used again.
+
+  [[nodiscard]] AgentId add_agent();
+  /// Removes the agents that are in no fleet and have no running send, and returns them.
+  [[nodiscard]] std::vector<AgentId> remove_unused_agents();
+  /// `seed` decides which members of a large fleet take turns.
+  [[nodiscard]] FleetId add_fleet(std::uint64_t seed);
+  /// No call may be waiting in its line.
+  void remove_fleet(FleetId id);
+
+  struct Listed {
+    AgentId agent = 0;
+    std::uint32_t capacity = kUnlimited;
+    bool is_known = true;  ///< false: only the registry has its address, which the sender cannot use
+
+    bool operator==(const Listed&) const = default;
+  };
+  /// Replaces the members with those of a registry's listing. Members that stay keep their state.
+  void set_members(FleetId id, std::span<const Listed> listing);
+  [[nodiscard]] std::size_t size(FleetId id) const noexcept { return fleets_[id]->members.size(); }
+  [[nodiscard]] bool is_member(FleetId fleet, AgentId agent) const noexcept;
+  /// Whether a ready member has room and no running send.
+  [[nodiscard]] bool has_idle(FleetId id) const noexcept;
+
+  // Choosing.
+
+  /// The last two ignore limits, so a call never waits. Their first attempt also ignores the tiers.
+  enum class Policy : std::uint8_t { least_busy, first, round_robin };
+  struct Request {
+    Policy policy = Policy::least_busy;
+    bool is_retry = false;
+    std::span<const AgentId> tried{};  ///< sorted; not chosen again
+    /// The call gives up after this attempt. It then prefers an agent whose last send succeeded, or one of `trusted`.
+    bool is_last = false;
+    std::span<const AgentId> trusted{};  ///< sorted
+  };
+  /// A send that counts as running until `end_send`.
+  struct Send {
+    AgentId agent = 0;
+    std::uint32_t position = 0;  ///< in the latest listing
+    Number number = 0;
+  };
+  struct Choice {
+    std::optional<Send> send{};
+    bool should_wait = false;  ///< without a send: an agent will get room, so the call should `join` the line
+  };
+  [[nodiscard]] Choice choose(FleetId id, const Request& request);
+
+  // The line.
+
+  [[nodiscard]] Number next_number() noexcept { return ++numbers_; }
+  void join(FleetId id, Number place);
+  void leave(FleetId id, Number place) noexcept;
+  [[nodiscard]] bool has_line(FleetId id) const noexcept { return !fleets_[id]->line.empty(); }
+  struct Grant {
+    Number place = 0;
+    std::optional<Send> send{};  ///< none: no agent is worth waiting for any more, so the call should `choose` again
+  };
+  /// Removes the oldest call that need not wait any longer from its line.
+  [[nodiscard]] std::optional<Grant> next_grant();
+
+  // Outcomes. Report what a send has shown before `end_send`, which may give its slot to another call.
+
+  /// Counts a send whose agent was not chosen here.
+  void begin_send(AgentId id);
+  void end_send(AgentId id, bool succeeded);
+  /// The agent has turned the running send `number` away. Its limit is the other sends that run there.
+  void refuse(AgentId id, Number number, Seconds until);
+  void suspect(AgentId id, Seconds until);
+  void block(AgentId id, Seconds until);
+  /// Only from this fleet. An `until` in the past ends the ejection.
+  void eject(FleetId fleet, AgentId agent, Seconds until);
+
+ private:
+  static constexpr Seconds kLongAgo{-std::numeric_limits<double>::infinity()};
+
+  enum class Tier : std::uint8_t { ready, unknown, suspect, ejected, blocked };
+  /// A member's place in its fleet's order of preference. The lowest is the best.
+  struct Key {
+    Tier tier = Tier::ready;
+    bool is_full = false;
+    std::uint32_t running = 0;
+    bool is_spare = false;
+    std::uint64_t order = 0;  ///< the member's last turn, or its rank if it is a spare
+    std::uint32_t index = 0;  ///< in `Fleet::members`
+
+    auto operator<=>(const Key&) const = default;
+  };
+  using Keys = std::set<Key>;
+
+  struct Member {
+    AgentId agent = 0;
+    std::uint32_t position = 0;
+    bool is_known = true;
+    bool is_spare = true;
+    Number last_turn = 0;
+    std::uint64_t rank = 0;  ///< orders the spares: by position in a small fleet, else at random, and failed ones last
+    Seconds ejected_until = kLongAgo;
+    Keys::iterator key{};
+  };
+  struct Fleet {
+    std::vector<Listed> listing;
+    std::vector<Member> members;  ///< as listed, without duplicates
+    Keys keys;
+    std::size_t rotation = 0;  ///< members that are no spares
+    /// No spare is tried before then while the rotation has an idle member, since the spare may be down too.
+    Seconds grow_after = kLongAgo;
+    std::size_t next_first = 0;  ///< of a round robin
+    std::size_t retries = 0;     ///< likewise. They rotate separately, or the agent after a failed one would get all.
+    std::set<Number> line;
+    std::minstd_rand random;
+  };
+  struct Membership {
+    Fleet* fleet;
+    std::uint32_t index;
+  };
+  struct Agent {
+    bool exists = true;
+    bool last_succeeded = false;
+    std::uint32_t running = 0;
+    std::uint32_t capacity = kUnlimited;
+    std::uint32_t refusal_limit = 0;  ///< applies before `limited_until`
+    Number last_success = 0;          ///< the latest number when a send last succeeded
+    Seconds limited_until = kLongAgo;
+    Seconds suspect_until = kLongAgo;
+    Seconds blocked_until = kLongAgo;
+    std::optional<Seconds> expiry{};  ///< its entry in `expiries_`
+    std::vector<Membership> memberships{};
+  };
+
+  [[nodiscard]] static bool is_worth_waiting_for(Tier tier) noexcept;
+  [[nodiscard]] Member* find_member(const Fleet& fleet, AgentId id) const noexcept;
+  [[nodiscard]] Key key_of(Fleet& fleet, std::uint32_t index);
+  void update_keys(AgentId id);
+  void update_expiry(AgentId id);
+  void on_deadline_changed(AgentId id);
+
+  [[nodiscard]] Choice choose_least_busy(Fleet& fleet, const Request& request);
+  [[nodiscard]] Choice choose_in_order(Fleet& fleet, const Request& request);
+  [[nodiscard]] Keys::iterator first_choice(Fleet& fleet) const;
+  [[nodiscard]] static Keys::iterator random_among_equals(Fleet& fleet, Keys::iterator best, const Request& request);
+  [[nodiscard]] Keys::iterator most_promising(Fleet& fleet, const Request& request) const;
+  [[nodiscard]] Send send_to(Fleet& fleet, std::uint32_t index);
+
+  Seconds now_ = kLongAgo;
+  Number numbers_ = 0;
+  std::vector<Agent> agents_;
+  std::vector<AgentId> free_agents_;
+  std::vector<std::unique_ptr<Fleet>> fleets_;
+  std::vector<FleetId> free_fleets_;
+  std::vector<Fleet*> with_line_;
+  std::set<std::pair<Seconds, AgentId>> expiries_;  ///< each agent's earliest deadline that has not passed
+};
+
+}  // namespace peercore::routing

@@ -1,0 +1,93 @@
+"""Keeps a router's jobs away from an agent that fails all those of a capability, by the rule of `error_streak`."""
+
+from __future__ import annotations
+
+import math
+
+from peercore import _core
+from peercore.base.log_throttle import LogThrottle
+from peercore.base.logs import get_logger
+from peercore.routing.delivery import Outcome, describe
+from peercore.routing.error_streak import MAX_STREAKS, ErrorStreak
+
+logger = get_logger("services.message_router")
+
+_BROKEN_4XX = (401, 403, 404, 405, 429)
+"""These say that the agent is misconfigured or out of quota. With any other 4xx, a healthy agent rejects a bad job."""
+
+
+class Ejections:
+    """Counts each agent's consecutive errors for each capability, and tells the balancer when to eject it.
+
+    Attributes
+    ----------
+    streaks
+        The streaks by capability and agent id. While it is empty, `record` need not be told of a success.
+    """
+
+    def __init__(self, balancer: _core.Balancer) -> None:
+        self.streaks: dict[str, dict[str, ErrorStreak]] = {}
+        self._balancer = balancer
+        self._throttle = LogThrottle(3, 60.0)
+
+    def record(self, capability: str, agent: str, number: int, outcome: Outcome) -> None:
+        """Record how the send `number` has ended, which the agent may have taken."""
+        if outcome is True or _rejects_only_this_job(outcome):
+            streak = self.streaks.get(capability, {}).get(agent)
+            if streak and streak.is_ended_by(number):
+                self._forget(capability, agent)
+        elif not isinstance(outcome, (TypeError, ValueError)):  # such as a message that is not JSON
+            self._count_error(capability, agent, number, outcome)
+
+    def _count_error(self, capability: str, agent: str, number: int, outcome: Outcome) -> None:
+        streak = self._streak_of(capability, agent, number)
+        if streak.is_ejected:  # the balancer has forgotten that if the agent has left and returned
+            self._balancer.eject(capability, agent, streak.ejected_until)
+            return
+        streak.errors += 1
+        if not streak.is_failing:
+            return
+        for departed in [each for each in self.streaks[capability] if not self._balancer.is_member(capability, each)]:
+            self._forget(capability, departed)
+        streaks = self.streaks.get(capability, {})
+        size = self._balancer.size(capability)
+        if sum(each.is_failing for each in streaks.values()) == size:
+            for each in list(streaks):
+                self._forget(capability, each)
+        # The errors may still be the callers' fault: a wrong model name also gives 404.
+        elif streak.calls_for_ejection and sum(each.is_ejected for each in streaks.values()) < math.ceil(size / 2):
+            streak.eject()
+            self._balancer.eject(capability, agent, streak.ejected_until)
+            self._log(capability, agent, streak, outcome)
+
+    def _streak_of(self, capability: str, agent: str, number: int) -> ErrorStreak:
+        if capability not in self.streaks and len(self.streaks) >= MAX_STREAKS:
+            del self.streaks[next(iter(self.streaks))]
+        streaks = self.streaks.setdefault(capability, {})
+        if agent not in streaks and len(streaks) >= MAX_STREAKS:
+            del streaks[next(iter(streaks))]
+        return streaks.setdefault(agent, ErrorStreak(number))
+
+    def _forget(self, capability: str, agent: str) -> None:
+        streaks = self.streaks[capability]
+        if streaks.pop(agent).is_ejected:
+            self._balancer.eject(capability, agent, -math.inf)
+        if not streaks:
+            del self.streaks[capability]
+
+    def _log(self, capability: str, agent: str, streak: ErrorStreak, outcome: Outcome) -> None:
+        if self._throttle.admit() is not None:
+            logger.warning(
+                "Jobs for %r avoid %r for %g s, after %d consecutive errors. The last was %.300r",
+                capability,
+                agent,
+                streak.ejection_s,
+                streak.errors,
+                describe(outcome) if isinstance(outcome, Exception) else "Send failed",
+                extra={"peer_id": agent},
+            )
+
+
+def _rejects_only_this_job(outcome: Outcome) -> bool:
+    status = getattr(outcome, "status", None)
+    return isinstance(status, int) and 400 <= status < 500 and status not in _BROKEN_4XX
