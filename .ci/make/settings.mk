@@ -27,7 +27,7 @@ export DEBIAN_BUILD := ninja-build ccache libsqlite3-dev libssl-dev libasio-dev 
   libgtest-dev libgmock-dev
 DEBIAN_TEST := nginx-light redis-server postgresql pgbouncer nats-server mosquitto rabbitmq-server \
   miniupnpd-nftables iproute2 nftables coturn tinyproxy-bin squid
-DEBIAN_BENCH := libbenchmark-dev wrk serf
+DEBIAN_BENCH := libbenchmark-dev wrk serf haproxy
 DEBIAN_CHECK := clang-$(CLANG) libclang-rt-$(CLANG)-dev clang-format-$(CLANG) $(DEBIAN_BENCH)
 
 SHELL := /bin/bash

@@ -6,20 +6,41 @@ from pathlib import Path
 
 import pytest
 
+import peercore
 from benchmarks import floors
 from benchmarks.connection_pool import broadcast, new_peers
-from benchmarks.message_router import compat, dispatch
+from benchmarks.message_router import choice_cost, compat, dispatch, large_fleet, waits
 from peercore.bench.report import compared
 from peercore.bench.scale import QUICK
 
 
 @pytest.mark.integration
 @pytest.mark.usefixtures("nginx_server")
-@pytest.mark.parametrize("module", [broadcast, compat, dispatch, new_peers], ids=lambda module: module.__name__)
+@pytest.mark.parametrize(
+    "module", [broadcast, compat, dispatch, large_fleet, new_peers, waits], ids=lambda module: module.__name__
+)
 def test_a_quick_run_prints_the_rows(module):
     command = [sys.executable, "-m", module.__name__, "--quick"]
     printed = subprocess.check_output(command, cwd=Path(floors.__file__).parents[1], text=True, timeout=120)
     assert all(name in printed for name in module.FLOORS)
+
+
+@pytest.mark.integration
+@pytest.mark.usefixtures("nginx_server")
+def test_a_quick_run_of_the_router_beside_itself_prints_the_rows(capsys):
+    assert choice_cost.main([str(Path(peercore.__file__).parents[1]), "--quick"]) is None
+    printed = capsys.readouterr().out
+    assert all(name in printed for name in choice_cost.ROWS)
+
+
+def test_without_haproxy_the_waits_are_not_measured(monkeypatch, capsys):
+    def program(name):
+        raise FileNotFoundError(name)
+
+    monkeypatch.setattr(waits, "program", program)
+    monkeypatch.setattr(floors, "run_scale", lambda is_quick: QUICK)
+    assert waits.main([]) == f"not measured, or below the floor: {'; '.join(waits.FLOORS)}"
+    assert "not installed" in capsys.readouterr().err
 
 
 def test_a_full_run_names_the_rows_that_are_slow_or_missing(monkeypatch):
