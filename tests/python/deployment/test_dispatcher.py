@@ -1,5 +1,9 @@
-"""docs/examples/dispatcher with two gateways and three agents, which are stopped and killed under a steady load."""
+"""docs/examples/dispatcher with two gateways and three agents, which are stopped and killed under a steady load.
 
+The last tests run one gateway in this process, with agents that are full, refuse jobs or are broken.
+"""
+
+import asyncio
 import re
 import runpy
 import signal
@@ -10,11 +14,10 @@ from collections import Counter
 import httpx
 import pytest
 from deployments import EXAMPLES, Deployment
-from waiting import SAFETY_S
+from dispatcher_ledger import FAILURES, FULL, REFUSALS, running_gateway
+from waiting import SAFETY_S, until
 
 from benchmarks.servers import free_port
-
-pytestmark = pytest.mark.slow
 
 GATEWAYS, AGENTS = ["east", "west"], ["ann", "ben", "cat"]
 CLIENTS = 6
@@ -121,6 +124,7 @@ def cluster(tmp_path):
         yield cluster
 
 
+@pytest.mark.slow
 def test_one_command_runs_it_and_prints_what_the_readme_shows(tmp_path):
     shown = re.search(r"\$ python dispatcher/run.py\n(.*?)```", (EXAMPLES / "README.md").read_text(), re.S)[1]
     command = [sys.executable, EXAMPLES / "dispatcher/run.py"]
@@ -129,6 +133,7 @@ def test_one_command_runs_it_and_prints_what_the_readme_shows(tmp_path):
     assert [line for line in result.stderr.splitlines() if "postponed by 5.0 s: NoAgentAvailable" not in line] == []
 
 
+@pytest.mark.slow
 def test_the_load_is_even_and_graceful_restarts_run_no_job_twice(cluster):
     cluster.launch(*GATEWAYS, *AGENTS)
     with cluster.under_load():
@@ -146,6 +151,7 @@ def test_the_load_is_even_and_graceful_restarts_run_no_job_twice(cluster):
     assert Counter(outcomes.values())["delivered"] >= 90
 
 
+@pytest.mark.slow
 def test_kills_lose_no_job_and_repeat_only_queued_ones(cluster):
     cluster.launch(*GATEWAYS, *AGENTS)
     with cluster.under_load():
@@ -160,6 +166,7 @@ def test_kills_lose_no_job_and_repeat_only_queued_ones(cluster):
     assert Counter(outcomes.values())["delivered"] >= 60
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lacks", ["the network key", "a trusted key"])
 def test_a_stranger_gets_no_jobs(cluster, lacks):
     ann_key, *other_keys = cluster.settings["ann"]["TRUSTED_KEYS"].split()
@@ -173,3 +180,59 @@ def test_a_stranger_gets_no_jobs(cluster, lacks):
     with cluster.repeating(lambda number: cluster.submit(f"job {number}", "east")):
         cluster.until_grown(cluster.replies, by=8)
     assert set(cluster.replies) == {("east", "ben")}
+
+
+@pytest.fixture
+async def ledger(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    async with running_gateway() as ledger:
+        yield ledger
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("kind", [FULL, *REFUSALS])
+async def test_jobs_that_find_no_room_are_queued_and_run_once(ledger, kind):
+    await ledger.add_agents(kind, kind)
+    ledger.submit(12)
+    await ledger.until_full()
+    assert all(len(agent.runs) == agent.slots for agent in ledger.agents)
+    if kind in REFUSALS:
+        await until(lambda: all(agent.refusals for agent in ledger.agents))
+    outcomes = Counter((await ledger.settle()).values())
+    assert outcomes.keys() <= {"reply", "delivered"}
+    assert outcomes["delivered"] >= 12 - sum(agent.slots for agent in ledger.agents)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("kind", [FULL, *REFUSALS])
+async def test_cancelled_callers_lose_no_slot_and_repeat_no_job(ledger, kind):
+    await ledger.add_agents(kind, kind)
+    slots = sum(agent.slots for agent in ledger.agents)
+    started = ledger.submit(slots)
+    await ledger.until_full()
+    waiting = ledger.submit(4)
+    await asyncio.sleep(0)  # each call has now joined the line, or begun a send that will be refused
+    # Each slot is freed while the calls at the head of the line are being cancelled.
+    cancelled = [text for text in [*started, *waiting[:2]] if ledger.callers[text].cancel()]
+    outcomes = await ledger.settle()
+    assert {outcomes[text] for text in cancelled} == {"cancelled"}
+    assert {outcomes[text] for text in waiting[2:]} <= {"reply", "delivered"}
+    if kind == FULL:
+        assert ledger.runs().keys().isdisjoint(waiting[:2])
+
+    ledger.may_finish.clear()
+    ledger.submit(slots)
+    await ledger.until_full()
+    await ledger.settle()
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("broken", FAILURES)
+async def test_a_broken_agents_jobs_fail_and_are_not_sent_again(ledger, broken):
+    await ledger.add_agents(FULL, *REFUSALS, broken)
+    ledger.submit(30)
+    await ledger.until_full()
+    # The other agents are full, so a new broken agent gets jobs from the queue.
+    await ledger.add_agents(broken)
+    await until(lambda: ledger.agents[-1].runs)
+    assert set((await ledger.settle()).values()) == {"reply", "delivered", "error", "failed"}
