@@ -85,16 +85,17 @@ target_link_libraries(peercore_node PUBLIC peercore_net peercore_link PRIVATE pe
 
 add_component(dht)
 target_link_libraries(peercore_dht PUBLIC peercore_crypto peercore_net PRIVATE peercore_flags)
-target_precompile_headers(peercore_dht REUSE_FROM peercore_base)
 
 # What nearly every source includes is parsed once.
 target_precompile_headers(
   peercore_base PRIVATE <algorithm> <array> <chrono> <cstdint> <functional> <memory> <optional> <span> <string>
                         <string_view> <unordered_map> <utility> <vector>)
-foreach(component crypto crdt registry ratelimit queue outbox pool routing storage wire bandwidth link members spaces
-                  onion net node)
-  target_precompile_headers(peercore_${component} REUSE_FROM peercore_base)
-endforeach()
+if(NOT CMAKE_DISABLE_PRECOMPILE_HEADERS)  # CMake would warn for each source
+  foreach(component crypto crdt registry ratelimit queue outbox pool routing storage wire bandwidth link members spaces
+                    onion net node dht)
+    target_precompile_headers(peercore_${component} REUSE_FROM peercore_base)
+  endforeach()
+endif()
 
 if(PEERCORE_PYTHON)
   add_subdirectory(bindings)

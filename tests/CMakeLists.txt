@@ -33,7 +33,7 @@ if(PEERCORE_TESTS)
       target_precompile_headers(
         base_tests PRIVATE <gmock/gmock.h> <gtest/gtest.h> <algorithm> <functional> <map> <memory> <optional> <random>
                            <string> <thread> <utility> <vector>)
-    else()
+    elseif(NOT CMAKE_DISABLE_PRECOMPILE_HEADERS)
       target_precompile_headers(${component}_tests REUSE_FROM base_tests)
     endif()
     gtest_discover_tests(${component}_tests TEST_PREFIX "${component}." NO_PRETTY_VALUES DISCOVERY_TIMEOUT 60)
