@@ -36,7 +36,7 @@ constexpr std::size_t kMaxRetainedBytes = std::size_t{1} << 20U;
 
 // Says in an exception that its message was certainly not sent. False with a Python error set.
 bool mark_unreachable(PyObject* exception) {
-  const Ref unsent = Ref::steal(PyImport_ImportModule("peercore.pool.unsent"));
+  const Ref unsent = Ref::steal(PyImport_ImportModule("peercore.base.failures.unsent"));
   const Ref reasons = Ref::steal(unsent ? PyObject_GetAttrString(unsent.get(), "Unsent") : nullptr);
   const Ref reason = Ref::steal(reasons ? PyObject_GetAttrString(reasons.get(), "UNREACHABLE") : nullptr);
   return reason && Ref::steal(PyObject_CallMethod(unsent.get(), "mark", "OO", exception, reason.get()));

@@ -174,7 +174,7 @@ class NodeHost final : private node::Node::Observer, private LoopClient {
   void on_answer(node::Peer& peer, node::Ticket ticket, const link::Message& response) override;
   void on_failed(node::Ticket ticket, const Error& error) override;
   void on_unsent(node::Ticket ticket, const Error& error) override;
-  /// Fails the ticket's future. With `is_unsent`, the exception gets the mark of peercore.pool.unsent.
+  /// Fails the ticket's future. With `is_unsent`, the exception gets the mark of peercore.base.failures.unsent.
   void fail_ticket(node::Ticket ticket, const Error& error, bool is_unsent);
   void on_room(node::Peer& peer) override;
   void on_link(node::Peer& peer, bool up) override;

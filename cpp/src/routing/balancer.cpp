@@ -43,7 +43,19 @@ std::optional<Seconds> Balancer::next_expiry() const noexcept {
   return expiries_.empty() ? std::nullopt : std::optional(expiries_.begin()->first);
 }
 
+void Balancer::raise_limit(Agent& agent) const noexcept {
+  while (agent.refusal_limit < agent.capacity && agent.limited_until <= now_) {
+    agent.refusal_limit += std::exchange(agent.ramp, 2 * agent.ramp);
+    agent.limited_until += kRampStep;
+  }
+  if (agent.refusal_limit >= agent.capacity) {
+    agent.refusal_limit = kUnlimited;
+    agent.limited_until = kLongAgo;
+  }
+}
+
 void Balancer::on_deadline_changed(AgentId id) {
+  raise_limit(agents_[id]);
   update_keys(id);
   update_expiry(id);
 }
@@ -178,9 +190,8 @@ Balancer::Key Balancer::key_of(Fleet& fleet, std::uint32_t index) {
     member.is_spare = true;
     --fleet.rotation;
   }
-  const std::uint32_t limit = std::min(agent.capacity, agent.limited_until > now_ ? agent.refusal_limit : kUnlimited);
   return {.tier = tier,
-          .is_full = agent.running >= limit,
+          .is_full = agent.running >= agent.capacity || agent.running >= agent.refusal_limit,
           .running = agent.running,
           .is_spare = member.is_spare,
           .order = member.is_spare ? member.rank : member.last_turn,
@@ -211,12 +222,12 @@ Balancer::Choice Balancer::choose(FleetId id, const Request& request) {
 Balancer::Choice Balancer::choose_least_busy(Fleet& fleet, const Request& request) {
   const auto best = std::ranges::find_if(
       fleet.keys, [&](const Key& key) { return !has_agent(request.tried, fleet.members[key.index].agent); });
-  if (best == fleet.keys.end() || best->tier == Tier::blocked) {
+  if (best == fleet.keys.end() || best->tier == Tier::blocked ||
+      (best->tier == Tier::ejected && fleet.keys.begin()->tier != Tier::ejected)) {
     return {};
   }
   if (best->is_full) {
-    // The line goes by the first key, whether the call has tried that agent or not.
-    return {.should_wait = is_worth_waiting_for(best->tier) && is_worth_waiting_for(fleet.keys.begin()->tier)};
+    return {.should_wait = is_worth_waiting_for(best->tier)};
   }
   if (!request.is_retry) [[likely]] {
     return {.send = send_to(fleet, first_choice(fleet)->index)};
@@ -256,7 +267,7 @@ Balancer::Keys::iterator Balancer::random_among_equals(Fleet& fleet, Keys::itera
 Balancer::Keys::iterator Balancer::most_promising(Fleet& fleet, const Request& request) const {
   return std::ranges::find_if(fleet.keys, [&](const Key& key) {
     const AgentId agent = fleet.members[key.index].agent;
-    return key.tier < Tier::ejected && !key.is_full &&
+    return key.tier < Tier::blocked && !key.is_full &&
            (agents_[agent].last_succeeded || has_agent(request.trusted, agent)) && !has_agent(request.tried, agent);
   });
 }
@@ -365,6 +376,7 @@ void Balancer::refuse(AgentId id, Number number, Seconds until) {
   const bool has_freed_a_slot = agent.last_success >= number;
   agent.refusal_limit = agent.running - (has_freed_a_slot ? 0 : 1);
   agent.limited_until = until;
+  agent.ramp = 1;
   on_deadline_changed(id);
 }
 

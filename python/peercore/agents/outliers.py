@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
+from peercore.base.failures.error_streak import MAX_STREAKS, ErrorStreak
 from peercore.base.log_throttle import LogThrottle
-from peercore.routing.error_streak import MAX_STREAKS, ErrorStreak
 
 Provider = tuple[str, str]
 """A node's id, and the name of one of its agents."""

@@ -1,7 +1,7 @@
 """Small utilities that the other packages share. Each module solves one problem, and can be read by itself.
 
 - Tasks and retries: `task_group`, `eager_task`, `abandoned_tasks`, `waiting`, `wait_queue`, `race`, `attempts`,
-  `backoff`, `retry_after`, `life_cycle`.
+  `backoff`, `retry_after`, `failures`, `life_cycle`.
 - Threads and forks: `serial_thread`, `reused_threads`, `loop_thread`, `marked_lock`, `fork`.
 - The bridge to the C++ extension, `peercore._core` ("the core", or "native" code): `loop_io`, `native`.
 - Time and random numbers: `clock`, `age_clock`, `clock_offset`, `randomness`.

@@ -5,8 +5,6 @@ wrapper therefore gets a ``run`` function from `SyncMesh`, which makes a call on
 result. `SyncTasks` and `SyncTopics` look up the wrapped object for every call, because a fork replaces the `Mesh`.
 """
 
-from __future__ import annotations
-
 import copy
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping

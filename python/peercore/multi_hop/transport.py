@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from peercore.asgi import PATH
+from peercore.base.failures import unsent
 from peercore.base.logs import get_logger
 from peercore.multi_hop.options import HopOptions, Resolver
-from peercore.pool import unsent
 from peercore.registry import moves
 from peercore.routing.stack import find_peer_service, find_registry
 lazy from peercore.pool.manager import PooledConnectionManager

@@ -19,11 +19,11 @@ from typing import Any
 from peercore import _core
 from peercore.base import clock
 from peercore.base.backoff import backoff_delay
+from peercore.base.failures import unsent
 from peercore.base.logs import get_logger
 from peercore.base.url import parse_url, scheme_of
 from peercore.node.errors import LinkLost, NodeClosed, NodeError, UnknownPeer
 from peercore.node.http_post import MessageRefused, envelope, post
-from peercore.pool import unsent
 lazy from peercore.pool.manager import PooledConnectionManager
 
 logger = get_logger("peercore.node")

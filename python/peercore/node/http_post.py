@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any
 from peercore import _core
 from peercore.asgi import PATH
 from peercore.base import clock, randomness
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.base.logs import printable
 from peercore.node.errors import LinkLost, RequestFailed
 from peercore.node.message import VALUE, WRAPPED
-from peercore.pool import unsent
 from peercore.pool.error_import import import_errors
-from peercore.pool.unsent import Unsent
 lazy from peercore.pool.config import CircuitState
 
 if TYPE_CHECKING:

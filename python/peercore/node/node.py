@@ -18,6 +18,8 @@ from typing import Any, overload
 
 from peercore import _core
 from peercore.base import clock, life_cycle
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.base.loop_io import io_of, sweep
 from peercore.base.monitored import monitored
 from peercore.base.native import native
@@ -48,8 +50,6 @@ from peercore.node.peers import Peers, PeerTable
 from peercore.node.runtime import Runtime
 from peercore.node.send_queues import Batch, SendQueues, key_of, wait_until
 from peercore.node.spill import Spill
-from peercore.pool import unsent
-from peercore.pool.unsent import Unsent
 from peercore.transports.host import Host
 lazy from peercore.onion.router import OnionRouter
 lazy from peercore.queue.offline_queue import PersistentOfflineQueue

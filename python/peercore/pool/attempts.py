@@ -21,8 +21,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore import _core
 from peercore.base import tracing
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.base.url import ascii_url
-from peercore.pool import unsent
 from peercore.pool.aiohttp_exchange import AiohttpExchange, require_aiohttp
 from peercore.pool.basic_auth import basic_authorization
 from peercore.pool.body import EMPTY, Body
@@ -44,7 +45,6 @@ from peercore.pool.response import (
 )
 from peercore.pool.retry import is_retryable, retry_delay
 from peercore.pool.span import span_attributes
-from peercore.pool.unsent import Unsent
 from peercore.pool.upload import send_with_upload
 lazy from peercore.pool import errors
 

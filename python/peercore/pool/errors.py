@@ -16,9 +16,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from peercore.base.failures.unsent import Unsent
 from peercore.base.url import parse_url
 from peercore.pool.headers import Headers
-from peercore.pool.unsent import Unsent
 
 if TYPE_CHECKING:
     from peercore.pool import client_errors as base

@@ -23,12 +23,13 @@ from typing import Any, Unpack
 from peercore import _core
 from peercore.base import life_cycle, loop_io
 from peercore.base.eager_task import start_eagerly
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.base.fork import reset_after_fork
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
-from peercore.pool import unsent
 from peercore.pool.attempts import FirstAttempt, perform, perform_maybe_traced
 from peercore.pool.body import body_of, json_body
 from peercore.pool.breaker import CircuitBreaker, apply_settings, breaker_for, states_of
@@ -43,7 +44,6 @@ from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
 from peercore.pool.response import FullResponse, RequestInfo, full_response
 from peercore.pool.single_post import PostResponse, perform_single_post, read_single_post
 from peercore.pool.tls import client_tls
-from peercore.pool.unsent import Unsent
 
 _CONFIG = frozenset(field.name for field in fields(PeerConnectionPool) if field.name not in ("peer_id", "base_url"))
 _TLS = ("verify", "ca_file", "client_cert", "client_key", "spki_pins")
@@ -187,6 +187,7 @@ class PooledConnectionManager(_core.HttpPool):
         self._retry_counts: dict[str, int] = {}
         self._cleanup_task: asyncio.Task[None] | None = None
         self._finishing = TaskGroup()
+        self._stops = 0  # lets a router's waiting calls notice `stop`
         self._peers_lock = threading.RLock()  # any thread, even a monitor's, may create a `Peer`
         reset_after_fork(self, _renew_lock)
         weakref.finalize(self, _close_all, self._peers).atexit = False
@@ -209,6 +210,7 @@ class PooledConnectionManager(_core.HttpPool):
         afterwards.
         """
         with self._peers_lock:
+            self._stops += 1
             self._pools.clear()
             self._trailing_slashes.clear()
             self._keepalive_given_for.clear()

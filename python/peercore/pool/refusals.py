@@ -5,7 +5,7 @@ Unlike the exceptions in `errors`, these do not derive from aiohttp's, so they a
 
 from __future__ import annotations
 
-from peercore.pool.unsent import Unsent
+from peercore.base.failures.unsent import Unsent
 
 
 class ConnectionPoolError(Exception):

@@ -12,8 +12,8 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from peercore.base.failures import unsent
 from peercore.base.url import origin_for_log, scheme_of
-from peercore.pool import unsent
 from peercore.pool.attempts import FirstAttempt, perform, perform_maybe_traced
 from peercore.pool.body import json_body
 from peercore.pool.call import Call, read_call

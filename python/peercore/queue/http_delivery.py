@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any, Protocol
 lazy from urllib.parse import quote
 
 from peercore import _core
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.base.options import check_text, read_flag
 from peercore.outbox.errors import DoNotRetry, RetryLater, ungrouped
 from peercore.outbox.sender import call_hook, is_async
 from peercore.outbox.settings import Health, HttpRoute
 from peercore.outbox.store import SendResult
-from peercore.pool import unsent
-from peercore.pool.unsent import Unsent
 from peercore.queue import codec
 from peercore.queue.delivery import DeliveryWorker
 from peercore.queue.messages import QueuedMessage

@@ -11,11 +11,11 @@ from __future__ import annotations
 from typing import Any
 
 from peercore import _core
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.base.retry_after import parse_retry_after
 from peercore.outbox.errors import RetryLater
 from peercore.outbox.store import SendResult, to_epoch
-from peercore.pool import unsent
-from peercore.pool.unsent import Unsent
 from peercore.queue.backoff import MIN_DELAY_S
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import REPLAY_LIFETIME_S

@@ -8,9 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from operator import countOf
+from typing import Any
 
 Delivery = tuple[list[str], list[str], list[str]]
 """The ids of the peers that got the message, the ids of those that did not, and the error messages."""
+type Send = tuple[str, Any, int]
+"""A send that the balancer counts as running: the agent's id, its endpoint, and the send's number."""
 Outcome = bool | Exception
 """The result of one send: whether the message arrived, or the exception that the send raised.
 

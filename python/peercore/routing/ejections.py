@@ -3,17 +3,28 @@
 from __future__ import annotations
 
 import math
+from typing import Any
 
 from peercore import _core
+from peercore.base.failures.error_streak import MAX_STREAKS, ErrorStreak
 from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
-from peercore.routing.delivery import Outcome, describe
-from peercore.routing.error_streak import MAX_STREAKS, ErrorStreak
+from peercore.routing.delivery import Outcome, Send, describe
 
 logger = get_logger("services.message_router")
 
 _BROKEN_4XX = (401, 403, 404, 405, 429)
 """These say that the agent is misconfigured or out of quota. With any other 4xx, a healthy agent rejects a bad job."""
+
+
+class _Streak(ErrorStreak):
+    """The errors of an agent at one endpoint."""
+
+    __slots__ = ("endpoint",)
+
+    def __init__(self, first_call: int, endpoint: Any) -> None:
+        super().__init__(first_call)
+        self.endpoint = endpoint
 
 
 class Ejections:
@@ -26,21 +37,28 @@ class Ejections:
     """
 
     def __init__(self, balancer: _core.Balancer) -> None:
-        self.streaks: dict[str, dict[str, ErrorStreak]] = {}
+        self.streaks: dict[str, dict[str, _Streak]] = {}
         self._balancer = balancer
         self._throttle = LogThrottle(3, 60.0)
 
-    def record(self, capability: str, agent: str, number: int, outcome: Outcome) -> None:
-        """Record how the send `number` has ended, which the agent may have taken."""
+    def record(self, capability: str, send: Send, outcome: Outcome) -> None:
+        """Record how a send has ended that the agent may have taken."""
+        agent, endpoint, number = send
         if outcome is True or _rejects_only_this_job(outcome):
             streak = self.streaks.get(capability, {}).get(agent)
             if streak and streak.is_ended_by(number):
                 self._forget(capability, agent)
-        elif not isinstance(outcome, (TypeError, ValueError)):  # such as a message that is not JSON
-            self._count_error(capability, agent, number, outcome)
+        else:
+            self._count_error(capability, agent, self._streak_of(capability, agent, endpoint, number), outcome)
 
-    def _count_error(self, capability: str, agent: str, number: int, outcome: Outcome) -> None:
-        streak = self._streak_of(capability, agent, number)
+    def forget_moved(self, capability: str, agents: list[Any]) -> None:
+        """Forget the errors of those listed `agents` that have a new endpoint, and so probably a new process."""
+        streaks = self.streaks[capability]
+        for agent in agents:
+            if (streak := streaks.get(agent.entity_id)) and streak.endpoint != getattr(agent, "endpoint", None):
+                self._forget(capability, agent.entity_id)
+
+    def _count_error(self, capability: str, agent: str, streak: ErrorStreak, outcome: Outcome) -> None:
         if streak.is_ejected:  # the balancer has forgotten that if the agent has left and returned
             self._balancer.eject(capability, agent, streak.ejected_until)
             return
@@ -60,13 +78,13 @@ class Ejections:
             self._balancer.eject(capability, agent, streak.ejected_until)
             self._log(capability, agent, streak, outcome)
 
-    def _streak_of(self, capability: str, agent: str, number: int) -> ErrorStreak:
+    def _streak_of(self, capability: str, agent: str, endpoint: Any, number: int) -> ErrorStreak:
         if capability not in self.streaks and len(self.streaks) >= MAX_STREAKS:
             del self.streaks[next(iter(self.streaks))]
         streaks = self.streaks.setdefault(capability, {})
         if agent not in streaks and len(streaks) >= MAX_STREAKS:
             del streaks[next(iter(streaks))]
-        return streaks.setdefault(agent, ErrorStreak(number))
+        return streaks.setdefault(agent, _Streak(number, endpoint))
 
     def _forget(self, capability: str, agent: str) -> None:
         streaks = self.streaks[capability]

@@ -9,21 +9,31 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from peercore import _core
 from peercore.base import clock
-
-if TYPE_CHECKING:
-    from peercore.routing.router import MessageRouter
+from peercore.routing.delivery import Send
+from peercore.routing.ejections import Ejections
 
 RELIST_S = 0.2
 """A new agent is found within this time if a job could use it."""
 _LISTED_PER_JOB = 8
 """While a large fleet has an idle agent, listing it may cost each job only as much as listing so many agents."""
 
-type Send = tuple[str, Any, int]
-"""A send that the balancer counts as running: the agent's id, its endpoint, and the send's number."""
+
+class Router(Protocol):
+    """What choosing an agent needs of a `MessageRouter`. The application can replace any of it at any time."""
+
+    _agents: dict[str, Callable[[Any], Any]]
+
+    @property
+    def registry(self) -> Any: ...
+
+    @property
+    def peer_service(self) -> Any: ...
+
+    def _known_peers(self) -> Container[str] | None: ...
 
 
 @dataclass(slots=True)
@@ -43,7 +53,8 @@ class Fleets:
 
     def __init__(self, balancer: _core.Balancer) -> None:
         self.capacity = 0
-        self._balancer = balancer
+        self.balancer = balancer
+        self.ejections = Ejections(balancer)
         self._large: dict[str, _LargeFleet] = {}
 
     def forget_listings(self) -> None:
@@ -52,7 +63,7 @@ class Fleets:
 
     def choose(
         self,
-        router: MessageRouter,
+        router: Router,
         capability: str,
         policy: int,
         now: float,
@@ -63,7 +74,7 @@ class Fleets:
 
         The last four arguments are those of ``_core.Balancer.choose``.
         """
-        balancer = self._balancer
+        balancer = self.balancer
         if (large := self._large.get(capability)) is not None:
             large.jobs_until_listing -= 1
             if now - large.listed_at < RELIST_S or (large.jobs_until_listing > 0 and balancer.has_idle(capability)):
@@ -79,7 +90,7 @@ class Fleets:
         agent_id, position, number = choice
         return agent_id, getattr(agents[position], "endpoint", None), number
 
-    def confirm(self, router: MessageRouter, capability: str, choice: tuple[str, int, int]) -> Send | None:
+    def confirm(self, router: Router, capability: str, choice: tuple[str, int, int]) -> Send | None:
         """Complete a choice that rests on an earlier listing. If the agent has left, end the send and return None."""
         agent_id, _, number = choice
         agent = None
@@ -90,16 +101,18 @@ class Fleets:
                 agent = next((each for each in self.refresh(router, capability) if each.entity_id == agent_id), None)
         finally:
             if agent is None:
-                self._balancer.end_send(agent_id, False)
+                self.balancer.end_send(agent_id, False)
         return None if agent is None else (agent_id, getattr(agent, "endpoint", None), number)
 
-    def refresh(self, router: MessageRouter, capability: str) -> list[Any]:
+    def refresh(self, router: Router, capability: str) -> list[Any]:
         """Give the balancer the registry's agents with a capability, and return them."""
         registry = router.registry
         agents = registry.find_by_capability(capability)
         if type(agents) is not list:
             agents = list(agents)
-        self._balancer.set_members(capability, agents, router._agents, router._known_peers(), self.capacity)
+        if capability in self.ejections.streaks:
+            self.ejections.forget_moved(capability, agents)
+        self.balancer.set_members(capability, agents, router._agents, router._known_peers(), self.capacity)
         if len(agents) > _core.MAX_ROTATION and (look_up := _lookup_of(registry)):
             self._large[capability] = _LargeFleet(look_up, clock.monotonic(), len(agents) // _LISTED_PER_JOB)
         elif self._large:
@@ -107,7 +120,7 @@ class Fleets:
         return agents
 
 
-def _is_known(router: MessageRouter, agent_id: str) -> bool:
+def _is_known(router: Router, agent_id: str) -> bool:
     known: Container[str] | None = router._known_peers()
     return known is None or agent_id in known or agent_id in router._agents
 

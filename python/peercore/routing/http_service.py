@@ -18,12 +18,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Unpack
 
 from peercore.base import clock
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.base.options import check_text
 from peercore.base.retry_after import parse_retry_after
-from peercore.pool import unsent
 from peercore.pool.options import PeerKeywords
 from peercore.pool.refusals import PeerNotRegisteredError
-from peercore.pool.unsent import Unsent
 lazy from peercore.pool.manager import PooledConnectionManager
 lazy from peercore.pool.peer_defaults import read_defaults
 lazy from peercore.pool.registration import append_path

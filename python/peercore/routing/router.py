@@ -32,32 +32,32 @@ from weakref import WeakSet
 
 from peercore import _core
 from peercore.base import clock
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.options import read_duration
-from peercore.pool import unsent
-from peercore.pool.unsent import Unsent
 from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
 from peercore.routing.delivery import (
     Delivery,
     Outcome,
+    Send,
     all_arrived,
     describe,
     summarize,
     summarize_anycast,
     summarize_direct,
 )
-from peercore.routing.ejections import Ejections
 from peercore.routing.errors import NoAgentAvailable
 from peercore.routing.fan_out import OnWait, fan_out
-from peercore.routing.fleets import Fleets, Send
+from peercore.routing.fleets import Fleets
 from peercore.routing.http_service import HttpPeerService, collect_replies, returns_replies
 from peercore.routing.line import Line
 from peercore.routing.options import FIRST, LEAST_BUSY, POLICIES, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
-from peercore.routing.search import Search
+from peercore.routing.search import Rule, Search
 from peercore.routing.steps import Begun, finish
 
 logger = get_logger("services.message_router")
@@ -153,9 +153,7 @@ class MessageRouter(_core.MessageRouter):
         "_added_peers",
         "_address_parameter",
         "_anycast_rule",
-        "_call_policy",
-        "_default_wait",
-        "_ejections",
+        "_call_rule",
         "_fleets",
         "_line",
         "_message_handlers",
@@ -205,11 +203,11 @@ class MessageRouter(_core.MessageRouter):
             options.use_routing_table,
         )
         self._options = options
-        self._anycast_rule = POLICIES[options.anycast], 1 if options.anycast == FIRST else _MAX_ANYCAST_AGENTS
-        self._call_policy = POLICIES.get(anycast, LEAST_BUSY)  # `compat` does not override it for `call`
+        # The peer service sets the waits. `compat` does not override the policy of `call`.
+        self._anycast_rule = Rule(POLICIES[options.anycast], 1 if options.anycast == FIRST else _MAX_ANYCAST_AGENTS, 0)
+        self._call_rule = Rule(POLICIES.get(anycast, LEAST_BUSY), _MAX_CALL_AGENTS, 0)
         self._fleets = Fleets(self._balancer)
         self._line = Line(self._balancer)
-        self._ejections = Ejections(self._balancer)
         self._registry: Any = None
         self._message_handlers: dict[str, Any] = {}
         self._added_peers = AddedPeers(self._registry_peers)
@@ -227,7 +225,8 @@ class MessageRouter(_core.MessageRouter):
     def peer_service(self, service: Any) -> None:
         self._peer_service = service or stack.find_peer_service()
         capacity, wait = service._limits() if isinstance(service, HttpPeerService) else (0, 0.0)
-        self._default_wait: float = wait
+        self._anycast_rule = self._anycast_rule._replace(wait=wait)
+        self._call_rule = self._call_rule._replace(wait=wait)
         self._fleets.capacity = capacity
         self._fleets.forget_listings()
         self._registry_peers.clear()
@@ -324,16 +323,14 @@ class MessageRouter(_core.MessageRouter):
             raise TypeError(f"message must be a dict, not {type(message).__name__}")
         if not isinstance(capability, str):
             raise TypeError(f"capability must be str, not {type(capability).__name__}")
-        limit = self._default_wait if wait is ... else _read_wait(wait)
-        return await self._send_to_one(message, capability, self._call_policy, _MAX_CALL_AGENTS, limit)
+        rule = self._call_rule if wait is ... else Rule(self._call_rule.policy, _MAX_CALL_AGENTS, _read_wait(wait))
+        return await self._send_to_one(message, capability, rule)
 
     async def _send_to_one(
         self,
         message: Message,
         capability: str,
-        policy: int,
-        max_agents: int,
-        wait: float,
+        rule: Rule,
         outcomes: dict[str, Outcome] | None = None,
         choice: Send | bool | None = None,
         begun: Begun | None = None,
@@ -348,15 +345,15 @@ class MessageRouter(_core.MessageRouter):
         outcome: Outcome = False
         began_at = clock.monotonic()
         if choice is None:
-            choice = self._fleets.choose(self, capability, policy, began_at)
+            choice = self._fleets.choose(self, capability, rule.policy, began_at)
         try:
             while True:
                 if type(choice) is not tuple:
-                    search = search or Search(self, capability, policy, max_agents, wait)
+                    search = search or Search(self, self._fleets, self._line, capability, rule)
                     if (choice := await search.next_send(choice)) is None:
                         return search.give_up(raises=outcomes is None)
                     began_at = clock.monotonic()
-                peer, endpoint, number = choice
+                peer, endpoint, _ = choice
                 reply = None
                 try:
                     try:
@@ -370,17 +367,17 @@ class MessageRouter(_core.MessageRouter):
                     except Exception as error:
                         outcome = error
                     if outcome is True:
-                        if self._ejections.streaks:
-                            self._ejections.record(capability, peer, number, True)
+                        if self._fleets.ejections.streaks:
+                            self._fleets.ejections.record(capability, choice, True)
                         return reply
-                    search = search or Search(self, capability, policy, max_agents, wait)
+                    search = search or Search(self, self._fleets, self._line, capability, rule)
                     may_go_on = search.record_failure(choice, outcome, began_at)
                 finally:  # a cancellation says nothing about the agent
                     self._balancer.end_send(peer, outcome is True)
                 raises = not may_go_on if outcomes is None else self._options.raise_transport_errors
                 if raises and isinstance(outcome, Exception):
                     raise outcome
-                if not may_go_on or max_agents == 1:
+                if not may_go_on or rule.max_agents == 1:
                     return None
                 choice = begun = None
         finally:  # an error's traceback refers to this frame, so keeping the error would make a cycle
@@ -605,9 +602,9 @@ class MessageRouter(_core.MessageRouter):
 
     def _choose_for_anycast(self, capability: str) -> Send | bool | None:
         """Make the first choice of an anycast that the base class begins, or return None if Python has to send it."""
-        if self._ejections.streaks:  # they need to learn of a success
+        if self._fleets.ejections.streaks:  # they need to learn of a success
             return None
-        return self._fleets.choose(self, capability, self._anycast_rule[0], clock.monotonic())
+        return self._fleets.choose(self, capability, self._anycast_rule.policy, clock.monotonic())
 
     async def _deliver_anycast(
         self,
@@ -627,15 +624,12 @@ class MessageRouter(_core.MessageRouter):
             candidates = stack.agents_with(self.registry, capability)
             if candidates and candidates.keys().isdisjoint(self._agents):
                 return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
-        policy, max_agents = self._anycast_rule
         outcomes: dict[str, Outcome] = {}
-        gave_up = await self._send_to_one(
-            message, capability, policy, max_agents, self._default_wait, outcomes, choice, begun
-        )
+        gave_up = await self._send_to_one(message, capability, self._anycast_rule, outcomes, choice, begun)
         if not outcomes:
             reasons = [gave_up] if self._balancer.size(capability) else []
             return [], [], [_NO_CANDIDATE, *notes, *reasons]
-        if len(outcomes) == 1 and (max_agents == 1 or True in outcomes.values()):
+        if len(outcomes) == 1 and (self._anycast_rule.max_agents == 1 or True in outcomes.values()):
             recipients, failed, errors = summarize_direct(*outcomes.popitem())
             return recipients, failed, [*errors, *notes]
         return summarize_anycast(outcomes, notes)

@@ -3,28 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
 from peercore.base import clock
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.outbox.errors import RetryLater
-from peercore.pool import unsent
-from peercore.pool.unsent import Unsent
-from peercore.routing.delivery import Outcome, describe
+from peercore.routing.delivery import Outcome, Send, describe
 from peercore.routing.errors import NoAgentAvailable
-from peercore.routing.fleets import Send
+from peercore.routing.fleets import Fleets, Router
 from peercore.routing.http_service import HttpPeerService, refusal_delay
+from peercore.routing.line import Line
 from peercore.routing.options import LEAST_BUSY
-
-if TYPE_CHECKING:
-    from peercore.routing.router import MessageRouter
 
 _SUSPECT_S = 1.0
 """An agent that was not reached is the last choice for this long, plus twice the duration of the attempt. A silent host
 is thus tried rarely."""
 _MIN_BLOCK_S = 0.25
-"""How long an agent is skipped if a breaker that the router cannot see has rejected a send."""
+"""How long an agent is skipped after its breaker has rejected a send, unless the breaker says how long."""
 _MAX_SATURATIONS = 2
 """One agent without a free connection may be on a silent host. After two, the fleet is probably overloaded, and each
 further agent would make the caller wait as long again."""
@@ -32,27 +29,32 @@ _REJECTIONS_PER_TURN = 32
 """An open breaker rejects a send without suspending, so the search lets the event loop run after so many."""
 
 
+class Rule(NamedTuple):
+    """How a job finds its agent."""
+
+    policy: int
+    max_agents: int
+    """The job gives up after so many agents that it could not reach."""
+    wait: float
+    """The seconds for which it may wait, from the first time that it is refused or finds all agents full."""
+
+
 class Search:
-    """The state of a job that its first choice has not settled. Most jobs need none.
+    """The state of a job that its first choice has not settled. Most jobs need none."""
 
-    Parameters
-    ----------
-    max_agents
-        The job gives up after so many agents that it could not reach.
-    wait
-        The seconds for which it may wait, from the first time that it is refused or finds all agents full.
-    """
-
-    def __init__(self, router: MessageRouter, capability: str, policy: int, max_agents: int, wait: float) -> None:
+    def __init__(self, router: Router, fleets: Fleets, line: Line, capability: str, rule: Rule) -> None:
         self._router = router
+        self._fleets = fleets
+        self._balancer = fleets.balancer
+        self._line = line
+        self._http = router.peer_service if isinstance(router.peer_service, HttpPeerService) else None
+        self._pool_stops = self._http and self._http._pool._stops
         self._capability = capability
-        self._policy = policy
-        self._max_agents = max_agents
-        self._wait = wait
+        self._policy, self._max_agents, self._wait = rule
         self._waiting_since: float | None = None
         self._place: int | None = None
         self._unreached: set[str] = set()
-        self._refusers: set[str] = set()
+        self._was_refused_late = False
         self._saturations = 0
         self._rejections = 0  # by open breakers
         self._last_failure: tuple[str, Outcome] | None = None
@@ -72,26 +74,29 @@ class Search:
                 return choice
             if not choice or (timeout := self._begin_waiting()) <= 0:
                 return None
-            self._place = self._place or router._balancer.next_number()
-            refresh = partial(router._fleets.refresh, router)
-            granted = await router._line.wait(self._capability, self._place, timeout, refresh)
-            choice = granted and router._fleets.confirm(router, self._capability, granted)
+            self._place = self._place or self._balancer.next_number()
+            refresh = partial(self._fleets.refresh, router)
+            granted = await self._line.wait(self._capability, self._place, timeout, refresh)
+            choice = granted and self._fleets.confirm(router, self._capability, granted)
+            if choice and self._was_pool_stopped():
+                self._balancer.end_send(choice[0], False)
+                return None
 
     def record_failure(self, send: Send, outcome: Outcome, began_at: float) -> bool:
         """Record what a failed send has shown, and return whether the agent certainly did not take the job.
 
         Call this in the task that has sent, and before the send ends, which frees its slot.
         """
-        agent, _, number = send
+        agent = send[0]
         router = self._router
+        is_bad_message = type(outcome) in (TypeError, ValueError) and agent not in router._agents  # it is not JSON
         if reason := self._unsent_reason(agent, outcome):
             self._record_unsent(send, outcome, reason, began_at)
-        elif self._policy == LEAST_BUSY:
-            router._ejections.record(self._capability, agent, number, outcome)
-        service = router.peer_service
-        if isinstance(service, HttpPeerService) and (seconds := service._breaker_open_for(agent)):
-            router._balancer.block(agent, clock.monotonic() + seconds)
-        router._line.schedule()
+        elif self._policy == LEAST_BUSY and not is_bad_message:
+            self._fleets.ejections.record(self._capability, send, outcome)
+        if self._http and (seconds := self._http._breaker_open_for(agent)):
+            self._balancer.block(agent, clock.monotonic() + seconds)
+        self._line.schedule()
         return reason is not None
 
     def _unsent_reason(self, agent: str, outcome: Outcome) -> Unsent | None:
@@ -104,31 +109,31 @@ class Search:
 
     def _record_unsent(self, send: Send, outcome: Outcome, reason: Unsent, began_at: float) -> None:
         agent, _, number = send
-        router = self._router
         now = clock.monotonic()
         self._place = self._place or number
         self._last_failure = agent, outcome
-        if reason is Unsent.BREAKER_OPEN:
+        if (delay := self._busy_for(agent, outcome, reason)) is not None:
+            self._was_refused_late = self._begin_waiting() <= 0
+            self._balancer.refuse(agent, number, now + delay)
+        elif reason is Unsent.BREAKER_OPEN:
             self._rejections += 1
-            router._balancer.block(agent, now + _MIN_BLOCK_S)
-        elif reason is Unsent.REFUSED and self._waits_for(agent) and (delay := refusal_delay(outcome)) is not None:
-            self._begin_waiting()
-            self._refusers.add(agent)
-            router._balancer.refuse(agent, number, now + delay)
+            self._balancer.block(agent, now + _MIN_BLOCK_S)
         else:
             self._unreached.add(agent)
             self._saturations += reason is Unsent.SATURATED and isinstance(outcome, TimeoutError)  # after a wait
-            router._balancer.suspect(agent, now + _SUSPECT_S + 2 * (now - began_at))
+            self._balancer.suspect(agent, now + _SUSPECT_S + 2 * (now - began_at))
 
     def give_up(self, *, raises: bool) -> str:
         """Say why the search has ended without an agent: by raising `NoAgentAvailable`, or else by its text."""
         capability = self._capability
         waited = 0.0 if self._waiting_since is None else clock.monotonic() - self._waiting_since
-        if self._waiting_since is not None and waited >= self._wait:
+        if self._was_pool_stopped():
+            text = f"the pool was stopped before an agent with the capability {capability!r} took the message"
+        elif self._waiting_since is not None and waited >= self._wait:
             text = f"no agent with the capability {capability!r} had room within {self._wait:g} s"
         elif self._last_failure is not None:
             text = f"no agent with the capability {capability!r} took the message"
-        elif self._router._balancer.size(capability):
+        elif self._balancer.size(capability):
             text = f"every agent with the capability {capability!r} has an open circuit breaker or is unreachable"
         else:
             text = f"no agent has the capability {capability!r}"
@@ -143,24 +148,32 @@ class Search:
     def _choose(self) -> Send | bool:
         router = self._router
         agents_left = self._max_agents - len(self._unreached)
-        has_met_all_breakers = self._rejections > router._balancer.size(self._capability)
-        if agents_left <= 0 or self._saturations >= _MAX_SATURATIONS or has_met_all_breakers:
+        if (
+            agents_left <= 0
+            or self._saturations >= _MAX_SATURATIONS
+            or self._rejections > self._balancer.size(self._capability)  # the first blocks have expired meanwhile
+            or self._was_refused_late
+            or self._was_pool_stopped()
+        ):
             return False
-        # Agents that are slow to refuse would otherwise keep a job going round after its time.
-        tried = self._unreached if self._seconds_left() > 0 else self._unreached | self._refusers
         trusted = getattr(router.peer_service, "peers", ()) if agents_left == 1 else None
-        return router._fleets.choose(router, self._capability, self._policy, clock.monotonic(), tried, trusted)
+        now = clock.monotonic()
+        return self._fleets.choose(router, self._capability, self._policy, now, self._unreached, trusted)
 
-    def _waits_for(self, agent: str) -> bool:
-        """Return whether a job waits in line while this agent is busy. All other agents always have room."""
-        is_http = isinstance(self._router.peer_service, HttpPeerService) and agent not in self._router._agents
-        return is_http and self._policy == LEAST_BUSY
+    def _busy_for(self, agent: str, outcome: Outcome, reason: Unsent) -> float | None:
+        """Return the seconds for which an agent that has not taken the job is busy, or None if no job waits for it."""
+        if self._http is None or agent in self._router._agents or self._policy != LEAST_BUSY:
+            return None
+        if reason is Unsent.BREAKER_OPEN and not self._http._breaker_open_for(agent):  # it admits only a few probes
+            return _MIN_BLOCK_S
+        return refusal_delay(outcome) if reason is Unsent.REFUSED else None
+
+    def _was_pool_stopped(self) -> bool:
+        """A stopped pool starts again at its next request, which would begin a job in a process that is ending."""
+        return self._http is not None and self._http._pool._stops != self._pool_stops
 
     def _begin_waiting(self) -> float:
         """Start the time limit unless it runs, and return the seconds that are left."""
         if self._waiting_since is None:
             self._waiting_since = clock.monotonic()
-        return self._seconds_left()
-
-    def _seconds_left(self) -> float:
-        return math.inf if self._waiting_since is None else self._waiting_since + self._wait - clock.monotonic()
+        return self._waiting_since + self._wait - clock.monotonic()

@@ -15,12 +15,12 @@ from typing import Any
 
 from peercore.base import clock
 from peercore.base.backoff import backoff_delay
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.base.logs import get_logger
 from peercore.node.errors import LinkLost
 from peercore.node.http_post import HANDLING_FAILED, MessageRefused, envelope, post
-from peercore.pool import unsent
 from peercore.pool.manager import PooledConnectionManager
-from peercore.pool.unsent import Unsent
 
 __all__ = ["broadcast_message", "send_message"]
 

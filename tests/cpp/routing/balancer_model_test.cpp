@@ -70,7 +70,7 @@ class BalancerModel {
 
  private:
   static constexpr std::uint32_t kFleets = 3;
-  enum Tier : std::uint8_t { ready, suspect, ejected, blocked };
+  enum Tier : std::uint8_t { ready, suspect, blocked, ejected, none };
   struct Agent {
     std::uint32_t capacity = 0, running = 0, refusal_limit = 0;
     Balancer::Number last_success = 0;
@@ -93,7 +93,7 @@ class BalancerModel {
     return agent.ejected_until[fleet] > now_ ? ejected : agent.suspect_until > now_ ? suspect : ready;
   }
   [[nodiscard]] Tier best_tier(std::uint32_t fleet) const {
-    Tier best = blocked;
+    Tier best = none;
     for (const std::uint32_t id : members_[fleet]) {
       best = std::min(best, tier_of(fleet, id));
     }
@@ -108,7 +108,9 @@ class BalancerModel {
     const Tier best = best_tier(fleet);
     for (const std::uint32_t id : members_[fleet]) {
       const Agent& agent = agents_[id];
-      const bool is_limited = agent.limited_until > now_ && agent.running >= agent.refusal_limit;
+      // Time moves by whole seconds, so only the first step of a limit's growth is seen.
+      const std::uint32_t growth = agent.limited_until == now_ ? 1 : 0;
+      const bool is_limited = agent.limited_until >= now_ && agent.running >= agent.refusal_limit + growth;
       if (best != blocked && tier_of(fleet, id) == best && agent.running < agent.capacity && !is_limited) {
         found[id] = agent.running;
       }
@@ -184,11 +186,12 @@ class BalancerModel {
       balancer_.block(send.agent, Seconds{agent.blocked_until = soon()});
     } else if (outcome == 5 && members_[send.fleet].contains(send.agent)) {
       balancer_.eject(send.fleet, send.agent, Seconds{agent.ejected_until[send.fleet] = soon()});
-    } else if (outcome >= 8) {  // the others are cancelled
+    }
+    serve();
+    if (outcome >= 8) {  // the others have failed or were cancelled
       agent.suspect_until = 0;
       agent.last_success = balancer_.next_number();
     }
-    serve();
     --agent.running;
     balancer_.end_send(send.agent, outcome >= 8);
     serve();

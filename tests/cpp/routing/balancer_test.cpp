@@ -62,7 +62,7 @@ TEST_F(Balancing, AnAgentThatIsListedTwiceHasOneTurnAndItsFirstPosition) {
   list(2);
   balancer_.set_members(fleet_, std::vector{listing_[1], listing_[1], listing_[0]});
   EXPECT_EQ(balancer_.size(fleet_), 2U);
-  EXPECT_THAT((std::vector{begin().position, begin().position}), ElementsAre(0, 2));
+  EXPECT_THAT((std::vector{begin().position, begin().position}), ::testing::UnorderedElementsAre(0, 2));
 }
 
 TEST_F(Balancing, AFreeSlotGoesToTheOldestCallOfAnyCapabilityOfItsAgent) {
@@ -108,15 +108,35 @@ TEST_F(Balancing, ARefusalThatCrossesAReplyLeavesTheFreedSlot) {
   EXPECT_TRUE(must_wait());
 }
 
-TEST_F(Balancing, CallsWaitForAHealthyAgentUntilNoneIsLeft) {
+TEST_F(Balancing, ALimitGrowsInStepsAfterARefusal) {
+  list(1, 10);
+  balancer_.refuse(0, begin().number, Seconds{2});
+  balancer_.end_send(0, false);
+  std::vector<int> steps;
+  while (const auto expiry = balancer_.next_expiry()) {
+    balancer_.advance(*expiry);
+    for (steps.push_back(0); !must_wait();) {
+      ++steps.back();
+    }
+  }
+  EXPECT_THAT(steps, ElementsAre(1, 2, 4, 3));
+}
+
+TEST_F(Balancing, AnEjectedAgentGetsNoJobWhileAnotherIsListed) {
   list(2, 1);
   balancer_.eject(fleet_, 0, Seconds{10});
   EXPECT_EQ(begin().agent, 1U);
   ASSERT_TRUE(must_wait());
   balancer_.join(fleet_, 10);
   EXPECT_FALSE(balancer_.next_grant());
+  fail(1, Seconds{1});
+  EXPECT_FALSE(balancer_.next_grant().value().send);
+  const std::vector<AgentId> tried{1};
+  EXPECT_FALSE(balancer_.choose(fleet_, {.is_retry = true, .tried = tried}).send);
   balancer_.block(1, Seconds{10});
-  EXPECT_EQ(balancer_.next_grant().value().send.value().agent, 0U);
+  EXPECT_FALSE(balancer_.choose(fleet_, {}).send);
+  balancer_.set_members(fleet_, std::vector{listing_[0]});
+  EXPECT_EQ(begin().agent, 0U);
 }
 
 TEST_F(Balancing, NoCallWaitsForAgentsThatAreDown) {

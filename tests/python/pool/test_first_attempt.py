@@ -7,7 +7,7 @@ import pytest
 from pool_managers import OK, PEER, manager_for, outcome
 
 from peercore import __version__
-from peercore.pool import unsent
+from peercore.base.failures import unsent
 from tests.servers.scripted import ScriptedServer, answer, forever, hang, json_answer, pause, request, reset, send
 
 pytestmark = pytest.mark.usefixtures("both_paths")

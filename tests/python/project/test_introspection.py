@@ -1,10 +1,13 @@
 """Applications inspect and mock the public names, which evaluates their annotations unless those are strings."""
 
 import inspect
+import typing
 from unittest import mock
 
 import pytest
 
+from peercore.mesh.sync_parts import SyncJob
+from peercore.tasks import Job
 from tests.python.release import surface
 
 pytestmark = pytest.mark.integration
@@ -27,3 +30,8 @@ def test_it_works_on_every_public_name(examine):
             if not (examine is inspect.signature and has_builtin_constructor(value)):
                 failures[name] = error
     assert failures == {}
+
+
+@pytest.mark.parametrize("job", [Job, SyncJob])
+def test_the_hints_of_a_generic_class_resolve(job):
+    assert typing.get_type_hints(job.result)["return"] is job.__type_params__[0]

@@ -98,7 +98,14 @@ PRIVATE = re.compile(r"_[A-Za-z]\w*")
 PUBLIC = {"_asdict", "_fields", "_make", "_replace", "_value_", "_exit"}
 NAMING_CALLS = {"getattr", "setattr", "hasattr", "import_module"}
 # These use private names of peercore's own objects without importing their classes.
-DUCK_TYPING = {"cli/queue.py", "metrics/queue_file.py", "metrics/reading.py", "node/spill.py"}
+DUCK_TYPING = {
+    "base/failures/unsent.py",
+    "routing/fleets.py",
+    "cli/queue.py",
+    "metrics/queue_file.py",
+    "metrics/reading.py",
+    "node/spill.py",
+}
 DUCK_TYPING |= {"ratelimit/routes.py", "ratelimit/target.py"}
 PRIVATE_IN_CPP = re.compile(
     r"\b(?:_Py\w+|PyUnstable_\w+|PyFrame_New|Py_(?:SET_)?REFCNT|ref_count|tp_version_tag|detail::\w+"

@@ -254,6 +254,21 @@ async def test_a_payload_nested_too_deep_is_a_value_error(wrap):
     assert queue.get_stats()["queued"] == 0
 
 
+async def test_a_payload_that_contains_itself_is_not_copied_until_the_stack_is_full():
+    copies = []
+
+    class Attachment:
+        def __deepcopy__(self, _):
+            copies.append(self)
+            return self
+
+    payload = {"file": Attachment()}
+    payload["self"] = payload
+    with pytest.raises(ValueError, match="contains itself"):
+        await MessageQueue().enqueue("t", "m", payload)
+    assert len(copies) <= 1000
+
+
 # -- times
 
 

@@ -13,8 +13,8 @@ from router_peers import Peers, router_for
 from waiting import until
 
 from peercore import Node
+from peercore.base.failures import unsent
 from peercore.errors import DoNotRetry, LinkLost, RetryLater
-from peercore.pool import unsent
 from peercore.services import peer_messaging
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue

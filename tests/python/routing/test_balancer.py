@@ -1,7 +1,9 @@
 """The router with agents that are full, refuse jobs, are broken, or are many."""
 
 import asyncio
+import contextlib
 import gc
+import json
 import weakref
 from collections import Counter
 from types import SimpleNamespace
@@ -224,6 +226,31 @@ async def test_a_wrong_wait_is_named(wait, error):
         await router_for(Peers("a"), "a").call({}, capability="cap", wait=wait)
 
 
+async def test_waiting_jobs_are_not_sent_once_the_pool_is_stopped(fleet):
+    router = await fleet.router({"a": "x"}, max_connections=1)
+    for job in range(3):
+        await fleet.submit(router, job)
+    await fleet.agent_of(0)
+    await fleet.pool.stop()
+    for waiting in fleet.tasks[1:]:
+        with pytest.raises(NoAgentAvailable, match="the pool was stopped"):
+            await waiting
+    assert fleet.requests == [("a", 0)]
+
+
+async def test_jobs_wait_while_a_breaker_admits_only_probes(fleet):
+    fleet.responses["a"] = always(500)
+    router = await fleet.router({"a": "x"}, failure_threshold=1, recovery_timeout=0.5, half_open_max_calls=1)
+    assert await outcomes_of(router, 1) == {500: 1}
+    del fleet.responses["a"]
+    await until(lambda: router._balancer.next_expiry() < clock.monotonic())
+    for job in range(3):
+        await fleet.submit(router, job)
+    for job in range(3):
+        await fleet.finish(job)
+    assert await asyncio.gather(*fleet.tasks) == ["a"] * 3
+
+
 # -- refusals
 
 
@@ -263,6 +290,18 @@ async def test_an_idle_agent_that_refuses_is_left_alone_for_its_retry_after(flee
         with pytest.raises(NoAgentAvailable):
             await router.call({"job": 0}, capability="x", wait=0)
         assert len(fleet.requests) == requests
+
+
+async def test_a_refusal_after_the_wait_ends_the_call(fleet, router_time):
+    def refuse_slowly(_):
+        router_time.now += 0.3
+        return web.Response(status=429, headers=retry_after(1))
+
+    fleet.responses = dict.fromkeys("abcdefgh", refuse_slowly)
+    router = await fleet.router(dict.fromkeys(fleet.responses, "x"))
+    with pytest.raises(NoAgentAvailable, match="had room within 1 s"):
+        await router.call({"job": 0}, capability="x", wait=1)
+    assert len(fleet.requests) == 5
 
 
 async def test_a_job_waits_for_a_model_to_load(fleet):
@@ -325,7 +364,7 @@ async def test_bad_jobs_and_cancelled_calls_eject_nobody(fleet):
     for task in fleet.tasks:
         task.cancel()
     await asyncio.wait(fleet.tasks)
-    assert not router._ejections.streaks
+    assert not router._fleets.ejections.streaks
 
 
 @pytest.mark.usefixtures("router_time")
@@ -344,6 +383,29 @@ async def test_no_agent_stays_ejected_once_all_are_failing(fleet):
     fleet.responses = {"a": always(200), "b": always(404)}
     assert await outcomes_of(router, 3) == {404: 3}
     assert await outcomes_of(router, 1) == {200: 1}
+
+
+async def test_an_ejected_agent_gets_no_job_while_the_other_restarts(fleet):
+    fleet.responses = {"a": always(404), "b": always(200)}
+    router = await fleet.router({"a": "x", "b": "x"})
+    await outcomes_of(router, 10)
+    await router.registry.register_local("b", "b", DOWN, ["x"])
+    for _ in range(10):
+        with pytest.raises(NoAgentAvailable):
+            await router.call({"job": 0}, capability="x")
+
+
+@pytest.mark.usefixtures("router_time")
+async def test_an_agent_with_unreadable_replies_is_ejected_until_it_moves(fleet):
+    fleet.responses = {"a": lambda _: web.Response(text="<", content_type="application/json"), "b": always(200)}
+    router = await fleet.router({"a": "x", "b": "x"})
+    for _ in range(20):
+        with contextlib.suppress(json.JSONDecodeError):
+            await router.call({"job": 0}, capability="x")
+    assert fleet.requests.count(("a", 0)) == 5
+    await router.registry.register_local("a", "a", f"{fleet.url}/moved", ["x"])
+    await fleet.submit(router, 1)
+    assert await fleet.agent_of(1) == "moved"
 
 
 async def test_an_ejection_holds_for_one_capability(fleet):

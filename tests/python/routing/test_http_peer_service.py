@@ -168,8 +168,8 @@ async def test_a_call_passes_every_agent_that_cannot_get_the_job(agents, pool, c
     unusable = [DOWN, f"{agents.url}/429", "tcp://127.0.0.1:1", "no URL", "", None, 7]
     service = HttpPeerService(pool, "/run", busy_statuses=[429])
     with pytest.raises(NoAgentAvailable):
-        await router_at(service, *unusable, compat=compat).call({}, capability="cap", wait=0)
-    assert agents.targets == ["/429/run"]
+        await router_at(service, *unusable, compat=compat).call({}, capability="cap", wait=0.2)
+    assert set(agents.targets) == {"/429/run"}
     router = router_at(service, *unusable, agents.url, compat=compat)
     assert (await call(router))["at"] == "/run"
     assert agents.targets.count("/run") == 1

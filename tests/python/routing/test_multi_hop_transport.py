@@ -11,9 +11,9 @@ import pytest
 import virtual_time
 from hop_nodes import forwarded
 
+from peercore.base.failures import unsent
 from peercore.multi_hop.options import HopOptions
 from peercore.multi_hop.transport import Endpoints, HopTransport
-from peercore.pool import unsent
 from peercore.services.multi_hop_router import MultiHopRouter
 
 MESSAGES = [json.dumps(forwarded(f"m{number}")).encode() for number in range(5)]

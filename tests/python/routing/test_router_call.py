@@ -11,8 +11,8 @@ from waiting import until
 
 from peercore import Node
 from peercore.base import clock
+from peercore.base.failures import unsent
 from peercore.errors import NoAgentAvailable, RetryLater
-from peercore.pool import unsent
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 
 ANY_OPTIONS = pytest.mark.parametrize(

@@ -24,8 +24,8 @@ namespace peercore::routing {
 ///   ready                                              if it has room and the fewest running sends
 ///   unknown   a listing in which `is_known` is false   likewise, if no agent is ready
 ///   suspect   `suspect`, after it was not reached      likewise, if none is above, but no call waits for it
-///   ejected   `eject`, after it failed several jobs    likewise, if none is above
 ///   blocked   `block`, while its breaker is open       never
+///   ejected   `eject`, after it failed several jobs    only if all are ejected, since it would fail the job for good
 ///
 /// A call waits for a full agent of a better tier instead of using one of a worse tier. Once `next_grant` has returned
 /// nothing, no call waits while an agent of its fleet's best tier has room. So take all grants after every change,
@@ -43,6 +43,7 @@ class Balancer {
   using Number = std::uint64_t;
 
   static constexpr std::size_t kMaxRotation = 32;
+  static constexpr Seconds kRampStep{0.1};
   static constexpr std::uint32_t kUnlimited = std::numeric_limits<std::uint32_t>::max();
 
   /// Ends what has expired by `now`. The other methods go by the latest time that was given here.
@@ -116,7 +117,8 @@ class Balancer {
   /// Counts a send whose agent was not chosen here.
   void begin_send(AgentId id);
   void end_send(AgentId id, bool succeeded);
-  /// The agent has turned the running send `number` away. Its limit is the other sends that run there.
+  /// The agent has turned the running send `number` away. Its limit is the other sends that run there. From `until` on,
+  /// the limit grows by 1, 2, 4 and so on every `kRampStep`: a server that counts connections refuses a whole burst.
   void refuse(AgentId id, Number number, Seconds until);
   void suspect(AgentId id, Seconds until);
   void block(AgentId id, Seconds until);
@@ -126,7 +128,7 @@ class Balancer {
  private:
   static constexpr Seconds kLongAgo{-std::numeric_limits<double>::infinity()};
 
-  enum class Tier : std::uint8_t { ready, unknown, suspect, ejected, blocked };
+  enum class Tier : std::uint8_t { ready, unknown, suspect, blocked, ejected };
   /// A member's place in its fleet's order of preference. The lowest is the best.
   struct Key {
     Tier tier = Tier::ready;
@@ -171,8 +173,9 @@ class Balancer {
     bool last_succeeded = false;
     std::uint32_t running = 0;
     std::uint32_t capacity = kUnlimited;
-    std::uint32_t refusal_limit = 0;  ///< applies before `limited_until`
-    Number last_success = 0;          ///< the latest number when a send last succeeded
+    std::uint64_t refusal_limit = kUnlimited;
+    std::uint64_t ramp = 0;   ///< what the limit grows by at `limited_until`
+    Number last_success = 0;  ///< the latest number when a send last succeeded
     Seconds limited_until = kLongAgo;
     Seconds suspect_until = kLongAgo;
     Seconds blocked_until = kLongAgo;
@@ -185,6 +188,7 @@ class Balancer {
   [[nodiscard]] Key key_of(Fleet& fleet, std::uint32_t index);
   void update_keys(AgentId id);
   void update_expiry(AgentId id);
+  void raise_limit(Agent& agent) const noexcept;
   void on_deadline_changed(AgentId id);
 
   [[nodiscard]] Choice choose_least_busy(Fleet& fleet, const Request& request);

@@ -8,8 +8,6 @@ Only a job's owner may change it. To cancel or repeat another member's job, a ha
 store, and waits for its effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections import Counter, deque

@@ -21,11 +21,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
-from peercore.pool import unsent
+from peercore.base.failures import unsent
+from peercore.base.failures.unsent import Unsent
 from peercore.pool.breaker import CircuitBreaker
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
 from peercore.pool.failure_log import logger
-from peercore.pool.unsent import Unsent
 from peercore.pool.websocket.link import Heartbeat, Link, Redial, cancel, running_loop
 from peercore.pool.websocket.offline import Message, OfflineMessages
 from peercore.pool.websocket.options import WebSocketPoolOptions

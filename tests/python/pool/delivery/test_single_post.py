@@ -13,11 +13,11 @@ import aiohttp
 import pytest
 from pool_managers import PEER, busy, make_manager
 
+from peercore.base.failures.unsent import Unsent, reason_of
 from peercore.pool import single_post
 from peercore.pool.call import read_call
 from peercore.pool.errors import PoolSaturated
 from peercore.pool.refusals import ConnectionPoolError
-from peercore.pool.unsent import Unsent, reason_of
 from peercore.services.connection_pool import CircuitBreakerOpenError, PeerNotRegisteredError, PooledConnectionManager
 from tests.servers.scripted import ScriptedServer, answer, forever, hang, pause, request, reset, send
 

@@ -1,0 +1,1 @@
+"""What a failed send shows: whether its message may be sent again, and whether its recipient is broken."""
