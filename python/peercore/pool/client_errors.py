@@ -24,6 +24,10 @@ class ClientConnectorError(ClientOSError):
     """Connecting failed."""
 
 
+class ClientConnectorDNSError(ClientConnectorError):
+    """The host's name has no address."""
+
+
 class ClientProxyConnectionError(ClientConnectorError):
     """Connecting to the proxy failed."""
 
@@ -56,6 +60,10 @@ class ConnectionTimeoutError(ServerTimeoutError):
     """Connecting took too long."""
 
 
+class SocketTimeoutError(ServerTimeoutError):
+    """The peer was silent for too long."""
+
+
 class ClientPayloadError(ClientError):
     """The response's body is incomplete, or does not match its head."""
 
@@ -78,3 +86,15 @@ class TooManyRedirects(ClientResponseError):
 
 class InvalidURL(ClientError, ValueError):
     """A URL is invalid."""
+
+
+class InvalidUrlClientError(InvalidURL):
+    """The URL of a request is invalid."""
+
+
+class InvalidUrlRedirectClientError(InvalidUrlClientError):
+    """The URL of a redirect is invalid."""
+
+
+class NonHttpUrlRedirectClientError(ClientError):
+    """The URL of a redirect has a scheme other than http and https."""

@@ -32,19 +32,6 @@ ClientError = base.ClientError
 ClientConnectionError = base.ClientConnectionError
 
 
-def _newer(name: str, parent: type) -> Any:
-    """Return a class that came with aiohttp 3.10, or a stand-in where an older aiohttp is installed."""
-    return getattr(base, name, None) or type(name, (parent,), {})
-
-
-ConnectionTimeoutError: Any = getattr(base, "ConnectionTimeoutError", base.ServerTimeoutError)
-_DnsError: Any = _newer("ClientConnectorDNSError", base.ClientConnectorError)
-_SocketTimeout: Any = _newer("SocketTimeoutError", base.ServerTimeoutError)
-_InvalidUrl: Any = _newer("InvalidUrlClientError", base.InvalidURL)
-_InvalidRedirect: Any = _newer("InvalidUrlRedirectClientError", _InvalidUrl)
-_NonHttpRedirect: Any = _newer("NonHttpUrlRedirectClientError", ClientError)
-
-
 class _Text:
     """A mixin that shows only the message. aiohttp's formatting needs objects that we lack, and may show secrets."""
 
@@ -88,7 +75,7 @@ class PeerConnectError(_Connecting, base.ClientConnectorError):
     """The pool could not connect. The peer's name has no address, or no address accepted the connection."""
 
 
-class PeerNotFound(PeerConnectError, _DnsError):  # type: ignore[misc]
+class PeerNotFound(PeerConnectError, base.ClientConnectorDNSError):
     """The peer's host name has no address."""
 
     def _cause(self, text: str, number: int) -> OSError:
@@ -118,17 +105,17 @@ class PeerCertificateError(_Connecting, base.ClientConnectorCertificateError):
         return ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL.value, text)
 
 
-class PeerConnectTimeout(ConnectionTimeoutError):  # type: ignore[misc]
+class PeerConnectTimeout(base.ConnectionTimeoutError):
     """No connection to the peer was made within `connect_timeout`."""
 
 
-class PoolSaturated(ConnectionTimeoutError):  # type: ignore[misc]
+class PoolSaturated(base.ConnectionTimeoutError):
     """All of the pool's connections to the peer stayed busy for `connect_timeout`. The peer has not failed."""
 
     _unsent = Unsent.SATURATED
 
 
-class PeerReadTimeout(_SocketTimeout):  # type: ignore[misc]
+class PeerReadTimeout(base.SocketTimeoutError):
     """The peer was silent for longer than its ``read_timeout``, or than the call's ``ClientTimeout.sock_read``."""
 
 
@@ -287,7 +274,7 @@ class BodyIsGone(base.ClientPayloadError):
     """A redirect or a retry needs the request's body again, but the body's source can be read only once."""
 
 
-class InvalidAddress(_Text, _InvalidUrl):  # type: ignore[misc]
+class InvalidAddress(_Text, base.InvalidUrlClientError):
     """The peer's base URL is invalid. The attribute ``url`` holds that URL."""
 
     url = ""
@@ -298,15 +285,15 @@ class InvalidAddress(_Text, _InvalidUrl):  # type: ignore[misc]
         self._description = text
 
 
-class InvalidRedirect(InvalidAddress, BadAnswer, _InvalidRedirect):  # type: ignore[misc]
+class InvalidRedirect(InvalidAddress, BadAnswer, base.InvalidUrlRedirectClientError):
     """A redirect leads to an invalid URL."""
 
 
-class NonHttpRedirect(BadAnswer, _NonHttpRedirect):  # type: ignore[misc]
+class NonHttpRedirect(BadAnswer, base.NonHttpUrlRedirectClientError):
     """A redirect leads to a scheme other than http and https."""
 
 
-FINAL = (AnswerTooLarge, BodyIsGone, base.TooManyRedirects, base.InvalidURL, _NonHttpRedirect)
+FINAL = (AnswerTooLarge, BodyIsGone, base.TooManyRedirects, base.InvalidURL, base.NonHttpUrlRedirectClientError)
 """Failures that another attempt would only repeat."""
 
 
