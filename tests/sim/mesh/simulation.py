@@ -16,7 +16,6 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import SimpleNamespace
 
 from peercore.mesh.tasks import wire as task_wire
 from tests.sim.mesh import disk, surface
@@ -72,7 +71,7 @@ class Simulation(logging.Handler):
         self._plan, self.world = plan, World(plan.seed)
         self._judge, self._used = Judge(self.world), surface.watch()
         disk.install()
-        task_wire.traceback = SimpleNamespace(format_exception=_format_without_places)
+        task_wire.format_exception = _format_without_places
         logging.getLogger().handlers = [self]
         logging.getLogger("peercore").setLevel(logging.INFO)
         sys.unraisablehook = lambda what: self._judge.wrong(f"unraisable: {what.exc_value!r} in {what.object!r}")

@@ -119,7 +119,7 @@ async def test_a_provider_that_fails_only_writes_is_avoided_for_those(team, as_t
 
 @simulated
 async def test_many_methods_neither_hide_a_broken_provider_nor_fill_the_memory(team, monkeypatch):
-    monkeypatch.setattr(outliers, "_MAX_STREAKS", 3)
+    monkeypatch.setattr(outliers, "MAX_STREAKS", 3)
     service = await Service(team, a=rpc.INTERNAL_ERROR).start()
     for number in range(30):
         with suppress(RpcError):
