@@ -5,6 +5,8 @@ wrapper therefore gets a ``run`` function from `SyncMesh`, which makes a call on
 result. `SyncTasks` and `SyncTopics` look up the wrapped object for every call, because a fork replaces the `Mesh`.
 """
 
+from __future__ import annotations
+
 import copy
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
@@ -12,7 +14,7 @@ from contextlib import suppress
 from datetime import timedelta, tzinfo
 from functools import partial
 from itertools import islice
-from typing import Any, Unpack, cast, overload
+from typing import Any, Generic, Unpack, cast, overload
 
 from peercore.base.options import check_int
 from peercore.mesh.member_list import Member
@@ -21,7 +23,7 @@ from peercore.mesh.spaces.space import Space
 from peercore.mesh.spaces.state import SharedCounter, SharedMap, SharedSet
 from peercore.mesh.tasks.base_task import BaseTask
 from peercore.mesh.tasks.output.events import JobEvent
-from peercore.mesh.tasks.tasks import Job, JobOptions, Tasks
+from peercore.mesh.tasks.tasks import Job, JobOptions, Result, Tasks
 from peercore.mesh.tasks.typed import AsyncTaskOf, TaskOf
 from peercore.node.errors import NodeClosed
 from peercore.topics import Topics
@@ -48,7 +50,7 @@ class _SubmitOptions(_MapOptions, total=False):
     id: str | None
 
 
-class SyncJob[Result = Any]:
+class SyncJob(Generic[Result]):  # noqa: UP046
     """The handle of a task that a `SyncMesh` has submitted. It works like `Job`."""
 
     def __init__(self, run: RunOnLoop, job: Job[Result]) -> None:

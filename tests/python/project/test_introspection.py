@@ -34,4 +34,4 @@ def test_it_works_on_every_public_name(examine):
 
 @pytest.mark.parametrize("job", [Job, SyncJob])
 def test_the_hints_of_a_generic_class_resolve(job):
-    assert typing.get_type_hints(job.result)["return"] is job.__type_params__[0]
+    assert typing.get_type_hints(job.result)["return"] is job.__parameters__[0]

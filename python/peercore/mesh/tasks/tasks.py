@@ -8,6 +8,8 @@ Only a job's owner may change it. To cancel or repeat another member's job, a ha
 store, and waits for its effect.
 """
 
+from __future__ import annotations
+
 import asyncio
 import inspect
 from collections import Counter, deque
@@ -15,7 +17,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mappin
 from contextlib import AsyncExitStack, nullcontext, suppress
 from datetime import timedelta, tzinfo
 from itertools import chain, count, islice
-from typing import Any, TypedDict, Unpack, overload
+from typing import Any, Generic, TypedDict, TypeVar, Unpack, overload
 
 from peercore.base.backoff import backoff_delay
 from peercore.base.eager_task import start_eagerly
@@ -79,7 +81,11 @@ class _MapOptions(JobOptions, total=False):
     key: str | None
 
 
-class Job[Result = Any]:
+# Not a type parameter, which `typing.get_type_hints` would not find for the string annotations of a method.
+Result = TypeVar("Result", covariant=True, default=Any)
+
+
+class Job(Generic[Result]):
     """The handle of a submitted task, which `Tasks.submit` returns. The job goes on even if you drop the handle."""
 
     def __init__(self, tasks: Tasks, submitter: Submitter, state: JobState) -> None:
