@@ -13,7 +13,7 @@ constexpr Seconds kMaxBusy{0.001};
 
 struct CapabilityNames {
   PyObject *registry, *copy_on_read, *find_by_capability, *entity_id, *endpoint, *peers, *send, *send_to_chosen;
-  PyObject *deliver_multicast, *deliver_anycast, *continue_multicast, *choose_for_anycast;
+  PyObject *deliver_multicast, *continue_anycast, *continue_multicast, *choose_for_anycast;
 } capability_names_{};
 
 template <class... Arguments>
@@ -132,7 +132,7 @@ Ref begin_anycast(const CapabilityRoute& route) {
                         ? begin_send(route, capability_names_.send_to_chosen, agent)
                         : Ref::share(Py_None);
   if (begun && begun.get() != Py_True) {
-    return call_by_name(route.router, capability_names_.deliver_anycast, route.message, route.capability, choice.get(),
+    return call_by_name(route.router, capability_names_.continue_anycast, route.message, route.capability, choice.get(),
                         begun.get());
   }
   end_counted_send(route.balancer, agent, static_cast<bool>(begun));
@@ -151,7 +151,7 @@ void init_capability_routes() {
                        .send = intern("_send"),
                        .send_to_chosen = intern("_send_to_chosen"),
                        .deliver_multicast = intern("_deliver_multicast"),
-                       .deliver_anycast = intern("_deliver_anycast"),
+                       .continue_anycast = intern("_continue_anycast"),
                        .continue_multicast = intern("_continue_multicast"),
                        .choose_for_anycast = intern("_choose_for_anycast")};
 }

@@ -102,9 +102,7 @@ std::vector<Balancer::AgentId> Balancer::remove_unused_agents() {
 }
 
 Balancer::FleetId Balancer::add_fleet(std::uint64_t seed) {
-  auto fleet = std::make_unique<Fleet>();
-  fleet->random.seed(static_cast<std::minstd_rand::result_type>(seed));
-  return store_in_free_place(fleets_, free_fleets_, std::move(fleet));
+  return store_in_free_place(fleets_, free_fleets_, std::make_unique<Fleet>(seed));
 }
 
 void Balancer::remove_fleet(FleetId id) {

@@ -7,7 +7,7 @@ the base class checks for a duplicate, calls `_deliver`, and builds the `Routing
 
 The base class also begins a multicast or an anycast, in ``capability_routes.cpp``. If it cannot choose a multicast's
 recipients, it calls `_deliver_multicast` with the agents that it has found. If a send fails, has to wait or needs the
-registry's address, it calls `_continue_multicast` or `_deliver_anycast`.
+registry's address, it calls `_continue_multicast` or `_continue_anycast`.
 
 The base class is in ``cpp/bindings/routing/message_router.cpp``. It implements the methods marked ``@native``, and
 provides `_configure`, `_sent_count` and `_sent_ages`. It also holds `_peer_service`, `_routing_table`, `_agents` (the
@@ -606,24 +606,25 @@ class MessageRouter(_core.MessageRouter):
             return None
         return self._fleets.choose(self, capability, self._anycast_rule.policy, clock.monotonic())
 
-    async def _deliver_anycast(
-        self,
-        message: Message,
-        capability: str | None,
-        choice: Send | bool | None = None,
-        begun: Begun | None = None,
-        notes: Iterable[str] = (),
-    ) -> Delivery:
-        """Send to one agent with the capability. `notes` join the errors.
-
-        The base class passes the first `choice`, and the send if it has `begun` that.
-        """
+    async def _deliver_anycast(self, message: Message, capability: str | None, notes: Iterable[str] = ()) -> Delivery:
+        """Send to one agent with the capability. `notes` join the errors."""
         if not capability:
             return [], [], [_NO_CANDIDATE, *notes]
         if self._peer_service is None and not self.peer_service:
             candidates = stack.agents_with(self.registry, capability)
             if candidates and candidates.keys().isdisjoint(self._agents):
                 return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
+        return await self._continue_anycast(message, capability, None, None, notes)
+
+    async def _continue_anycast(
+        self,
+        message: Message,
+        capability: str,
+        choice: Send | bool | None,
+        begun: Begun | None,
+        notes: Iterable[str] = (),
+    ) -> Delivery:
+        """Finish an anycast, for which the base class may have made a `choice`, and `begun` that send."""
         outcomes: dict[str, Outcome] = {}
         gave_up = await self._send_to_one(message, capability, self._anycast_rule, outcomes, choice, begun)
         if not outcomes:

@@ -153,6 +153,8 @@ class Balancer {
     Keys::iterator key{};
   };
   struct Fleet {
+    explicit Fleet(std::uint64_t seed) : random(static_cast<std::minstd_rand::result_type>(seed)) {}
+
     std::vector<Listed> listing;
     std::vector<Member> members;  ///< as listed, without duplicates
     Keys keys;
