@@ -73,7 +73,8 @@ bool CborScalars::time(PyObject* datetime) {
     text[size++] = 'Z';
   }
   head(Major::tag, wire::cbor::kTimeText);
-  ascii({text, size});
+  head(Major::text, size);
+  out_.put({text, size});
   return true;
 }
 }  // namespace peercore::bindings
