@@ -15,6 +15,7 @@ from peercore import _core
 from peercore.base import clock
 from peercore.routing.delivery import Send
 from peercore.routing.ejections import Ejections
+from peercore.routing.options import LEAST_BUSY
 
 RELIST_S = 0.2
 """A new agent is found within this time if a job could use it."""
@@ -83,7 +84,7 @@ class Fleets:
                     return choice
                 if send := self.confirm(router, capability, choice):
                     return send
-        agents = self.refresh(router, capability)
+        agents = self.refresh(router, capability, policy == LEAST_BUSY)
         choice = balancer.choose(capability, policy, now, tried, trusted)
         if isinstance(choice, bool):
             return choice
@@ -104,16 +105,21 @@ class Fleets:
                 self.balancer.end_send(agent_id, False)
         return None if agent is None else (agent_id, getattr(agent, "endpoint", None), number)
 
-    def refresh(self, router: Router, capability: str) -> list[Any]:
-        """Give the balancer the registry's agents with a capability, and return them."""
+    def refresh(self, router: Router, capability: str, is_ranked: bool = True) -> list[Any]:
+        """Give the balancer the registry's agents with a capability, and return them.
+
+        Only a choice that `is_ranked` prefers the service's peers, but a large fleet's listing serves later ones too.
+        """
         registry = router.registry
         agents = registry.find_by_capability(capability)
         if type(agents) is not list:
             agents = list(agents)
         if capability in self.ejections.streaks:
             self.ejections.forget_moved(capability, agents)
-        self.balancer.set_members(capability, agents, router._agents, router._known_peers(), self.capacity)
-        if len(agents) > _core.MAX_ROTATION and (look_up := _lookup_of(registry)):
+        is_large = len(agents) > _core.MAX_ROTATION
+        known = router._known_peers() if is_ranked or is_large else None
+        self.balancer.set_members(capability, agents, router._agents, known, self.capacity)
+        if is_large and (look_up := _lookup_of(registry)):
             self._large[capability] = _LargeFleet(look_up, clock.monotonic(), len(agents) // _LISTED_PER_JOB)
         elif self._large:
             self._large.pop(capability, None)
