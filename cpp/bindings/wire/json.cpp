@@ -30,18 +30,22 @@ PyObject* read_body(PyObject*, PyObject* body) {
   return view.ok() ? read_json_body(view.bytes()) : nullptr;
 }
 
+template <JsonEncoding kEncoding>
 PyObject* body(PyObject*, PyObject* value) {
   std::string text;
-  return append_json(text, value) ? PyBytes_FromStringAndSize(text.data(), static_cast<Py_ssize_t>(text.size()))
-                                  : nullptr;
+  return append_json(text, value, kEncoding)
+             ? PyBytes_FromStringAndSize(text.data(), static_cast<Py_ssize_t>(text.size()))
+             : nullptr;
 }
 
-std::array<PyMethodDef, 4> functions = {
+std::array<PyMethodDef, 5> functions = {
     {{"read_json", Guarded<read>::call, METH_O,
       "read_json(text): what json.loads makes of a str, or of bytes decoded from UTF-8."},
      {"read_json_body", Guarded<read_body>::call, METH_O,
       "read_json_body(body): what aiohttp's response.json() makes of bytes in UTF-8; None for an empty body."},
-     {"json_body", Guarded<body>::call, METH_O, "json_body(value): json.dumps(value).encode()."},
+     {"json_body", Guarded<body<JsonEncoding::ascii>>::call, METH_O, "json_body(value): json.dumps(value).encode()."},
+     {"utf8_json_body", Guarded<body<JsonEncoding::utf8>>::call, METH_O,
+      "utf8_json_body(value): json.dumps(value, ensure_ascii=False) in UTF-8, with surrogates escaped."},
      {nullptr, nullptr, 0, nullptr}}};
 
 }  // namespace

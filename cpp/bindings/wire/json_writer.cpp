@@ -7,14 +7,13 @@
 #include <cstdint>
 #include <cstring>
 #include <new>
+#include <span>
 #include <string_view>
 #include <utility>
 
 #include "base/dict_items.hpp"
-#include "peercore/base/json_string.hpp"
 #include "peercore/base/large_memory.hpp"
 #include "peercore/base/short_text.hpp"
-#include "peercore/wire/json/scan.hpp"
 #include "wire/json_plain.hpp"
 
 namespace peercore::bindings {
@@ -99,15 +98,6 @@ class Output {
   char* end_ = nullptr;
 };
 
-// A character that may need an escape.
-char* put_character(char* at, Py_UCS4 c) noexcept {
-  if (c >= 0x80 || !wire::json::is_printable(static_cast<char>(c))) {
-    return put_json_escape(at, c);
-  }
-  *at = static_cast<char>(c);
-  return at + 1;
-}
-
 // As repr() writes it: the shortest text that is read back as the same number, with an exponent where repr has one.
 char* put_real(char* at, char* end, double number) noexcept {
   constexpr double kMinFixed = 1e-4;
@@ -127,7 +117,8 @@ char* put_real(char* at, char* end, double number) noexcept {
 template <class Bytes>
 class Writer {
  public:
-  Writer(bool compact, Bytes& out, std::size_t start) : gap_(compact ? 1 : 2), out_(out, start) {}
+  Writer(bool compact, JsonEncoding encoding, Bytes& out, std::size_t start)
+      : gap_(compact ? 1 : 2), encoding_(encoding), out_(out, start) {}
 
   bool write(PyObject* value) {
     out_.ask(0);
@@ -292,43 +283,25 @@ class Writer {
     out_.put('"');
     switch (PyUnicode_KIND(text)) {
       case PyUnicode_1BYTE_KIND:
-        narrow(reinterpret_cast<const char*>(PyUnicode_1BYTE_DATA(text)), length);
+        characters(PyUnicode_1BYTE_DATA(text), length);
         break;
       case PyUnicode_2BYTE_KIND:
-        wide(PyUnicode_2BYTE_DATA(text), length);
+        characters(PyUnicode_2BYTE_DATA(text), length);
         break;
       default:
-        wide(PyUnicode_4BYTE_DATA(text), length);
+        characters(PyUnicode_4BYTE_DATA(text), length);
     }
     out_.put('"');
   }
 
-  // Whole runs of characters that stand for themselves at once.
-  void narrow(const char* text, std::size_t length) {
-    const char* const end = text + length;
-    while (true) {
-      const char* const stop = wire::json::printable_end(text, end);
-      out_.ask(static_cast<std::size_t>(end - text) + kMaxJsonEscapeBytes);  // for all others as well
-      char* const at = std::copy(text, stop, out_.at());
-      if (stop == end) {
-        out_.written(at);
-        return;
-      }
-      out_.written(put_character(at, static_cast<unsigned char>(*stop)));
-      text = stop + 1;
-    }
-  }
-
+  // In parts, because each needs room for the longest form of all its characters.
   template <class Character>
-  void wide(const Character* text, std::size_t length) {
-    constexpr std::size_t kBlock = 64;
-    for (std::size_t start = 0; start < length; start += kBlock) {
-      out_.ask(kBlock * kMaxJsonEscapeBytes);
-      char* at = out_.at();
-      for (std::size_t i = start; i < std::min(start + kBlock, length); ++i) {
-        at = put_character(at, text[i]);
-      }
-      out_.written(at);
+  void characters(const Character* text, std::size_t length) {
+    constexpr std::size_t kPart = 256;
+    for (std::size_t start = 0; start < length; start += kPart) {
+      const std::span part(text + start, std::min(kPart, length - start));
+      out_.ask(wire::json::escape_room(part.size()));
+      out_.written(wire::json::escape_text(part, encoding_, out_.at()));
     }
   }
 
@@ -340,24 +313,39 @@ class Writer {
   static constexpr std::size_t kKeys = 2 * kPlaces;
 
   std::ptrdiff_t gap_;  ///< bytes of a separator
+  JsonEncoding encoding_;
   Output<Bytes> out_;
   // The most recently written keys, by position. No Python code runs meanwhile, so the pointers stay valid.
   std::array<PyObject*, kKeys> names_{};
   std::array<Key, kKeys> keys_;  // where they stand; of those that have a name
 };
 
+// Calls json.dumps. It is looked up each time, so that a patched function is used.
+Ref dumps(PyObject* value, JsonEncoding encoding) {
+  const Ref module = Ref::steal(PyImport_ImportModule("json"));
+  const Ref function = Ref::steal(module ? PyObject_GetAttrString(module.get(), "dumps") : nullptr);
+  if (!function) {
+    return {};
+  }
+  if (encoding == JsonEncoding::ascii) {
+    return Ref::steal(PyObject_CallOneArg(function.get(), value));
+  }
+  const Ref keywords = Ref::steal(Py_BuildValue("{sO}", "ensure_ascii", Py_False));
+  return Ref::steal(keywords ? PyObject_VectorcallDict(function.get(), &value, 1, keywords.get()) : nullptr);
+}
+
 }  // namespace
 
-bool write_json(PyObject* value, bool compact, std::string& out) {
+bool write_json(PyObject* value, bool compact, std::string& out, JsonEncoding encoding) {
   const std::size_t start = out.size();
-  Writer writer(compact, out, start);
+  Writer writer(compact, encoding, out, start);
   const bool written = writer.write(value);
   out.resize(written ? writer.end() : start);
   return written;
 }
 
 std::optional<std::string_view> write_json_over(std::string& room, PyObject* value, bool compact) {
-  Writer writer(compact, room, 0);
+  Writer writer(compact, JsonEncoding::ascii, room, 0);
   return writer.write(value) ? std::optional(std::string_view(room.data(), writer.end())) : std::nullopt;
 }
 
@@ -366,7 +354,7 @@ Ref json_text(PyObject* value) {
   static std::size_t last = 0;  // how long the last one was, and the next mostly is; used under the GIL
   AsciiText text;
   text.resize(last + last / 8 + kMinGrowth);
-  Writer writer(false, text, 0);
+  Writer writer(false, JsonEncoding::ascii, text, 0);
   if (!writer.write(value)) {
     return {};
   }
@@ -375,21 +363,19 @@ Ref json_text(PyObject* value) {
   return text.take();
 }
 
-bool append_json(std::string& out, PyObject* value) {
-  if (write_json(value, false, out)) {
+bool append_json(std::string& out, PyObject* value, JsonEncoding encoding) {
+  if (write_json(value, false, out, encoding)) {
     return true;
   }
-  // Looked up each time, so that a patched function is used.
-  const Ref module = Ref::steal(PyImport_ImportModule("json"));
-  const Ref dumped = Ref::steal(module ? PyObject_CallMethod(module.get(), "dumps", "(O)", value) : nullptr);
-  Py_ssize_t size = 0;
-  const char* const text = dumped ? PyUnicode_AsUTF8AndSize(dumped.get(), &size) : nullptr;
-  if (text != nullptr) {
-    out.append(text, static_cast<std::size_t>(size));
-  } else {
+  const Ref text = dumps(value, encoding);
+  // The error handler writes a surrogate as JSON does.
+  const Ref bytes = Ref::steal(text ? PyUnicode_AsEncodedString(text.get(), "utf-8", "backslashreplace") : nullptr);
+  if (!bytes) {
     report_depth_as_value_error();
+    return false;
   }
-  return text != nullptr;
+  out.append(PyBytes_AS_STRING(bytes.get()), static_cast<std::size_t>(PyBytes_GET_SIZE(bytes.get())));
+  return true;
 }
 
 void report_depth_as_value_error() {

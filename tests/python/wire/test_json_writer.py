@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from json_texts import NUMBERS, TEXT, VALUES, random_value
 
-from peercore._core import json_body
+from peercore._core import json_body, utf8_json_body
 
 KEYS = TEXT | st.integers() | st.floats() | st.booleans() | st.none()
 ODD_KEYED = st.recursive(
@@ -68,12 +68,16 @@ def dumped(value: object) -> bytes:
     return json.dumps(value).encode()
 
 
+def dumped_in_utf8(value: object) -> bytes:
+    return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace")
+
+
 def outcome(write: Callable[[object], bytes], value: object) -> tuple[str, str]:
     """Return what `write` gives for `value`, or the class and text of its error."""
     try:
         return "bytes", repr(write(value))
     except (TypeError, ValueError, RecursionError) as error:
-        if (isinstance(error, RecursionError) and write is not json_body) or "nested too deep" in str(error):
+        if (isinstance(error, RecursionError) and write in (dumped, dumped_in_utf8)) or "nested too deep" in str(error):
             return "ValueError", "nested too deep"
         return type(error).__name__, str(error)
 
@@ -105,6 +109,7 @@ CONTAINERS = [
     *([], {}, (), [[[[]]]], [{}], {"": ""}, (1,), [(1,), ((),)], {"a": 1, "b": [1, (2, {"c": None})]}),
     *({1: 2, 1.5: 3, False: 4, None: 5}, {float("nan"): 1}, {2**70: 1}, {Text("key"): 1}, {Number(3): 1}),
     *(Record(a=1), Pair([1, 2]), {Level.HIGH: Mode.FAST}, collections.OrderedDict(b=1, a=2), Point(1, 2), (2**64,)),
+    *(collections.OrderedDict(é="東\ud800"), ["東\ud800", 2**64]),
     *(collections.defaultdict(list, a=[1]), deep(99), deep(100), deep(101), deep(300)),
 ]
 REFUSED = [
@@ -120,6 +125,7 @@ REFUSED = [
 )
 def test_every_kind_of_value(value: object) -> None:
     assert outcome(json_body, value) == outcome(dumped, value)
+    assert outcome(utf8_json_body, value) == outcome(dumped_in_utf8, value)
 
 
 @pytest.mark.integration
@@ -127,6 +133,7 @@ def test_every_kind_of_value(value: object) -> None:
 @given(VALUES | ODD_KEYED)
 def test_values_of_every_shape(value: object) -> None:
     assert json_body(value) == dumped(value)
+    assert utf8_json_body(value) == dumped_in_utf8(value)
 
 
 @settings(max_examples=80)
@@ -160,16 +167,19 @@ def test_bodies_as_agents_send_them() -> None:
     for _ in range(2_000):
         value = random_value(source)
         assert json_body(value) == dumped(value)
+        assert utf8_json_body(value) == dumped_in_utf8(value)
 
 
 def test_every_character_is_escaped_as_dumps_escapes_it() -> None:
     for start in range(0, 0x110000, 0x1000):
         text = "".join(map(chr, range(start, start + 0x1000)))
         assert json_body(text) == dumped(text)
+        assert utf8_json_body(text) == dumped_in_utf8(text)
     for code in range(0x180):
         for length in (0, 1, 14, 15, 16, 17, 33):
             text = "x" * length + chr(code) + "y" * length
             assert json_body(text) == dumped(text)
+            assert utf8_json_body(text) == dumped_in_utf8(text)
 
 
 def test_an_error_inside_leaves_the_value_as_it_is() -> None:
