@@ -310,7 +310,7 @@ def purge(
 
     If the queue has no message with an --id, the others are still deleted and the exit code is 1.
 
-    --older-than keeps delayed messages, unless you also pass --status scheduled.
+    --older-than keeps unsent messages, unless you also pass --status pending or --status scheduled.
     """
     file = located(where)
     wanted = Filter(status, recipient, moment_before(older_than))

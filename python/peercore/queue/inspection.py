@@ -156,7 +156,7 @@ class QueueInspection(QueueHandle):
             ``"failed"``.
         older_than
             Delete only the messages that were created before this time. A time without a time zone is taken as UTC.
-            Delayed messages that have not joined the queue are kept, unless `status` is ``"scheduled"``.
+            Messages that are still to be sent are kept, unless `status` is ``"pending"`` or ``"scheduled"``.
         message_ids
             Delete only the messages with these ids. An empty list deletes nothing.
         dry_run
@@ -171,7 +171,8 @@ class QueueInspection(QueueHandle):
             self._recall_early_claim(filter_["recipient_id"], filter_["message_ids"])
         counts = await self._read(lambda engine: engine.count(filter_))
         if older_than is not None and status is None:
-            counts.pop(SCHEDULED, None)  # a purge by age is for old history, and these are still to be sent
+            for unsent in (SCHEDULED, "pending"):  # a purge by age is for old history
+                counts.pop(unsent, None)
         if dry_run:
             return counts
         statuses = list(counts)

@@ -106,7 +106,7 @@ def test_age_is_what_sql_makes_of_the_text_so_that_purge_deletes_what_ls_lists(c
     )
     old = listed(capsys, file, "--older-than", "1d")
     assert old == ["number", "precise", "plain"]
-    assert call("purge", file, "--older-than", "1d", "--yes") == 0
+    assert call("purge", file, "--older-than", "1d", "--status", "pending", "--yes") == 0
     assert [row[0] for row in rows(file)] == ["words", "none", "blob"]
 
 

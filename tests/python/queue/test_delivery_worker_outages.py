@@ -265,7 +265,7 @@ async def test_the_messages_that_a_purge_spares_are_sent_in_order_without_a_poll
 
     async def send(message):
         if not sent:
-            await queue.purge(**{by: filters[by]})
+            await queue.purge(status="pending", **{by: filters[by]})
         sent.append(message.message_id)
         return True
 

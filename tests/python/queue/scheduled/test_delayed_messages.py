@@ -226,18 +226,20 @@ async def test_purge_selects_scheduled_messages(queue, wall_clock, monkeypatch):
     assert await statuses(queue) == {}
 
 
-async def test_a_purge_by_age_keeps_scheduled_messages(queue, wall_clock):
+async def test_a_purge_by_age_keeps_unsent_messages(queue, wall_clock):
+    await queue.mark_delivered(await put(queue, message_id="sent"))
     await put(queue, message_id="old")
     await put(queue, message_id="waiting", delay=DAY)
     await put(queue, message_id="due", delay=1)
     wall_clock.advance(HOUR)
     cutoff = moment(NOW + 60)
-    assert await queue.purge(older_than=cutoff, dry_run=True) == {"pending": 1}
-    assert await queue.purge(older_than=cutoff) == {"pending": 1}
+    assert await queue.purge(older_than=cutoff, dry_run=True) == {"delivered": 1}
+    assert await queue.purge(older_than=cutoff) == {"delivered": 1}
+    assert await queue.purge(older_than=cutoff, status="pending") == {"pending": 1}
     assert await queue.purge(older_than=cutoff, recipient_id="bob", message_ids=["waiting"]) == {}
     assert await statuses(queue) == {"waiting": "scheduled", "due": "scheduled"}
     assert await online(queue) == ["due"]
-    assert await queue.purge(older_than=cutoff) == {}  # its age counts from when it joined the queue
+    assert await queue.purge(older_than=cutoff, status="pending") == {}  # its age counts from when it joined the queue
     assert await queue.purge(older_than=cutoff, status="scheduled", dry_run=True) == {"scheduled": 1}
 
 
@@ -338,13 +340,14 @@ def command(queue_path, capsys):
     return command
 
 
-async def test_only_the_purge_command_skips_old_scheduled_messages(queue, command):
+async def test_only_the_purge_command_skips_old_unsent_messages(queue, command):
     old = RECORD | {"created_at": LONG_AGO}
     await queue.import_records([old, old | {"message_id": "b", "status": "scheduled", "next_retry_at": LATER}])
     for name in ("ls", "export"):
         assert len((await command(name, "--older-than", "1d", "--json")).out.splitlines()) == 2
     for words in (["--dry-run"], ["--yes"]):
-        assert "1 message (1 pending)" in (await command("purge", "--older-than", "1d", *words)).out
+        assert "0 messages" in (await command("purge", "--older-than", "1d", *words)).out
+    assert "1 message (1 pending)" in (await command("purge", "--older-than", "1d", "--status", "pending")).out
     assert await statuses(queue) == {"b": "scheduled"}
     await command("purge", "--older-than", "1d", "--status", "scheduled", "--yes")
     assert await statuses(queue) == {}
