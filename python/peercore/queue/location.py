@@ -7,17 +7,13 @@ the default path, so that an application moves to PostgreSQL without a code chan
 
 from __future__ import annotations
 
-import functools
 import os
 import re
 from typing import Any
 
-from peercore.base.logs import get_logger
 from peercore.base.paths import is_address
 from peercore.base.variables import unquoted
 from peercore.postgres.libpq import EXAMPLE, ServerUrl, parse_url
-
-logger = get_logger("services.persistent_offline_queue")
 
 DEFAULT_PATH = "data/offline_queue.db"
 URL_VARIABLE = "PEERCORE_QUEUE_URL"
@@ -37,7 +33,8 @@ def server_url(db_path: Any) -> ServerUrl | None:
     Raises
     ------
     ValueError
-        For any other address than a URL of PostgreSQL, and for one that `parse_url` refuses.
+        For any other address than a URL of PostgreSQL, for one that `parse_url` refuses, and for another spelling of
+        the default path while the environment replaces that.
     """
     text = os.fspath(db_path)
     configured = "" if isinstance(db_path, ExplicitPath) else unquoted(os.environ.get(URL_VARIABLE, ""))
@@ -50,9 +47,13 @@ def server_url(db_path: Any) -> ServerUrl | None:
                 f"a queue's path looks like the address of a server; write the URL {EXAMPLE}, without quotes, "
                 "or begin a file's path with ./"
             )
-        # Following the variable here would strand the messages of an application that already uses this file.
+        # Following the variable would strand the messages that this file has. Ignoring it would hide new messages from
+        # the workers that follow it.
         if configured and _is_default_file(path):
-            _warn_of_ignored_url(path)
+            raise ValueError(
+                f"{URL_VARIABLE} replaces only the exact path {DEFAULT_PATH!r}, and {path!r} is the same file; "
+                f"pass {DEFAULT_PATH!r} or the URL to use PostgreSQL, or unset the variable to use the file"
+            )
         return None
     return parse_url(text)
 
@@ -63,11 +64,3 @@ def _is_default_file(path: str) -> bool:
         return os.path.realpath(os.path.expanduser(os.path.expandvars(path))) == os.path.realpath(DEFAULT_PATH)
     except OSError, ValueError:  # the working directory is gone, or the path has a null byte
         return False
-
-
-@functools.cache  # once in a process, also if a queue is created for each request
-def _warn_of_ignored_url(path: str) -> None:
-    logger.warning(
-        "%s is ignored for %r, so this queue uses SQLite. The variable replaces only the exact path %r",
-        *(URL_VARIABLE, path, DEFAULT_PATH),
-    )

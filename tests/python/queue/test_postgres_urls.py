@@ -14,7 +14,6 @@ from benchmarks.servers import free_port
 from peercore.bench.child_environment import without_preload
 from peercore.cli import queue_file
 from peercore.postgres.libpq import Host, read_url
-from peercore.queue import location
 from peercore.queue.location import DEFAULT_PATH, URL_VARIABLE, server_url
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
@@ -124,29 +123,26 @@ def _url_in_environment(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv(URL_VARIABLE, "postgresql://app:secret@127.0.0.1/app")
-    location._warn_of_ignored_url.cache_clear()
 
 
 @pytest.mark.usefixtures("_url_in_environment")
 @pytest.mark.parametrize("folder", ["./data", "{cwd}/data", "data/../data", "link", "~/data", "$HOME/data"])
-def test_another_spelling_of_the_default_file_stays_a_file_and_is_reported_once(folder, tmp_path, caplog):
+def test_another_spelling_of_the_default_file_is_refused(folder, tmp_path):
     (tmp_path / "data").mkdir()
     (tmp_path / "link").symlink_to("data")
     path = f"{folder.format(cwd=tmp_path)}/offline_queue.db"
-    for _ in range(2):
-        assert PersistentOfflineQueue(path).db_path.resolve() == (tmp_path / DEFAULT_PATH).resolve()
-    (message,) = caplog.messages
-    assert URL_VARIABLE in message
-    assert path in message
-    assert "secret" not in message
+    with pytest.raises(ValueError, match=URL_VARIABLE) as refusal:
+        PersistentOfflineQueue(path)
+    assert path in str(refusal.value)
+    assert "secret" not in str(refusal.value)
+    assert not (tmp_path / DEFAULT_PATH).exists()
 
 
 @pytest.mark.usefixtures("_url_in_environment")
-def test_no_warning_for_the_default_path_for_other_files_or_without_the_variable(monkeypatch, caplog):
+def test_the_default_path_other_files_and_a_commands_file_are_accepted(monkeypatch):
     assert server_url(DEFAULT_PATH) is not None
     assert [server_url(path) for path in ("data/other.db", "other/offline_queue.db", ":memory:", "a\0b")] == [None] * 4
     for word in (DEFAULT_PATH, f"./{DEFAULT_PATH}"):
         assert queue_file.queue_at(queue_file.located(word)).db_path == Path(DEFAULT_PATH)
     monkeypatch.delenv(URL_VARIABLE)
     assert server_url(f"./{DEFAULT_PATH}") is None
-    assert caplog.messages == []
