@@ -117,8 +117,8 @@ class DeliveryWorker:
         Make dead letters of expired messages, also of offline recipients, so that they reach `on_dead` and can be
         replayed. The worker does so at each poll. While it runs, `queue` does the same before a cleanup, and when it
         needs room. A cleanup through another queue object or process can come first, and delete them. The option has no
-        effect on a queue with ``return_expired`` or ``compat``, which still delivers expired messages. With False,
-        expired messages stay pending until a cleanup deletes them.
+        effect on a queue with ``return_expired``, as ``compat`` sets it, which still delivers expired messages. With
+        False, expired messages stay pending until a cleanup deletes them.
     name
         The name of this worker in leases and logs.
 

@@ -8,9 +8,10 @@ other base class, `QueueInspection`, adds the methods that v1.2 does not have.
 from __future__ import annotations
 
 import asyncio
+import functools
 import random
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from typing import Any, cast
 
@@ -41,13 +42,26 @@ from peercore.queue.options import (
     DEFAULT_MAX_PER_RECIPIENT,
     EXPIRY_SLICE,
     RETRY_LIMIT,
+    V1_2_OPTIONS,
     QueueOptions,
+    compat_defaults,
     new_owner,
 )
 from peercore.queue.postponement import stored_error, was_rejected_by_pool
 
 _CANNOT_PROMOTE = "%s: delayed messages are due, but cannot be moved into the queue: %s"
 _MAX_PROMOTED_SINGLY = 100  # each takes a commit, for which the caller waits
+
+
+def _with_v1_2_retry_defaults[Method: Callable[..., Coroutine[Any, Any, Any]]](method: Method) -> Method:
+    """Do for `get_messages_for_retry` what `compat_defaults` does for the constructor."""
+
+    @functools.wraps(method)
+    async def call_with_defaults(self: PersistentOfflineQueue, **given: Any) -> Any:
+        defaults = {"limit": None, "include_offline": True} if self._options.v1_2 else {}
+        return await method(self, **defaults | given)
+
+    return cast(Method, call_with_defaults)
 
 
 @monitored
@@ -99,12 +113,13 @@ class PersistentOfflineQueue(QueueInspection):
     clock
         A function that returns the seconds since the epoch.
     compat
-        ``"v1.2"`` selects v1.2's behaviour for all of these options.
+        ``"v1.2"`` selects v1.2's behaviour for the options that you do not pass.
 
     Raises
     ------
     TypeError, ValueError
-        An option has the wrong type or is out of range, or the URL has another scheme.
+        An option has the wrong type or is out of range, or the URL has another scheme. Or ``PEERCORE_QUEUE_URL`` is
+        set, and `db_path` is another spelling of the default path.
     ModuleNotFoundError
         `db_path` is a URL, and the extra ``postgres`` is not installed.
 
@@ -126,6 +141,7 @@ class PersistentOfflineQueue(QueueInspection):
         asyncio.run(main())
     """
 
+    @compat_defaults(**V1_2_OPTIONS)
     def __init__(
         self,
         db_path: str = DEFAULT_PATH,
@@ -330,14 +346,15 @@ class PersistentOfflineQueue(QueueInspection):
         verdict = await self._write(lambda engine: engine.mark_failed(message_id, error, self._now_us(), jitter=jitter))
         return verdict == "retry"
 
+    @_with_v1_2_retry_defaults
     async def get_messages_for_retry(
         self, *, limit: int | None = RETRY_LIMIT, include_offline: bool = False
     ) -> list[QueuedMessage]:
         """Return the pending messages whose retry is due, by priority.
 
         A message that was never attempted has no retry time, so it is not included. A `DeliveryWorker` delivers such
-        messages too. If the queue has `lease_seconds`, the messages are leased to the caller. A queue with
-        ``compat="v1.2"`` ignores both arguments, and returns all due messages of all recipients.
+        messages too. If the queue has `lease_seconds`, the messages are leased to the caller. With
+        ``compat="v1.2"``, the default is all due messages of all recipients.
 
         The call also moves delayed messages that are due into the queue. Like other new messages, they are not
         included.
@@ -349,9 +366,6 @@ class PersistentOfflineQueue(QueueInspection):
         include_offline
             Include the messages for peers that are marked offline.
         """
-        if self._options.v1_2:
-            limit = None
-            include_offline = True
         if self._lease_owner:
             leasing = (self._lease_owner, self._lease_s)
             messages = await self._promote_and_take(

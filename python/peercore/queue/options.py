@@ -6,11 +6,12 @@ are not checked here, such as the size limits.
 
 from __future__ import annotations
 
+import functools
 import math
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, cast
 
 from peercore import _core
 from peercore.compat import V1_2, check_compat, side
@@ -22,8 +23,8 @@ RETRY_LIMIT = 1000  # the default `limit` of `get_messages_for_retry`
 REPLAY_LIFETIME_S = 72 * 3600  # a replayed message expires no sooner
 EXPIRY_SLICE = 500  # the expired messages that one transaction looks at to make dead letters
 
-# compat="v1.2" forces these values, even if the caller has passed others.
-_V1_2_OPTIONS: dict[str, Any] = {
+# The defaults with compat="v1.2".
+V1_2_OPTIONS: dict[str, Any] = {
     "text_timestamps": True,
     "return_expired": True,
     "keep_failed": True,
@@ -33,6 +34,22 @@ _V1_2_OPTIONS: dict[str, Any] = {
     "max_messages_per_recipient": None,
     "max_messages": None,
 }
+
+
+def compat_defaults[Init: Callable[..., None]](**defaults: Any) -> Callable[[Init], Init]:
+    """Return a decorator that gives a constructor these defaults if its `compat` selects v1.2's behaviour.
+
+    Only a wrapper can tell an omitted argument from one that was passed with the usual default's value, which must win.
+    """
+
+    def decorate(init: Init) -> Init:
+        @functools.wraps(init)
+        def init_with_defaults(*args: Any, **given: Any) -> None:
+            init(*args, **(defaults | given if check_compat(given.get("compat")) else given))
+
+        return cast(Init, init_with_defaults)
+
+    return decorate
 
 
 @dataclass
@@ -65,11 +82,8 @@ class QueueOptions:
     expiry_watch: _core.ExpiryWatch = field(default_factory=_core.ExpiryWatch, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        """Apply `compat`, and check what the engine does not."""
+        """Resolve `compat`, and check what the engine does not."""
         self.compat = side(check_compat(self.compat))
-        if self.v1_2:
-            for name, value in _V1_2_OPTIONS.items():
-                setattr(self, name, value)
         self._check_types()
         if self.lease_seconds is not None and not 0 < self.lease_seconds < math.inf:
             raise ValueError(f"lease_seconds must be positive, got {self.lease_seconds!r}")

@@ -28,7 +28,6 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int
 from peercore.base.waiting import end_task
-from peercore.compat import check_compat
 from peercore.outbox.errors import RetryLater
 from peercore.outbox.memory import Lane, MemoryStore
 from peercore.outbox.outbox import Outbox
@@ -36,6 +35,7 @@ from peercore.outbox.sender import Sender, Undeliverable, call_hook
 from peercore.outbox.settings import Settings
 from peercore.outbox.store import SendResult, to_epoch
 from peercore.queue.backoff import MIN_DELAY_S, ExponentialBackoff
+from peercore.queue.options import compat_defaults
 from peercore.queue.postponement import requested_delay
 from peercore.queue.retry_messages import DeadLetter, MessageEntry, QueuedMessage, WaitingView
 
@@ -97,7 +97,7 @@ class MessageQueue:
         A function that returns the seconds since the epoch. It replaces both the monotonic clock and the wall clock.
     compat
         ``"v1.2"`` selects v1.2's behaviour. The queue then has no size limit and uses v1.2's backoff. It sends one
-        message at a time, in v1.2's order, and calls sync functions on the event loop.
+        message at a time, in v1.2's order, and calls sync functions on the event loop. Arguments that you pass win.
 
     Raises
     ------
@@ -105,6 +105,7 @@ class MessageQueue:
         An argument has the wrong type, or is out of range.
     """
 
+    @compat_defaults(max_queue_size=None, concurrency=1, per_target_order=False, send_in_thread=False)
     def __init__(
         self,
         max_retries: int = 3,
@@ -122,7 +123,6 @@ class MessageQueue:
         clock: Callable[[], float] | None = None,
         compat: str | None = None,
     ) -> None:
-        v1_2 = check_compat(compat)
         if max_queue_size is not None:
             _check_count("max_queue_size", max_queue_size, 1)
         _check_count("concurrency", concurrency, 1)
@@ -131,18 +131,16 @@ class MessageQueue:
             raise ValueError("persistent and sender_id must be given together: stored messages need a sender")
         self.max_retries = max_retries
         self.backoff = backoff or ExponentialBackoff(compat=compat)
-        self.max_queue_size = None if v1_2 else max_queue_size
+        self.max_queue_size = max_queue_size
         self.on_full = check_choice("on_full", on_full, ("error", "drop_oldest"))
-        self.concurrency = 1 if v1_2 else concurrency
-        self.send_in_thread = send_in_thread and not v1_2
+        self.concurrency = concurrency
+        self.send_in_thread = send_in_thread
         self.on_discard = on_discard
         self.persistent = persistent
         self.sender_id = sender_id
         self._wall = clock or time.time
         on_result = partial(MessageQueue._on_result, weakref.proxy(self))  # a cycle would keep a dropped queue alive
-        self._store = MemoryStore(
-            in_order=per_target_order and not v1_2, clock=clock or time.monotonic, on_result=on_result
-        )
+        self._store = MemoryStore(in_order=per_target_order, clock=clock or time.monotonic, on_result=on_result)
         # The store's lock guards the next three attributes.
         self._stats = {"queued": 0, "sent": 0, "failed": 0, "discarded": 0}
         self._counters = {"refused_full": 0, "dropped_oldest": 0, "handed_over": 0}

@@ -150,6 +150,11 @@ async def test_the_view_changes_the_queue_as_a_deque_would():
         queue._queue.remove(message(1))
 
 
+def test_arguments_win_over_compat():
+    queue = MessageQueue(compat="v1.2", max_queue_size=3, concurrency=16)
+    assert (queue.max_queue_size, queue.concurrency, queue.send_in_thread) == (3, 16, False)
+
+
 async def test_compat_v1_2_is_unbounded_sequential_and_in_v1_2_order():
     queue = MessageQueue(max_retries=2, compat="v1.2")
     assert (queue.max_queue_size, queue.backoff.cap_before_jitter) == (None, True)

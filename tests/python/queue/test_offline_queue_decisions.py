@@ -5,6 +5,7 @@ import inspect
 import json
 import logging
 import sqlite3
+from datetime import datetime
 
 import pytest
 from queue_files import (
@@ -32,6 +33,7 @@ from queue_files import (
 )
 from waiting import until
 
+from peercore.errors import QueueFull
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
 V1_2_PARAMETERS = ["db_path"]
@@ -491,3 +493,17 @@ async def test_decision_options_compat_picks_every_side_of_v1_2(open_queue, queu
     update_row(queue_path, corrupt, payload="{}")
     await queue.close()
     assert await listed(queue) == [corrupt]
+
+
+async def test_arguments_win_over_compat_even_with_the_values_of_the_defaults(open_queue, wall_clock):
+    queue = open_queue(compat="v1.2", max_messages=2, text_timestamps=False)
+    ids = [await put(queue), await put(queue)]
+    with pytest.raises(QueueFull):
+        await put(queue)
+    for message_id in ids:
+        await queue.mark_failed(message_id, "busy")
+    wall_clock.advance(1)
+    await queue.mark_peer_offline("bob")
+    assert [type(each.created_at) for each in await queue.get_messages_for_retry()] == [datetime] * 2
+    assert len(await queue.get_messages_for_retry(limit=1)) == 1
+    assert await queue.get_messages_for_retry(include_offline=False) == []
