@@ -32,6 +32,7 @@ PACKAGES = (
     "aiohttp",
     "aiosonic",
     "wreq",
+    "pyreqwest",
     "orjson",
     "cbor2",
     "msgspec",

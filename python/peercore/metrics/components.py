@@ -8,7 +8,7 @@ value from the component's function in `reading`, and add a `Metric` here.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from peercore.metrics import reading
@@ -45,13 +45,18 @@ class Metric(NamedTuple):
         return "histogram" if self.name.endswith("_duration_seconds") else "gauge"
 
 
+def sources_of(metrics: Iterable[Metric]) -> set[str]:
+    """Return the keys of the figures that these metrics read."""
+    return {name for each in metrics for name in ([each.source] if isinstance(each.source, str) else each.source)}
+
+
 class Component(NamedTuple):
     """The definition of one kind of component.
 
     - `title` is its display name, and `label` is the Prometheus label that holds a component's name.
     - `classes` has the names of the classes of this kind.
     - `read` returns the figures. `probe` returns more expensive ones that only the health check needs.
-    - `by_peer` means that there are figures for each peer, which adds the ``peer`` label.
+    - `by_peer` means that there are figures for each peer, which adds the ``peer`` label. `PeerLimit` bounds them.
     - `part` names an attribute to read instead of the object itself. The attribute's value may be None.
     - `inner` lists the kinds of nested components that are monitored too. Each is in the attribute of that name.
     """

@@ -22,6 +22,7 @@ NEARLY_FULL = 0.8
 """Fraction of a limit at which a component counts as degraded."""
 
 _SPAN_S = 60.0
+_MAX_SENTENCES = 100
 
 
 class Growth:
@@ -84,7 +85,10 @@ def reasons(kind: str, figures: Mapping[str, Any], growth: Growth) -> Iterator[t
     growth.note(figures)
     for rule in RULES:
         if rule.component == kind:
-            for sentence in rule.judge(figures, growth):
+            sentences = list(rule.judge(figures, growth))
+            if (more := len(sentences) - _MAX_SENTENCES) > 0:  # a pool's rules yield one for each peer
+                sentences[_MAX_SENTENCES:] = [f"{rule.text} ({more} more peers)"]
+            for sentence in sentences:
                 yield rule.status, sentence
 
 

@@ -7,13 +7,17 @@ by weak reference, and an error in reading it marks only that component as down.
 from __future__ import annotations
 
 import asyncio
+import threading
 import weakref
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
 from peercore.metrics.components import COMPONENTS, Component, kinds_of
 from peercore.metrics.health import UNHEALTHY, Growth, reasons, worst
+from peercore.metrics.peer_limit import PeerLimit
+from peercore.metrics.reading import Figures
 lazy from peercore.metrics.asgi import MonitorApplication
 
 if TYPE_CHECKING:
@@ -41,7 +45,13 @@ class Watched:
         self.growth = Growth()
         self._owner = weakref.ref(thing)
         self._failed = False
+        self._peer_limit = PeerLimit(self.component) if self.component.by_peer else None
+        self._peer_limit_lock = threading.Lock()  # keeps the readings in order
+        reset_after_fork(self, Watched._renew_lock)
         self.is_up = False  # as of the last reading; a pool without peers has no figures, and is up all the same
+
+    def _renew_lock(self) -> None:
+        self._peer_limit_lock = threading.Lock()
 
     @property
     def title(self) -> str:
@@ -82,6 +92,21 @@ class Watched:
         self._failed = False
         self.is_up = True
         return figures
+
+    def bounded_figures(self, thing: Any) -> Figures:
+        """Return `figures`, with a pool's peers limited."""
+        if self._peer_limit is None:
+            return self.figures(thing)
+        with self._peer_limit_lock:
+            return self._peer_limit.apply(self.figures(thing))
+
+    def bounded_health(self, thing: Any) -> dict[str, Any]:
+        """Return `health`, with a pool's peers limited in its figures. All peers count for the status."""
+        if self._peer_limit is None:
+            return self.health(thing)
+        with self._peer_limit_lock:
+            report = self.health(thing)
+            return report | {"figures": self._peer_limit.apply(report["figures"])} if self.is_up else report
 
     def health(self, thing: Any) -> dict[str, Any]:
         """Return the component's part of `Monitor.health`."""
@@ -153,11 +178,12 @@ class Monitor:
             for each problem.
 
             ``components`` maps each name to a dict with that component's own ``status`` and ``reasons``. In that dict,
-            ``component`` is the kind of the component, and ``figures`` holds all its counters and gauges.
+            ``component`` is the kind of the component, and ``figures`` holds all its counters and gauges. A pool
+            has them for 100 peers, and their sums for the others.
         """
         components: dict[str, Any] = {}
         for watched, thing in self._alive():
-            components[watched.title] = watched.health(thing)
+            components[watched.title] = watched.bounded_health(thing)
         return {
             "status": worst(each["status"] for each in components.values()),
             "reasons": [
@@ -230,7 +256,7 @@ class Monitor:
 
 def _figures_or_none(watched: Watched, thing: Any) -> dict[str, Any] | None:
     try:
-        return watched.figures(thing)
+        return watched.bounded_figures(thing)
     except Exception:  # `Watched.figures` has logged it
         return None
 

@@ -20,8 +20,10 @@ from peercore.transports.brokers.transport import BROKER_COUNTERS
 
 Figures = dict[str, Any]
 
+MAX_PEERS = 100
+"""How many peers of a node or a pool have their own metrics."""
+
 _file_counts: weakref.WeakKeyDictionary[Any, FileCounts] = weakref.WeakKeyDictionary()
-_MAX_LINKS = 100
 _BREAKER_STATES = ("closed", "open", "half_open")
 _CONNECTION_COUNTERS = ("in_use", "idle", "waiting", "opened", "reused", "waited")
 """Counters of a pool's connections that have metrics of their own; others are its events."""
@@ -155,7 +157,7 @@ def node(node: Any) -> Figures:
     """Read a Node. `round_trip_seconds` has quantiles over its links, and `links` the slowest of `Node.links`."""
     stats = dict.fromkeys(BROKER_COUNTERS, 0) | node.get_stats()  # a node that uses no broker lacks those counters
     round_trips = {"0.5": stats["round_trip_us"] / 1e6, "1": stats["longest_round_trip_us"] / 1e6}
-    links = dict(heapq.nlargest(_MAX_LINKS, node.links.items(), key=lambda link: link[1] or 0.0))
+    links = dict(heapq.nlargest(MAX_PEERS, node.links.items(), key=lambda link: link[1] or 0.0))
     figures = {**stats, "round_trip_seconds": round_trips, "links": links, "max_handlers": node._handlers.max_running}
     return figures | _bandwidth_by_peer(node)
 
@@ -163,7 +165,7 @@ def node(node: Any) -> Figures:
 def _bandwidth_by_peer(node: Any) -> Figures:
     """`Node.bandwidth` by peer, for the hundred links that have sent most."""
     lines = {peer_id: vars(node.bandwidth(peer_id)) for peer_id in node.links}
-    busiest = heapq.nlargest(_MAX_LINKS, lines, key=lambda peer_id: lines[peer_id]["bytes_sent"])
+    busiest = heapq.nlargest(MAX_PEERS, lines, key=lambda peer_id: lines[peer_id]["bytes_sent"])
     figures = {
         f"peer_{name}": {peer_id: lines[peer_id][name] for peer_id in busiest if lines[peer_id][name] is not None}
         for name in ("rate", "rtt", "bytes_sent", "bytes_received", "compression_ratio")

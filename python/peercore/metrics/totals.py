@@ -6,11 +6,12 @@ forked worker starts with a copy of its parent's counters, which are subtracted 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
-from peercore.metrics.components import COMPONENTS, Metric
+from peercore.metrics.components import COMPONENTS, sources_of
 from peercore.metrics.health import DEGRADED, HEALTHY, worst
+from peercore.metrics.peer_limit import PeerLimit
 
 Report = dict[str, Any]
 """What `Monitor.health` says of a component, with its `name`, its `title`, `up`, and what a fork has `inherited`."""
@@ -23,6 +24,7 @@ class Totals:
     def __init__(self) -> None:
         self._reports: dict[int, dict[int, Report]] = {}
         self._ended: dict[tuple[str, str], Report] = {}
+        self._peer_limits: dict[tuple[str, str], PeerLimit] = {}
 
     def update(self, worker: int, reports: Mapping[int, Report]) -> None:
         """Replace the reports of the process `worker`, keyed by component number. Missing components have ended."""
@@ -49,7 +51,15 @@ class Totals:
         for worker, reports in self._reports.items():
             for report in reports.values():
                 _add_report(sums, report | {"reasons": [f"{each} (process {worker})" for each in report["reasons"]]})
-        return list(sums.values())
+        return [self._with_peer_limit(report) for report in sums.values()]
+
+    def _with_peer_limit(self, report: Report) -> Report:
+        """Bound a pool's sums. The workers report all peers, because each would give other ones their own figures."""
+        key = report["component"], report["name"]
+        if not (component := COMPONENTS[key[0]]).by_peer:
+            return report
+        limit = self._peer_limits.setdefault(key, PeerLimit(component))
+        return report | {"figures": limit.apply(report["figures"])}
 
     def health(self, silent: Collection[int]) -> dict[str, Any]:
         """Return what `Monitor.health` does. `silent` has the unresponsive workers, whose last reports are used."""
@@ -75,14 +85,9 @@ def _add_report(sums: dict[tuple[str, str], Report], report: Report) -> None:
     sums[key] = report
 
 
-def _sources(metrics: Iterable[Metric]) -> set[str]:
-    """Return the keys of the figures that these metrics read."""
-    return {name for each in metrics for name in ([each.source] if isinstance(each.source, str) else each.source)}
-
-
 def _counters(kind: str, figures: Figures) -> Figures:
     """Return those of the figures that only grow."""
-    names = _sources(each for each in COMPONENTS[kind].metrics if each.kind != "gauge")
+    names = sources_of(each for each in COMPONENTS[kind].metrics if each.kind != "gauge")
 
     def kept(figures: Figures) -> Figures:
         return {name: figure for name, figure in figures.items() if name in names}
@@ -92,7 +97,7 @@ def _counters(kind: str, figures: Figures) -> Figures:
 
 def _combined(kind: str, left: Figures, right: Figures, operation: Callable[[Any, Any], Any]) -> Figures:
     """Apply `operation` to the figures that add up over workers. Of the others, such as limits, the larger stays."""
-    summed = _sources(each for each in COMPONENTS[kind].metrics if each.summed)
+    summed = sources_of(each for each in COMPONENTS[kind].metrics if each.summed)
     if str(left.get("store")).startswith("shm:"):  # every worker sees the same table
         summed -= {"buckets", "memory_bytes"}
 
