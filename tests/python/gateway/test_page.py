@@ -12,6 +12,7 @@ from mcp.server import MCPServer
 from waiting import until
 
 import peercore
+from peercore.agents.rpc import RpcError
 from peercore.members import Members
 from peercore.mesh.errors import TaskFailed
 from peercore.mesh.gateway import server as http_server
@@ -61,6 +62,10 @@ async def run_all(mesh, *tasks):
 async def jobs_once_counted(mesh, total, failed):
     await until(lambda: mesh._overview.read()["job_totals"] == {"total": total, "failed": failed, "is_complete": True})
     return mesh._overview.read()["jobs"]
+
+
+async def set_filter(tab, text):
+    await tab.run(f"$('#filter').value = {text!r}; $('#filter').dispatchEvent(new Event('input'))")
 
 
 async def test_a_failure_stays_first_after_other_jobs_a_restart_and_its_archiving(meshes):
@@ -263,10 +268,10 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
 
             server.register_agent("plain", large_number)
             await tab.shows("#agents", "plain")
-            await tab.run("$('[data-target$=plain] button').click(); $('#method').value = 'get'; $('#send').click()")
+            await tab.run("$('[data-key$=plain] button').click(); $('#method').value = 'get'; $('#send').click()")
             await tab.shows("#result", "9007199254740995")
 
-            await tab.run("$('#filter').value = 'ECHO'; $('#filter').dispatchEvent(new Event('input'))")
+            await set_filter(tab, "ECHO")
             assert await tab.run("$$('#members b').map((each) => each.textContent)") == ["laptop"]
             await laptop.stop()
             await tab.shows("#statuses", "1 left")
@@ -294,6 +299,62 @@ async def test_a_browser_shows_another_members_stuck_work_until_it_ends(meshes, 
         await tab.shows("#members", "workerleft")
         assert await tab.run("$$('#members .degraded').length") == 0
     assert not tab.seen("Runtime.exceptionThrown")
+
+
+@pytest.mark.outside
+async def test_a_browser_lists_offline_members_first_and_says_that_a_list_goes_on(meshes, tmp_path):
+    server = await meshes.found()
+    *_, last = [await meshes.join(server, f"worker-{number}") for number in range(6)]
+    async with browser_tab(tmp_path / "profile") as tab, serving(server) as http:
+        await tab.command("Page.navigate", url=f"{http.url}/#{TOKEN}")
+        await tab.shows("#members-count", "7 listed, scroll for more")
+        await last.stop()
+        await tab.shows("#members > :first-child", "worker-5left")
+
+
+@pytest.mark.outside
+async def test_a_browser_keeps_the_focus_in_a_changing_list_and_moves_it_to_the_chosen_form(meshes, tmp_path):
+    server, tools = await meshes.found(), MCPServer("tools")
+    tools.tool(name="search")(lambda: "found")
+    server.register_agent("tools", tools)
+    laptop = await meshes.join(server, "laptop")
+    async with browser_tab(tmp_path / "profile") as tab, serving(server) as http:
+        await tab.command("Page.navigate", url=f"{http.url}/#{TOKEN}")
+        await tab.shows(".chip", "search")
+        await tab.run("$('.chip').focus()")
+        laptop.register_agent("plain", lambda method, params: None)
+        await tab.shows("#agents > :first-child", "laptop:plain")
+        assert await tab.run("document.activeElement.value") == "search"
+
+        for button, field in {".chip": "arguments", "[data-key$=tools] .plain": "tool", ".plain": "method"}.items():
+            await tab.run(f"$({button!r}).focus(); $({button!r}).click()")
+            await tab.shows("#call:not([hidden])", "Call")
+            assert await tab.run("document.activeElement.id") == field
+
+        await tab.run("$('.plain').focus()")
+        await laptop.stop()
+        await tab.shows("#agents > :first-child", "server:tools")
+        assert await tab.run("document.activeElement.id") == "agents"
+    assert not tab.seen("Runtime.exceptionThrown")
+
+
+@pytest.mark.outside
+async def test_a_browser_tells_an_error_without_text_from_an_empty_result(meshes, tmp_path):
+    async def terse(method, params):
+        if method == "raise":
+            raise RpcError(7, "")
+        return {"content": [{"type": "text", "text": ""}], "isError": method == "fail"}
+
+    server = await meshes.found()
+    server.register_agent("terse", terse)
+    async with browser_tab(tmp_path / "profile") as tab, serving(server) as http:
+        await tab.command("Page.navigate", url=f"{http.url}/#{TOKEN}")
+        await tab.shows("#agents", "terse")
+        await tab.run("$('.plain').click()")
+        for method, text in {"raise": "Error 7", "fail": "failed without an error message", "get": "is empty"}.items():
+            await tab.run(f"$('#method').value = {method!r}; $('#send').click()")
+            await tab.shows("#result", text)
+            assert await tab.run("$('#took').textContent.startsWith('Failed')") == (method != "get")
 
 
 def is_in_view(selector):

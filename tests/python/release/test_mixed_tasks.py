@@ -103,3 +103,13 @@ async def test_the_dashboards_of_both_releases_list_each_others_jobs(team):
     for member in (old, new):
         await member.until("sorted(job['member'] for job in mesh._overview.read()['jobs'])", ["new", "old"])
     assert await new.ask("mesh._overview.read()['job_totals']") == {"total": 2, "failed": 0, "is_complete": True}
+
+
+async def test_the_last_releases_dashboard_asks_a_member_that_only_shares_a_store(team, queue_url):
+    old = await team.start(LAST, "old", create=True)
+    await team.join(NEW, "idle", old, tasks_url=queue_url)
+    author = await team.join(NEW, "author", old, tasks_url=queue_url)
+    await author.ask("mesh.tasks.submit(Double(4), id='a', where='nobody')")
+    await author.stop()
+    await old.until("mesh.members['author'].status", "left")
+    await old.until("mesh._overview.read()['job_totals']", {"total": 1, "failed": 0, "is_complete": True})

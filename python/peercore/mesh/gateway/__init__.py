@@ -14,7 +14,7 @@ One MCP tool call passes through these files:
 5. The result returns through the channel into a *reply*, an HTTP response that can stream (responses.py).
 
 a2a_http.py serves A2A agents, and topics_http.py serves topics. page.py serves the dashboard, with data from
-overview.py and stuck_work.py.
+overview.py, sources.py and stuck_work.py.
 
 The files also use these terms:
 

@@ -3,33 +3,43 @@
 The member that runs the gateway seldom has jobs of its own, so it asks other members for their rows. Every member
 runs an `Overview` to respond. `Page` calls `read`, which returns the cached rows and refreshes them in the
 background. A slow member therefore delays no reader, and nothing is sent while nobody is reading.
+
+An empty table must not pass for an empty mesh, so `read` also returns each table's *gaps*: the names of the live
+members whose rows may be missing, by reason. static/cards.js has a text for each reason.
+
+Reason         The member
+-------------  ----------
+loading        is being asked for the first time
+no_response    has not responded in time, or not with a valid report
+not_asked      is beyond the number of members that are asked (sources.py)
+truncated      has sent as many rows as a report can hold
+store_unread   has no current summary of its job store
+store_failing  has failed to read its job store
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from contextlib import suppress
 from itertools import chain
 from typing import Any, NamedTuple
 
 from peercore.base import clock
 from peercore.members import Entry, Members
+from peercore.mesh.gateway.sources import choose_members, find_missing
 from peercore.mesh.member_list import Member, MemberList
-from peercore.mesh.spaces.partners import count_held
 from peercore.mesh.spaces.space import Spaces
 from peercore.mesh.tasks.tasks import Tasks
-from peercore.mesh.tasks.wire import SUBMITTER_SECTION
 from peercore.node.errors import NodeError
 from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import fields
 
 _REQUEST_TYPE = "peercore.mesh.1.overview"
-_MAX_MEMBERS_ASKED = 16
 _MAX_ROWS = 50
 _MAX_CHARACTERS = 255
 _TIMEOUT_S = 3.0
+_MAX_IDLE_S = 10.0  # after this time without a reader, the cached reports are out of date
 _MAX_TIME = 1e11  # a larger Unix time is treated as invalid
 _TIME = (float, type(None))
 _FLAG = (bool, type(None))
@@ -56,10 +66,11 @@ class _Store(NamedTuple):
 
 
 class _Report(NamedTuple):
-    """One member's response. `store` is None if the member runs 0.12.0, or has not read its store."""
+    """One member's response. `store` is None if the member has no current summary of its store."""
 
     tables: dict[str, list[_Row]]
     store: _Store | None
+    is_store_failing: bool
 
 
 class Overview(Protocol):
@@ -70,7 +81,8 @@ class Overview(Protocol):
         self._members = members
         self._tasks = tasks
         self._spaces = spaces
-        self._reports: dict[str, _Report] = {}  # by peer id
+        self._reports: dict[str, _Report | None] = {}  # by peer id; None if the last request has failed
+        self._read_at = -math.inf
         self._refresh_task: asyncio.Task[None] | None = None
         self._offline_since: dict[str, float | None] = {}  # by peer id; None while the member is alive
         self.claim(_REQUEST_TYPE, lambda message: self._rows_for(message.sender))
@@ -89,19 +101,45 @@ class Overview(Protocol):
             self._offline_since[member.peer_id] = clock.wall()
 
     def read(self) -> dict[str, Any]:
-        """Return this member's rows and the live others' latest, with the totals of jobs, and ask for newer ones."""
-        if self.running and (self._refresh_task is None or self._refresh_task.done()):
-            self._refresh_task = self.spawn(self._refresh())
-        own_id = self.node.peer_id
+        """Return this member's rows and the live others' latest, with totals and gaps, and ask for newer ones."""
         living = self._living()
+        asked = choose_members(living)
+        self._keep_fresh(asked)
+        own_id = self.node.peer_id
         reports = {own_id: _parse_report(self._rows_for(own_id), self._members.own.name)}
-        reports |= {each.peer_id: self._reports[each.peer_id] for each in living if each.peer_id in self._reports}
+        reports |= {peer_id: report for peer_id in asked if (report := self._reports.get(peer_id))}
 
         tables = {table: [row for each in reports.values() for row in each.tables[table]] for table in _COLUMNS}
+        gaps = {table: self._gaps(table, living, asked, reports) for table in _COLUMNS}
         jobs, totals = _merge_jobs(reports)
-        with_jobs = [own_id, *(each.peer_id for each in living if SUBMITTER_SECTION in each.sections)]
-        is_complete = all(each in reports and reports[each].store for each in with_jobs)
-        return {**tables, "jobs": jobs, "job_totals": {**totals, "is_complete": is_complete}}
+        return {**tables, "jobs": jobs, "job_totals": {**totals, "is_complete": not gaps["jobs"]}, "gaps": gaps}
+
+    def _keep_fresh(self, asked: list[str]) -> None:
+        """Drop the reports that are out of date, and request new ones unless that is in progress."""
+        now = clock.uptime()
+        is_recent = now < self._read_at + _MAX_IDLE_S
+        self._read_at = now
+        self._reports = {each: self._reports[each] for each in asked if is_recent and each in self._reports}
+        if self.running and (self._refresh_task is None or self._refresh_task.done()):
+            self._refresh_task = self.spawn(self._refresh({each: self._members[each].name for each in asked}))
+
+    def _gaps(
+        self, table: str, living: list[Entry], asked: list[str], reports: dict[str, _Report]
+    ) -> dict[str, list[str]]:
+        """Return the names of the members whose rows a table may lack, by reason."""
+        reasons = {peer_id: reason for peer_id, each in reports.items() if (reason := _gap_in(each, table))}
+        reported = [each for each in (Members.of(self.node).own, *living) if each.peer_id in reports]
+        for peer_id in find_missing(table, reported, [each for each in living if each.peer_id not in reports]):
+            if peer_id not in asked:
+                reasons[peer_id] = "not_asked"
+            else:
+                reasons[peer_id] = "no_response" if peer_id in self._reports else "loading"
+
+        names: dict[str, set[str]] = {}
+        for peer_id, reason in reasons.items():
+            member = self._members.own if peer_id == self.node.peer_id else self._members[peer_id]
+            names.setdefault(reason, set()).add(member.name)
+        return {reason: sorted(each) for reason, each in names.items()}
 
     def _living(self) -> list[Entry]:
         return [each for each in Members.of(self.node).all() if each.is_living and each.peer_id in self._members]
@@ -112,26 +150,28 @@ class Overview(Protocol):
             self._tasks.overview(_MAX_ROWS),
             self._spaces.overview(peer_id)[:_MAX_ROWS],
             self._tasks._schedule_overview()[:_MAX_ROWS],
-            self._tasks._store_overview(_MAX_ROWS),
+            *self._tasks._store_overview(_MAX_ROWS),
         ]
 
-    async def _refresh(self) -> None:
-        """Fetch the reports of the other members that have something to show."""
-        ranks = {each.peer_id: _rank(each) for each in self._living()}
-        ranked = sorted((each for each in ranks if any(ranks[each])), key=ranks.__getitem__, reverse=True)
-        asked = ranked[:_MAX_MEMBERS_ASKED]
-        reports = await asyncio.gather(*(self._ask(each, self._members[each].name) for each in asked))
-        self._reports = {peer_id: report for peer_id, report in zip(asked, reports, strict=True) if report}
+    async def _refresh(self, names: dict[str, str]) -> None:
+        """Fetch the reports of the members in `names`, which is by peer id."""
+        await asyncio.gather(*(self._ask(peer_id, name) for peer_id, name in names.items()))
 
-    async def _ask(self, peer_id: str, name: str) -> _Report | None:
-        with suppress(NodeError, OSError, ValueError):
-            return _parse_report(await self.node.request(peer_id, _REQUEST_TYPE, None, timeout=_TIMEOUT_S), name)
-        return None
+    async def _ask(self, peer_id: str, name: str) -> None:
+        try:
+            report = _parse_report(await self.node.request(peer_id, _REQUEST_TYPE, None, timeout=_TIMEOUT_S), name)
+        except NodeError, OSError, ValueError:
+            report = None
+        self._reports[peer_id] = report
 
 
-def _rank(member: Entry) -> tuple[bool, bool, int]:
-    """Members that submit jobs go first, then those with stored jobs, and then those that hold the most spaces."""
-    return member.sections.get(SUBMITTER_SECTION) is True, SUBMITTER_SECTION in member.sections, count_held(member)
+def _gap_in(report: _Report, table: str) -> str | None:
+    """Return the reason why a report leaves a table incomplete, if it does."""
+    if table != "jobs":
+        return "truncated" if len(report.tables[table]) == _MAX_ROWS else None
+    if report.store:
+        return None  # its totals count the jobs that have no row
+    return "store_failing" if report.is_store_failing else "store_unread"
 
 
 def _merge_jobs(reports: dict[str, _Report]) -> tuple[list[_Row], dict[str, int]]:
@@ -167,10 +207,11 @@ def _parse_report(response: Any, member: str) -> _Report:
         table: [row | {"member": member} for row in _parse_rows(rows, columns)]
         for (table, columns), rows in zip(_COLUMNS.items(), fields(response, list, list, list), strict=True)
     }
-    if len(response) == len(tables) or (summary := response[len(tables)]) is None:
-        return _Report(tables, None)
+    summary, is_failing = [*response[len(tables) :], None, None][:2]  # earlier releases send fewer elements
+    if summary is None:
+        return _Report(tables, None, is_failing is True)
     store_id, total, failed, failures = fields(summary, str, int, int, list)
-    return _Report(tables, _Store(store_id, total, failed, _parse_rows(failures, _FAILURE_COLUMNS)))
+    return _Report(tables, _Store(store_id, total, failed, _parse_rows(failures, _FAILURE_COLUMNS)), False)
 
 
 def _parse_rows(rows: list[Any], columns: dict[str, Any]) -> list[_Row]:

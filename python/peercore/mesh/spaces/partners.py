@@ -50,12 +50,10 @@ _IDLE_SHUTDOWN_S = 0.05  # a shutdown that takes longer is probably waiting for 
 _PROBE_TIMEOUT_S = 1.0  # the wait for a link to a peer that is shutting down
 
 
-def count_held(entry: Entry) -> int:
-    """Return how many spaces a peer's record lists."""
+def tags_held(entry: Entry) -> set[bytes]:
+    """Return the tags of the spaces that a peer's record lists."""
     section = entry.sections.get(SECTION)
-    if type(section) is not bytes:
-        return 0
-    return len(section[_RUN_ID_BYTES:]) // TAG_BYTES
+    return _tags_in(section) if type(section) is bytes else set()
 
 
 class Partners(Protocol):

@@ -129,10 +129,10 @@ class Dispatcher:
             self._unwatch = [each.watch(lambda changed: self.refresh(changed.peer_id)) for each in sources]
             self.refresh_all()
 
-    def announce_stored_jobs(self) -> None:
+    def announce_stored_jobs(self, store_id: str) -> None:
         """Have the dashboards ask this member for its jobs even if it submits none. This opens no session."""
         if not self._unwatch:
-            self._membership.set_section(SUBMITTER_SECTION, False)
+            self._membership.set_section(SUBMITTER_SECTION, store_id or False)
 
     def refresh_all(self) -> None:
         """Call `refresh` for each peer id. Going by names would miss a run that shares its name with another."""

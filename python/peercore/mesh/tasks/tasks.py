@@ -296,13 +296,12 @@ class Tasks:
             stack.push_async_callback(submitter.stop)
             await self._store.open(self._host.members.mesh_id, self._host.node.peer_id, recovery)
             submitter.dispatcher.start()
-            with suppress(OSError):  # the store reports an outage itself
-                if await self._store.archive.has_any_job():
-                    submitter.dispatcher.announce_stored_jobs()
             if self._store.is_shared:
                 self._wire.spawn(OrphanedJobs(submitter, self._host, recovery.knows).run())
             self._summary = StoreSummary(self._host, self._wire, self._store)
             stack.push_async_callback(self._stop_summary)
+            if await self._summary.may_have_jobs():
+                submitter.dispatcher.announce_stored_jobs(self._summary.store_id)
             stack.push_async_callback(self._stop_worker)
             stack.push_async_callback(self._stop_scheduler)
             self._scheduler = Scheduler(submitter, recovery, self._host, self._wire)
@@ -671,8 +670,9 @@ class Tasks:
         )
         return list(islice(chain(submitter.last_ended, unfinished), limit))
 
-    def _store_overview(self, limit: int) -> list[Any] | None:
-        return self._summary.read(limit) if self._summary else None
+    def _store_overview(self, limit: int) -> tuple[list[Any] | None, bool]:
+        """Return the store's summary, and whether the last attempt to read it has failed."""
+        return (self._summary.read(limit), self._summary.is_failing) if self._summary else (None, False)
 
     def _schedule_overview(self) -> list[list[Any]]:
         return self._scheduler.overview() if self._scheduler else []

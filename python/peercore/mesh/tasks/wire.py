@@ -31,7 +31,10 @@ from peercore.outbox.error_text import error_text
 SECTION = MESSAGE_TYPE = "peercore.tasks.1"
 """Names both the section of the membership record in which a worker announces itself, and the stream of frames."""
 SUBMITTER_SECTION = "jobs"
-"""The section that makes the dashboard ask a member for its jobs. It is False if the member only has stored ones."""
+"""The section that makes the dashboard ask a member for its jobs.
+
+It is True for a submitter. A member that only has stored jobs puts the id of a shared store there, or else False.
+"""
 TO_WORKER = 0
 TO_SUBMITTER = 1
 RESET = -1

@@ -1,6 +1,7 @@
 // The list of agents, and the form that calls one.
 
 import { call } from "./api.js";
+import { showCard } from "./cards.js";
 import { byId, duration, html, show } from "./dom.js";
 
 const MAX_CHIPS = 12, MAX_PAGES = 100, MAX_RESULT_CHARS = 200_000;
@@ -8,18 +9,19 @@ const EXAMPLES = { string: "", integer: 0, number: 0, boolean: false, array: [],
 let chosen = { target: "", tools: [], requests: new AbortController() };
 let pending = null; // aborts the call whose result is awaited
 
-export function showAgents(agents) {
-  byId("agent-count").textContent = agents.length;
-  show(byId("agents"), agents.length ? agents.map(row) : [html("p", {}, "No agents to show.")]);
+/** `coverage` is passed to `showCard`. */
+export function showAgents(agents, coverage) {
+  showCard("agents", agents.map(row), coverage);
 }
 
 function row({ member, name, kind, capabilities, failure }) {
-  const chips = capabilities.slice(0, MAX_CHIPS).map((tool) => html("button", { class: "chip", value: tool }, tool));
+  const chip = (tool) => html("button", { class: "chip", value: tool, "data-key": tool }, tool);
+  const chips = capabilities.slice(0, MAX_CHIPS).map(chip);
   const more = capabilities.length - chips.length;
   if (more) chips.push(html("button", { class: "chip" }, `${more} more`));
   return html(
     "article",
-    { "data-target": `${member}:${name}`, "data-kind": kind ?? "" },
+    { "data-key": `${member}:${name}`, "data-kind": kind ?? "" },
     html("button", { class: "plain" }, html("small", {}, `${member}:`), html("b", {}, name)),
     kind ? html("span", { class: "tag" }, kind) : "",
     html("div", {}, ...chips),
@@ -27,13 +29,14 @@ function row({ member, name, kind, capabilities, failure }) {
   );
 }
 
-async function choose({ target, kind }, toolName) {
+async function choose({ key: target, kind }, toolName) {
   chosen.requests.abort();
   const choice = (chosen = { target, tools: [], requests: new AbortController() });
   byId("target").textContent = target;
   byId("description").textContent = "Loading tools…";
   byId("call").hidden = true;
   clearResult();
+  const focused = document.activeElement;
   try {
     if (kind === "mcp" || !kind) await readTools(choice);
   } catch (error) {
@@ -42,6 +45,10 @@ async function choose({ target, kind }, toolName) {
   if (choice !== chosen) return;
   byId("tool").replaceChildren(...choice.tools.map(({ name }) => new Option(name, name, false, name === toolName)));
   showForm();
+  // The user may have gone on to something else while the tools were loading.
+  if (document.activeElement !== focused) return;
+  const field = !choice.tools.length ? "method" : toolName ? "arguments" : "tool";
+  byId(field).focus({ preventScroll: true });
 }
 
 async function readTools({ target, tools, requests }) {
@@ -86,8 +93,15 @@ function textOf(result) {
   return isText ? blocks.map((block) => block.text).join("\n") : JSON.stringify(result, null, 2);
 }
 
+function showOutcome(text, hasFailed, began) {
+  const took = duration((performance.now() - began) / 1000);
+  const ifEmpty = hasFailed ? "The call failed without an error message." : "The result is empty.";
+  showResult(text.trim() ? text : ifEmpty, hasFailed, hasFailed ? `Failed after ${took}` : took);
+}
+
 function showResult(text, hasFailed = false, took = "") {
-  byId("result").textContent = text.length > MAX_RESULT_CHARS ? `${text.slice(0, MAX_RESULT_CHARS)}… (truncated)` : text;
+  const isLong = text.length > MAX_RESULT_CHARS;
+  byId("result").textContent = isLong ? `${text.slice(0, MAX_RESULT_CHARS)}… (truncated)` : text;
   byId("result").classList.toggle("failed", hasFailed);
   byId("took").textContent = took;
   if (text) byId("result").scrollIntoView({ block: "nearest" });
@@ -121,10 +135,9 @@ byId("call").addEventListener("submit", async (event) => {
   showResult("", false, "Waiting…");
   try {
     const result = await send(chosen, attempt.signal);
-    const took = duration((performance.now() - began) / 1000);
-    if (attempt === pending) showResult(textOf(result), result?.isError === true, took);
+    if (attempt === pending) showOutcome(textOf(result), result?.isError === true, began);
   } catch (error) {
-    if (attempt === pending) showResult(error.message, true);
+    if (attempt === pending) showOutcome(error.message, true, began);
   }
   if (attempt === pending) setPending(null);
 });

@@ -47,7 +47,8 @@ async function request(path, encodedToken, options, reviver) {
     throw new Unreachable("The gateway cannot be reached"); // also if a proxy responds with its error page
   }
   if (response.status === 401) throw new SignedOut(encodedToken ? "Wrong token" : "");
-  if (body.error) throw new Error(body.error.message);
+  if (body.error) throw new Error(body.error.message?.trim() || `Error ${body.error.code ?? response.status}`);
+  if (!response.ok) throw new Error(`Error ${response.status}`);
   return body;
 }
 

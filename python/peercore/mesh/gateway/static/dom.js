@@ -11,23 +11,49 @@ function fill(element, attributes = {}, ...children) {
 }
 
 /** Returns an item of a list: a heading, and lines of facts. Unlike a table's row, it wraps on a narrow screen. */
-export function item(heading, ...lines) {
+export function item(key, heading, ...lines) {
   const line = (facts) => html("p", { class: "facts" }, ...facts.filter(Boolean).map((each) => html("span", {}, each)));
-  return html("article", {}, html("div", { class: "heading" }, ...heading), ...lines.map(line));
+  return html("article", { "data-key": key }, html("div", { class: "heading" }, ...heading), ...lines.map(line));
 }
 
-const hasNoText = (element) => element.children.length === element.childNodes.length;
-const areAlike = (one, other) => hasNoText(one) && hasNoText(other) && one.cloneNode().isEqualNode(other.cloneNode());
-
-/** Gives a parent these children. What has not changed stays, and keeps its focus, selection and tooltip. */
+/**
+ * Gives a parent these children. It updates the nodes that are there, so that they keep their focus, selection and
+ * tooltip. An element with a `data-key` remains the same node wherever it moves in its list.
+ */
 export function show(parent, children) {
-  children.forEach((child, index) => {
-    const old = parent.children[index];
-    if (!old) parent.append(child);
-    else if (areAlike(old, child)) show(old, [...child.children]);
-    else if (!old.isEqualNode(child)) old.replaceWith(child);
+  const focused = parent.contains(document.activeElement) && document.activeElement;
+  updateChildren(parent, children);
+  // A node also loses the focus by being moved. If it is gone, the keyboard continues from its list.
+  if (focused && focused !== document.activeElement) {
+    (focused.isConnected ? focused : parent).focus({ preventScroll: true });
+  }
+}
+
+const identityOf = (node) => `${node.nodeName} ${node.dataset?.key ?? ""}`;
+
+function updateChildren(parent, children) {
+  const unused = Map.groupBy(parent.childNodes, identityOf);
+  const nodes = children.map((child) => {
+    const old = unused.get(identityOf(child))?.shift();
+    if (old && !old.isEqualNode(child)) update(old, child);
+    return old ?? child;
   });
-  while (parent.children.length > children.length) parent.lastElementChild.remove();
+  for (const node of [...unused.values()].flat()) node.remove();
+  let next = parent.firstChild;
+  for (const node of nodes) {
+    if (node === next) next = next.nextSibling;
+    else parent.insertBefore(node, next);
+  }
+}
+
+function update(node, model) {
+  if (node instanceof Text) {
+    node.data = model.data;
+    return;
+  }
+  for (const name of node.getAttributeNames()) if (!model.hasAttribute(name)) node.removeAttribute(name);
+  for (const { name, value } of model.attributes) node.setAttribute(name, value);
+  updateChildren(node, [...model.childNodes]);
 }
 
 /** Returns a Unix time as a time of day, with the date unless it is today's. */

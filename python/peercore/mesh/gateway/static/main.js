@@ -24,11 +24,11 @@ function render() {
   document.title = `${state.name} · peercore`;
   byId("own").textContent = state.name;
   showMembers(state, names);
-  showAgents(agents);
-  const jobs = state.jobs.filter((job) => matches(job.id, job.task, job.status, job.member, job.worker, job.cause));
-  showJobs(jobs, state.job_totals);
-  showSchedules(state.schedules.filter((schedule) => matches(schedule.id, schedule.task, schedule.member)));
-  showSpaces(state.spaces.filter((space) => matches(space.name, space.member)));
+  const hasOffline = state.members.some((each) => each.status === "dead" || each.status === "left");
+  showAgents(agents, { known: state.agents.length, hasOffline });
+  showJobs(state, matches, hasOffline);
+  showSchedules(state, matches, hasOffline);
+  showSpaces(state, matches, hasOffline);
 }
 
 /** Leaves an equal text alone, because a screen reader would announce it again. */

@@ -1,8 +1,10 @@
 // The members as a list, and as a picture: this one in the middle, and the others around it by region.
 
+import { showCard } from "./cards.js";
 import { byId, duration, html, item, moment, show, svg } from "./dom.js";
 
 const STATUSES = ["alive", "suspect", "dead", "left"];
+const LIST_ORDER = ["degraded", "dead", "suspect", "left", "alive"]; // the end of a long list is out of view
 const RADIUS_X = 235, RADIUS_Y = 140, EDGE_X = 300, HALF_LETTER = 6.5;
 const MAX_LABELS = 14, MEMBERS_PER_RING = 50, MAX_RINGS = 6;
 const STUCK_LABELS = {
@@ -15,15 +17,15 @@ const STUCK_LABELS = {
 };
 
 const isDegraded = (member) => Object.keys(member.stuck).length > 0;
+const rank = (member) => LIST_ORDER.indexOf(isDegraded(member) ? "degraded" : member.status);
 
 /** Shows the members. Those that are not in `names` are left out of the list, and faded in the picture. */
 export function showMembers({ name, members }, names) {
   const counts = STATUSES.map((status) => [status, members.filter((each) => each.status === status).length]);
   counts.push(["degraded", members.filter(isDegraded).length]);
   show(byId("statuses"), counts.filter(([, n]) => n).map(([status, n]) => statusOf(status, `${n} ${status}`)));
-  // Degraded members go first, since the rest of a long list is out of view.
-  const listed = members.filter((each) => names.has(each.name)).sort((a, b) => isDegraded(b) - isDegraded(a));
-  show(byId("members"), listed.map((each) => row(each, name)));
+  const listed = members.filter((each) => names.has(each.name)).sort((a, b) => rank(a) - rank(b));
+  showCard("members", listed.map((each) => row(each, name)), { known: members.length });
   byId("link-count").textContent = `Connected peers: ${members.filter((each) => each.transport).length}`;
   show(byId("picture"), picture(members, name, names));
 }
@@ -49,7 +51,7 @@ function row(member, ownName) {
   const addresses = member.addresses.map((each) => html("code", {}, each));
   const statuses = [...(isDegraded(member) ? ["degraded"] : []), member.status].map((each) => statusOf(each, each));
   const stuck = Object.entries(member.stuck).map(([kind, count]) => statusOf("degraded", STUCK_LABELS[kind](count)));
-  return item([name, ...statuses], stuck, facts, addresses);
+  return item(member.peer_id, [name, ...statuses], stuck, facts, addresses);
 }
 
 function picture(members, ownName, names) {

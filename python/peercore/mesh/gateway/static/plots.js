@@ -29,8 +29,9 @@ function plot(title, lines, now) {
   const peak = Math.max(0, ...series.flat().map((each) => each.rate));
   const span = Math.max(now - (samples[1]?.time ?? now), MIN_SPAN_S);
   const point = ({ time, rate }) => [100 - (100 * (now - time)) / span, 98 - (94 * rate) / (peak || 1)];
+  const latest = (rates) => (rates.length ? number(rates.at(-1).rate) : "–");
   const legend = Object.keys(lines).map((label, n) =>
-    html("span", { class: `status series-${n}` }, html("b", {}, number(series[n].at(-1)?.rate ?? 0)), ` ${label}`),
+    html("span", { class: `status series-${n}` }, html("b", {}, latest(series[n])), ` ${label}`),
   );
   const curves = series.map((rates, n) => (rates.length ? curve(rates.map(point), n) : ""));
   return html(
@@ -38,7 +39,7 @@ function plot(title, lines, now) {
     { class: `card ${title.toLowerCase()}` },
     html("h2", {}, `${title} per second`, html("small", {}, ...legend)),
     svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true }, ...curves),
-    html("small", {}, `Peak ${number(peak)} in the last ${Math.round(span)} s`),
+    html("small", {}, samples.length > 1 ? `Peak ${number(peak)} in the last ${Math.round(span)} s` : "Measuring…"),
   );
 }
 

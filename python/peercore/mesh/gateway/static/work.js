@@ -1,12 +1,20 @@
-// The lists of jobs and schedules, and the table of spaces.
+// The lists of jobs and schedules, and the table of spaces. `matches` says whether one of some texts passes the filter.
 
-import { byId, html, item, moment, show } from "./dom.js";
+import { showCard } from "./cards.js";
+import { html, item, moment } from "./dom.js";
 
 const STATUSES = ["failed", "running", "waiting", "cancelled", "done"];
 
-export function showJobs(jobs, totals) {
-  const sorted = STATUSES.flatMap((status) => jobs.filter((job) => job.status === status));
-  showRows("jobs", sorted.map((job) => item(
+export function showJobs({ jobs, job_totals: totals, gaps }, matches, hasOffline) {
+  const found = jobs.filter((job) => matches(job.id, job.task, job.status, job.member, job.worker, job.cause));
+  const rows = STATUSES.flatMap((status) => found.filter((job) => job.status === status)).map(jobItem);
+  const count = totals.total ? jobCount(rows.length, totals) : undefined;
+  showCard("jobs", rows, { known: jobs.length, gaps: gaps.jobs, hasOffline, count });
+}
+
+function jobItem(job) {
+  return item(
+    `${job.member}:${job.id}`,
     [
       html("b", {}, job.task),
       job.status === "running" ? html("progress", { max: 100, value: job.percent }) : "",
@@ -15,27 +23,24 @@ export function showJobs(jobs, totals) {
     [html("code", {}, job.id), [job.member, job.worker].filter(Boolean).join(" → ")],
     ["submitted", "started", "ended"].map((step) => job[`${step}_at`] && `${step} ${moment(job[`${step}_at`])}`),
     [job.cause && html("span", { class: job.status }, job.status === "waiting" ? `Waiting: ${job.cause}` : job.cause)],
-  )), jobCount(jobs.length, totals));
+  );
 }
 
 /** The totals are lower bounds while a member that has jobs has not reported its own. */
 function jobCount(listed, { total, failed, is_complete }) {
-  if (!total && is_complete) return "none";
   const bound = is_complete ? "" : "at least ";
   return `${listed} of ${bound}${total}` + (failed ? `, ${bound}${failed} failed` : "");
 }
 
 /** Members that declare the same schedule share one item. */
-export function showSchedules(schedules) {
-  const groups = new Map();
-  for (const schedule of schedules) {
-    const key = JSON.stringify([schedule.id, schedule.task, schedule.timing]);
-    groups.set(key, [...(groups.get(key) ?? []), schedule]);
-  }
-  showRows("schedules", [...groups.keys()].sort().map((key) => scheduleItem(groups.get(key))));
+export function showSchedules({ schedules, gaps }, matches, hasOffline) {
+  const groups = Map.groupBy(schedules, (each) => JSON.stringify([each.id, each.task, each.timing]));
+  const isFound = (key) => groups.get(key).some((each) => matches(each.id, each.task, each.member));
+  const rows = [...groups.keys()].filter(isFound).sort().map((key) => scheduleItem(key, groups.get(key)));
+  showCard("schedules", rows, { known: groups.size, gaps: gaps.schedules, hasOffline });
 }
 
-function scheduleItem(reports) {
+function scheduleItem(key, reports) {
   const { id, task, timing } = reports[0];
   const members = new Set(reports.map((report) => report.member));
   const lastRun = Math.max(...reports.map((report) => report.last_run ?? 0));
@@ -43,35 +48,30 @@ function scheduleItem(reports) {
   const problem = (flag, text) =>
     reports.some((each) => each[flag]) && html("span", { class: "status degraded" }, text);
   return item(
+    key,
     [html("b", {}, id)],
     [problem("is_failing", "last run failed"), problem("is_skipping", "skipping runs")],
     [task, html("code", {}, timing), [...members].sort().join(", ")],
-    [
-      lastRun ? `last run ${moment(lastRun)}` : "no runs yet",
-      nextRun ? `next run ${moment(nextRun)}` : "waiting for the job store",
-    ],
+    nextRun
+      ? [lastRun ? `last run ${moment(lastRun)}` : "no runs yet", `next run ${moment(nextRun)}`]
+      : ["waiting for the job store"],
   );
 }
 
 /** Several members report one space, and the first report counts. */
-export function showSpaces(spaces) {
-  const first = (space) => spaces.find((each) => each.name === space.name && each.is_private === space.is_private);
-  showRows("spaces", spaces.filter((space) => first(space).member === space.member).map((space) => row([
-    html("b", {}, space.name, space.is_private ? html("span", { class: "tag" }, "private") : ""),
-    space.copies,
-    size(space.state_bytes),
-    size(space.event_bytes),
-  ])));
+export function showSpaces({ spaces, gaps }, matches, hasOffline) {
+  const groups = [...Map.groupBy(spaces, (each) => JSON.stringify([each.name, each.is_private])).values()];
+  // One member can hold several private spaces of the same name.
+  const ofFirstMember = (reports) => reports.filter((each) => each.member === reports[0].member);
+  const found = groups.filter((reports) => reports.some((each) => matches(each.name, each.member)));
+  const known = groups.flatMap(ofFirstMember).length;
+  showCard("spaces", found.flatMap(ofFirstMember).map(spaceRow), { known, gaps: gaps.spaces, hasOffline });
 }
 
-const row = (cells) => html("tr", {}, ...cells.map((cell) => html("td", {}, cell)));
-
-/** Many browsers hide the scroll bar, so the count says when some of the rows are out of view. */
-function showRows(id, rows, count = rows.length ? `${rows.length} listed` : "none") {
-  show(byId(id), rows);
-  const box = byId(id).closest(".scroll");
-  const hint = box.scrollHeight > box.clientHeight ? ", scroll for more" : "";
-  byId(`${id}-count`).textContent = count + hint;
+function spaceRow(space) {
+  const name = html("b", {}, space.name, space.is_private ? html("span", { class: "tag" }, "private") : "");
+  const cells = [name, space.copies, size(space.state_bytes), size(space.event_bytes)];
+  return html("tr", { "data-key": space.name }, ...cells.map((cell) => html("td", {}, cell)));
 }
 
 function size(bytes) {
