@@ -1,12 +1,13 @@
 """A shop that sends signed webhooks about orders to its customers' endpoints."""
 
+import asyncio
 import hmac
 import json
 import os
 import secrets
 import time
 from base64 import b64encode
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from typing import Annotated, Any
@@ -27,6 +28,7 @@ REMINDER_DELAY = float(os.environ.get("REMINDER_DELAY", "3600"))
 # The default of 5 attempts lasts for 15 s, and 300 last for about a day.
 ENQUEUE = text("""SELECT webhooks.peercore_enqueue('shop', :customer, :type, CAST(:payload AS json),
     max_retries => 300, message_id => :id, delay => :delay)""")
+CACHE_S = 1  # a change of a customer reaches the other processes within this time
 GONE = "the customer's endpoint has responded with 410 Gone"
 Endpoint = Annotated[HttpUrl, Body(embed=True)]
 
@@ -36,10 +38,17 @@ queue_url = DATABASE_URL.set(drivername="postgresql").update_query_dict({"search
 queue = PersistentOfflineQueue(queue_url.render_as_string(hide_password=False))
 pool = PooledConnectionManager()
 attempt_url: ContextVar[str] = ContextVar("attempt_url")
+recent_customers: dict[int, Customer] = {}
 
 
-async def prepare(message: QueuedMessage, body: bytes) -> dict[str, str]:
-    """Look up the customer's current endpoint, and sign the body as Standard Webhooks specifies."""
+def prepare(message: QueuedMessage, body: bytes) -> dict[str, str] | Awaitable[dict[str, str]]:
+    """Return a webhook's headers. This function is not async, so only a cache miss needs a task and a query."""
+    if (customer := recent_customers.get(int(message.recipient_id))) is not None:
+        return sign(customer, message, body)
+    return look_up_and_sign(message, body)
+
+
+async def look_up_and_sign(message: QueuedMessage, body: bytes) -> dict[str, str]:
     try:
         async with sessions() as session:
             customer = await session.get(Customer, int(message.recipient_id))
@@ -49,6 +58,13 @@ async def prepare(message: QueuedMessage, body: bytes) -> dict[str, str]:
         raise DoNotRetry("the customer was deleted")
     if customer.is_gone:
         raise DoNotRetry(GONE)
+    recent_customers[customer.id] = customer
+    asyncio.get_running_loop().call_later(CACHE_S, recent_customers.pop, customer.id, None)
+    return sign(customer, message, body)
+
+
+def sign(customer: Customer, message: QueuedMessage, body: bytes) -> dict[str, str]:
+    """Direct the attempt to the customer's endpoint, and sign the body as Standard Webhooks specifies."""
     attempt_url.set(customer.url)
     now = str(int(time.time()))
     signature = b64encode(hmac.digest(customer.key, f"{message.message_id}.{now}.".encode() + body, "sha256")).decode()
@@ -65,6 +81,7 @@ async def stop_if_gone(message: QueuedMessage, response: Any) -> None:
     unchanged = update(Customer).filter_by(id=int(message.recipient_id), url=attempt_url.get())
     async with sessions.begin() as session:
         disabled = await session.scalar(unchanged.values(is_gone=True).returning(Customer.id))
+    recent_customers.pop(int(message.recipient_id), None)
     if disabled is not None:
         raise DoNotRetry(GONE)
 
@@ -121,6 +138,7 @@ async def change_endpoint(customer_id: int, url: Endpoint) -> None:
         customer = await get_or_404(session, Customer, customer_id)
         customer.url = str(url)
         customer.is_gone = False
+    recent_customers.pop(customer_id, None)
     await queue.mark_peer_online(str(customer_id))  # ends the backoff that the old URL has caused
 
 
@@ -128,6 +146,7 @@ async def change_endpoint(customer_id: int, url: Endpoint) -> None:
 async def delete_customer(customer_id: int) -> None:
     async with sessions.begin() as session:
         await session.delete(await get_or_404(session, Customer, customer_id))
+    recent_customers.pop(customer_id, None)
 
 
 @app.post("/customers/{customer_id}/orders")
