@@ -175,7 +175,8 @@ QUEUE_COUNTERS: tuple[str, ...]
 MAX_QUEUE_RETRY_DELAY_S: float
 
 def new_message_id() -> str: ...
-def is_readable_payload(text: str) -> bool: ...
+def is_readable_payload(text: str | bytes) -> bool: ...
+def has_non_finite(payload: bytes) -> bool: ...
 def equal_payloads(left: str, right: str) -> bool: ...
 def is_last_attempt(retry_count: int, max_retries: float) -> bool: ...
 def queue_retry_delay(retry_count: int, jitter: float, chance: float) -> float: ...
@@ -220,7 +221,7 @@ def uses_our_sqlite(connect: Callable[[], object]) -> bool: ...
 def enable_ofd_locks() -> bool: ...
 def withdraw_queue_call(io: LoopIo, ticket: int, /) -> bool: ...
 def pending_queue_calls(io: LoopIo, /) -> int: ...
-def plain_json(value: Any, compact: bool, /) -> str | None: ...
+def plain_json(value: Any, compact: bool, ensure_ascii: bool = True, /) -> str | None: ...
 
 type _Call[T] = tuple[asyncio.Future[T], int]  # a LoopFuture, and the ticket for `withdraw_queue_call`
 type _Factory[M] = MessageFactory[M, Any]
@@ -232,10 +233,10 @@ type _Deleted = tuple[int, int, int | None]
 class MessageFactory[M, S]:  # a queue's classes of messages and of statistics
     def __init__(
         self,
-        message_type: type[M],
+        message_type: Callable[..., M],
         status_type: type,
         stats_type: type[S],
-        scan: Callable[[str, int], tuple[Any, int]],
+        scan: Callable[[str, int], tuple[Any, int]] | None,
         text_timestamps: bool,
     ) -> None: ...
 
@@ -285,7 +286,7 @@ class Lease:
     def batched(self) -> bool: ...
 
 # The fields of a `ClaimRequest` after `lease_s`.
-type _ClaimPlan = tuple[int, int, str, dict[str, bool], bool, list[str], dict[str, float]]
+type _ClaimPlan = tuple[int, int, str, dict[str, bool], bool, list[str], dict[str, float], int]
 type _HandedOver = list[tuple[Lease, Awaitable[Any] | BaseException | None, Context | None, float]]
 
 @final
@@ -396,6 +397,7 @@ class QueueEngine:
         self,
         find_io: Callable[[], LoopIo],
         compact_json: bool,
+        ensure_ascii: bool,
         at: int | None,
         id: object,
         sender: object,
@@ -475,6 +477,7 @@ class QueueEngine:
         in_order: bool,
         excluded: Sequence[str],
         due_by_s: Mapping[str, float],
+        bytes_per_recipient: int,
         at: int | None,
         /,
     ) -> _Call[tuple[Sequence[M], str, float | None, list[str], list[tuple[str, bool]], list[str]]]: ...

@@ -69,7 +69,7 @@ async def test_time_texts(offline_queue: Side, fraction: float, length: int) -> 
     [
         ({"a": 1, "b": [1, 2.5, True, None]}, '{"a": 1, "b": [1, 2.5, true, null]}'),
         ({"z": 1, "a": {"y": [], "b": {}}}, '{"z": 1, "a": {"y": [], "b": {}}}'),
-        ({"é": '\U0001f600\n\t"\\/\x7f\0'}, '{"\\u00e9": "\\ud83d\\ude00\\n\\t\\"\\\\/\\u007f\\u0000"}'),
+        ({"s": '\n\t"\\/\0'}, '{"s": "\\n\\t\\"\\\\/\\u0000"}'),
         ({1: "int", 1.5: "float", None: "none"}, '{"1": "int", "1.5": "float", "null": "none"}'),
         ({False: "bool"}, '{"false": "bool"}'),
         ((1, (2, 3)), "[1, [2, 3]]"),

@@ -11,10 +11,9 @@
 #include "outbox/lease.hpp"
 #include "outbox/schedule.hpp"
 #include "peercore/outbox/linked_map.hpp"
+#include "peercore/queue/payload.hpp"
 #include "peercore/queue/retry_policy.hpp"
 #include "pool/http_exchange.hpp"
-#include "wire/json_reader.hpp"
-#include "wire/json_writer.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -26,18 +25,6 @@ PyObject *post_once_ = nullptr, *post_keywords_ = nullptr, *idempotency_key_ = n
 // Whether `HttpDeliveryWorker` would send this id as it is. Most ids are UUIDs.
 bool is_plain_id(std::string_view id) noexcept {
   return std::all_of(id.begin(), id.end(), [](char each) { return each > ' ' && each <= '~'; });
-}
-
-// The payload as `codec.payload_text` encodes it, which need not be the stored text. Null where Python has to decide.
-py::object body_of(const queue::Message& row) {
-  const Ref payload = Ref::steal(try_read_json(row.payload));
-  std::string text;
-  text.reserve(row.payload.size());
-  if (!payload || !write_json(payload.get(), /*compact=*/false, text)) {
-    PyErr_Clear();
-    return {};
-  }
-  return py::bytes(text);
 }
 
 bool is_single_post(py::handle request) noexcept {
@@ -213,8 +200,8 @@ class HttpSender final : private Exchange::Listener {
   bool begin(Attempt& attempt, double& now) {
     try {
       const BoundLease& lease = bound_lease(attempt.lease);
-      if (const py::object body = plain_body(lease)) {
-        attempt.request = post(*lease.row, lease.object->recipient_id, body.ptr());
+      if (is_plain(lease)) {
+        attempt.request = post(*lease.row, lease.object->recipient_id);
       } else {
         attempt.context = steal_or_raise(PyContext_Copy(outbox_.context.ptr()));
         attempt.request = attempt.context.attr("run")(route_.begin, message_of(lease));
@@ -235,19 +222,21 @@ class HttpSender final : private Exchange::Listener {
     }
   }
 
-  // Null unless the row alone describes the request.
-  [[nodiscard]] py::object plain_body(const BoundLease& lease) const {
-    return !route_.pool.is_none() && lease.row && is_plain_id(lease.message_id) ? body_of(*lease.row) : py::object();
+  // Whether the row alone describes the request.
+  [[nodiscard]] bool is_plain(const BoundLease& lease) const {
+    return !route_.pool.is_none() && lease.row && is_plain_id(lease.message_id) &&
+           !queue::has_non_finite(lease.row->payload);
   }
 
   // What `HttpDeliveryWorker._begin` does without a `headers` function.
-  [[nodiscard]] py::object post(const queue::Message& row, PyObject* recipient_id, PyObject* body) const {
+  [[nodiscard]] py::object post(const queue::Message& row, PyObject* recipient_id) const {
+    const py::bytes body(row.payload);
     const py::dict headers;
     headers[idempotency_key_] = py::str(row.message_id);
     const queue::Scalar limit = row.max_retries.value_or(queue::kDefaultMaxRetries);
     const bool has_attempt_left =
         !std::holds_alternative<std::string>(limit) && !queue::is_last_attempt(row.retry_count, &limit);
-    const std::array arguments{route_.pool.ptr(), recipient_id,      body,
+    const std::array arguments{route_.pool.ptr(), recipient_id,      body.ptr(),
                                headers.ptr(),     route_.path.ptr(), has_attempt_left ? Py_True : Py_False};
     return steal_or_raise(PyObject_VectorcallMethod(post_once_, arguments.data(), 4, post_keywords_));
   }

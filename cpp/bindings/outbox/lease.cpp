@@ -15,7 +15,7 @@ namespace py = pybind11;
 // Tuples of the Python enums' members, in the order of the core's enumerators.
 PyObject *phases_ = nullptr, *outcomes_ = nullptr;
 PyObject *message_id_ = nullptr, *recipient_id_ = nullptr, *created_at_ = nullptr, *expires_at_ = nullptr;
-PyObject* next_retry_at_ = nullptr;
+PyObject *next_retry_at_ = nullptr, *stored_payload_ = nullptr;
 
 std::optional<Seconds> epoch_of_text(const std::optional<std::string>& text) {
   const std::optional<queue::Instant> instant = text ? queue::parse_instant(*text) : std::nullopt;
@@ -31,6 +31,12 @@ std::optional<Seconds> epoch_of(const py::object& when) {
   const TimeRefusal refusal = is_datetime(when.ptr()) ? read_datetime(when.ptr(), time) : TimeRefusal::no_zone;
   throw_unless(refusal != TimeRefusal::raised);
   return refusal == TimeRefusal::none ? std::optional<Seconds>(std::chrono::microseconds(time.us)) : std::nullopt;
+}
+
+outbox::Count stored_bytes_of(py::handle message) {
+  PyObject* text = nullptr;
+  throw_unless(PyObject_GetOptionalAttr(message.ptr(), stored_payload_, &text) >= 0);
+  return text != nullptr ? static_cast<outbox::Count>(py::len(py::reinterpret_steal<py::object>(text))) : 0;
 }
 
 py::object allocate_lease(py::handle owner, py::handle recipient_id) {
@@ -130,6 +136,7 @@ py::object new_lease(py::handle owner, py::handle message) {
   lease.message_id = message_key(message.attr(message_id_));
   lease.generation = {epoch_of(py::getattr(message, created_at_, py::none())), epoch_of(message.attr(expires_at_))};
   lease.is_retry = !py::getattr(message, next_retry_at_, py::none()).is_none();
+  lease.bytes = stored_bytes_of(message);
   return object;
 }
 
@@ -140,6 +147,7 @@ py::object new_lease(py::handle owner, queue::Message row, py::handle recipient_
   lease.message_id = row.message_id;
   lease.generation = {epoch_of_text(row.created_at), epoch_of_text(row.expires_at)};
   lease.is_retry = row.next_retry_at.has_value();
+  lease.bytes = std::ssize(row.payload);
   lease.row = std::move(row);
   return object;
 }
@@ -174,6 +182,7 @@ outbox::Outcome outcome_of(py::handle member) {
   created_at_ = PyUnicode_InternFromString("created_at");
   expires_at_ = PyUnicode_InternFromString("expires_at");
   next_retry_at_ = PyUnicode_InternFromString("next_retry_at");
+  stored_payload_ = PyUnicode_InternFromString("stored_payload");
   throw_unless(add_type<LeaseObject>(module.ptr(), {.name = "peercore._core.Lease",
                                                     .doc = "Lease(owner, message, /)\n--\n\nA claimed message.",
                                                     .flags = 0,

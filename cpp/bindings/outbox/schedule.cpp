@@ -97,7 +97,7 @@ py::object begin_claim(Self& self) {
     due_by[self.recipients.key_of(recipient)] = time.count();
   }
   return py::make_tuple(plan->recipients, plan->per_recipient, plan->after, named, self.core.config().in_order,
-                        excluded, due_by);
+                        excluded, due_by, plan->bytes_per_recipient);
 }
 
 std::vector<py::object> new_leases(Self& self, py::handle owner, const py::object& messages) {

@@ -11,6 +11,7 @@
 #include "base/gil.hpp"
 #include "outbox/lease.hpp"
 #include "peercore/net/fork_guard.hpp"
+#include "peercore/queue/payload.hpp"
 #include "peercore/queue/retry_policy.hpp"
 #include "peercore/storage/ofd_locks.hpp"
 #include "peercore/wire/json/value.hpp"
@@ -301,9 +302,10 @@ using Class = py::class_<Engine>;
            [](Engine& engine, LoopIo& io, const py::object& factory, const std::string& owner, double lease_s,
               std::size_t recipients, std::size_t per_recipient, std::string after,
               const std::map<std::string, bool>& named, bool in_order, const std::vector<std::string>& excluded,
-              const std::map<std::string, double>& due_by_s, const MaybeTime& at) {
+              const std::map<std::string, double>& due_by_s, std::size_t bytes_per_recipient, const MaybeTime& at) {
              queue::ClaimRequest request{
                  owner, duration_of(lease_s), recipients, per_recipient, std::move(after), named, in_order};
+             request.bytes_per_recipient = bytes_per_recipient;
              request.excluded.insert(excluded.begin(), excluded.end());
              for (const auto& [recipient, epoch_s] : due_by_s) {
                request.due_by.emplace(recipient, Instant{duration_of(epoch_s)});
@@ -418,6 +420,8 @@ using Class = py::class_<Engine>;
 [[gnu::cold]] void register_queue_rules(py::module_& module) {
   module.def("equal_payloads", wire::json::equal_json_text, py::arg("left"), py::arg("right"),
              "Return whether two JSON texts differ at most in white space and escapes.");
+  module.def("has_non_finite", queue::has_non_finite, py::arg("payload"),
+             "Return whether a readable payload has the token NaN or Infinity.");
   module.def(
       "is_last_attempt",
       [](std::int64_t retry_count, double max_retries) {
@@ -481,10 +485,12 @@ using Class = py::class_<Engine>;
       "Return how many calls to engines wait for a response on a loop.");
   module.def(
       "plain_json",
-      [](py::handle value, bool compact) {
+      [](py::handle value, bool compact, bool ensure_ascii) {
+        const JsonEncoding encoding = ensure_ascii ? JsonEncoding::ascii : JsonEncoding::utf8;
         std::string text;
-        return write_json(value.ptr(), compact, text) ? std::optional(std::move(text)) : std::nullopt;
+        return write_json(value.ptr(), compact, text, encoding) ? std::optional(std::move(text)) : std::nullopt;
       },
+      py::arg("value"), py::arg("compact"), py::arg("ensure_ascii") = true, py::pos_only(),
       "Return the JSON text of a value made of built-in types, or None where json.dumps has to decide.");
   module.def("is_readable_payload", wire::json::is_json, py::arg("text"),
              "Return whether a text is JSON that the queue reads back.");

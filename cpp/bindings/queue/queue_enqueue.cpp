@@ -80,7 +80,7 @@ std::shared_ptr<LoopIo> cached_io(py::handle find_io) {
 }
 
 // Returns None, and does nothing, unless all arguments are plain. The codec then converts or rejects them.
-py::object enqueue_plain(Engine& engine, py::handle find_io, bool compact_json, const MaybeTime& at,
+py::object enqueue_plain(Engine& engine, py::handle find_io, bool compact_json, bool ensure_ascii, const MaybeTime& at,
                          py::handle given_id, py::handle given_sender, py::handle given_recipient,
                          py::handle given_type, py::handle given_payload, py::handle given_priority,
                          py::handle given_ttl_hours, py::handle given_max_retries) {
@@ -93,8 +93,9 @@ py::object enqueue_plain(Engine& engine, py::handle find_io, bool compact_json, 
   const auto max_retries = plain_integer(given_max_retries);
   const bool has_plain_texts = (id || given_id.is_none()) && sender && recipient && type;
   const bool has_plain_numbers = priority && max_retries && ttl_hours && *ttl_hours > 0 && *ttl_hours <= kMaxPlainHours;
+  const JsonEncoding encoding = ensure_ascii ? JsonEncoding::ascii : JsonEncoding::utf8;
   std::string payload;
-  if (!has_plain_texts || !has_plain_numbers || !write_json(given_payload.ptr(), compact_json, payload)) {
+  if (!has_plain_texts || !has_plain_numbers || !write_json(given_payload.ptr(), compact_json, payload, encoding)) {
     return py::none();
   }
   const microseconds ttl = std::chrono::hours{*ttl_hours};

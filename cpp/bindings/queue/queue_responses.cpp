@@ -23,7 +23,7 @@ struct MessageFactory {
   py::object pending;  // the members of `status_type`
   py::object delivered;
   py::object failed;
-  py::object scan;  // json.JSONDecoder().scan_once
+  py::object scan;  // json.JSONDecoder().scan_once, or None if `message_type` takes the payload's text, as bytes
   bool text_timestamps = false;
 };
 
@@ -51,6 +51,9 @@ py::object time_of(const std::optional<std::string>& text, bool as_text) {
 
 py::object payload_of(const MessageFactory& factory, const Message& message) {
   const std::string& text = message.payload;
+  if (factory.scan.is_none()) {
+    return py::bytes(text);
+  }
   if (!message.readable) {  // as in v1.2: json.loads says where the text is wrong
     return py::module_::import("json").attr("loads")(text_of(text));
   }

@@ -64,22 +64,31 @@ std::optional<ClaimPlan> Schedule::next_plan(Count max_named) const {
     return std::nullopt;
   }
   if (config_.in_order) {
-    room = prefetch_.recipients(room, free_leases);
+    room = prefetch_.recipients(room, std::min(free_leases, free_bytes() / std::max<Count>(1, mean_bytes_)));
   }
-  const auto per_recipient = [&](Count recipients) {
-    return std::min(config_.per_recipient, free_leases / recipients);
+  const auto shared_by = [&](Count recipients, ClaimPlan plan) {
+    plan.recipients = room;
+    plan.per_recipient = std::min(config_.per_recipient, free_leases / recipients);
+    plan.bytes_per_recipient = bytes_for_each(recipients);
+    return plan;
   };
   const bool is_scan_next = last_was_named_ && scans_left_ > 0;
   if (has_named && !is_scan_next) {
     auto named = claimable(std::min(room, max_named));
     if (const Count count = named.size(); count > 0) {
-      return ClaimPlan{.named = std::move(named), .recipients = room, .per_recipient = per_recipient(count)};
+      return shared_by(count, {.named = std::move(named)});
     }
   }
   if (scans_left_ > 0) {
-    return ClaimPlan{.after = cursor_, .recipients = room, .per_recipient = per_recipient(room)};
+    return shared_by(room, {.after = cursor_});
   }
   return std::nullopt;
+}
+
+// With the minimum, small messages are still claimed in batches while others' large ones have taken all the bytes.
+Count Schedule::bytes_for_each(Count recipients) const noexcept {
+  const Count minimum = kLeasedBytes / 4 / config_.concurrency;
+  return std::max({Count{1}, minimum, free_bytes() / recipients});
 }
 
 // The parked recipients for which there are slots, and then the changed ones.
@@ -108,7 +117,8 @@ bool Schedule::is_claimable(RecipientId recipient, OnlineMark online_mark) const
   if (config_.in_order) {  // the store skips a recipient that has any lease, also one of this outbox
     return known->acknowledging == known->leases() && !known->was_claimed_ahead && !known->had_suspect;
   }
-  return online_mark == 0 && known->waiting.empty() && known->in_flight - known->acknowledging < config_.per_recipient;
+  const Count max_sends = free_bytes() > 0 ? config_.per_recipient : 1;
+  return online_mark == 0 && known->waiting.empty() && known->in_flight - known->acknowledging < max_sends;
 }
 
 const ClaimPlan* Schedule::begin_claim() {
@@ -154,7 +164,7 @@ void Schedule::begin_scan(ClaimPlan& plan) {
       if (is_first_part) {
         changed(recipient);
       }
-    } else if (!state.waiting.empty()) {
+    } else if (!state.waiting.empty() || free_bytes() <= 0) {
       // Scans would pile all leases onto a stalled recipient. So they skip it, and it gets a claim of its own later.
       plan.excluded.push_back(recipient);
       changed(recipient);
@@ -181,14 +191,20 @@ Schedule::Claimed Schedule::claimed(const Claim& claim, Seconds now) {
   const ClaimPlan plan = end_claim();
   Claimed result;
   LinkedMap<RecipientId, Found> found;
+  Count bytes = 0;
   for (Lease* const lease : claim.leases) {
     Found& counts = found.insert(lease->recipient);
     ++counts.returned;
+    counts.bytes += lease->bytes;
+    bytes += lease->bytes;
     counts.ends_with_retry = lease->is_retry;
     if (add(*lease, claim.until, now, result.reclaimed)) {
       ++counts.added;
       result.added.push_back(lease);
     }
+  }
+  if (!claim.leases.empty()) {
+    mean_bytes_ = bytes / std::ssize(claim.leases);
   }
   Count served = 0;
   for (const auto& [recipient, counts] : found) {
@@ -198,7 +214,8 @@ Schedule::Claimed Schedule::claimed(const Claim& claim, Seconds now) {
     ++served;
     const OnlineMark* const named = plan.named.find(recipient);
     const OnlineMark online_mark = recipients_.at(recipient).online_mark = named != nullptr ? *named : 0;
-    if (counts.added >= plan.per_recipient || claim.has_corrupt) {  // corrupt messages took up room in the batch
+    const bool is_full = counts.added >= plan.per_recipient || counts.bytes >= plan.bytes_per_recipient;
+    if (is_full || claim.has_corrupt) {  // corrupt messages took up room in the batch
       changed(recipient, online_mark);
     }
     update(recipient);
@@ -252,15 +269,16 @@ bool Schedule::add(Lease& lease, Seconds until, Seconds now, Leases& reclaimed) 
     lease.expires = lease.generation.expires_at;
   }
   leases_.insert(&lease);
+  leased_bytes_ += lease.bytes;
   recipients_.insert(lease.recipient).waiting.push_back(&lease);
   return true;
 }
 
 void Schedule::note_rounds(const ClaimPlan& plan, const LinkedMap<RecipientId, Found>& found, Seconds now) {
   const auto note = [&](RecipientId recipient, const Found& counts) {
-    const Rounds::Found summary{.was_named = !plan.named.empty(),
-                                .is_full = counts.returned >= plan.per_recipient,
-                                .ends_with_retry = counts.ends_with_retry};
+    const bool is_full = counts.returned >= plan.per_recipient || counts.bytes >= plan.bytes_per_recipient;
+    const Rounds::Found summary{
+        .was_named = !plan.named.empty(), .is_full = is_full, .ends_with_retry = counts.ends_with_retry};
     if (rounds_.claimed(recipient, summary, now)) {
       changed(recipient);
     }

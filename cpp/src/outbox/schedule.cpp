@@ -164,7 +164,8 @@ Schedule::Started Schedule::start(Seconds now) {
     const RecipientId recipient = ready_.begin()->first;
     const Recipient& state = recipients_.at(recipient);
     const std::optional<Seconds> last_start = in_flight_ > 0 ? std::optional(last_start_) : std::nullopt;
-    decision = state.in_flight < share ? isolation_.decide(*state.waiting.front(), now, last_start) : Decision::skip;
+    const bool has_slot = state.in_flight < share && leaves_room(state);
+    decision = has_slot ? isolation_.decide(*state.waiting.front(), now, last_start) : Decision::skip;
     if (decision == Decision::halt) {
       break;
     }
@@ -185,6 +186,15 @@ Count Schedule::slots_for_each() const noexcept {
   const Count unclaimed = changed_.size() + (plan_ ? plan_->named.size() : 0);
   const Count contenders = std::max({Count{1}, ready_.size(), unclaimed});
   return (config_.concurrency + contenders - 1) / contenders;
+}
+
+// A slot comes back only when its send ends. If slow recipients had them all, a fast one would wait for that before
+// each of its sends. So the more sends a recipient has, the more slots it must leave free. This is the dynamic
+// threshold by which switches share their buffers (Choudhury and Hahne, 1998). A lone recipient may have all.
+bool Schedule::leaves_room(const Recipient& state) const noexcept {
+  constexpr Count kSendsPerFreeSlot = 4;
+  const Count left_free = config_.concurrency - in_flight_ - 1;
+  return recipients_.size() == 1 || state.in_flight <= kSendsPerFreeSlot * left_free;
 }
 
 bool Schedule::withdraw_if_barred(RecipientId recipient, Seconds now, Started& started) {
@@ -372,6 +382,7 @@ void Schedule::drop_twin(const Lease& done) {
 void Schedule::forget(Lease& lease) {
   lease.phase = Phase::gone;
   if (leases_.erase(&lease)) {
+    leased_bytes_ -= lease.bytes;
     gone_.push_back(&lease);
   }
   if (const auto found = latest_.find(lease.message_id); found != latest_.end() && found->second == &lease) {

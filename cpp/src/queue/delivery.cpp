@@ -110,6 +110,7 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
   Selection selected = selection(recipient, request.per_recipient, now_text, /*with_leased=*/!has_lease_rows);
   selected.with_unreadable = true;
   selected.is_claim = true;
+  selected.byte_limit = request.bytes_per_recipient;
   std::string due_at;
   if (!request.in_order && !at_once) {
     const auto due_by = request.due_by.find(recipient);

@@ -563,7 +563,12 @@ Result<std::pair<std::int64_t, std::int64_t>> Queue::import(const std::vector<st
     }
     for (const auto& [name, field] : compared) {
       const auto position = position_of(columns, name);
-      if (position && there.value() && record[*position].bytes != (*there.value()).*field) {
+      if (!position || !there.value()) {
+        continue;
+      }
+      const std::string& given = record[*position].bytes;
+      const std::string& stored = (*there.value()).*field;
+      if (field == &Message::payload ? !wire::json::equal_json_text(given, stored) : given != stored) {
         return Error{Errc::message_id_conflict, "message id " + message_id + " is taken by another message"};
       }
     }

@@ -142,16 +142,23 @@ Result<SchemaExtras> find_extras(Database& database) {
   const auto index = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'idx_peercore_pending'");
   const auto scheduled = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'peercore_scheduled'");
   const auto attempts = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'idx_peercore_attempts'");
-  for (const auto* found : {&failed_at, &leases, &index, &scheduled, &attempts}) {
+  const auto padding =
+      exists(database, "SELECT count(*) FROM pragma_table_info('messages') WHERE name = 'peercore_padding'");
+  for (const auto* found : {&failed_at, &leases, &index, &scheduled, &attempts, &padding}) {
     if (!*found) {
       return found->error();
     }
   }
-  return SchemaExtras{failed_at.value(), leases.value(), index.value(), scheduled.value(), attempts.value()};
+  return SchemaExtras{failed_at.value(), leases.value(),   index.value(),
+                      scheduled.value(), attempts.value(), padding.value()};
 }
 
 Result<void> add_failed_at(Database& database) {
   return database.execute("ALTER TABLE messages ADD COLUMN failed_at TIMESTAMP");
+}
+
+Result<void> add_padding(Database& database) {
+  return database.execute("ALTER TABLE messages ADD COLUMN peercore_padding BLOB");
 }
 
 Result<void> add_leases(Database& database) {

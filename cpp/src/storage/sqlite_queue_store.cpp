@@ -31,6 +31,11 @@ constexpr int kManyStepsForClaim = 3'000;
 // Attempts beyond which they are worth an index. A sweep of this many takes about as long as a commit.
 constexpr std::int64_t kManyAttempts = 1000;
 
+// SQLite rewrites a whole row whose length changes, and otherwise only the pages that differ. A delivery adds 34 bytes:
+// `delivered_at`, and two letters of `status`. So a row with a larger payload than this has as many bytes of padding,
+// which the delivery removes.
+constexpr std::size_t kMaxUnpaddedBytes = 8192;
+
 queue::Status status_of(const std::string& text) noexcept {
   if (text == "pending") {
     return queue::Status::pending;
@@ -63,6 +68,20 @@ Message message_of(const Statement& row) {
   return message;
 }
 
+// The messages that a list has taken so far.
+struct Taken {
+  std::vector<Message> messages;
+  std::size_t bytes = 0;
+
+  void add(Message message) {
+    bytes += message.payload.size();
+    messages.push_back(std::move(message));
+  }
+  [[nodiscard]] bool is_full(const Selection& selection) const noexcept {
+    return messages.size() >= selection.limit || bytes >= selection.byte_limit;
+  }
+};
+
 }  // namespace
 
 // ---- the schema's parts
@@ -90,6 +109,17 @@ Result<void> SqliteQueueStore::need_failed_at() {
   auto added = add_failed_at(*database_);
   extras_.failed_at = added.ok();
   return added;
+}
+
+Result<bool> SqliteQueueStore::prepare_padding(std::string_view payload) {
+  if (payload.size() <= kMaxUnpaddedBytes) {
+    return false;
+  }
+  if (!extras_.padding) {
+    PEERCORE_RETURN_IF_ERROR(add_padding(*database_));
+    extras_.padding = true;
+  }
+  return true;
 }
 
 Result<void> SqliteQueueStore::need_leases() {
@@ -156,9 +186,17 @@ Result<bool> SqliteQueueStore::insert(const queue::NewMessage& message, std::str
   if (const auto taken = is_scheduled(message.message_id); !taken || taken.value()) {
     return taken ? Result<bool>(false) : taken;
   }
+  const auto is_padded = prepare_padding(message.payload);
+  if (!is_padded) {
+    return is_padded;
+  }
   const char* const sql =
-      "INSERT INTO messages (message_id, sender_id, recipient_id, message_type, payload, priority, created_at, "
-      "expires_at, max_retries) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (message_id) DO NOTHING";
+      is_padded.value()
+          ? "INSERT INTO messages (message_id, sender_id, recipient_id, message_type, payload, priority, created_at, "
+            "expires_at, max_retries, peercore_padding) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, zeroblob(34)) "
+            "ON CONFLICT (message_id) DO NOTHING"
+          : "INSERT INTO messages (message_id, sender_id, recipient_id, message_type, payload, priority, created_at, "
+            "expires_at, max_retries) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (message_id) DO NOTHING";
   const auto ran = statement(sql).run(message.message_id, message.sender_id, message.recipient_id, message.message_type,
                                       message.payload, message.priority, created_at, expires_at, message.max_retries);
   return ran ? Result<bool>(ran.value() > 0) : ran.error();
@@ -204,17 +242,23 @@ Result<std::optional<MessageState>> SqliteQueueStore::state(std::string_view mes
 }
 
 Result<void> SqliteQueueStore::set_delivered(std::int64_t row, std::string_view at) {
-  return done(statement("UPDATE messages SET status = 'delivered', delivered_at = ?2, "
-                        "error_message = CASE WHEN status <> 'pending' THEN error_message END WHERE id = ?1")
-                  .run(row, at));
+  const char* const sql = extras_.padding
+                              ? "UPDATE messages SET status = 'delivered', delivered_at = ?2, peercore_padding = NULL, "
+                                "error_message = CASE WHEN status <> 'pending' THEN error_message END WHERE id = ?1"
+                              : "UPDATE messages SET status = 'delivered', delivered_at = ?2, "
+                                "error_message = CASE WHEN status <> 'pending' THEN error_message END WHERE id = ?1";
+  return done(statement(sql).run(row, at));
 }
 
 Result<bool> SqliteQueueStore::set_delivered_if_pending(std::int64_t row, std::string_view message_id,
                                                         std::string_view at) {
-  const auto updated = statement(
-                           "UPDATE messages SET status = 'delivered', delivered_at = ?3, error_message = NULL "
-                           "WHERE id = ?1 AND message_id = ?2 AND status = 'pending'")
-                           .run(row, message_id, at);
+  const char* const sql = extras_.padding
+                              ? "UPDATE messages SET status = 'delivered', delivered_at = ?3, error_message = NULL, "
+                                "peercore_padding = NULL "
+                                "WHERE id = ?1 AND message_id = ?2 AND status = 'pending'"
+                              : "UPDATE messages SET status = 'delivered', delivered_at = ?3, error_message = NULL "
+                                "WHERE id = ?1 AND message_id = ?2 AND status = 'pending'";
+  const auto updated = statement(sql).run(row, message_id, at);
   return updated ? Result<bool>(updated.value() > 0) : updated.error();
 }
 
@@ -278,7 +322,7 @@ Result<std::vector<Message>> SqliteQueueStore::list(Statement& query, const Sele
   // Unreadable rows do not count towards the limit, but SQLite's does not know them: when there are some, once more
   // with a higher one.
   for (std::size_t limit = selection.limit;; limit *= 2) {
-    std::vector<Message> messages;
+    Taken taken;
     std::size_t rows = 0;
     const auto ran = query.for_each(
         [&](Statement& row) {
@@ -287,8 +331,11 @@ Result<std::vector<Message>> SqliteQueueStore::list(Statement& query, const Sele
           if (!message.readable) {
             note_unreadable(message);
           }
-          if ((message.readable || selection.with_unreadable) && messages.size() < selection.limit) {
-            messages.push_back(std::move(message));
+          if (message.readable || selection.with_unreadable) {
+            taken.add(std::move(message));
+          }
+          if (taken.is_full(selection)) {
+            row.stop();
           }
         },
         selection.recipient, selection.not_expired_at, selection.due_at, selection.not_leased_at, sql_limit(limit));
@@ -296,8 +343,8 @@ Result<std::vector<Message>> SqliteQueueStore::list(Statement& query, const Sele
       return ran.error();
     }
     want_index_if_many_steps(query, selection.is_claim ? kManyStepsForClaim : kManySteps);
-    if (messages.size() == selection.limit || rows < limit || limit == 0 || sql_limit(limit) < 0) {
-      return messages;
+    if (taken.is_full(selection) || rows < limit || sql_limit(limit) < 0) {
+      return std::move(taken.messages);
     }
   }
 }
@@ -310,9 +357,9 @@ const SqliteQueueStore::PendingQueries& SqliteQueueStore::pending_queries() {
     queries.by_index =
         &statement(selected(select + " FROM messages m INDEXED BY idx_peercore_pending") + first_of_recipient);
     queries.by_row = &statement(selected(select + " FROM messages m") + " AND m.recipient_id = ?1 ORDER BY m.id");
-    // The order is found out on rows without their payloads, which may be large.
+    // The rows are sorted without their payloads, which may be large. A CROSS JOIN keeps the order of its left side.
     queries.sorted = &statement(select + " FROM (" + selected("SELECT m.id FROM messages m") + first_of_recipient +
-                                ") AS chosen JOIN messages m ON m.id = chosen.id" + kOrder);
+                                ") AS chosen CROSS JOIN messages m ON m.id = chosen.id");
   }
   return queries;
 }
@@ -321,7 +368,7 @@ const SqliteQueueStore::PendingQueries& SqliteQueueStore::pending_queries() {
 // Returns nothing if they are not, or if a value has a type that only SQLite can compare.
 Result<std::optional<std::vector<Message>>> SqliteQueueStore::pending_in_row_order(const Selection& selection) {
   using SortKey = std::pair<std::int64_t, std::string>;  // priority and created_at
-  std::optional<std::vector<Message>> messages(std::in_place);
+  std::optional<Taken> taken(std::in_place);
   std::optional<SortKey> last;
   const auto take = [&](Statement& row) {
     std::optional<SortKey> key;
@@ -329,15 +376,15 @@ Result<std::optional<std::vector<Message>>> SqliteQueueStore::pending_in_row_ord
       key.emplace(row.integer(6), row.text(7));
     }
     if (!key || key < last) {
-      messages.reset();
+      taken.reset();
       row.stop();
       return;
     }
     last = std::move(key);
-    if (messages->size() < selection.limit) {
-      messages->push_back(message_of(row));
-      if (!messages->back().readable) {
-        note_unreadable(messages->back());
+    if (!taken->is_full(selection)) {
+      taken->add(message_of(row));
+      if (!taken->messages.back().readable) {
+        note_unreadable(taken->messages.back());
       }
     }
   };
@@ -345,7 +392,7 @@ Result<std::optional<std::vector<Message>>> SqliteQueueStore::pending_in_row_ord
   PEERCORE_RETURN_IF_ERROR(
       query.for_each(take, selection.recipient, selection.not_expired_at, selection.due_at, selection.not_leased_at));
   want_index_if_many_steps(query, kManyStepsForClaim);
-  return messages;
+  return std::move(taken).transform([](Taken&& all) { return std::move(all.messages); });
 }
 
 Result<std::vector<Message>> SqliteQueueStore::pending(const Selection& selection) {

@@ -55,6 +55,22 @@ def ungrouped(error: BaseException) -> BaseException:
     return error
 
 
+def drop_tracebacks(error: BaseException | None) -> None:
+    """Remove the tracebacks of an error that has been dealt with, and of the errors that led to it.
+
+    A traceback holds its frames and their callers, and some of those hold the error. Such a cycle would keep a failed
+    message and its response in memory until the garbage collector runs, which goes by objects and not by bytes.
+    """
+    unvisited = [error]
+    visited: set[int] = set()
+    while unvisited:
+        if (each := unvisited.pop()) is not None and id(each) not in visited:
+            visited.add(id(each))
+            BaseException.with_traceback(each, None)  # an assignment would fail for a frozen dataclass
+            unvisited += (each.__cause__, each.__context__)
+            unvisited += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+
+
 def errors_inside(error: BaseException) -> list[BaseException]:
     """Return the errors in an exception group and in its nested groups, in order. Any other error has none."""
     found: list[BaseException] = []

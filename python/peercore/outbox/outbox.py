@@ -29,6 +29,7 @@ from peercore import _core
 from peercore._core import HttpSender, Lease, Outcome, Schedule
 from peercore.base import randomness
 from peercore.outbox import store_calls
+from peercore.outbox.errors import drop_tracebacks
 from peercore.outbox.sender import GuardedTask, NotStarted, Sender, SendTimer
 from peercore.outbox.settings import Health, Settings
 from peercore.outbox.store import (
@@ -551,6 +552,7 @@ class Outbox:
             self._note_deliveries()
         else:
             await self._record(lease, result if delivered else self._judge_failure(lease.message, result))
+            drop_tracebacks(result.exception)
 
     async def _record(self, lease: Lease, result: SendResult) -> None:
         """Record the result of a send by itself, and report it."""

@@ -13,7 +13,10 @@ from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 Message = Any
-"""Any object with a unique `message_id`, a `recipient_id`, and `expires_at`: a datetime, its ISO text, or None."""
+"""Any object with a unique `message_id`, a `recipient_id`, and `expires_at`: a datetime, its ISO text, or None.
+
+If a claim loads its payload into memory, it also has `stored_payload`, whose length counts as the message's bytes.
+"""
 
 Verdict = Literal["delivered", "retry", "postponed", "dead", "lost"]
 """What a store made of an attempt. "lost": nothing was recorded, because the lease is no longer the caller's."""
@@ -84,7 +87,7 @@ class SendResult(NamedTuple):
     """How one attempt ended."""
 
     error: str | None = None  # None: delivered
-    exception: BaseException | None = None
+    exception: BaseException | None = None  # whoever has dealt with it last calls `drop_tracebacks`
     final: bool = False  # do not retry, however many attempts are left
     cancelled: bool = False  # the caller was cancelled, but the send finished in its thread
     postpone_s: float | None = None  # retry after this delay, and do not count the attempt
@@ -107,6 +110,8 @@ class ClaimRequest(NamedTuple):
     excluded: Sequence[str] = ()  # a scan may skip these recipients, whose messages the outbox cannot send now
     # Without order: leave out these recipients' retries that became due after the given time. See ``rounds.hpp``.
     due_by: Mapping[str, float] = {}
+    # A recipient gets no further message once its messages have this many bytes. It always gets the first.
+    bytes_per_recipient: int = 2**62
 
 
 class Claim(NamedTuple):

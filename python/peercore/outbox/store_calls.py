@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 
 from peercore.base.backoff import backoff_delay
+from peercore.outbox.errors import drop_tracebacks
 from peercore.outbox.sender import ends_task
 
 backoff_s = functools.partial(backoff_delay, initial=0.05, maximum=5.0)
@@ -39,6 +40,7 @@ class StoreCalls:
                 text = "the queue cannot %s (%s: %s); trying again until it can"
                 self._log(logging.WARNING, text, operation, type(error).__name__, error)
             self.failing.add(operation)
+            drop_tracebacks(error)
             return None
         if operation in self.failing:
             self.failing.remove(operation)

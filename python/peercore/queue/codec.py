@@ -18,8 +18,7 @@ from typing import Any
 from peercore import _core
 from peercore.base.options import read_duration
 
-_encode_json = json.JSONEncoder(allow_nan=False).encode
-_encode_compact_json = json.JSONEncoder(allow_nan=False, separators=(",", ":")).encode
+_NOT_ASCII = re.compile(r"[^\0-\x7f]+")
 _NUMBER = re.compile(r"\s*[+-]?(?:(\d{1,19})|(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)\s*", re.ASCII)
 
 
@@ -67,17 +66,39 @@ def _adapted(value: Any) -> Any:
     return value if type(value) is str else sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
 
 
-def payload_text(value: Any, compact: bool = False) -> str:
-    """Encode a payload as v1.2 does. Raises ValueError for NaN, infinities and JSON that could not be read back."""
-    if encoded := _core.plain_json(value, compact):  # the fast native encoder handles only plain JSON types
+def payload_text(value: Any, compact: bool = False, ensure_ascii: bool = False) -> str:
+    """Encode a payload. Lone surrogates are always escaped, because UTF-8 cannot hold them.
+
+    Raises ValueError for NaN, infinities and JSON that could not be read back.
+    """
+    if encoded := _core.plain_json(value, compact, ensure_ascii):  # the fast native encoder handles only plain types
         return encoded
+    encoder = json.JSONEncoder(ensure_ascii=ensure_ascii, allow_nan=False, separators=(",", ":") if compact else None)
     try:
-        encoded = _encode_compact_json(value) if compact else _encode_json(value)
+        encoded = encoder.encode(value).encode(errors="backslashreplace").decode()
     except RecursionError:
         encoded = ""  # rejected below
     if not _core.is_readable_payload(encoded):
         raise ValueError("payload is nested deeper than 500, or has a number too long to read")
     return encoded
+
+
+def escaped(payload: str) -> str:
+    """Return the same JSON value in ASCII. Other characters can occur only inside its strings."""
+    return payload if payload.isascii() else _NOT_ASCII.sub(lambda run: json.dumps(run[0])[1:-1], payload)
+
+
+def utf8_size(payload: str) -> int:
+    """Return the bytes of a payload's text, by which the queue's limits count."""
+    return len(payload if payload.isascii() else payload.encode())
+
+
+def read_payload(payload: bytes) -> Any:
+    """Parse a readable payload."""
+    try:
+        return _core.read_json(payload)
+    except ValueError:  # an integer is too long for this interpreter
+        return scan(payload.decode().lstrip(), 0)[0]
 
 
 def priority(value: Any, name: str = "priority") -> int | float | str | None:

@@ -18,7 +18,7 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int, check_seconds, read_flag
-from peercore.outbox.errors import RetryLater
+from peercore.outbox.errors import RetryLater, drop_tracebacks
 from peercore.outbox.outbox import Outbox
 from peercore.outbox.sender import Sender, call_hook
 from peercore.outbox.settings import Settings
@@ -26,6 +26,7 @@ from peercore.outbox.store import SendResult, Verdict
 from peercore.queue.expiry import WorkerExpiry
 from peercore.queue.full_disk import FullDiskStore
 from peercore.queue.postponement import postponement
+from peercore.queue.stored_payload import parsed
 
 if TYPE_CHECKING:
     from peercore.queue.messages import QueuedMessage
@@ -85,7 +86,8 @@ class DeliveryWorker:
         How many messages of one recipient the worker may claim at a time. The worker sends the next of them while it
         records a delivery, so a crash can repeat this many. With 1, or with `on_delivered`, each delivery is recorded
         before the next send, unless `order` is ``"none"``. The worker holds at most ``concurrency * per_recipient``
-        leases in all. While sends are fast, it may spread them over more than `concurrency` recipients.
+        leases in all. While sends are fast, it may spread them over more than `concurrency` recipients. Once their
+        payloads have about 64 MiB, each recipient gets only the one message that it can send.
     lease_seconds
         How long other workers leave a claimed message alone after this worker has died.
     order
@@ -94,7 +96,8 @@ class DeliveryWorker:
         overtake the messages that are claimed already.
 
         With ``"none"``, up to `per_recipient` sends to one recipient run at once, and a failed message holds nothing
-        back. If retries alone would keep a recipient busy, its later messages get half of the claims.
+        back. If retries alone would keep a recipient busy, its later messages get half of the claims. Several busy
+        recipients leave a few slots free for those that have no send running.
     poll_interval
         The seconds between scans for messages that other queue objects and processes have stored. A change that is made
         through `queue` wakes the worker at once. On PostgreSQL, every new message does. A retry is sent when it is due,
@@ -154,7 +157,7 @@ class DeliveryWorker:
             if not callable(function) and (function is not None or argument == "send"):
                 raise TypeError(f"{argument} must be callable, not {type(function).__name__}")
         self._queue = queue
-        self._sender = Sender(send)
+        self._sender = Sender(send, self._send_arguments)
         self._hooks = {"delivered": on_delivered, "retry": on_failed, "postponed": on_failed, "dead": on_dead}
         self._postponement_log = LogThrottle(1, 60.0)
         keeps_expired = read_flag("dead_letter_expired", dead_letter_expired) and not queue._options.return_expired
@@ -303,6 +306,10 @@ class DeliveryWorker:
         outbox = self._outbox
         return None if outbox is None or outbox.has_ended() else outbox
 
+    @staticmethod
+    def _send_arguments(message: QueuedMessage) -> tuple[QueuedMessage]:
+        return (parsed(message),)
+
     def _note_idle(self) -> None:
         """Let the next `enqueue` offer to share its commit with this worker's claim."""
         self._queue._may_have_idle_worker = True
@@ -331,7 +338,7 @@ class DeliveryWorker:
                 return
         if (hook := self._hooks[verdict]) is None or self._outbox is None or self._outbox.is_aborted:
             return
-        arguments = (message,) if result.error is None else (message, result.error)
+        arguments = (parsed(message),) if result.error is None else (parsed(message), result.error)
         if (error := await call_hook(hook, *arguments)) is not None:
             self._log_hook_error(message, error)
 
@@ -339,6 +346,7 @@ class DeliveryWorker:
         self._counters["hook_errors"] += 1
         extra = {"worker": self.name, "message_id": message.message_id}
         logger.error("%s: a hook failed for message %s", self.name, message.message_id, exc_info=error, extra=extra)
+        drop_tracebacks(error)
 
     def _log_postponement(self, message: QueuedMessage, result: SendResult) -> None:
         if (omitted := self._postponement_log.admit()) is None:

@@ -61,6 +61,8 @@ class Engine(Protocol):
     `at` is the time in microseconds since the epoch, and None lets the engine read its own clock. `owner` holds the
     leases, and an empty one leases nothing. The queue's methods and `outbox.store.Store` document the rules.
 
+    `claim` and `fetch_any` return the unparsed messages of `stored_payload`.
+
     A write with a `generation` treats a message of any other generation as unknown. The check and the write are atomic.
     """
 

@@ -28,10 +28,11 @@ from peercore._core import (
 from peercore.base import loop_io
 from peercore.outbox.store import ClaimRequest, Generation, Verdict
 from peercore.queue import codec
-from peercore.queue.engine import BlockingCall, Call, ClaimFields, Filter, NewMessage
+from peercore.queue.engine import BlockingCall, Call, ClaimFields, Filter, Messages, NewMessage
 from peercore.queue.messages import MessageStatus, QueuedMessage, QueueStats
 from peercore.queue.options import QueueOptions
 from peercore.queue.records import Record
+from peercore.queue.stored_payload import unparsed_message
 
 _ATTEMPT_COLUMNS = ("id", "message_id", "attempted_at", "error_message")
 
@@ -74,12 +75,17 @@ class FileEngine:
     def __init__(self, path: str, options: QueueOptions) -> None:
         self.native = native = QueueEngine(path, options.for_engine())
         self.factory = MessageFactory(QueuedMessage, MessageStatus, QueueStats, codec.scan, options.text_timestamps)
+        self._unparsed_factory = MessageFactory(
+            unparsed_message, MessageStatus, QueueStats, None, options.text_timestamps
+        )
         self.counters = native.counters
         self.take_unreadable = native.take_unreadable
         self.take_displaced = native.take_displaced
         self.finish = native.finish
         # Takes the arguments as the application gave them. It returns None if any of them needs `codec`.
-        self.enqueue_plain = functools.partial(native.enqueue_plain, _running_io, bool(options.compact_json))
+        self.enqueue_plain = functools.partial(
+            native.enqueue_plain, _running_io, bool(options.compact_json), options.v1_2
+        )
 
     open = _with_io(QueueEngine.open)
     sweep_orphans = _with_io(QueueEngine.sweep_orphans)
@@ -100,7 +106,6 @@ class FileEngine:
     pending_rows = _with_io(QueueEngine.pending_rows)
     all_pending_rows = _with_io(QueueEngine.all_pending_rows)
     fetch = _with_factory(QueueEngine.fetch)
-    fetch_any = _with_factory(QueueEngine.fetch_any)
     due = _with_factory(QueueEngine.due)
     find = _with_factory(QueueEngine.find)
     dead = _with_factory(QueueEngine.dead)
@@ -157,7 +162,10 @@ class FileEngine:
         )
 
     def claim(self, owner: str, request: ClaimRequest, at: int | None) -> Call[ClaimFields]:
-        return self.native.claim(_running_io(), self.factory, owner, *request, at)
+        return self.native.claim(_running_io(), self._unparsed_factory, owner, *request, at)
+
+    def fetch_any(self, row: int, at: int | None) -> Call[Messages]:
+        return self.native.fetch_any(_running_io(), self._unparsed_factory, row, at)
 
     def records(self, filter_: Filter, after_row: int, limit: int) -> Call[list[Record]]:
         return self.native.records(_running_io(), RECORD_COLUMNS, filter_, after_row, limit)

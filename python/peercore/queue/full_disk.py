@@ -36,6 +36,7 @@ from peercore.queue.errors import is_disk_full, is_write_failure
 from peercore.queue.handle import logger
 from peercore.queue.offline_queue import PersistentOfflineQueue
 from peercore.queue.postponement import MAX_DELAY_S
+from peercore.queue.stored_payload import stored_text
 
 _MAX_BATCH = 1024
 
@@ -241,6 +242,7 @@ class FullDiskStore:
             listed = await self._store.all_pending_rows(recipient)
             rows = self._rows[recipient] = deque(row for row in listed if self._ids.get(row) not in self._ended)
         found: list[Message] = []
+        size = 0
         gone: list[int] = []
         for row in rows:
             if (known := self._ids.get(row)) in self._ended or known in claimed:
@@ -255,11 +257,12 @@ class FullDiskStore:
             # A time beyond any back-off was set before the clock was set back.
             if at_once or not 0 < due - self.now() <= 2 * MAX_DELAY_S:
                 found += fetched
+                size += len(stored_text(fetched[0]))
             else:
                 due_times.append(due)
                 if request.in_order:
                     break
-            if len(found) == limit:
+            if len(found) == limit or size >= request.bytes_per_recipient:
                 break
         for row in gone:
             rows.remove(row)

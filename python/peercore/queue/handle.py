@@ -172,6 +172,8 @@ class QueueHandle:
         except asyncio.CancelledError:
             self._withdraw(engine, ticket)
             raise
+        finally:
+            del call, future, ticket  # an error's traceback holds this frame, so they would form a cycle with it
 
     def _withdraw(self, engine: Engine, ticket: object) -> bool:
         """Withdraw a cancelled call; False if it is too late."""

@@ -23,10 +23,10 @@ from peercore.outbox.errors import DoNotRetry, RetryLater, ungrouped
 from peercore.outbox.sender import call_hook, is_async
 from peercore.outbox.settings import Health, HttpRoute
 from peercore.outbox.store import SendResult
-from peercore.queue import codec
 from peercore.queue.delivery import DeliveryWorker
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.postponement import PeerUnavailable, retry_after_delay, was_rejected_by_pool
+from peercore.queue.stored_payload import parsed, stored_text
 
 if TYPE_CHECKING:
     from peercore.queue.offline_queue import PersistentOfflineQueue
@@ -85,6 +85,8 @@ class UnexpectedStatus(Exception):
 class HttpDeliveryWorker(DeliveryWorker):
     """A `DeliveryWorker` that POSTs each payload as JSON to the pool's peer that ``recipient_id`` names.
 
+    The body is the payload's stored text, in UTF-8. A payload with v1.2's NaN or Infinity becomes a dead letter.
+
     The message's id is sent as ``Idempotency-Key``. It is percent-encoded unless it is printable ASCII without a space
     at either end. An attempt is one request, whatever the pool's settings for retries and redirects are. The exception
     is a connection that has been idle for 4 s or more, which only a message with a further attempt left uses. If it
@@ -116,7 +118,9 @@ class HttpDeliveryWorker(DeliveryWorker):
         A sync or async function ``headers(message, body)`` that returns further headers, such as a signature. It is
         called on the event loop for each attempt, with the exact bytes of the request's body. Its headers override the
         worker's, and its exceptions are treated like those of a ``send`` function. It may call ``pool.register_peer``
-        as its last step, and the attempt then goes to that URL.
+        as its last step, and the attempt then goes to that URL. A sync function is cheaper, since its attempt needs no
+        task. It may return an awaitable when it has to wait, as after a cache miss. ``message.payload`` is parsed only
+        if the function reads it.
     on_response
         A sync or async function ``on_response(message, response)``. It is called on the event loop for each response
         that is not 2xx, before the rules above apply. The response has ``status``, ``reason``, ``headers`` and
@@ -182,12 +186,18 @@ class HttpDeliveryWorker(DeliveryWorker):
             self._settings, health=self._health, http_route=None if needs_task else route
         )
 
+    @staticmethod
+    def _send_arguments(message: QueuedMessage) -> tuple[QueuedMessage]:
+        return (message,)  # unparsed
+
     async def _post(self, message: QueuedMessage) -> bool:
         return await self._finish(self._begin(message), message)
 
     def _begin(self, message: QueuedMessage) -> _Request:
         """Return the request for a message. Without `headers`, the native sender builds the same one by itself."""
-        body = codec.payload_text(message.payload).encode()
+        body = stored_text(message)
+        if _core.has_non_finite(body):
+            raise DoNotRetry("the payload contains NaN or Infinity, which JSON does not allow")
         added: Any = {} if self._headers is None else self._headers(message, body)
         if type(added) is not dict and inspect.isawaitable(added):
             return self._request_later(message, body, added)
@@ -224,7 +234,8 @@ class HttpDeliveryWorker(DeliveryWorker):
         if retry_after is not None and self._outbox is not None:
             pause_s = retry_after_delay(retry_after, self._store.now())
             self._outbox.note_health(message.recipient_id, Health(pause_s))
-        if (error := await call_hook(self._on_response, message, response)) is not None:
+        hook = self._on_response
+        if hook is not None and (error := await call_hook(hook, parsed(message), response)) is not None:
             if isinstance(decision := ungrouped(error), DoNotRetry | RetryLater):
                 return decision
             self._log_hook_error(message, error)

@@ -19,7 +19,16 @@ from peercore.queue.engine import Filter
 from peercore.queue.handle import BEFORE_ALL_ROWS, QueueHandle, logger
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import REPLAY_LIFETIME_S
-from peercore.queue.records import ATTEMPTS, IMPORTED, OFFLINE, SCHEDULED, Record, attempt, normalized
+from peercore.queue.records import (
+    ATTEMPTS,
+    IMPORTED,
+    OFFLINE,
+    SCHEDULED,
+    Record,
+    attempt,
+    normalized,
+    with_escaped_payload,
+)
 
 if TYPE_CHECKING:
     from peercore.queue.postgres.engine import PostgresEngine
@@ -228,6 +237,8 @@ class QueueInspection(QueueHandle):
         ValueError
             A column is unknown, is missing, or has a value that cannot be read.
         """
+        if self._options.v1_2:
+            records = map(with_escaped_payload, records)
         damage: list[str] = []
         counts = await self._insert([normalized(record, damage) for record in records])
         if damage:

@@ -241,7 +241,7 @@ class PersistentOfflineQueue(QueueInspection):
             The payload is not JSON, contains NaN, or is nested more than 500 levels deep. These errors are also raised
             if `ttl_hours` is not positive, or reaches past the year 9999, or if `delay` is out of range.
         PayloadTooLarge
-            The payload's JSON text is longer than ``max_payload_bytes``.
+            The payload's JSON text has more than ``max_payload_bytes`` in UTF-8.
         QueueFull
             The queue has reached one of its limits.
         MessageIdConflict
@@ -272,7 +272,7 @@ class PersistentOfflineQueue(QueueInspection):
                 codec.text(sender_id, "messages.sender_id"),
                 codec.text(recipient_id, "messages.recipient_id"),
                 codec.text(message_type, "messages.message_type"),
-                codec.payload_text(payload, self._options.compact_json),
+                codec.payload_text(payload, self._options.compact_json, ensure_ascii=self._options.v1_2),
                 codec.priority(priority),
                 codec.max_retries(max_retries),
                 0 if delay is None else codec.delay_us(delay),
@@ -290,6 +290,8 @@ class PersistentOfflineQueue(QueueInspection):
             if not self._withdraw(engine, ticket):
                 self._notify(recipient_id, False)  # the message may have been stored
             raise
+        finally:
+            del call, future, ticket  # an error's traceback holds this frame, so they would keep the payload in a cycle
         self._initialized = True
         if self._watchers:
             call_watchers(self._watchers, recipient_id)

@@ -102,6 +102,14 @@ def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Re
     return result
 
 
+def with_escaped_payload(record: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a record whose payload is in ASCII, unless it is unreadable."""
+    try:
+        return {**record, "payload": codec.escaped(_payload(record["payload"]))} if record.get("payload") else record
+    except TypeError, ValueError:  # `normalized` reports it
+        return record
+
+
 def attempt(record: Any) -> Record:
     """Return a normalized failed attempt. Raises TypeError, ValueError and OverflowError."""
     if not isinstance(record, Mapping) or not (at := _time(record.get("attempted_at", ""))):

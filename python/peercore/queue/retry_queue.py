@@ -28,7 +28,7 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int
 from peercore.base.waiting import end_task
-from peercore.outbox.errors import RetryLater
+from peercore.outbox.errors import RetryLater, drop_tracebacks
 from peercore.outbox.memory import Lane, MemoryStore
 from peercore.outbox.outbox import Outbox
 from peercore.outbox.sender import Sender, Undeliverable, call_hook
@@ -449,6 +449,7 @@ class MessageQueue:
         result = await sender(entry)
         if self._store.end_attempt(owner, entry, result, counted=counted) == "dead":
             await self._report(entry)
+        drop_tracebacks(result.exception)
         if result.cancelled:
             raise asyncio.CancelledError
         return result.error is None

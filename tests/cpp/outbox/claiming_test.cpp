@@ -60,5 +60,39 @@ TEST(Claiming, ARecipientWithASuspectIsForgottenBeforeItsNextClaim) {
   EXPECT_TRUE(rig.schedule.wants_claim());
 }
 
+TEST(Claiming, RecipientsShareTheFreeBytesAndEachKeepsAMinimum) {
+  ScheduleRig rig;
+  EXPECT_EQ(rig.schedule.begin_claim()->bytes_per_recipient, Schedule::kLeasedBytes / 4);
+  rig.message_bytes = Schedule::kLeasedBytes / 2;
+  rig.claimed({1});
+  rig.schedule.changed(2);
+  EXPECT_EQ(rig.schedule.begin_claim()->bytes_per_recipient, Schedule::kLeasedBytes / 2);
+  rig.claimed({2});
+  rig.schedule.changed(3);
+  EXPECT_EQ(rig.schedule.begin_claim()->bytes_per_recipient, Schedule::kLeasedBytes / 16);
+  rig.claimed({});
+
+  rig.deliver();
+  rig.finish(rig.schedule.take_batch());
+  const ClaimPlan* const plan = rig.schedule.begin_claim();
+  ASSERT_NE(plan, nullptr) << "the bytes have ended both claims, so more messages may follow";
+  EXPECT_EQ(plan->named.size(), 2);
+  EXPECT_EQ(plan->bytes_per_recipient, Schedule::kLeasedBytes / 2);
+}
+
+TEST(Claiming, WithoutOrderAndFreeBytesOnlyARecipientWithoutASendIsClaimed) {
+  ScheduleRig rig(/*in_order=*/false);
+  rig.begin_claim();
+  rig.message_bytes = Schedule::kLeasedBytes;
+  rig.claimed({1});
+  EXPECT_EQ(rig.schedule.start(ScheduleRig::kNow).send.size(), 1U);
+  EXPECT_FALSE(rig.schedule.wants_claim());
+  rig.schedule.changed(2);
+  EXPECT_THAT(rig.begin_claim(), ElementsAre(2));
+  rig.claimed({});
+  rig.schedule.poll();
+  EXPECT_THAT(rig.schedule.begin_claim()->excluded, ElementsAre(1));
+}
+
 }  // namespace
 }  // namespace peercore::outbox

@@ -22,7 +22,7 @@ struct ScheduleRig {
   void claimed(const std::vector<RecipientId>& recipients, std::vector<Claim::Suspect> suspects = {}) {
     Claim claim{.until = kNow + Seconds{30}, .suspects = std::move(suspects)};
     for (const RecipientId recipient : recipients) {
-      leases.push_back({.message_id = std::to_string(leases.size()), .recipient = recipient});
+      leases.push_back({.message_id = std::to_string(leases.size()), .recipient = recipient, .bytes = message_bytes});
       claim.leases.push_back(&leases.back());
     }
     schedule.claimed(claim, kNow);
@@ -58,6 +58,7 @@ struct ScheduleRig {
     }
   }
 
+  Count message_bytes = 0;  ///< of the messages that are claimed from now on
   std::deque<Lease> leases;
   Schedule schedule;
 };

@@ -141,7 +141,11 @@ class FakeStore final : public QueueStore, public FakeTable {
     std::vector<Message> found = ordered(selection);
     const auto unreadable = [&](const Message& message) { return !message.readable && !selection.with_unreadable; };
     found.erase(std::remove_if(found.begin(), found.end(), unreadable), found.end());
-    found.resize(std::min(found.size(), selection.limit));
+    std::size_t count = 0;
+    for (std::size_t bytes = 0; count < std::min(found.size(), selection.limit) && bytes < selection.byte_limit;) {
+      bytes += found[count++].payload.size();
+    }
+    found.resize(count);
     return found;
   }
 

@@ -13,6 +13,8 @@ from typing import Any
 from difference import Difference
 from offline_queue_sides import DAY, HOUR, Side, outcome, put
 
+_ESCAPED = r'"\u00e9\ud83d\ude00\u007f"'
+
 
 async def _expired(side: Side) -> Any:
     queue = side.queue()
@@ -115,6 +117,11 @@ async def _foreign_table(side: Side) -> Any:
     return answer
 
 
+async def _text_beyond_ascii(side: Side) -> Any:
+    await side.queue().enqueue("alice", "bob", "note", "é\U0001f600\x7f")
+    return side.rows("payload")[0]
+
+
 async def _nan(side: Side) -> Any:
     queue = side.queue()
     await outcome(queue.enqueue("alice", "bob", "note", {"n": float("nan")}))
@@ -194,6 +201,7 @@ DIFFERENCES = (
     Difference("ttl", "stored dead", _ttl, [2], [0], [2]),
     Difference("foreign table", "a clear error", _foreign_table, "OperationalError", _SCHEMA_ERROR, _SCHEMA_ERROR),
     Difference("NaN", "it is no JSON", _nan, ['{"n": NaN}'], [], []),
+    Difference("text", "UTF-8 is shorter", _text_beyond_ascii, _ESCAPED, '"é\U0001f600\x7f"', _ESCAPED),
     Difference("second loop", "it works", _second_loop, "RuntimeError", None, None),
     Difference("file in the message", "the error says where", _attribute_of_an_error, False, True, True),
     Difference("held lock", "readers do not wait for writers", _lock, True, False, False),

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+import webhook_sender
 from aiohttp import web
 from small_disk import small_disk
 from waiting import SAFETY_S
@@ -49,17 +50,20 @@ class Scale(NamedTuple):
     interval_s: float
     peer_options: dict
     worker_options: dict
+    sizes: tuple[int, ...] = (0,)  # of the payloads, in turn
 
 
+LARGE_SIZES = (1000, 9000, 50_000, 250_000, 20_000, 1_000_000, 8000, 100_000, 5_000_000, 3000, 50_000)
 SHORT = Scale(3, 1.2, 0.1, {"total_timeout": 1, "recovery_timeout": 1}, {"lease_seconds": 1})
+LARGE = Scale(3, 2.4, 0.3, {"total_timeout": 3, "recovery_timeout": 1}, {"lease_seconds": 3}, LARGE_SIZES)
 THREE_MINUTES = Scale(4, 45, 0.5, {}, {})
 
 
 @pytest.fixture(params=["file", "full disk", "postgres"])
-def store(request, queue_path, tmp_path):
+def store(request, queue_path, tmp_path, scale):
     """The queue's location, and the disk that the test fills, if any."""
     if request.param == "full disk":
-        with small_disk(tmp_path / "disk", megabytes=32) as disk:
+        with small_disk(tmp_path / "disk", megabytes=512 if scale is LARGE else 32) as disk:
             yield str(disk.folder / "queue.db"), disk
     else:
         yield request.getfixturevalue("queue_url") if request.param == "postgres" else str(queue_path), None
@@ -74,6 +78,7 @@ async def sender(location, receivers, scale, order, accepted=None):
         "interval_s": None if accepted is None else scale.interval_s,
         "peer_options": scale.peer_options,
         "worker_options": scale.worker_options | {"order": order},
+        "sizes": scale.sizes,
     }
     process = await asyncio.create_subprocess_exec(
         sys.executable, SENDER, json.dumps(arguments), stdout=asyncio.subprocess.PIPE
@@ -110,6 +115,8 @@ async def wait_until_empty(queue):
     ("scale", "order"),
     [
         pytest.param(SHORT, "recipient", marks=pytest.mark.slow, id="short"),
+        pytest.param(LARGE, "recipient", marks=pytest.mark.slow, id="large"),
+        pytest.param(LARGE, "none", marks=pytest.mark.slow, id="large unordered"),
         pytest.param(THREE_MINUTES, "recipient", marks=pytest.mark.soak, id="three minutes"),
         pytest.param(THREE_MINUTES, "none", marks=pytest.mark.soak, id="three minutes unordered"),
     ],
@@ -145,6 +152,9 @@ async def test_every_accepted_message_arrives_or_is_a_dead_letter(store, scale, 
         dead = {message.message_id for message in await queue.dead_letters(limit=10**6)}
         for name, receiver in receivers.items():
             assert accepted[name] <= set(receiver.accepted) | dead, name
+            for body in (request.body for request in receiver.requests if request.method == "POST"):
+                intact = webhook_sender.order(name, json.loads(body)["size"])
+                assert body == json.dumps(intact, ensure_ascii=False).encode(), name
             if name not in MAY_USE_ATTEMPTS:
                 assert not accepted[name] & dead, name
                 errors = {each["error_message"] for key in accepted[name] for each in await queue.attempts(key)}

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import json
 import os
 import random
 import socket
@@ -97,10 +96,10 @@ async def test_a_delivery_needs_no_task_and_without_headers_no_message(queue, po
     ],
     ids=["compact", "repeated key", "not ASCII", "large number", "no object", "deep"],
 )
-async def test_the_body_is_encoded_anew_whatever_the_stored_text(queue, queue_path, pool, bob, stored):
+async def test_the_body_is_the_stored_text(queue, queue_path, pool, bob, stored):
     update_row(queue_path, await put(queue), payload=stored)
     await send_due(queue, pool)
-    assert [request.body for request in bob.requests] == [json.dumps(json.loads(stored)).encode()]
+    assert [request.body for request in bob.requests] == [stored.encode()]
 
 
 async def test_a_recipient_that_is_not_utf_8_fails_only_its_own_message(queue, queue_path, pool, bob):

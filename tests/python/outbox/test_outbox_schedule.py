@@ -35,7 +35,7 @@ class Started(NamedTuple):
 
 def begin_claim(schedule):
     plan = schedule.begin_claim()
-    return plan and ClaimRequest(30.0, *plan)
+    return plan and ClaimRequest(30.0, *plan[:-1])  # without the bytes, which have their own tests
 
 
 def scan(after, recipients, per_recipient):
@@ -81,10 +81,13 @@ def test_one_at_a_time_per_recipient_in_the_order_of_the_claim():
 
 
 def test_without_order_up_to_per_recipient_at_once():
-    schedule = make(concurrency=4, per_recipient=3, in_order=False)
+    schedule = make(concurrency=5, per_recipient=3, in_order=False)
     claim(schedule, messages(a=3, b=3))
     assert ids(start(schedule)) == ["a1", "b1", "a2", "b2"], "recipients take turns"
-    assert start(schedule) == []
+    assert start(schedule) == [], "the last slot is for a recipient without a send"
+    schedule.changed("c")
+    claim(schedule, messages(c=2))
+    assert ids(start(schedule)) == ["c1"]
 
 
 def test_never_more_in_flight_than_concurrency():

@@ -52,6 +52,20 @@ async def test_scans_do_not_give_all_leases_to_a_stalled_recipient(queue):
         assert worker.stats()["waiting"] <= 2
 
 
+@pytest.mark.parametrize("slow_recipients", [2, 4, 5, 15])
+async def test_slow_recipients_leave_a_slot_for_one_without_a_running_send(queue, slow_recipients):
+    async def send(message):
+        if message.recipient_id != "fast":
+            await asyncio.Event().wait()
+        return True
+
+    await asyncio.gather(*(put(queue, f"slow {n % slow_recipients}") for n in range(12 * slow_recipients)))
+    async with DeliveryWorker(queue, send, order="none", poll_interval=HOUR, drain_timeout=0) as worker:
+        await until(lambda: worker.stats()["in_flight"] >= 14)
+        await asyncio.gather(*(put(queue, "fast") for _ in range(20)))
+        await until(lambda: worker.stats()["delivered"] == 20)
+
+
 class Crashing:
     """Plays a process in which the sends to "stalled…" and "z poison" are in flight until it dies."""
 

@@ -67,6 +67,7 @@ class Receiver:
         self._reserved.close()
 
     async def _handle(self, request):
+        request = request.clone(client_max_size=2**24)
         self.requests.append(Request(request.method, request.raw_path, request.headers, await request.read()))
         response = await self.handler(request)
         if request.method == "POST" and 200 <= response.status < 300:

@@ -439,7 +439,7 @@ def pending_of(queue):
 async def test_decision_payload_text_is_that_of_python(queue, queue_path):
     payload = {"a": [1, {"é": None}], "b": 2.0}
     await put(queue, payload=payload)
-    assert rows_of(queue_path)[0]["payload"] == json.dumps(payload)
+    assert rows_of(queue_path)[0]["payload"] == json.dumps(payload, ensure_ascii=False)
 
 
 async def test_decision_payload_text_compact(open_queue, queue_path):

@@ -156,6 +156,6 @@ async def refused_or_stored(queue, value):
 def python_writes(value):
     """The text that Python writes for `value`; None when it is no JSON."""
     try:
-        return json.dumps(value, allow_nan=False)
+        return json.dumps(value, allow_nan=False, ensure_ascii=False).encode(errors="backslashreplace").decode()
     except ValueError:
         return None

@@ -34,7 +34,7 @@ def test_policies_are_those_that_exist(queue_path, policy):
 async def test_payload_bytes(open_queue, queue_path):
     queue = open_queue(max_payload_bytes=100)
     await put(queue, payload=payload_of(100))
-    for too_large in (payload_of(101), {"é": "é" * 20}, ["x" * 10**6]):
+    for too_large in (payload_of(101), {"é": "é" * 46}, ["x" * 10**6]):
         with pytest.raises(PayloadTooLarge, match="larger") as caught:
             await put(queue, payload=too_large)
         assert isinstance(caught.value, ValueError)

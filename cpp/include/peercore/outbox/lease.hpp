@@ -17,7 +17,7 @@ using RecipientId = std::uint64_t;
 /// until a send that started after that event fails. It is unrelated to the marks on leases in the store.
 using OnlineMark = std::uint64_t;
 
-/// A number of leases, slots or recipients. Signed, because the room for more is a difference that can be negative.
+/// A number of leases, slots, recipients or bytes. Signed, because the room for more can be negative.
 using Count = std::ptrdiff_t;
 
 /// Where a claimed message is.
@@ -53,6 +53,7 @@ struct Lease {
   RecipientId recipient = 0;
   Generation generation{};
   bool is_retry = false;  ///< the message has a retry time
+  Count bytes = 0;        ///< of its payload; 0 if the store keeps that in memory anyway
 
   Seconds until{};                   ///< when the lease expires
   std::optional<Seconds> expires{};  ///< when the message must no longer be sent

@@ -30,6 +30,8 @@ struct ClaimPlan {
   std::string after{};
   Count recipients = 0;
   Count per_recipient = 0;
+  /// The store takes no further message of a recipient once it has taken this many bytes. It always takes the first.
+  Count bytes_per_recipient = 0;
   std::vector<RecipientId> excluded{};                    ///< a scan should skip these
   std::vector<std::pair<RecipientId, Seconds>> due_by{};  ///< see `Rounds`
 };
@@ -72,7 +74,8 @@ struct Recall {
 /// A claim either names the recipients that have changed (a message was stored, a send failed, a batch was full), or
 /// continues a scan of all recipients, which runs when a retry is due and at each poll. The two alternate, so that a
 /// busy recipient starves no other. A claim takes no more recipients than there are free slots, unless it prefetches.
-/// Either way, the leases never exceed `concurrency * per_recipient`.
+/// Either way, the leases never exceed `concurrency * per_recipient`. Their payloads share `kLeasedBytes`, which each
+/// recipient can exceed by one message, so that a large message is still sent and blocks nobody.
 ///
 /// Not thread-safe. Ownership: the caller owns the leases. One that `claimed` has added must stay in place until
 /// `take_gone` returns it. Times are on the store's clock.
@@ -82,6 +85,8 @@ class Schedule {
   static constexpr Count kMaxNamed = 1000;
   /// With no more claimed messages than this, sending each suspect alone delays little.
   static constexpr Count kFewLeases = 4;
+  /// The bytes of claimed payloads at which a worker stops to claim ahead of its sends.
+  static constexpr Count kLeasedBytes = Count{64} << 20U;
 
   /// What `claimed` made of a claim's leases. It has left those that are not `added` in the phase `gone`.
   struct Claimed {
@@ -218,11 +223,14 @@ class Schedule {
   struct Found {
     Count returned = 0;
     Count added = 0;
+    Count bytes = 0;  ///< of those returned
     bool ends_with_retry = false;
   };
 
   // claiming.cpp
   [[nodiscard]] std::optional<ClaimPlan> next_plan(Count max_named) const;
+  [[nodiscard]] Count free_bytes() const noexcept { return kLeasedBytes - leased_bytes_; }
+  [[nodiscard]] Count bytes_for_each(Count recipients) const noexcept;
   [[nodiscard]] LinkedMap<RecipientId, OnlineMark> claimable(Count max_count) const;
   [[nodiscard]] bool is_claimable(RecipientId recipient, OnlineMark online_mark) const;
   void begin_named_claim(ClaimPlan& plan);
@@ -237,6 +245,8 @@ class Schedule {
   void withdraw_recalled(RecipientId recipient, Leases& release);
   /// An equal share of the slots for the recipients that have messages to send, rounded up.
   [[nodiscard]] Count slots_for_each() const noexcept;
+  /// Whether a further send to the recipient leaves enough slots for those that have no send running.
+  [[nodiscard]] bool leaves_room(const Recipient& state) const noexcept;
   /// If the recipient's first waiting message must not be sent now, withdraws what follows from that and returns true.
   [[nodiscard]] bool withdraw_if_barred(RecipientId recipient, Seconds now, Started& started);
   void begin_send(RecipientId recipient, Seconds now, Started& started);
@@ -266,6 +276,8 @@ class Schedule {
       skipped_;  ///< those that `start` took out of it, since they have their share or a suspect waits
   Count in_flight_ = 0;
   Count overlapped_ = 0;
+  Count leased_bytes_ = 0;
+  Count mean_bytes_ = 0;  ///< of the messages of the last claim that found any
   Seconds last_start_{};
   Leases batch_;
   bool is_batch_awaited_ = false;  ///< one of its recipients has nothing else to send until it is recorded

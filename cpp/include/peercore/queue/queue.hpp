@@ -59,6 +59,8 @@ struct ClaimRequest {
   std::set<std::string> excluded{};   ///< a scan skips these recipients
   /// Without order: leave out these recipients' retries that became due after the given time.
   std::map<std::string, Instant> due_by{};
+  /// A recipient gets no further message once its payloads have this many bytes.
+  std::size_t bytes_per_recipient = std::numeric_limits<std::size_t>::max();
 };
 
 /// What a worker gets. The messages are leased to it.

@@ -28,6 +28,8 @@ struct Selection {
   /// A worker will ask for the following rows too, a few at a time, so an index pays off much sooner.
   bool is_claim = false;
   std::size_t limit = 0;
+  /// `pending` takes no further message once their payloads have this many bytes.
+  std::size_t byte_limit = std::numeric_limits<std::size_t>::max();
 };
 
 /// Which rows a raw listing, a purge or a replay takes. A field that is empty takes all; for the optional ones that is

@@ -17,6 +17,7 @@ struct SchemaExtras {
   bool pending_index = false;   ///< index idx_peercore_pending
   bool scheduled = false;       ///< table peercore_scheduled
   bool attempts_index = false;  ///< index idx_peercore_attempts
+  bool padding = false;         ///< column messages.peercore_padding
 };
 
 /// The indices that a file gets only once it is large enough for them to pay.
@@ -33,6 +34,7 @@ inline constexpr std::array kLazyIndices = {LazyIndex::pending, LazyIndex::attem
 
 [[nodiscard]] Result<SchemaExtras> find_extras(Database& database);
 [[nodiscard]] Result<void> add_failed_at(Database& database);
+[[nodiscard]] Result<void> add_padding(Database& database);
 [[nodiscard]] Result<void> add_leases(Database& database);
 [[nodiscard]] Result<void> add_pending_index(Database& database);
 [[nodiscard]] Result<void> add_attempts_index(Database& database);

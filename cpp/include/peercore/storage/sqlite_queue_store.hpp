@@ -135,6 +135,8 @@ class SqliteQueueStore final : public queue::QueueStore {
   [[nodiscard]] Result<bool> is_scheduled(std::string_view message_id);
   void note_unreadable(const queue::Message& message);
   [[nodiscard]] Result<void> need_failed_at();
+  /// Whether a new row with this payload gets padding. Adds the column for it if necessary.
+  [[nodiscard]] Result<bool> prepare_padding(std::string_view payload);
   [[nodiscard]] Result<void> want_index_if_many_attempts();
   /// Deletes a row of `messages`, with its attempts and its lease unless the store `leaves_orphans`.
   [[nodiscard]] Result<void> delete_message(std::int64_t row);

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+from peercore.queue import codec
 from peercore.queue.engine import NewMessage
 from peercore.queue.errors import MessageIdConflict, PayloadTooLarge, QueueFull
 from peercore.queue.options import QueueOptions
@@ -101,9 +102,9 @@ def to_stored(options: QueueOptions, now_s: float, message_id: str, new: NewMess
     ttl_us += delay_us
     if not -62135510400 < now_s + ttl_us / 1e6 < 253402300799:  # the years 1 to 9999
         raise OverflowError("date value out of range")
-    if len(payload) > (options.max_payload_bytes or math.inf):
-        limit = options.max_payload_bytes
-        raise PayloadTooLarge(f"payload of {len(payload)} bytes is larger than the {limit} that the queue accepts")
+    limit = options.max_payload_bytes or math.inf
+    if 4 * len(payload) > limit and (size := codec.utf8_size(payload)) > limit:  # a character has up to 4 bytes
+        raise PayloadTooLarge(f"payload of {size} bytes is larger than the {limit} that the queue accepts")
     values = (message_id, sender, recipient, kind, payload, priority, retries)
     if (
         type(priority) is int
@@ -119,6 +120,8 @@ def to_stored(options: QueueOptions, now_s: float, message_id: str, new: NewMess
 async def enqueue(db: QueueSession, batch: list[tuple[StoredValues, int | None]]) -> list[Exception | None]:
     """Store messages with different ids, and return the error of each one that is refused."""
     messages = [message for message, _ in batch]
+    if not db.is_utf8:
+        messages = [(*each[:_PAYLOAD], codec.escaped(each[_PAYLOAD]), *each[_PAYLOAD + 1 :]) for each in messages]
     at = batch[-1][1]
     if any(message[_DELAY] for message in messages):
         await scheduled.require_table(db)
@@ -205,7 +208,7 @@ async def _admit(db: QueueSession, messages: list[StoredValues], at: int | None)
 
     for message in new:
         recipient = message[_RECIPIENT]
-        size = len(message[_PAYLOAD])
+        size = codec.utf8_size(message[_PAYLOAD])
         if size > min(db.options.max_bytes or math.inf, db.options.max_bytes_per_recipient or math.inf):
             refused[message[_ID]] = QueueFull(f"payload of {size} bytes is larger than all that the queue may hold")
             db.counted["refused_full"] += 1

@@ -52,14 +52,19 @@ WITH RECURSIVE scan(recipient, looked_at, served, is_locked) AS (
         THEN pg_try_advisory_xact_lock($5, hashtext(name)) END) tried(got)
     WHERE looked_at < {_MAX_LOOKED_AT} AND served < $7)
 SELECT * FROM scan"""
+# The ids of a recipient's first $7 messages, without those that follow $9 bytes of payload. Finding a payload's length
+# does not read it.
+_FIRST_IDS = f"""SELECT id FROM (
+    SELECT id, sum(size) OVER (ROWS UNBOUNDED PRECEDING) - size AS bytes_before FROM (
+        SELECT id, octet_length(payload) AS size {_WAITING}
+        AND ($4 OR at_once OR next_retry_at IS NULL OR next_retry_at <= least($3, due_by)) ORDER BY {ORDER} LIMIT $7
+    ) counted) summed WHERE bytes_before < $9"""
 # Run once the recipients are locked, so that it sees the leases of whoever had them before. A row that another
 # transaction is changing comes as NULLs: it is not waited for, and not overtaken either.
 _FIRST_MESSAGES = f"""
 SELECT name, at_once, locked.*
 FROM unnest($5::text[], $6::bool[], $8::timestamptz[]) WITH ORDINALITY wanted(name, at_once, due_by, place)
-CROSS JOIN LATERAL (SELECT ARRAY(SELECT id {_WAITING}
-        AND ($4 OR at_once OR next_retry_at IS NULL OR next_retry_at <= least($3, due_by)) ORDER BY {ORDER} LIMIT $7)
-    WHERE (at_once OR {_IS_ONLINE}) AND {_IS_FREE}) first(ids)
+CROSS JOIN LATERAL (SELECT ARRAY({_FIRST_IDS}) WHERE (at_once OR {_IS_ONLINE}) AND {_IS_FREE}) first(ids)
 CROSS JOIN unnest(ids) WITH ORDINALITY each(row_id, rank)
 LEFT JOIN LATERAL (SELECT * FROM peercore_messages
     WHERE id = row_id AND {STILL_PENDING} AND {AVAILABLE} FOR UPDATE SKIP LOCKED) locked ON true
@@ -102,7 +107,7 @@ async def take_due(
 
 
 async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | None) -> Claim:
-    lease_s, recipients, per_recipient, after, named, in_order, excluded, due_by_s = request
+    lease_s, recipients, per_recipient, after, named, in_order, excluded, due_by_s, max_bytes = request
     due_by = {rows.key(name): rows.shifted(rows.EPOCH, seconds) for name, seconds in due_by_s.items()}
     now, first_scheduled = await db.now_and_first_scheduled(at)
     can_promote = first_scheduled is not None and first_scheduled <= now
@@ -123,7 +128,7 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
             if steps[-1]["served"] >= recipients or steps[-1]["looked_at"] >= _MAX_LOOKED_AT:
                 cursor = ">" + steps[-1]["recipient"]  # the format of the SQLite engine and `full_disk`
         wanted = {step[0]: named.get(step[0], False) for step in steps if step["is_locked"]}
-        arguments = (*common, list(wanted), list(wanted.values()), per_recipient, [*map(due_by.get, wanted)])
+        arguments = (*common, list(wanted), list(wanted.values()), per_recipient, [*map(due_by.get, wanted)], max_bytes)
         found = await db.connection.fetch(_FIRST_MESSAGES, *arguments) if wanted else []
         sendable, corrupt, suspects = await _select_sendable(db, found, in_order, now)
         await _lease(db, sendable, owner, lease_s, now)
@@ -139,7 +144,8 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
     if any(step["is_locked"] is False for step in steps) or any(row["id"] is None for row in found):
         next_due = min(next_due or rows.LATEST, rows.shifted(now, _CONTENDED_S))
     repeat_suspects = [rows.text_of(row, "message_id") for row in marked]
-    return Claim(db.messages(sendable), cursor, next_due and next_due.timestamp(), corrupt, suspects, repeat_suspects)
+    messages = db.messages(sendable, parse=False)
+    return Claim(messages, cursor, next_due and next_due.timestamp(), corrupt, suspects, repeat_suspects)
 
 
 def _has_mark(row: rows.Row) -> bool:

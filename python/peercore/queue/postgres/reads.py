@@ -101,10 +101,14 @@ async def pending_rows(db: QueueSession, recipient: str, at: int | None, also_le
     return list(await db.connection.fetchval(sql, *available(db, await db.now(at), also_leased), _key(recipient)))
 
 
-async def fetch(db: QueueSession, ids: list[int], at: int | None, also_leased: bool = False) -> Messages:
+async def _fetch_rows(db: QueueSession, ids: list[int], at: int | None, also_leased: bool) -> list[Any]:
     sql = f"SELECT * FROM peercore_messages WHERE id = ANY($3) AND {STILL_PENDING} AND {AVAILABLE} ORDER BY {ORDER}"
     found = await db.connection.fetch(sql, *available(db, await db.now(at), also_leased), ids)
-    return db.messages(row for row in found if db.is_readable(row))
+    return [row for row in found if db.is_readable(row)]
+
+
+async def fetch(db: QueueSession, ids: list[int], at: int | None) -> Messages:
+    return db.messages(await _fetch_rows(db, ids, at, also_leased=False))
 
 
 async def all_pending_rows(db: QueueSession, recipient: str, at: int | None) -> list[int]:
@@ -112,7 +116,7 @@ async def all_pending_rows(db: QueueSession, recipient: str, at: int | None) -> 
 
 
 async def fetch_any(db: QueueSession, row: int, at: int | None) -> Messages:
-    return await fetch(db, [row], at, also_leased=True)
+    return db.messages(await _fetch_rows(db, [row], at, also_leased=True), parse=False)
 
 
 async def find(db: QueueSession, message_id: str) -> QueuedMessage | None:

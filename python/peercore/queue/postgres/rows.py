@@ -17,6 +17,7 @@ from peercore import _core
 from peercore.queue import codec
 from peercore.queue.messages import MessageStatus, QueuedMessage
 from peercore.queue.records import IMPORTED, Record
+from peercore.queue.stored_payload import unparsed_message
 
 Row = Mapping[str, Any]
 
@@ -93,7 +94,7 @@ COLUMNS: dict[str, tuple[str, Callable[[Any], Any]]] = {
 """Each column's SQL type, and the function that converts a record's value to it. 5 is the default `max_retries`."""
 
 
-def to_row(record: Record) -> dict[str, Any]:
+def to_row(record: Row) -> dict[str, Any]:
     """Return what is stored for the columns that `record` has, with `priority_tie` and `originals`."""
     row = {name: COLUMNS[name][1](value) for name, value in record.items()}
     originals = {name: value for name, value in record.items() if not _is_exact(_read(name, row[name]), value)}
@@ -149,20 +150,24 @@ def is_readable(row: Row) -> bool:
     return has_times and _core.is_readable_payload(_as_text(record["payload"]))
 
 
-def to_message(row: Row, text_timestamps: bool) -> QueuedMessage:
-    """Return the message of a row. Raises ValueError if it is not readable."""
+def to_message(row: Row, text_timestamps: bool, parse: bool = True) -> QueuedMessage:
+    """Return the message of a row. Raises ValueError if it is not readable.
+
+    Without `parse`, the result is an unparsed message, and the caller must know that the row is readable.
+    """
     record = to_record(row) if text_timestamps or row["originals"] is not None else row
     for name in _MESSAGE_TIMES:
         if row[name] is None and record[name] is not None and not text_timestamps:
             raise ValueError(f"unreadable time {record[name]!r} in the queue")
     times = record if text_timestamps else row
     payload = _as_text(record["payload"])
-    return QueuedMessage(
+    make: Callable[..., QueuedMessage] = QueuedMessage if parse else unparsed_message
+    return make(
         _as_text(record["message_id"]),
         _as_text(record["sender_id"]),
         _as_text(record["recipient_id"]),
         _as_text(record["message_type"]),
-        codec.scan(payload.lstrip(), 0)[0] if _core.is_readable_payload(payload) else json.loads(payload),
+        _parse(payload) if parse else payload.encode(),
         _read("priority", record["priority"]),
         times["created_at"],
         times["expires_at"],
@@ -171,6 +176,11 @@ def to_message(row: Row, text_timestamps: bool) -> QueuedMessage:
         5 if record["max_retries"] is None else _read("max_retries", record["max_retries"]),
         times["next_retry_at"],
     )
+
+
+def _parse(payload: str) -> Any:
+    text = payload.encode()
+    return codec.read_payload(text) if _core.is_readable_payload(text) else json.loads(payload)
 
 
 def has_content(row: Row, record: Record) -> bool:

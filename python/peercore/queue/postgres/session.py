@@ -63,6 +63,11 @@ class QueueSession(Session):
         """Where new messages are announced."""
         return f"peercore_{self.queue_id & 0xFFFFFFFF}"
 
+    @property
+    def is_utf8(self) -> bool:
+        """Whether the database's encoding is UTF-8. In any other, a payload has to be stored with escapes."""
+        return bool(self.connection.get_settings().server_encoding == "UTF8")
+
     async def _open_tables(self) -> None:
         self.queue_id, path = await self.run(schema.open_tables(self, was_open=bool(self.queue_id)))
         await self._configure(self.url.parameters.settings | {"search_path": path})
@@ -129,9 +134,9 @@ class QueueSession(Session):
         """Wake the workers of all hosts when the transaction commits."""
         await self.connection.execute("SELECT pg_notify($1, $2)", *self.announcement(recipients))
 
-    def messages(self, found: Iterable[rows.Row]) -> list[QueuedMessage]:
-        """Convert rows to messages. Raises ValueError for one that is not readable."""
-        return [rows.to_message(row, self.options.text_timestamps) for row in found]
+    def messages(self, found: Iterable[rows.Row], parse: bool = True) -> list[QueuedMessage]:
+        """Convert rows to messages, as `rows.to_message` does."""
+        return [rows.to_message(row, self.options.text_timestamps, parse) for row in found]
 
     def is_readable(self, row: rows.Row) -> bool:
         """Whether a row is a message. If not, it is recorded for the log."""

@@ -8,6 +8,7 @@ clock. A *generation* is a message's creation and expiry time, which distinguish
 from __future__ import annotations
 
 import json
+import operator
 from datetime import datetime
 from typing import Any
 
@@ -17,7 +18,7 @@ from peercore.queue.engine import Attempts, Deleted, Filter
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows, scheduled
 from peercore.queue.postgres.session import QueueSession
-from peercore.queue.records import SCHEDULED
+from peercore.queue.records import SCHEDULED, with_escaped_payload
 
 _UNLEASED = "lease_owner = NULL, lease_until = NULL"
 _ADD_ATTEMPT = "INSERT INTO peercore_attempts (message, attempted_at, error_message) VALUES ($1, $2, $3)"
@@ -274,7 +275,8 @@ async def import_records(
     db: QueueSession, names: list[str], values: list[list[Any]], attempts: Attempts
 ) -> tuple[int, int]:
     """Insert all records or none. Return how many were added, and how many existed already."""
-    new = [rows.to_row(dict(zip(names, each, strict=True))) for each in values]
+    records = (dict(zip(names, each, strict=True)) for each in values)
+    new = [rows.to_row(record if db.is_utf8 else with_escaped_payload(record)) for record in records]
     types = {**{name: rows.COLUMNS[name][0] for name in names}, "priority_tie": "bytea", "originals": "text"}
     arrays = ", ".join(f"${number}::{kind}[]" for number, kind in enumerate(types.values(), 1))
     columns = ", ".join(types)
@@ -306,7 +308,8 @@ async def import_records(
             for row in new:
                 there = known.get(row["message_id"], row)
                 for name in ("sender_id", "recipient_id", "message_type", "payload"):
-                    if rows.text_of(row, name) != rows.text_of(there, name):
+                    are_equal = _core.equal_payloads if name == "payload" else operator.eq
+                    if not are_equal(rows.text_of(row, name), rows.text_of(there, name)):
                         taken = rows.text_of(row, "message_id")
                         raise MessageIdConflict(f"message id {taken} is taken by another message")
         await db.announce(None)
