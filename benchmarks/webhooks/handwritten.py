@@ -1,4 +1,4 @@
-"""The webhook outbox that a careful engineer would write with `sqlite3` and aiohttp.
+"""The webhook outbox that a careful engineer would write with `sqlite3`. A subclass supplies JSON and HTTP.
 
 One thread owns the connection. It commits all the messages and acknowledgements that have arrived together, with
 ``synchronous=FULL``, and then reads the new messages in one query. Each recipient has a task that sends one request at
@@ -11,10 +11,9 @@ sends on without waiting for acknowledgements to be stored, so nothing bounds th
 from __future__ import annotations
 
 import asyncio
-import json
 import sqlite3
-import ssl
 import threading
+from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -22,8 +21,6 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 from uuid import uuid4
-
-import aiohttp
 
 _SCHEMA = """
 PRAGMA journal_mode=WAL;
@@ -44,14 +41,13 @@ class _Batch:
     delivered: list[tuple[int]] = field(default_factory=list)
 
 
-class HandwrittenOutbox:
+class HandwrittenOutbox(ABC):
     """Stores messages in a new file, and from `start` on POSTs each to its recipient's URL."""
 
-    def __init__(self, path: Path, urls: Mapping[str, str], tls: ssl.SSLContext | None) -> None:
+    def __init__(self, path: Path, urls: Mapping[str, str]) -> None:
         self._path = path
         self._urls = urls
         self._loop = asyncio.get_running_loop()
-        self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0, ssl=tls or True))
         self._batch: _Batch | None = None
         self._inbox: SimpleQueue[_Batch | None] = SimpleQueue()
         self._is_started = False
@@ -62,11 +58,23 @@ class HandwrittenOutbox:
         self._writer = threading.Thread(target=self._write, daemon=True)
         self._writer.start()
 
+    @abstractmethod
+    def _encode(self, payload: Any) -> bytes:
+        """Return the payload as JSON."""
+
+    @abstractmethod
+    async def _post(self, recipient: str, url: str, body: bytes, headers: dict[str, str]) -> None:
+        """Send a request, and raise unless it succeeds."""
+
+    @abstractmethod
+    async def _close_client(self) -> None:
+        """Close the connections."""
+
     async def enqueue(self, recipient: str, payload: Any) -> None:
         """Return when the message is on disk."""
         stored = self._loop.create_future()
         batch = self._open_batch()
-        batch.messages.append((str(uuid4()), recipient, json.dumps(payload).encode()))
+        batch.messages.append((str(uuid4()), recipient, self._encode(payload)))
         batch.waiters.append(stored)
         self._undelivered += 1
         await stored
@@ -92,7 +100,7 @@ class HandwrittenOutbox:
         for sender in self._senders:
             sender.cancel()
         await asyncio.gather(*self._senders, return_exceptions=True)
-        await self._session.close()
+        await self._close_client()
         self._inbox.put(None)
         await asyncio.to_thread(self._writer.join)
 
@@ -137,8 +145,7 @@ class HandwrittenOutbox:
 
     async def _send(self, url: str, lane: asyncio.Queue[Row]) -> None:
         while True:
-            row_id, message_id, _, body = await lane.get()
+            row_id, message_id, recipient, body = await lane.get()
             headers = {"Content-Type": "application/json", "Idempotency-Key": message_id}
-            async with self._session.post(url, data=body, headers=headers, raise_for_status=True) as response:
-                await response.read()
+            await self._post(recipient, url, body, headers)
             self._open_batch().delivered.append((row_id,))

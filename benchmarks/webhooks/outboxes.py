@@ -6,8 +6,11 @@ import asyncio
 import hashlib
 import hmac
 import sqlite3
-from collections.abc import Awaitable, Mapping
+import time
+from base64 import b64encode
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
+from contextvars import ContextVar
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Protocol
@@ -75,9 +78,30 @@ class PeercoreOutbox:
         await self._queue.close()
 
 
-def sign(_message: QueuedMessage, body: bytes) -> dict[str, str]:
+def signature(body: bytes) -> dict[str, str]:
     """Return the header with the body's HMAC."""
     return {"X-Signature": hmac.new(_SECRET, body, hashlib.sha256).hexdigest()}
+
+
+def sign(_message: QueuedMessage, body: bytes) -> dict[str, str]:
+    """The same as a worker's `headers` function."""
+    return signature(body)
+
+
+def standard_webhooks(
+    pool: PooledConnectionManager, urls: Mapping[str, str], peer_options: Mapping[str, Any]
+) -> Callable[[QueuedMessage, bytes], dict[str, str]]:
+    """Return a `headers` function that does what the example service's does for a customer in its cache."""
+    attempt_url: ContextVar[str] = ContextVar("attempt_url")
+
+    def prepare(message: QueuedMessage, body: bytes) -> dict[str, str]:
+        attempt_url.set(url := urls[message.recipient_id])
+        now = str(int(time.time()))
+        signed = b64encode(hmac.digest(_SECRET, f"{message.message_id}.{now}.".encode() + body, "sha256")).decode()
+        pool.register_peer(message.recipient_id, url, total_timeout=15, failure_threshold=10**9, **peer_options)
+        return {"webhook-id": message.message_id, "webhook-timestamp": now, "webhook-signature": f"v1,{signed}"}
+
+    return prepare
 
 
 def stop_if_gone(_message: QueuedMessage, response: Any) -> None:

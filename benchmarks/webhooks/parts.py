@@ -10,17 +10,20 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
+lazy import uvloop
+
 from benchmarks.webhooks import testbed
 from benchmarks.webhooks.testbed import Open, Testbed
-from benchmarks.webhooks.workloads import BACKLOG, FEW, LIVE, ONE, PAYLOAD, SPARSE, WEBHOOKS, Workload
+from benchmarks.webhooks.workloads import BACKLOG, FEW, LIVE, ON_UVLOOP, ONE, PAYLOAD, SPARSE, WEBHOOKS, Workload
 from peercore.bench import baseline
-from peercore.bench.harness import PEERCORE, Bench, Parts
+from peercore.bench.harness import PEERCORE, Bench, Parts, require
 from peercore.bench.http_bodies import POSTED_JSON, SINK
 from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Side, divided, interleave
 from peercore.services.connection_pool import PooledConnectionManager
 
 HANDWRITTEN = "hand-written outbox"
+FASTEST = "outbox with orjson and pyreqwest"
 PLAIN = "the plain live stream"
 AS_JSON = "post(json=)"
 BYTES = "post(data=bytes), 100 in flight"
@@ -68,6 +71,20 @@ def _outbox_rows(name: str, bench: WebhookBench) -> list[Row]:
     return [row(smaller, side(baseline.OURS, Testbed.open_baseline, smaller), _IS_SMALLER), handwritten]
 
 
+def beside_fastest(name: str, workload: Workload, bench: WebhookBench) -> list[Row]:
+    """Compare a workload with the hand-written outbox on the fastest libraries. Both sides run on uvloop."""
+    require("uvloop", "orjson", "pyreqwest", *(() if workload.sampled is None else ("opentelemetry.sdk",)))
+
+    def sample(open_outbox: Open) -> float:
+        return uvloop.run(bench.testbed.time_each(open_outbox, workload))
+
+    sides = [
+        Side(PEERCORE, partial(sample, Testbed.open_peercore)),
+        Side(FASTEST, partial(sample, Testbed.open_fastest)),
+    ]
+    return [compared(name, FASTEST, divided(interleave(sides, bench.rounds), 1000), unit=_UNIT, note=_DOES_LESS)]
+
+
 def _post_rows(bench: WebhookBench) -> list[Row]:
     pool = PooledConnectionManager()
     pool.register_peer("receiver", bench.testbed.receiver.url, max_connections=_IN_FLIGHT)
@@ -98,4 +115,8 @@ def _post_rows(bench: WebhookBench) -> list[Row]:
 
 
 BENCH = WebhookBench
-PARTS: Parts = {**{name: partial(_outbox_rows, name) for name in WEBHOOKS}, BYTES: _post_rows}
+PARTS: Parts = {
+    **{name: partial(_outbox_rows, name) for name in WEBHOOKS if name not in ON_UVLOOP},
+    **{name: partial(beside_fastest, name, workload) for name, workload in ON_UVLOOP.items()},
+    BYTES: _post_rows,
+}

@@ -12,19 +12,23 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import shutil
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import cached_property
 from pathlib import Path
 from typing import Any
+from unittest import mock
+
+lazy from opentelemetry.sdk.trace import TracerProvider, sampling
 
 from benchmarks import servers
 from benchmarks.webhooks import outboxes
-from benchmarks.webhooks.handwritten import HandwrittenOutbox
 from benchmarks.webhooks.outboxes import BaselineOutbox, MemoryOutbox, Outbox, PeercoreOutbox
-from benchmarks.webhooks.workloads import PAYLOAD, PRODUCERS, Workload
+from benchmarks.webhooks.python_stacks import AiohttpOutbox, FastestOutbox, TracedFastestOutbox
+from benchmarks.webhooks.workloads import PRODUCERS, Workload
 from peercore.bench import nginx
 from peercore.bench.certificates import Authority
 from peercore.bench.queue_disk import Disk, on_disk
@@ -53,6 +57,7 @@ class Testbed:
         self._scale = scale
         self._schemas = (f"webhooks_{number}" for number in itertools.count())
         self._disk: Disk = disk or stack.enter_context(on_disk(memory_allowed=scale.quick))
+        self._sample_folder = self._disk.new_folder()
         folder = stack.enter_context(servers.temporary_folder())
         authority = Authority(folder)
         issued = authority.issue("receiver")
@@ -62,22 +67,31 @@ class Testbed:
 
     async def time_each(self, open_outbox: Open, workload: Workload) -> float:
         """Run a workload on a new outbox, and return the nanoseconds of CPU time for each message."""
+        try:
+            with _tracing(workload.sampled):
+                return await self._time_each(open_outbox, workload)
+        finally:
+            shutil.rmtree(self._sample_folder)  # large payloads would fill the disk
+            self._sample_folder.mkdir()
+
+    async def _time_each(self, open_outbox: Open, workload: Workload) -> float:
         count = self._scale.pick(workload.messages, min(workload.messages, 2 * PRODUCERS))
         expected = count
-        recipients = itertools.islice(itertools.cycle(self._urls(workload)), count)
+        payloads = workload.payloads(count)
+        messages = zip(itertools.cycle(self._urls(workload)), payloads)
         interval_s = self._scale.pick(workload.gap_s, workload.gap_s / 50) / workload.recipients
         outbox = await open_outbox(self, workload)
         try:
             if workload.is_backlog:
-                await _enqueue(outbox, recipients, interval_s)
+                await _enqueue(outbox, messages, interval_s)
             elif workload.gap_s:
                 await outbox.start()
-                await _enqueue(outbox, self._urls(workload), interval_s)
+                await _enqueue(outbox, zip(self._urls(workload), itertools.cycle(payloads)), interval_s)
                 expected += workload.recipients
             server_began = self._server_cpu_ns(workload)
             began = time.process_time_ns()
             await outbox.start()
-            await _enqueue(outbox, recipients, interval_s)
+            await _enqueue(outbox, messages, interval_s)
             await asyncio.wait_for(outbox.drain(), _DRAIN_TIMEOUT_S)
             took = time.process_time_ns() - began
             server_took = self._server_cpu_ns(workload) - server_began
@@ -102,25 +116,39 @@ class Testbed:
         pool = self._new_pool(workload)
         options: dict[str, Any] = {"headers": outboxes.sign} if workload.signs else {}
         if workload.follows_recipe:
-            options |= {"order": "none", "on_response": outboxes.stop_if_gone}
+            prepare = outboxes.standard_webhooks(pool, self._urls(workload), self._peer_options(workload))
+            options = {
+                "headers": prepare,
+                "on_response": outboxes.stop_if_gone,
+                "order": "none",
+                "pause_after_429": True,
+            }
         return PeercoreOutbox(queue, HttpDeliveryWorker(queue, pool, **options), pool)
 
     async def open_handwritten(self, workload: Workload) -> Outbox:
         """Return the hand-written outbox on an empty file."""
         tls = ssl.create_default_context(cafile=self._ca_file) if workload.uses_tls else None
-        return HandwrittenOutbox(self._new_file(), self._urls(workload), tls)
+        return AiohttpOutbox(self._new_file(), self._urls(workload), tls)
+
+    async def open_fastest(self, workload: Workload) -> Outbox:
+        """Return the hand-written outbox with the fastest libraries, on an empty file."""
+        kind = FastestOutbox if workload.sampled is None else TracedFastestOutbox
+        return kind(self._new_file(), self._urls(workload), outboxes.signature if workload.signs else None)
 
     async def open_baseline(self, workload: Workload) -> Outbox:
         """Return v1.2's outbox on an empty file."""
         return BaselineOutbox(self._new_file(), self._urls(workload))
 
-    def _new_pool(self, workload: Workload) -> PooledConnectionManager:
+    def _peer_options(self, workload: Workload) -> dict[str, Any]:
         options: dict[str, Any] = {"ca_file": self._ca_file} if workload.uses_tls else {}
         if workload.uses_proxy:
             options["proxy"] = self._squid.url if workload.uses_tls else self.receiver.url
+        return options
+
+    def _new_pool(self, workload: Workload) -> PooledConnectionManager:
         pool = PooledConnectionManager()
         for recipient, url in self._urls(workload).items():
-            pool.register_peer(recipient, url, **options)
+            pool.register_peer(recipient, url, **self._peer_options(workload))
         return pool
 
     def _urls(self, workload: Workload) -> dict[str, str]:
@@ -130,7 +158,7 @@ class Testbed:
         return {f"customer-{n}": f"{origin}/{folder}/{n}{query}" for n in range(workload.recipients)}
 
     def _new_file(self) -> Path:
-        return self._disk.new_folder() / "outbox.db"
+        return self._sample_folder / "outbox.db"
 
     def _server_cpu_ns(self, workload: Workload) -> float:
         return self._postgres.cpu_time_ns() if workload.store == "postgres" else 0.0
@@ -155,19 +183,27 @@ class Testbed:
         return f"{self._postgres.url}?search_path={schema}"
 
 
-async def _enqueue(outbox: Outbox, recipients: Iterable[str], interval_s: float) -> None:
-    """Enqueue a message for each item: one every `interval_s`, or else as fast as `PRODUCERS` tasks can."""
-    remaining = iter(recipients)
+def _tracing(sampled: float | None) -> AbstractContextManager[object]:
+    """Set a tracer provider for one sample. It exports nothing, because that would cost both sides the same."""
+    if sampled is None:
+        return nullcontext()
+    provider = TracerProvider(sampling.ParentBasedTraceIdRatio(sampled), shutdown_on_exit=False)
+    return mock.patch("opentelemetry.trace._TRACER_PROVIDER", provider)  # the public function works only once
+
+
+async def _enqueue(outbox: Outbox, messages: Iterable[tuple[str, Any]], interval_s: float) -> None:
+    """Enqueue each recipient's payload: one every `interval_s`, or else as fast as `PRODUCERS` tasks can."""
+    remaining = iter(messages)
 
     async def produce() -> None:
-        for recipient in remaining:
-            await outbox.enqueue(recipient, PAYLOAD)
+        for recipient, payload in remaining:
+            await outbox.enqueue(recipient, payload)
 
     if not interval_s:
         await asyncio.gather(*(produce() for _ in range(PRODUCERS)))
         return
-    for recipient in remaining:
-        await outbox.enqueue(recipient, PAYLOAD)
+    for recipient, payload in remaining:
+        await outbox.enqueue(recipient, payload)
         await asyncio.sleep(interval_s)
 
 

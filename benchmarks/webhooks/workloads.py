@@ -2,26 +2,39 @@
 
 from __future__ import annotations
 
-from typing import Literal, NamedTuple
+import json
+from typing import Any, Literal, NamedTuple
+
+from benchmarks.real_payloads.payloads import EMBEDDING_BYTES, KINDS
 
 PRODUCERS = 100
 PAYLOAD = {"event": "order.paid", "order": 1234567, "amount": 1999, "note": "x" * 131}  # 200 bytes of JSON
 
 
 class Workload(NamedTuple):
-    """What is sent. The fields after `uses_tls` apply only to peercore."""
+    """What is sent. The fields after `signs` apply only to peercore."""
 
     key: str
     recipients: int = 100
     messages: int = 10_000
     is_backlog: bool = False  # all messages are stored before the clock and the delivery start
     gap_s: float = 0.0  # between two messages to a recipient; 0 lets `PRODUCERS` tasks enqueue as fast as they can
+    kind: str = ""  # one of the realistic payloads' `KINDS`, or else `PAYLOAD` is sent
+    size: int = 50_000  # of such a payload
+    sampled: float | None = None  # the share of traces that are sampled; None sets no tracer provider
     uses_tls: bool = False
     signs: bool = False  # with an HMAC in a header, and a token in the URL's query
     store: Literal["wal", "default journal", "postgres", "memory"] = "wal"
     uses_proxy: bool = False
-    follows_recipe: bool = False  # with `order="none"` and an `on_response`, as the manual advises for many customers
+    follows_recipe: bool = False  # with the options and the `headers` function of the manual's example service
     uses_http: bool = True  # otherwise a Python function reports each delivery, and sends nothing
+
+    def payloads(self, count: int) -> list[Any]:
+        """Return what to send. Realistic payloads are separate objects, since a string caches its UTF-8."""
+        if not self.kind:
+            return [PAYLOAD] * count
+        text = json.dumps(KINDS[self.kind](self.size), ensure_ascii=False)
+        return [json.loads(text) for _ in range(count)]
 
 
 LIVE = "Webhooks: a live stream to 100 recipients"
@@ -37,6 +50,23 @@ DEFAULT_JOURNAL = "Webhooks: the live stream with the default journal"
 POSTGRES = "Webhooks: the live stream on PostgreSQL, with the server's CPU time"
 POSTGRES_ONE = "Webhooks: one recipient on PostgreSQL, with the server's CPU time"
 SPARSE = "Webhooks: one every 4.5 s for each of 100 recipients, over https"
+SMALL = "Webhooks on uvloop: 200 bytes"
+TRACED = "Webhooks on uvloop: 200 bytes, with 1 % of traces sampled"
+ENGLISH = "Webhooks on uvloop: a chat of 50 kB in English"
+RUSSIAN = "Webhooks on uvloop: a chat of 50 kB in Russian"
+RECORDS = "Webhooks on uvloop: 50 kB of records, with an HMAC"
+EMBEDDING = "Webhooks on uvloop: an embedding of 1,536 floats"
+IMAGE = "Webhooks on uvloop: an image of 1 MB in base64"
+ON_UVLOOP = {
+    SMALL: Workload("small"),
+    TRACED: Workload("traced", sampled=0.01, messages=5000),
+    ENGLISH: Workload("english", kind="English", messages=1500),
+    RUSSIAN: Workload("russian", kind="Russian", messages=1500),
+    RECORDS: Workload("records", kind="records", signs=True, messages=800),
+    EMBEDDING: Workload("embedding", kind="embedding", size=EMBEDDING_BYTES, messages=1500),
+    IMAGE: Workload("image", kind="image", size=1_000_000, messages=100),
+}
+"""The live stream to 100 recipients, which is compared with the fastest Python."""
 WEBHOOKS = {
     LIVE: Workload("live"),
     FEW: Workload("few", recipients=10),
@@ -51,6 +81,7 @@ WEBHOOKS = {
     POSTGRES: Workload("postgres", store="postgres", messages=4000),
     POSTGRES_ONE: Workload("postgres-one", store="postgres", recipients=1, messages=2000),
     SPARSE: Workload("sparse", messages=100, gap_s=4.5, uses_tls=True),
+    **ON_UVLOOP,
 }
 
 PYTHON_SEND = "DeliveryWorker: a live stream to 100 recipients, with an async send that does nothing"
