@@ -9,7 +9,7 @@ An HTTP request takes these steps:
 1. `middleware` receives it. `dependency` and `decorators` are the alternatives for single endpoints.
 2. `target` finds the limit (`config`) that applies. `endpoint` has the limits for single paths, and `paths` and
    `routes` match the request's path to a template. `route_index` selects the routes that are worth trying.
-3. `clients` and `keys` build the bucket's key, by default from the client's address and the path.
+3. `clients` and `keys` build the bucket's key, by default from the client's address and the route.
 4. `limiter` takes a token from the bucket table in the C++ core. For buckets on Redis, the call goes through
    `redis_store`, `redis_client` and `redis_pipeline` instead.
 5. `headers` formats the rate limit headers, and the 429 response for a denied request. `cors` lets a browser read that

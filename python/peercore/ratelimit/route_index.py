@@ -56,8 +56,7 @@ class RouteIndex:
     def __init__(self, routes: Iterable[Any]) -> None:
         # The copies come first, so that a route which another thread adds meanwhile makes this index outdated.
         self._copy = _RoutesCopy(routes)
-        # Other frameworks have `routes` too, which cannot be asked whether they match.
-        self._routes = [IndexedRoute(route) for route in flat(self._copy.routes) if hasattr(route, "matches")]
+        self._routes = [IndexedRoute(route) for route in flat(self._copy.routes)]
         self.shapes = frozenset(route.shape for route in self._routes)
         self.mounts = [route for route in self._routes if route.is_mount]
         # Starlette removes the root path in a way that depends on its version. Before 0.35 it had no function for that.
@@ -140,7 +139,8 @@ def flat(routes: Iterable[Any]) -> Iterable[Any]:
 
 def _current(index: RouteIndex | None, routes: Iterable[Any] | None) -> RouteIndex | None:
     """Return `index` if it is still that of `routes`, or else a new one. Return None if there are no routes."""
-    if not routes:
+    # Other frameworks, such as Litestar, have `routes` too. They cannot be asked whether they match.
+    if not routes or not hasattr(next(iter(routes), None), "matches"):
         return None
     return index if isinstance(index, RouteIndex) and index.is_current(routes) else RouteIndex(routes)
 

@@ -76,7 +76,8 @@ def all_templates(router: Any) -> Iterator[str]:
     for route in flat(getattr(router, "routes", None) or ()):
         path = getattr(route, "path", None) or ""
         yield path
-        yield from (path + below for below in all_templates(route))
+        if hasattr(route, "routes"):  # a mount
+            yield from (path + below for below in all_templates(route if route.routes else router_of(route.app)))
 
 
 def _template(index: RouteIndex, scope: dict[str, Any]) -> str | None:
@@ -96,13 +97,18 @@ def _joined(route: IndexedRoute, scope: dict[str, Any], child_scope: Any) -> str
     """Return the template of `route` and of the routes below it; None when the path ends nowhere below it."""
     if not route.is_mount:
         return route.path
-    below = route.below()
+    below = _below(route)
     if below is None:
         # A mounted application that is no Starlette one, such as static files: its routes are unknown.
         return f"{route.path}/{FILES if serves_files(route.app) else UNMATCHED}"
     scope = {**scope, **child_scope}
     rest = _template(below, scope) or _frontend_template(router_of(route.app), scope)
     return None if rest is None else route.path + rest
+
+
+def _below(mount: IndexedRoute) -> RouteIndex | None:
+    """Return the index of a mount's routes. Starlette lists none if the mounted application is inside middleware."""
+    return mount.below() or index_of(router_of(mount.app))
 
 
 def _frontend_template(router: Any, scope: Mapping[str, Any]) -> str | None:
@@ -115,6 +121,6 @@ def _has_shape(index: RouteIndex | None, wanted: str) -> bool:
     if index is None:
         return False
     return wanted in index.shapes or any(
-        wanted.startswith(mount.shape) and _has_shape(mount.below(), wanted.removeprefix(mount.shape))
+        wanted.startswith(mount.shape) and _has_shape(_below(mount), wanted.removeprefix(mount.shape))
         for mount in index.mounts
     )

@@ -82,7 +82,7 @@ class Target:
         otherwise = paths[0], paths[1] if len(paths) > 1 else paths[0]
         if by_route:
             rule = route_template(router, scope)
-            if not self._keeps_path(rule, otherwise[1]):
+            if not self._keeps_path(rule, otherwise[1], scope.get("method")):
                 otherwise = mount_template(scope) + rule, rule
         if limits and otherwise[1] not in limits:
             for path in paths:
@@ -91,10 +91,12 @@ class Target:
                     return paths[0].removesuffix(path) + template, template
         return otherwise
 
-    def _keeps_path(self, template: str, path: str) -> bool:
+    def _keeps_path(self, template: str, path: str, method: str | None) -> bool:
         """Return whether a request needs the bucket of its path, although the others are keyed by route."""
         if template.endswith(FILES):  # one page loads many static files at once
             return True
+        if template.endswith(":path}") and method in ("GET", "HEAD"):  # Gradio and others serve their files this way
+            return self.is_default(self.config(template))
         # An overridden `get_limit` may have a limit for the path, which it could not find by an unknown route.
         return template.endswith(UNMATCHED) and not self.is_default(self.config(path))
 

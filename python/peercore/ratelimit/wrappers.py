@@ -57,12 +57,13 @@ def checked(func: Function, check: Check, *, v1_2: bool) -> Function:
         return await result if inspect.isawaitable(result) else result
 
     def plain(*args: Any, **kwargs: Any) -> Any:
-        if from_fastapi(kwargs) is None:
-            check.admit_now(_connection_in(args, kwargs))
+        check.admit_now(from_fastapi(kwargs) or _connection_in(args, kwargs))
         return func(*args, **kwargs)
 
     def generator(*args: Any, **kwargs: Any) -> Generator[Any, Any, Any]:
-        return (yield from plain(*args, **kwargs))
+        if from_fastapi(kwargs) is None:
+            check.admit_now(_connection_in(args, kwargs))
+        return (yield from func(*args, **kwargs))
 
     async def async_generator(*args: Any, **kwargs: Any) -> AsyncGenerator[Any, Any]:
         if from_fastapi(kwargs) is None:
@@ -90,9 +91,9 @@ def checked(func: Function, check: Check, *, v1_2: bool) -> Function:
         wrapper = plain if is_plain and not v1_2 else coroutine
     functools.update_wrapper(wrapper, func)
     if signature is not None:
-        if wrapper is not coroutine:
-            # FastAPI runs the check, on its event loop. A synchronous function cannot await it, and a generator's body
-            # runs after the response has started, too late for a 429.
+        if is_generator or is_async_generator:
+            # A generator's body runs after the response has started, too late for a 429, so FastAPI runs the check.
+            # Other functions check in the wrapper, after the decorators above it, whose results a `key_func` may read.
             signature = _with_dependency(signature, hidden, check)
         elif not any(_is_connection(parameter.annotation) for parameter in signature.parameters.values()):
             signature = _with_dependency(signature, hidden, None)

@@ -194,6 +194,30 @@ async def test_awaiting_a_generator_checks_at_once_and_returns_it():
             await refused()
 
 
+@pytest.mark.parametrize(("is_login_async", "is_endpoint_async"), [(False, False), (True, False), (True, True)])
+async def test_a_key_func_sees_what_the_decorator_above_has_set(is_login_async, is_endpoint_async):
+    def signed_in(endpoint):
+        def log_in(request):
+            request.state.user = request.headers["x-user"]
+            return endpoint(request=request)
+
+        async def log_in_async(request):
+            return await result if inspect.isawaitable(result := log_in(request)) else result
+
+        return functools.wraps(endpoint)(log_in_async if is_login_async else log_in)
+
+    def report(request: Request):
+        return request.state.user
+
+    async def report_async(request: Request):
+        return request.state.user
+
+    app = FastAPI()
+    limit = rate_limit(1, 2, key_func=lambda request: request.state.user)
+    app.get("/report")(signed_in(limit(report_async if is_endpoint_async else report)))
+    assert [await admitted(app, "/report", headers=[(b"x-user", user)]) for user in (b"ann", b"ben")] == [2, 2]
+
+
 def test_a_plain_function_outside_a_request_stays_in_its_thread():
     assert rate_limit()(item)(1).on_loop
 
@@ -436,6 +460,32 @@ async def test_static_files_keep_a_bucket_for_each_path(files, way):
 async def test_middleware_around_static_files_keeps_a_bucket_for_each_path(files):
     app = RateLimitMiddleware(StaticFiles(directory=files), bursts_of(2))
     assert [await admitted(app, f"/{name}") for name in "ab"] == [2, 2]
+
+
+@pytest.mark.parametrize(
+    ("method", "limit_on", "expected"),
+    [
+        ("GET", None, [5, 5]),
+        ("HEAD", None, [5, 5]),
+        ("PUT", None, [5, 0]),
+        ("GET", "/chat/assets/{name:path}", [3, 0]),
+        ("GET", "/chat/*", [3, 0]),
+    ],
+)
+async def test_reading_from_a_route_of_files_keeps_a_bucket_for_each_path(method, limit_on, expected):
+    app, ui = FastAPI(), FastAPI()
+    ui.api_route("/assets/{name:path}", methods=["GET", "HEAD", "PUT"])(lambda: None)
+    app.mount("/chat", ui)
+    app.add_middleware(RateLimitMiddleware, rate_limiter=limits({limit_on: 3} if limit_on else {}))
+    assert [await admitted(app, f"/chat/assets/{name}.js", method=method) for name in "ab"] == expected
+
+
+async def test_the_routes_of_a_mounted_application_are_found_inside_middleware():
+    app = FastAPI()
+    app.mount("/api", GZipMiddleware(CORSMiddleware(application("/jobs/next", "/jobs/{id}", "/users/{id}"))))
+    app.add_middleware(RateLimitMiddleware, rate_limiter=limits({"/api/jobs/{id}": 3}))
+    paths = "/api/jobs/1", "/api/jobs/2", "/api/jobs/next", "/api/users/1", "/api/users/2"
+    assert [await admitted(app, path) for path in paths] == [3, 0, 5, 5, 0]
 
 
 async def test_a_limit_on_a_template_covers_all_static_files(files):

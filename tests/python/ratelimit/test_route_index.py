@@ -211,6 +211,7 @@ def test_a_mount_that_replaces_an_equal_one_is_followed():
 def test_the_routes_of_another_framework_count_as_none():
     app = SimpleNamespace(routes=[SimpleNamespace(path="/items/{id}")])
     assert route_template(app, request("/items/1")) == UNMATCHED
+    assert index_of(app) is None, "Litestar's application cannot hold an index, so each request would build one"
 
 
 def test_the_index_does_not_keep_its_application_alive():
