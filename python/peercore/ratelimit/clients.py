@@ -34,6 +34,8 @@ _NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
 
 IPV6_PREFIX = 64
 """Leading bits of an IPv6 address that identify a client, who chooses the others freely (RFC 8981)."""
+V1_2_IPV6_PREFIX = 128
+"""v1.2 counts each address as a client."""
 
 
 def bounded_key(key: str) -> str:
@@ -82,11 +84,11 @@ def leading_address(text: str) -> str:
     return ""
 
 
-def checked_prefix(ipv6_prefix: int, v1_2: bool) -> int:
-    """Return the prefix length to use; v1.2 counted each address. Raises ValueError unless it is 1 to 128."""
+def checked_prefix(ipv6_prefix: int) -> int:
+    """Return a prefix length. Raises ValueError unless it is 1 to 128."""
     if type(ipv6_prefix) is not int or not 1 <= ipv6_prefix <= 128:
         raise ValueError(f"ipv6_prefix must be an int from 1 to 128, got {ipv6_prefix!r}")
-    return 128 if v1_2 else ipv6_prefix
+    return ipv6_prefix
 
 
 class TrustedProxies:

@@ -12,10 +12,11 @@ import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
-from peercore.compat import check_compat
+from peercore.compat import check_compat, v1_2_defaults
 from peercore.ratelimit.clients import (
     IPV6_PREFIX,
     UNKNOWN_CLIENT,
+    V1_2_IPV6_PREFIX,
     TrustedProxies,
     bounded_key,
     checked_prefix,
@@ -35,6 +36,7 @@ Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 _NO_STORE_OPTIONS = (None, None, "local", DEFAULT_STORE_TIMEOUT_S)
 
 
+@v1_2_defaults(trusted_proxies="*", ipv6_prefix=V1_2_IPV6_PREFIX, integer_retry_after=True)
 def rate_limit(
     requests_per_minute: int = 60,
     burst_size: int | None = None,
@@ -56,11 +58,12 @@ def rate_limit(
     stays synchronous, async or a generator function. If you await a call of a generator function, the limit is checked
     at once and you get the generator.
 
-    A synchronous function can wait for Redis or for an async `key_func` only if FastAPI or Starlette runs it. Elsewhere
-    its call raises `RuntimeError` for Redis, and `TypeError` for the `key_func`.
+    A synchronous function can wait for Redis or for an async `key_func` only if FastAPI or Starlette runs it in a
+    thread, and so not below an async decorator. Elsewhere its call raises `RuntimeError` for Redis, and `TypeError` for
+    the `key_func`.
 
     The decorator identifies the client by the ``Request`` or ``WebSocket`` among the arguments. If the function takes
-    neither, or is not a coroutine function, its signature gains a keyword parameter that FastAPI fills in. Calls
+    neither, or is a generator function, its signature gains a keyword parameter that FastAPI fills in. Calls
     outside a request share the client ``"unknown"``. An admitted request has the limiter's info as
     ``request.state.rate_limit_info``.
 
@@ -91,8 +94,8 @@ def rate_limit(
         The limiter that keeps the buckets. By default, each function gets a limiter of its own. A bucket's key is
         ``<client>:<function name>``. If a second function of the same name uses the limiter, its keys end in ``#2``.
     compat
-        ``"v1.2"`` selects v1.2's behaviour. A `burst_size` of 0 then selects the default, and a synchronous function
-        becomes a coroutine function.
+        ``"v1.2"`` selects v1.2's behaviour for the options that you do not pass. A `burst_size` of 0 then selects the
+        default, and a synchronous function becomes a coroutine function.
     store, name, on_store_error, store_timeout
         These options are passed to the function's own `TokenBucketRateLimiter`, so you cannot combine them with
         `limiter`. Functions with the same `name` and the same shared store use the same buckets, whose keys are
@@ -106,8 +109,8 @@ def rate_limit(
     v1_2 = check_compat(compat)
     if key_func is not None and not callable(key_func):
         raise TypeError(f"key_func must be callable, got {key_func!r}")
-    proxies = TrustedProxies("*" if v1_2 else trusted_proxies)
-    prefix = checked_prefix(ipv6_prefix, v1_2)
+    proxies = TrustedProxies(trusted_proxies)
+    prefix = checked_prefix(ipv6_prefix)
     if burst_size is None or (v1_2 and not burst_size):
         burst_size = default_burst(requests_per_minute)
     config = RateLimitConfig(requests_per_minute, burst_size, validate=not v1_2)

@@ -6,7 +6,7 @@ from fastapi import Depends
 from starlette.requests import HTTPConnection
 
 from peercore.compat import check_compat
-from peercore.ratelimit.clients import IPV6_PREFIX, bounded_key, checked_prefix, client_host, client_id
+from peercore.ratelimit.clients import IPV6_PREFIX, V1_2_IPV6_PREFIX, bounded_key, client_host, client_id
 from peercore.ratelimit.endpoint import EndpointRateLimiter
 from peercore.ratelimit.limiter import TokenBucketRateLimiter
 from peercore.ratelimit.refusal import refusal
@@ -44,7 +44,8 @@ async def check_rate_limit(
     ----------
     request
         The ``Request`` or ``WebSocket``. The bucket's key is ``<client>:<route>``, with the route's template, such as
-        ``/items/{id}``. In compatibility mode, it has the request's path instead.
+        ``/items/{id}``. It has the request's path instead in compatibility mode, and for a GET or HEAD whose
+        template ends in ``:path}`` and has no limit of its own.
     limiter
         The default is the limiter of `get_rate_limiter`. For limits by path, write a dependency that awaits this
         function with an `EndpointRateLimiter`.
@@ -60,7 +61,7 @@ async def check_rate_limit(
     target = Target(limiter)
     v1_2 = check_compat(None)
     path, rule = target.locate(scope, by_route=not v1_2)
-    client = client_id(client_host(scope), checked_prefix(IPV6_PREFIX, v1_2))
+    client = client_id(client_host(scope), V1_2_IPV6_PREFIX if v1_2 else IPV6_PREFIX)
     allowed, info = await target.check(scope, bounded_key(f"{client}:{path}"), target.config(rule))
     if not allowed:
         raise refusal(info, request, every_header=False)

@@ -20,7 +20,7 @@ from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.options import check_choice, check_int, check_seconds
 from peercore.base.waiting import end_task
-from peercore.compat import V1_2, check_compat
+from peercore.compat import V1_2, check_compat, v1_2_defaults
 from peercore.ratelimit.config import RateLimitConfig
 from peercore.ratelimit.remote_queue import wait_for_remote_tokens
 from peercore.ratelimit.settings import flag, seconds
@@ -73,7 +73,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     max_waiters
         How many callers may wait in `acquire`.
     compat
-        ``"v1.2"`` selects v1.2's behaviour for all of these options.
+        ``"v1.2"`` selects v1.2's behaviour for the options that you do not pass.
     store
         Where the buckets are kept: ``"memory://"`` for this process, ``"shm://NAME"`` for the processes of one host, or
         a Redis URL for many hosts. The default is the variable ``PEERCORE_LIMITER_STORE``, or else this process.
@@ -122,6 +122,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
         "max_waiters",
     )
 
+    @v1_2_defaults(max_buckets=None, integer_retry_after=True)
     def __init__(
         self,
         default_config: RateLimitConfig | None = None,
@@ -140,9 +141,6 @@ class TokenBucketRateLimiter(_core.RateLimiter):
     ) -> None:
         v1_2 = check_compat(compat)
         _check_count("max_waiters", max_waiters, 0)
-        if v1_2:
-            max_buckets = None
-            integer_retry_after = True
         if max_buckets is not None:
             max_buckets = _check_count("max_buckets", max_buckets, 1)
             if max_buckets > sys.maxsize:

@@ -13,9 +13,17 @@ from typing import TYPE_CHECKING, Any
 
 from peercore.asgi import Receive, Send
 from peercore.base.options import check_choice
-from peercore.compat import check_compat
+from peercore.compat import check_compat, v1_2_defaults
 from peercore.ratelimit import headers as wire
-from peercore.ratelimit.clients import IPV6_PREFIX, MAX_KEY_LENGTH, bounded_key, checked_prefix, client_host, client_id
+from peercore.ratelimit.clients import (
+    IPV6_PREFIX,
+    MAX_KEY_LENGTH,
+    V1_2_IPV6_PREFIX,
+    bounded_key,
+    checked_prefix,
+    client_host,
+    client_id,
+)
 from peercore.ratelimit.cors import cors_middleware, is_preflight, send_readable
 from peercore.ratelimit.denial_log import DenialLog, logger
 from peercore.ratelimit.keys import extended_key
@@ -81,9 +89,10 @@ class RateLimitMiddleware:
         With False, the middleware ignores the limits that were set for single paths.
     key_by
         With ``"route"``, the key has the route's template, such as ``/items/{id}``. All paths without a route share the
-        template ``*``, so a client gains nothing by varying paths. Only ``StaticFiles`` has a bucket for each path.
-        With ``"path"``, every path has its own buckets. The default is ``"route"``, unless there is a `key_func` or
-        `compat` is ``"v1.2"``.
+        template ``*``, so a client gains nothing by varying paths. Files have a bucket for each path: those of
+        ``StaticFiles``, and a GET or HEAD whose template ends in ``:path}`` and has no limit of its own. With
+        ``"path"``, every path has its own buckets. The default is ``"route"``, unless there is a `key_func` or `compat`
+        is ``"v1.2"``.
     ipv6_prefix
         IPv6 addresses that share this many leading bits count as one client. With 128, each address is a client.
     headers
@@ -92,7 +101,7 @@ class RateLimitMiddleware:
     problem_json
         Send refusals as ``application/problem+json``.
     compat
-        ``"v1.2"`` selects v1.2's behaviour.
+        ``"v1.2"`` selects v1.2's behaviour for the options that you do not pass.
 
     Raises
     ------
@@ -102,6 +111,9 @@ class RateLimitMiddleware:
         An option needs Starlette, and it is not installed.
     """
 
+    @v1_2_defaults(
+        raise_on_limit=True, integer_retry_after=True, apply_endpoint_limits=False, ipv6_prefix=V1_2_IPV6_PREFIX
+    )
     def __init__(
         self,
         app: ASGIApp,
@@ -127,13 +139,13 @@ class RateLimitMiddleware:
         self.key_func = self._default_key_func if key_func is None else key_func
         self.exclude_paths = _excluded(exclude_paths, v1_2)
         self.include_headers = flag("include_headers", include_headers)
-        self._raise_on_limit = flag("raise_on_limit", raise_on_limit) or v1_2
-        self._integer_retry_after = flag("integer_retry_after", integer_retry_after) or v1_2
-        self._apply_endpoint_limits = flag("apply_endpoint_limits", apply_endpoint_limits) and not v1_2
+        self._raise_on_limit = flag("raise_on_limit", raise_on_limit)
+        self._integer_retry_after = flag("integer_retry_after", integer_retry_after)
+        self._apply_endpoint_limits = flag("apply_endpoint_limits", apply_endpoint_limits)
         if key_by is None:
             key_by = "route" if self.key_func is _DEFAULT_KEY_FUNC and not v1_2 else "path"
         self._by_route = _one_of("key_by", key_by, ("path", "route")) == "route" and not serves_files(app)
-        self._ipv6_prefix = checked_prefix(ipv6_prefix, v1_2)
+        self._ipv6_prefix = checked_prefix(ipv6_prefix)
         self._excluded_templates = list(filter(is_template, self.exclude_paths))
         self._inner = app  # `dispatch` replaces `app`
         self._router = router_of(app)

@@ -150,11 +150,11 @@ DIFFERENCES = [
     ),
     Difference(
         "more than 120 messages a minute",
-        "a subclass of the documented exception; v1.2 cannot import it, so its side of this is no limit",
+        "a subclass of the documented exception, which v1.2 cannot import",
         _above_the_rate,
         v1_2="ImportError",
         native="PeerRateLimitExceeded",
-        compat=True,
+        compat="PeerRateLimitExceeded",
     ),
     Difference(
         "messages that could not be sent",

@@ -1,6 +1,7 @@
 """v1.2's side of the changed defaults for a whole process: `install(compat=...)`, `run --compat`, PEERCORE_COMPAT."""
 
 from datetime import UTC, datetime, timedelta
+from operator import attrgetter
 
 import pytest
 from stack_process import copy_stack, python, run_code
@@ -54,6 +55,34 @@ def test_an_object_has_the_side_of_the_process_unless_it_is_made_with_its_own(se
     monkeypatch.setattr(compat, "_process_has_v1_2", True)
     assert see() == old
     assert see(compat="native") == new
+
+
+def _middleware(**options):
+    return RateLimitMiddleware(None, EndpointRateLimiter(), **options)
+
+
+# How to make an object, the attribute that holds an option, and values that differ from v1.2's.
+EXPLICIT = [
+    (TokenBucketRateLimiter, "{}", {"max_buckets": 100_000}),
+    (lambda **options: EndpointRateLimiter(**options)._rate_limiter, "{}", {"max_buckets": 3}),
+    (_middleware, "_{}", {"raise_on_limit": False, "integer_retry_after": False}),
+    (_middleware, "_{}", {"apply_endpoint_limits": True, "ipv6_prefix": 64}),
+    (WebSocketConnectionPool, "_options.{}", {"flush_on_accept": True, "max_queued_per_peer": 0, "queue_ttl": 3600.0}),
+    (WebSocketConnectionPool, "_options.{}", {"queue_unknown_peers": False, "ignore_unknown_options": False}),
+    (WebSocketConnectionPool, "_options.{}", {"max_messages_per_minute": None}),
+]
+
+
+@pytest.mark.parametrize(
+    ("make", "attribute", "name", "value"),
+    [(make, attribute, *each) for make, attribute, options in EXPLICIT for each in options.items()],
+)
+def test_an_argument_wins_even_if_it_is_the_native_default(make, attribute, name, value, monkeypatch):
+    see = attrgetter(attribute.format(name))
+    assert see(make(compat="v1.2")) != value
+    assert see(make(compat="v1.2", **{name: value})) == value
+    monkeypatch.setattr(compat, "_process_has_v1_2", True)
+    assert see(make(**{name: value})) == value
 
 
 CALLS_THAT_NEED_V1_2 = """

@@ -72,7 +72,8 @@ def test_decision_unknown_keywords():
 
 
 async def test_decision_options_v1_2_takes_every_other_side():
-    pool = make_pool(compat="v1.2", max_messages_per_minute=120)
+    pool = WebSocketConnectionPool(compat="v1.2", max_messages_per_minute=None)
+    pool.register_peer("p", "ws://h/")
     pool.register_peer("q", "ws://h/", speed=1)
     await pool.send_message("guest", {"n": 1})
     assert pool._message_queues["guest"] == [{"n": 1}]
@@ -83,6 +84,15 @@ async def test_decision_options_v1_2_takes_every_other_side():
     assert websocket.sent == []
     assert all([await pool.send_message("p", {}) for _ in range(200)])
     await pool.stop()
+
+
+async def test_decision_the_rate_limit_of_v1_2_holds_with_compat():
+    async with WebSocketConnectionPool(compat="v1.2") as pool:
+        pool.register_peer("p", "ws://h/")
+        await connected(pool)
+        assert all([await pool.send_message("p", {}) for _ in range(120)])
+        with pytest.raises(RateLimitExceeded):
+            await pool.send_message("p", {})
 
 
 async def test_decision_half_open_admission_of_v1_2_recovers_too():

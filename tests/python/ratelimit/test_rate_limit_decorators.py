@@ -277,6 +277,17 @@ async def test_decision_retry_after_type(options, kind):
     assert caught.value.headers["Retry-After"] == "1"
 
 
+async def test_arguments_win_over_compat():
+    @rate_limit(1, 1, compat="v1.2", trusted_proxies=(), ipv6_prefix=64, integer_retry_after=False)
+    async def endpoint(request):
+        return None
+
+    await endpoint(request_from("2001:db8::1", "10.0.0.8"))
+    with pytest.raises(HTTPException) as refused:
+        await endpoint(request_from("2001:db8::2", "10.0.0.9"))
+    assert type(refused.value.detail["retry_after"]) is float
+
+
 async def test_decision_invalid_config_v1_2():
     @rate_limit(60, 0, compat="v1.2")
     async def endpoint():

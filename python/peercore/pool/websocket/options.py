@@ -1,7 +1,6 @@
 """Options of the WebSocket pool, and the keywords of `register_peer`.
 
-The pool's constructor creates `WebSocketPoolOptions`, which validates the values. ``compat="v1.2"`` then overrides the
-options for features that v1.2 lacks, even if the caller has set them.
+The pool's constructor creates `WebSocketPoolOptions`, which validates the values.
 """
 
 from __future__ import annotations
@@ -36,7 +35,6 @@ class WebSocketPoolOptions:
     compat: str | None
 
     def __post_init__(self) -> None:
-        v1_2 = check_compat(self.compat)
         if self.max_queued_per_peer is not None:
             check_int("max_queued_per_peer", self.max_queued_per_peer, minimum=0)
         if self.max_messages_per_minute is not None:
@@ -48,11 +46,7 @@ class WebSocketPoolOptions:
             raise ValueError(f"idle_timeout must be seconds above 0, got {self.idle_timeout!r}")
         if not callable(self.clock) or not callable(self.random):
             raise TypeError("clock and random must be callable")
-        self.compat = side(v1_2)
-        if v1_2:
-            self.flush_on_accept = False
-            self.max_queued_per_peer = self.queue_ttl = self.max_messages_per_minute = None
-            self.queue_unknown_peers = self.ignore_unknown_options = True
+        self.compat = side(check_compat(self.compat))
 
 
 class WebSocketPeerKeywords(TypedDict, total=False):

@@ -29,6 +29,7 @@ from peercore.base.eager_task import start_eagerly
 from peercore.base.monitored import monitored
 from peercore.base.task_group import TaskGroup
 from peercore.base.url import scheme_of, url_for_log
+from peercore.compat import v1_2_defaults
 from peercore.pool.breaker import CircuitBreaker, breaker_for, states_of
 from peercore.pool.config import WebSocketConnectionConfig, WebSocketMetrics, WebSocketState
 from peercore.pool.error_import import import_errors
@@ -105,11 +106,18 @@ class WebSocketConnectionPool:
     random
         A function that returns a float from 0 up to 1, for the jitter of delays.
     compat
-        ``"v1.2"`` selects v1.2's behaviour. The pool then sends no queued messages when a peer connects, and has no
-        limits on rates and queues. It queues for unknown peers, ignores unknown keywords, and uses v1.2's rules for
-        half-open circuit breakers.
+        ``"v1.2"`` selects v1.2's behaviour for the options that you do not pass. The pool then sends no queued
+        messages when a peer connects, and has no limits on queues. It queues for unknown peers, ignores unknown
+        keywords, and uses v1.2's rules for half-open circuit breakers.
     """
 
+    @v1_2_defaults(
+        flush_on_accept=False,
+        max_queued_per_peer=None,
+        queue_ttl=None,
+        queue_unknown_peers=True,
+        ignore_unknown_options=True,
+    )
     def __init__(
         self,
         default_reconnect_interval: float = 5.0,
