@@ -238,7 +238,7 @@ def test_trusted_keys(registry: Side) -> None:
     other = base64_of(bytes(32))
     assert registry.validator(trusted_keys={PUBLIC_KEY}).validate_entry(entry).valid is True
     assert registry.validator({other}).validate_entry(entry).reason == "Public key not in trusted set"
-    assert registry.validator(set()).validate_entry(entry).valid is True
+    assert registry.validator(None).validate_entry(entry).valid is True
     validator = registry.validator({other})
     assert validator.add_trusted_key(PUBLIC_KEY) is None
     assert validator.validate_entry(entry).valid is True

@@ -11,6 +11,7 @@ import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from peercore.base.log_throttle import LogThrottle
 from peercore.base.logs import get_logger
 from peercore.registry.bounded_tasks import BoundedTaskSet
 
@@ -23,6 +24,8 @@ ENTRIES_PER_MESSAGE = 1000
 """How many entries a message carries at most. The core's messages have the same limit."""
 MAX_CALLS = 1000
 """The limit on concurrent async calls, enough for a million entries. A later round makes up for dropped messages."""
+_LOGGED_FAILURES = 3
+_LOG_PERIOD_S = 60.0
 
 
 class GossipCallbacks:
@@ -35,6 +38,8 @@ class GossipCallbacks:
     def __init__(self, callbacks: list[GossipCallback]) -> None:
         self._callbacks = callbacks
         self._calls = BoundedTaskSet(MAX_CALLS)
+        # Each registration is announced to all known nodes, including those that left long ago.
+        self._failure_log = LogThrottle(_LOGGED_FAILURES, _LOG_PERIOD_S)
         self.dropped = 0
 
     def emit(self, node_id: str, message: dict[str, Any]) -> None:
@@ -44,7 +49,7 @@ class GossipCallbacks:
             except KeyboardInterrupt, SystemExit, GeneratorExit:
                 raise
             except BaseException as error:  # Rust panics and CancelledError do not derive from Exception
-                logger.error("Gossip callback failed: %s", error, exc_info=True)
+                self._log_failure(error)
                 continue
             if not inspect.isawaitable(result):
                 continue
@@ -65,7 +70,12 @@ class GossipCallbacks:
             self.dropped += 1
             raise
         except Exception as error:
-            logger.error("Gossip callback failed: %s", error, exc_info=True)
+            self._log_failure(error)
+
+    def _log_failure(self, error: BaseException) -> None:
+        if (suppressed := self._failure_log.admit()) is not None:
+            note = f" ({suppressed} earlier failures were not logged)" if suppressed else ""
+            logger.error("Gossip callback failed: %s%s", error, note, exc_info=error)
 
 
 def _discard(result: Any) -> None:

@@ -137,9 +137,15 @@ class ServiceRegistry:
         capabilities: list[str],
         solana_address: Optional[str] = None,  # noqa: UP045
     ) -> bool:
-        """Register an agent, and return True. The agent replaces any earlier agent with the same id.
+        """Register an agent. It replaces any earlier agent with the same id.
 
         Its ``registered_at`` and ``last_heartbeat`` are set to the current time. `endpoint` may be None.
+
+        Returns
+        -------
+        bool
+            False if the file could not be written. The agent is then registered only in memory. On an event loop, the
+            call does not wait for the file, and returns True. With ``compat="v1.2"``, it always returns True.
 
         Raises
         ------
@@ -147,8 +153,7 @@ class ServiceRegistry:
             An argument has the wrong type. The registry is not changed.
         """
         self._put(entity_id, name, endpoint, capabilities, solana_address)
-        self._changed()
-        return True
+        return self._changed() or self._table.v1_2
 
     async def register_async(
         self,
@@ -338,14 +343,15 @@ class ServiceRegistry:
         """
         return self._saves.flush()
 
-    def _changed(self) -> None:
-        """Save after a change if `auto_save` is on, without blocking an event loop."""
+    def _changed(self) -> bool:
+        """Save after a change if `auto_save` is on, without blocking an event loop. Return False if the save failed."""
         if not self.auto_save:
-            return
+            return True
         if on_event_loop():
             self._saves.submit(Task.SAVE_SOON)
-        else:
-            self._saves.save_now()
+            return True
+        # `save_now` also returns False if it had to leave the save to the background, which is no failure.
+        return self._saves.save_now() or self._table.save_error is None
 
     async def _saved(self) -> bool:
         return not self.auto_save or await self._saves.run(Task.SAVE)

@@ -66,8 +66,8 @@ class EntrySignatureValidator:
     ----------
     trusted_keys
         The public keys to accept, as base64 text. The validator does not copy the set, so your changes to it apply at
-        once, also to cached results. With None or an empty set, every key is accepted until the validator first sees a
-        trusted key. From then on, an empty set accepts no key.
+        once, also to cached results. An empty set accepts no key. With None, every key is accepted until you add a
+        trusted key or assign a set.
     signature_scheme
         The signature that an entry must have. The default, ``"v2"``, covers every field except ``last_heartbeat``. An
         entry carries it in ``signature_v2``, in addition to the v1 signature. ``"v1"`` is v1.2's scheme, which covers
@@ -102,8 +102,8 @@ class EntrySignatureValidator:
         if clock is not None and not callable(clock):
             raise TypeError(f"clock must be callable, not {type(clock).__name__}")
         self._v1_2 = v1_2
-        self._had_trusted_key = False
         self.trusted_keys = set() if trusted_keys is None else trusted_keys
+        self._was_given_keys = trusted_keys is not None  # once it is True, an empty set accepts no key
         self.signature_scheme = signature_scheme or ("v1" if v1_2 else "v2")
         self.allow_unsigned_dev = v1_2 if allow_unsigned_dev is None else allow_unsigned_dev
         self._clock = clock or time.monotonic
@@ -237,23 +237,22 @@ class EntrySignatureValidator:
         # The set is stored under its own name, because `mock.patch.object` could not undo a change otherwise.
         keys: set[str] = self.__dict__["trusted_keys"]
         if keys:  # noted at each access, since the caller may be about to empty the set
-            self._had_trusted_key = True
+            self._was_given_keys = True
         return keys
 
     @trusted_keys.setter
     def trusted_keys(self, keys: set[str]) -> None:
-        if keys or self.__dict__.get("trusted_keys"):
-            self._had_trusted_key = True
+        self._was_given_keys = True
         self.__dict__["trusted_keys"] = keys
 
     def _restricts_keys(self) -> bool:
         """Return whether only the trusted keys are accepted, even if there are none."""
-        return bool(self.trusted_keys) or (self._had_trusted_key and not self._v1_2)
+        return bool(self.trusted_keys) or (self._was_given_keys and not self._v1_2)
 
     def add_trusted_key(self, public_key: str) -> None:
         """Trust a public key, given as base64 text. Once any key is trusted, the validator rejects all others."""
         self.trusted_keys.add(public_key)
-        self._had_trusted_key = True
+        self._was_given_keys = True
 
     def remove_trusted_key(self, public_key: str) -> None:
         """Stop trusting a public key. An unknown key is ignored.

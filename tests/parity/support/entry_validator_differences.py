@@ -81,6 +81,10 @@ async def _only_key_revoked(side: Side) -> Any:
     return validator.validate_entry(side.signed_entry()).valid
 
 
+async def _no_key_listed(side: Side) -> Any:
+    return side.validator(set()).validate_entry(side.signed_entry()).valid
+
+
 async def _default_scheme(side: Side) -> Any:
     return side.signatures.EntrySignatureValidator(**side.compat).validate_entry(side.signed_entry()).reason
 
@@ -128,6 +132,7 @@ DIFFERENCES = (
     ),
     Difference("trust", "the set that is asked is today's", _key_no_longer_trusted, True, False, False),
     Difference("only key revoked", "a revocation lets nobody in", _only_key_revoked, True, False, True),
+    Difference("no key listed", "an empty list lets nobody in", _no_key_listed, True, False, True),
     Difference("scheme", "a v1 signature does not cover the status", _default_scheme, None, "Missing signature", None),
     Difference(
         "no signature",

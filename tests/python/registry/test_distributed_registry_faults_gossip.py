@@ -5,6 +5,8 @@ import asyncio
 import pytest
 from registry_nodes import NOW, NOW_MS, Recorder, check, entry, gossip, ids, make, moment, state, wire
 
+from peercore.base import clock
+from peercore.registry.callbacks import GossipCallbacks
 from peercore.services.distributed_registry import EntryStatus
 
 
@@ -118,6 +120,26 @@ async def test_an_async_callback_is_awaited():
     await registry._do_gossip_round()
     await registry.stop()
     assert sent == [("here", "gossip_digest")]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_failures_of_a_callback_do_not_flood_the_log(is_async, monkeypatch, caplog):
+    def refused(node_id, message):
+        raise ConnectionRefusedError(node_id)
+
+    async def refused_async(node_id, message):
+        refused(node_id, message)
+
+    callbacks = GossipCallbacks([refused_async if is_async else refused])
+    for number in range(20):
+        callbacks.emit(f"gone-{number}", {})
+    a_minute_later = clock.monotonic() + 60
+    monkeypatch.setattr(clock, "monotonic", lambda: a_minute_later)
+    callbacks.emit("down", {})
+    assert [each.getMessage().removeprefix("Gossip callback failed: ") for each in caplog.records] == [
+        *("gone-0", "gone-1", "gone-2"),
+        "down (17 earlier failures were not logged)",
+    ]
 
 
 def test_an_async_callback_is_awaited_without_a_loop():

@@ -28,7 +28,7 @@ from waiting import until
 
 from peercore.base.marked_lock import MarkedLock
 from peercore.registry import background_saves, registry_file
-from peercore.services.registry import ServiceInfo
+from peercore.services.registry import ServiceInfo, ServiceRegistry
 
 
 def full_disk(monkeypatch):
@@ -144,6 +144,17 @@ async def test_a_save_that_fails_shows(tmp_path, monkeypatch, caplog):
     assert stored_ids(tmp_path) == ["a", "b"]
 
 
+@pytest.mark.parametrize("compat", [None, "v1.2"])
+def test_register_reports_a_failed_save_except_with_compat(tmp_path, monkeypatch, compat):
+    registry = ServiceRegistry(str(tmp_path), compat=compat)
+    make_room = full_disk(monkeypatch)
+    assert registry.register("a", "A", "http://a", []) is (compat is not None)
+    assert ids(registry.list_all()) == ["a"]
+    make_room()
+    assert registry.register("b", "B", "http://b", []) is True
+    assert stored_ids(tmp_path) == ["a", "b"]
+
+
 async def test_a_save_that_worked_is_no_failure_because_the_next_one_has_begun(tmp_path, monkeypatch):
     registry = made(tmp_path)
     give_back = MarkedLock.__exit__
@@ -172,7 +183,7 @@ async def test_what_fails_in_the_background_keeps_nobody_waiting(tmp_path, monke
 def test_the_sync_form_logs(tmp_path, monkeypatch, caplog, where):
     registry = made(tmp_path, "a")
     make_room = full_disk(monkeypatch)
-    assert (on_a_loop if where == "loop" else lambda action: action())(lambda: add(registry, "b")) is True
+    assert (on_a_loop if where == "loop" else lambda action: action())(lambda: add(registry, "b")) is (where == "loop")
     assert registry.flush() is False
     failures = [entry for entry in caplog.records if entry.levelno == logging.ERROR]
     assert {entry.name for entry in failures} == {"services.registry"}

@@ -126,6 +126,14 @@ def test_emptying_the_callers_set_trusts_none(is_filled_later: bool) -> None:
     assert validator.validate_entry(signed()).reason == "Public key not in trusted set"
 
 
+@pytest.mark.parametrize("compat", [None, "v1.2"])
+def test_an_empty_set_trusts_none_except_with_compat(compat: str | None) -> None:
+    given, assigned = EntrySignatureValidator(set(), compat=compat), EntrySignatureValidator(None, compat=compat)
+    assert assigned.validate_entry(signed()).valid
+    assigned.trusted_keys = set()
+    assert [each.validate_entry(signed()).valid for each in (given, assigned)] == [compat is not None] * 2
+
+
 def test_a_patch_of_the_trusted_keys_is_undone() -> None:
     validator = EntrySignatureValidator({PUBLIC_KEY})
     with mock.patch.object(validator, "trusted_keys", {"another"}):
