@@ -1,7 +1,7 @@
 """Implements `queue_policy="spill"`: stores the messages that cannot be sent now, and sends them later.
 
 `Node.send` calls `Spill.store` when a peer is offline or its send queue is full. The messages go into a
-`PersistentOfflineQueue`, from which a `DeliveryWorker` retries them.
+`PersistentOfflineQueue`, from which a `DeliveryWorker` retries them. A message that expires becomes a dead letter.
 
 That queue stores JSON, which has neither bytes nor numeric keys, so a payload is stored as `{"peercore cbor": its CBOR
 in base64}`. If it must not be compressed, `"compress": false` is added. Older files hold the payload itself.
@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 lazy import sqlite3
 
-from peercore import cbor
+from peercore import _core, cbor
 from peercore.base import randomness
 from peercore.node.arguments import DEFAULT_OPTIONS, SendOptions
 from peercore.node.errors import MessageTooLarge, SendQueueFull
@@ -29,7 +29,7 @@ lazy from peercore.queue.internals import QueueInternals
 _CONCURRENCY = 1000  # each absent peer occupies one send
 _MAX_ATTEMPTS = 1_000_000  # in effect no limit: a message ends by expiry or by a final refusal
 _PROBE_INTERVAL_S = 5.0  # between checks whether a peer is back; the queue's back-off grows to five minutes
-_CLEANUP_S = 3600.0  # without a cleanup, delivered and expired messages would fill the disk
+_CLEANUP_S = 3600.0  # without a cleanup, delivered messages and dead letters would fill the disk
 _CBOR = "peercore cbor"
 _COMPRESS = "compress"
 _STORED_PRIORITIES = (1, 3, 5, 7, 9)  # the queue's priority for each of the node's, from critical to background
@@ -58,10 +58,9 @@ class Spill:
             self._deliver,
             concurrency=_CONCURRENCY,
             cleanup_interval=_CLEANUP_S,
-            dead_letter_expired=False,  # `_remove_from_backlog` needs messages to end in the order of sending
             on_delivered=self._on_delivered,
             on_failed=lambda message, _: self._probe_later(message.recipient_id),
-            on_dead=lambda message, _: self._remove_from_backlog(message),
+            on_dead=self._on_dead,
         )
 
     async def open(self) -> None:
@@ -165,6 +164,10 @@ class Spill:
                 with contextlib.suppress(sqlite3.Error):  # the worker marks it when there is room
                     await self._internals.delete(message.message_id)
 
+    def _on_dead(self, message: Any, error: str) -> None:
+        # A message can expire before a newer one of a higher priority has gone.
+        self._remove_from_backlog(message, is_in_order=error != _core.MESSAGE_EXPIRED)
+
     def _probe_later(self, peer_id: str) -> None:
         if peer_id not in self._probing:
             self._probing.add(peer_id)
@@ -180,10 +183,11 @@ class Spill:
         else:
             self._probe_later(peer_id)
 
-    def _remove_from_backlog(self, message: Any) -> None:
+    def _remove_from_backlog(self, message: Any, *, is_in_order: bool = True) -> None:
         peer_id = message.recipient_id
         self._backlog[peer_id] -= 1
-        # Expired messages are not reported. But once the last message has ended, so have all before it.
-        if self._backlog[peer_id] <= 0 or message.message_id in self._last.get(peer_id, ()):
+        # Messages that someone has deleted are not reported. But once the last message has gone, so have all before it.
+        is_last = is_in_order and message.message_id in self._last.get(peer_id, ())
+        if self._backlog[peer_id] <= 0 or is_last:
             del self._backlog[peer_id]
             self._last.pop(peer_id, None)

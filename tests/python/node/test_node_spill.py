@@ -106,6 +106,29 @@ async def test_payloads_come_off_the_disk_as_they_were(tmp_path):
     assert got == [{"from": "an older version"}, *payloads]
 
 
+async def test_an_expired_message_becomes_a_dead_letter_and_can_be_replayed(tmp_path, wall_clock):
+    other_id, address = identity(2).peer_id, f"unix://{tmp_path}/other"
+    got = []
+    async with (
+        PersistentOfflineQueue(str(tmp_path / "queue.db"), clock=wall_clock) as queue,
+        Node(identity(1), None, queue_policy="spill", queue=queue, give_up_after=0.05) as node,
+    ):
+        node.add_peer(other_id, address)
+        assert await node.send(other_id, "note", "old") is False
+        wall_clock.advance(50 * HOUR)
+        assert await node.send(other_id, "note", "urgent", priority="high") is False
+        wall_clock.advance(50 * HOUR)
+        await queue.cleanup_expired()
+        assert len(await queue.dead_letters()) == 1
+        await until(lambda: node._spill._backlog[other_id] < 2)
+        assert node._spill.has_backlog(other_id), "nothing may overtake the urgent message"
+        async with Node(identity(2), address) as other:
+            other.on("note", lambda message: got.append(message.payload))
+            await until(lambda: not node._spill.has_backlog(other_id))
+            await queue.replay()
+            await until(lambda: got == ["urgent", "old"])
+
+
 async def test_messages_that_became_too_old_hold_back_nothing(tmp_path, wall_clock):
     queue = PersistentOfflineQueue(str(tmp_path / "queue.db"), clock=wall_clock)
     other_id, address = identity(2).peer_id, f"unix://{tmp_path}/other"
