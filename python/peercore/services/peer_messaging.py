@@ -19,7 +19,7 @@ from peercore.base.failures import unsent
 from peercore.base.failures.unsent import Unsent
 from peercore.base.logs import get_logger
 from peercore.node.errors import LinkLost
-from peercore.node.http_post import HANDLING_FAILED, MessageRefused, envelope, post
+from peercore.node.http_post import MessageRefused, envelope, post
 from peercore.pool.manager import PooledConnectionManager
 
 __all__ = ["broadcast_message", "send_message"]
@@ -27,7 +27,6 @@ __all__ = ["broadcast_message", "send_message"]
 logger = get_logger("peercore.peer_messaging")
 
 _TIMEOUT_S = 10.0
-_FINAL = (400, 401, 403, 404, 422)  # the HTTP statuses that are not retried
 _NEVER = 2**31 - 1  # a failure threshold at which the circuit breaker never opens
 _pools: dict[str, PooledConnectionManager] = {}
 """The pool of each service, by entity id. A pool works on any event loop and needs neither start nor stop."""
@@ -55,9 +54,9 @@ async def send_message(
     Parameters
     ----------
     max_retries
-        The number of attempts, including the first. Each attempt has a timeout of 10 s. There is no retry after the
-        status 400, 401, 403, 404 or 422, or if the peer reports that its handler failed. A refusal because of a rate
-        limit is always retried.
+        The number of attempts, including the first. Each attempt has a timeout of 10 s. An attempt is retried only
+        if the message was not sent, or if the peer refused it for now: with a 429, a 503 or v1.2's rate limit, which is
+        a 500 without JSON.
     base_delay
         The seconds before the second attempt. The delay doubles for each further attempt.
     auto_chunk
@@ -71,7 +70,8 @@ async def send_message(
     Returns
     -------
     bool
-        Whether the peer accepted the message. If it did not, the cause is logged as a warning.
+        Whether the peer accepted the message. The cause of a False is logged as a warning. After a timeout or a lost
+        connection, the peer may have handled the message all the same.
 
     Raises
     ------
@@ -96,10 +96,12 @@ async def send_message(
         except LinkLost as error:
             cause = error
             reason = reason and unsent.reason_of(error)
+            if unsent.reason_of(error) is None:  # the peer may be handling it, and a new nonce would hide the duplicate
+                break
         except MessageRefused as refusal:
             cause = refusal
             reason = reason and unsent.reason_of(refusal)
-            if not refusal.temporary and (refusal.status in _FINAL or refusal.reason.startswith(HANDLING_FAILED)):
+            if not refusal.temporary:
                 break
         else:
             return True

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 from node_pairs import identity, serving
 from router_peers import router_for
+from starlette.responses import PlainTextResponse
 from v12_servers import SERVERS, v12_server
 
 from peercore import Node
@@ -42,7 +43,7 @@ async def test_both_servers_accept_its_messages(kind):
 @pytest.mark.parametrize(
     ("status", "detail", "attempts"),
     [
-        *((status, "no", 1) for status in (400, 404)),
+        *((status, "no", 1) for status in (400, 404, 409, 500, 502, 504)),
         *((status, "no", 7) for status in (429, 503)),
         (400, "rate_limited", 7),
         (500, "Message handling failed: rate_limited", 7),
@@ -54,6 +55,37 @@ async def test_only_what_may_pass_later_is_tried_again(status, detail, attempts,
         assert await PeerService(old=url).send_message("old", "note", {}, max_retries=7, base_delay=0) is False
     assert len(old.nonces) == attempts
     assert str(status) in caplog.text
+
+
+async def test_the_plain_text_500_of_a_rate_limit_is_tried_again():
+    requests = []
+
+    async def limited(scope, receive, send):
+        if scope["type"] != "http":
+            return
+        requests.append(scope)
+        await PlainTextResponse("Internal Server Error", 500 if len(requests) < 3 else 200)(scope, receive, send)
+
+    async with serving(limited) as url:
+        assert await PeerService(old=url).send_message("old", "note", {}, base_delay=0) is True
+    assert len(requests) == 3
+
+
+@pytest.mark.parametrize("hangs_up", [False, True])
+async def test_a_message_that_may_have_arrived_is_not_sent_again(hangs_up, monkeypatch):
+    monkeypatch.setattr(peer_messaging, "_TIMEOUT_S", 0.3)
+    requests = []
+
+    async def never_respond(reader, writer):
+        requests.append(await reader.readuntil(b"\r\n\r\n"))
+        if not hangs_up:
+            await reader.read()
+        writer.close()
+
+    async with await asyncio.start_server(never_respond, "127.0.0.1", 0) as server:
+        service = PeerService(bank=f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        assert await service.send_message("bank", "payout", {}, base_delay=0) is False
+    assert len(requests) == 1
 
 
 async def test_the_delay_doubles(monkeypatch):
