@@ -8,6 +8,7 @@ response acknowledges.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -23,7 +24,7 @@ from peercore.signed import id_of
 
 _POLL_S = 1.0  # the longest a response waits for the handler, so a stuck handler cannot block member list changes
 _PARTS_TIMEOUT_S = 150.0  # a partly received batch is freed after this long without a piece
-RETRY_S = 1.0  # the delay before a handler that has failed gets its message again
+_RECHECK_S = 1.0  # how soon a wait for a retry notices a shutdown or a change of roles
 _SOURCE_TIMEOUT_S = 5.0  # while one member brings an author's messages, the others' copies are declined
 
 
@@ -31,8 +32,8 @@ _SOURCE_TIMEOUT_S = 5.0  # while one member brings an author's messages, the oth
 class Intake:
     """What the receiving sides of all groups share: the program's handler, the limits on memory, and the counters."""
 
-    call_handler: Callable[[bytes, str, bytes], Awaitable[bool]]
-    """Called with the group, the sender and the encoded payload. Returns False if the message must be retried."""
+    call_handler: Callable[[bytes, str, bytes], Awaitable[float | None]]
+    """Called with the group, the sender and the encoded payload. Returns the seconds until a retry, or None."""
     on_copies_added: Callable[[int], None]  # called with the size of the received messages in bytes
     has_room_for_parts: Callable[[], bool]  # whether partly received batches fit the memory limit
     counts: Counter[str]
@@ -141,10 +142,14 @@ class Handling:
     async def _handle_one(self, author: str, message: Incoming) -> bool:
         """Call the handler until it succeeds. Return False if a shutdown or a change of roles comes first."""
         intake = self._intake
+        retry_at = -math.inf
         while intake.is_accepting and intake.gate.accepts_work and self._replica.may_speak(author, message.batch):
-            if await intake.call_handler(self._replica.history.id, author, message.data):
+            if (remaining := retry_at - clock.monotonic()) > 0:
+                await asyncio.sleep(min(remaining, _RECHECK_S))
+                continue
+            if (delay := await intake.call_handler(self._replica.history.id, author, message.data)) is None:
                 return True
             if await intake.gate.postpones():  # the shutdown may be the cause, so the retry waits for the next start
                 break
-            await asyncio.sleep(RETRY_S)
+            retry_at = clock.monotonic() + delay
         return False

@@ -27,7 +27,7 @@ from peercore.groups.channel import Channel
 from peercore.groups.delivery import Delivery
 from peercore.groups.errors import GroupError, InvalidToken, NotPermitted
 from peercore.groups.group import Group, GroupMessage, plain_peer_id
-from peercore.groups.handling import RETRY_S, Intake
+from peercore.groups.handling import Intake
 from peercore.groups.history import MAX_MEMBERS, History
 from peercore.groups.invitation import Invitation, read_token
 from peercore.groups.presence import Presence
@@ -40,7 +40,7 @@ from peercore.node import Protocol
 from peercore.node.arguments import check_handler
 from peercore.node.errors import LinkLost, NodeClosed, RequestFailed, UnknownPeer
 from peercore.node.gate import HandlerKind
-from peercore.outbox.errors import DoNotRetry, ungrouped
+from peercore.outbox.errors import DoNotRetry, RetryLater, ungrouped
 from peercore.outbox.sender import call_hook
 from peercore.roles import ADMIN, MEMBER, RANK
 from peercore.signed import Forged, fields
@@ -54,6 +54,9 @@ logger = get_logger("peercore.groups")
 _JOIN = "peercore.groups.2.join"
 _LOG_COUNTERS = ("sent", "delivered", "failed")
 _TICK_S = 5.0
+_RETRY_S = 1.0  # the delay before a handler that has failed gets its message again
+_MIN_POSTPONEMENT_S = 0.1  # keeps `RetryLater(0)` from becoming a busy loop
+_MAX_POSTPONEMENT_S = 300.0
 _MAX_COPIES_IN_MEMORY = 64 << 20  # bytes, across all groups
 _MAX_PARTS_BYTES = 1 << 30  # the total announced size of partly received batches
 
@@ -106,6 +109,7 @@ class Groups(Protocol):
         self._unchecked_bytes = 0  # received since the copies were measured
         self._counts: Counter[str] = Counter()
         self._retry_throttle = LogThrottle(5, 60.0)
+        self._postponement_throttle = LogThrottle(5, 60.0)
         self._intake = Intake(
             self._call_handler, self._on_copies_added, self._has_room_for_parts, self._counts, node._gate
         )
@@ -575,25 +579,32 @@ class Groups(Protocol):
         inboxes = [inbox for session in self._sessions() for inbox in session.replica.inboxes.values()]
         return sum(inbox.announced for inbox in inboxes) <= _MAX_PARTS_BYTES
 
-    async def _call_handler(self, group: bytes, sender: str, data: bytes) -> bool:
-        """Decode a message and call the handler. Return False if the message must be retried."""
+    async def _call_handler(self, group: bytes, sender: str, data: bytes) -> float | None:
+        """Decode a message and call the handler. Return the seconds until a retry, or None if the message is done."""
         try:
             message = GroupMessage(group.hex(), sender, cbor.decode(data))
         except ValueError:
             self._counts["refused"] += 1
-            return True
+            return None
         self._counts["received"] += 1
         assert self._handler is not None
         if (error := await call_hook(self._handler, message)) is None:
-            return True
+            return None
         self._counts["handlers_failed"] += 1
-        if isinstance(ungrouped(error), DoNotRetry):
+        advice = ungrouped(error)
+        if isinstance(advice, DoNotRetry):
             logger.error("The handler of %s failed, and skips it", message, exc_info=error, extra={"peer_id": sender})
-            return True
+            return None
+        if isinstance(advice, RetryLater):
+            delay = min(max(advice.seconds, _MIN_POSTPONEMENT_S), _MAX_POSTPONEMENT_S)
+            if self._postponement_throttle.admit() is not None:
+                text = "The handler of %s has postponed it for %g s, and its sender's later messages wait"
+                logger.warning(text, message, delay, extra={"peer_id": sender})
+            return delay
         if self._retry_throttle.admit() is not None:
             text = (
                 "The handler of %s failed. It is retried every %g s, and its sender's later messages wait. "
                 "To skip a message, raise DoNotRetry or catch the exception"
             )
-            logger.error(text, message, RETRY_S, exc_info=error, extra={"peer_id": sender})
-        return False
+            logger.error(text, message, _RETRY_S, exc_info=error, extra={"peer_id": sender})
+        return _RETRY_S

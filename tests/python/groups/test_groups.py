@@ -7,6 +7,7 @@ import os
 import sqlite3
 import stat
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ from waiting import SAFETY_S, until
 
 from benchmarks.servers import reusable_address
 from peercore import Node
-from peercore.errors import DoNotRetry
+from peercore.errors import DoNotRetry, RetryLater
 from peercore.groups import GroupError, Groups, InvalidToken, NotAMember, NotPermitted, records
 from peercore.groups.sending import Batch
 from peercore.node.errors import NodeClosed
@@ -136,6 +137,41 @@ async def test_async_handlers_run_one_after_the_other_and_may_fail_or_send(start
         await team.send(number)
     await until(lambda: ann.got == [10, 5, 2])
     assert ben.groups.get_stats()["handlers_failed"] == 1
+
+
+@pytest.mark.parametrize(("asked", "longest"), [(0.5, 300.0), (86_400, 0.5)])
+async def test_a_handler_can_postpone_its_message(start, monkeypatch, asked, longest):
+    monkeypatch.setattr("peercore.groups.protocol._RETRY_S", 0.0)
+    monkeypatch.setattr("peercore.groups.protocol._MAX_POSTPONEMENT_S", longest)
+    monkeypatch.setattr("peercore.groups.handling._RECHECK_S", 0.05)
+    ann, ben = await start(1), await start(2)
+    team, runs = await ann.create(ben), []
+
+    @ben.groups.on_message
+    def forward(message):
+        runs.append(time.monotonic())
+        if len(runs) == 1:
+            raise RetryLater(asked)
+
+    assert await delivered(await team.send(1)) == {ben.id}
+    first, second = runs
+    assert second - first >= 0.5
+
+
+async def test_a_postponed_message_stays_pending_and_does_not_hold_up_a_shutdown(start, caplog):
+    ann, ben = await start(1), await start(2)
+    team = await ann.create(ben)
+
+    @ben.groups.on_message
+    def forward(message):
+        raise RetryLater(300)
+
+    receipt = await team.send(1)
+    await until(lambda: "has postponed it for 300 s" in caplog.text)
+    (waiting,) = [task for task in asyncio.all_tasks() if task.get_coro().__qualname__ == "Handling._handle"]
+    await ben.stop()
+    assert not waiting.cancelled(), "it has ended by itself, before the grace period was over"
+    assert receipt.status == {ben.id: "pending"}
 
 
 def test_the_directory_is_required():
