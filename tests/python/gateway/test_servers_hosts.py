@@ -203,3 +203,47 @@ def test_the_servers_of_single_projects_are_left_out_with_the_cause(put):
         put(".claude.json", {"mcpServers": {}, "projects": {"/p": {"mcpServers": SERVERS}}})
     )
     assert (entries, list(left_out)) == ({}, ["files for /p", "wiki for /p"])
+
+
+def put_policy(path, rule):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"[[rule]]\npriority = 100\n{rule.replace('; ', '\n')}\n")
+
+
+@pytest.mark.parametrize(
+    ("rule", "files", "wiki"),
+    [
+        ('decision = "deny"; mcpName = "files"; toolName = "delete"', ["read", "move"], TOOLS),
+        ('decision = "ask_user"; mcpName = "*"; toolName = ["delete", "move"]', ["read"], ["read"]),
+        ('decision = "deny"; toolName = "mcp_files_move"; argsPattern = "etc"', ["read", "delete"], TOOLS),
+        ('decision = "deny"; toolName = "*__delete"', ["read", "move"], ["read", "move"]),
+        ('decision = "deny"; mcpName = "files"', None, TOOLS),
+        ('decision = "deny"; toolName = "mcp_*"', None, None),
+        ('decision = "deny"', None, None),
+        ('decision = "deny"; mcpName = "file"', TOOLS, TOOLS),
+        ('decision = "deny"; commandPrefix = "rm"', TOOLS, TOOLS),
+        ('decision = "allow"; mcpName = "files"', TOOLS, TOOLS),
+    ],
+)
+def test_a_gemini_policy_counts_as_tools_exclude(put, tmp_path, rule, files, wiki):
+    put_policy(tmp_path / ".gemini/policies/rules.toml", rule)
+    served = offered(put("p/.gemini/settings.json", {"mcpServers": SERVERS}))
+    assert (served.get("files"), served.get("wiki")) == (files, wiki)
+    assert offered(put("p/mesh.json", {"mcpServers": SERVERS})) == {"files": TOOLS, "wiki": TOOLS}
+
+
+@pytest.mark.parametrize(
+    "place", ["p/.gemini/policies/a.toml", "etc/GEMINI_FOLDER/policies/a.toml", "named/a.toml", "p/admin.toml"]
+)
+def test_gemini_policies_are_found_in_each_place(put, tmp_path, place):
+    put_policy(tmp_path / place, 'decision = "deny"; mcpName = "files"')
+    put(".gemini/settings.json", {"policyPaths": ["~/named"]})
+    path = put("p/.gemini/settings.json", {"mcpServers": SERVERS, "adminPolicyPaths": ["admin.toml"]})
+    assert read_config(path)[1] == {"files": f"it is disabled by a rule in {tmp_path / place}"}
+
+
+@pytest.mark.parametrize("text", ["[[rule]", '[rule]\ndecision = "deny"', "[[rule]]\ntoolName = 7"])
+def test_a_malformed_gemini_policy_is_not_ignored(put, tmp_path, text):
+    put(".gemini/policies/rules.toml", None).write_text(text)
+    with pytest.raises(ValueError, match=r"rules\.toml: "):
+        read_config(put(".gemini/settings.json", {"mcpServers": SERVERS}))

@@ -14,7 +14,7 @@ import re
 import shlex
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
@@ -25,7 +25,7 @@ from peercore.agents.host import check_agent_name
 from peercore.agents.masking import INHERITED, Mask, secrets_in, secrets_in_command, secrets_in_url
 from peercore.base.text_files import read_text
 from peercore.mesh.servers.hosts import Dialect, dialect_of
-from peercore.mesh.servers.switches import RESTRICTING, Switches, is_denied, misspelt, seems_to_restrict
+from peercore.mesh.servers.switches import RESTRICTING, Policy, Switches, is_denied, misspelt, seems_to_restrict
 from peercore.mesh.servers.syntax import Document, read_variables
 
 _MAX_FILE_BYTES = 16 << 20
@@ -129,6 +129,8 @@ def read_config(path: Path, skips_unreadable: bool = False) -> tuple[dict[str, E
         if misspelling := switches.misspelling(is_served=switches is own):
             return {}, {title: misspelling for title, _ in listed}
 
+    restrictions: list[Switches | Policy] = [*all_switches, *_policies_of(dialect, all_switches, skips_unreadable)]
+
     entries: dict[str, Entry] = {}
     left_out = dict.fromkeys(_project_servers(document), "it is meant for one project; move it to that one's .mcp.json")
     for title, given in listed:
@@ -138,9 +140,9 @@ def read_config(path: Path, skips_unreadable: bool = False) -> tuple[dict[str, E
             if name in entries:
                 raise ValueError(f"an earlier entry has the name {name!r}")
             entry = _EntryReader(given, dialect).read()
-            for switches in all_switches:
-                switches.check(title, entry.command, entry.url)
-                entry.denied_tools |= switches.denied_tools(title)
+            for each in restrictions:
+                each.check(title, entry.command, entry.url)
+                entry.denied_tools |= each.denied_tools(title)
             entries[name] = entry
         except ValueError as cause:
             left_out[title] = str(cause)
@@ -154,16 +156,37 @@ def _parse_cached(text: str) -> Document:
 
 
 def _switches_of(dialect: Dialect, skips_unreadable: bool) -> Iterator[Switches]:
-    """Yield the restrictions in the host's other files. An unreadable file raises, since it might forbid anything."""
+    """Yield the restrictions in the host's other settings files."""
     for path in dict.fromkeys(dialect.settings):
-        try:
+        with _reading_restrictions(path, skips_unreadable):
             if (text := read_text(path, _MAX_FILE_BYTES)).strip():
                 yield Switches(path, _parse_cached(text), dialect.workspace)
-        except FileNotFoundError, NotADirectoryError:
-            pass
-        except (OSError, ValueError) as error:
-            if not skips_unreadable:
-                raise error if isinstance(error, OSError) else ValueError(f"{path}: {error}") from None
+
+
+def _policies_of(dialect: Dialect, settings: list[Switches], skips_unreadable: bool) -> Iterator[Policy]:
+    """Yield Gemini CLI's policies: those in its own directories, and those that its `settings` name."""
+    if not dialect.policies:
+        return
+    named = [os.path.expanduser(os.path.expandvars(path)) for each in settings for path in each.policy_paths]
+    for place in dict.fromkeys([*dialect.policies, *(dialect.workspace / path for path in named)]):
+        paths = []
+        with _reading_restrictions(place, skips_unreadable):  # `glob` would take an unreadable directory for empty
+            paths = [place] if place.is_file() else sorted(each for each in place.iterdir() if each.suffix == ".toml")
+        for path in paths:
+            with _reading_restrictions(path, skips_unreadable):
+                yield Policy(path, read_text(path, _MAX_FILE_BYTES))
+
+
+@contextmanager
+def _reading_restrictions(path: Path, skips_unreadable: bool) -> Iterator[None]:
+    """Skip a file that does not exist. An unreadable one raises, since it might forbid anything."""
+    try:
+        yield
+    except FileNotFoundError, NotADirectoryError:
+        pass
+    except (OSError, ValueError) as error:
+        if not skips_unreadable:
+            raise error if isinstance(error, OSError) else ValueError(f"{path}: {error}") from None
 
 
 def _project_servers(document: Document) -> Iterator[str]:

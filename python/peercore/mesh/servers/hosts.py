@@ -26,6 +26,7 @@ class Dialect(NamedTuple):
     workspace: Path  # the base of relative paths, and the value of ${workspaceFolder}
     is_global: bool = False  # the file belongs to no project; a host would use the open one, but a member has none
     settings: Sequence[Path] = ()  # the host's other files, which may switch off what this one lists
+    policies: Sequence[Path] = ()  # the directories of Gemini CLI's policy files, which may deny tools too
     milliseconds_from: float = math.inf  # a `timeout` of at least this is in milliseconds
     has_bare_variables: bool = False  # $NAME
     has_file_variables: bool = False  # ${file:PATH}
@@ -87,7 +88,9 @@ def _known_dialect(path: Path, homes: list[Path]) -> Dialect | None:
     if (path.name, folder.name) == ("settings.json", ".gemini") or path in gemini_system_files:
         settings = [*_join_all(homes, ".gemini/settings.json"), *gemini_system_files]
         settings += _join_all([folder, *_join_all(homes, ".gemini")], "mcp-server-enablement.json")
-        return Dialect(project, path in gemini_system_files, settings, milliseconds_from=0, has_bare_variables=True)
+        policies = _join_all([folder, *_join_all(homes, ".gemini"), GEMINI_FOLDER], "policies")
+        is_global = path in gemini_system_files
+        return Dialect(project, is_global, settings, policies, milliseconds_from=0, has_bare_variables=True)
 
     # Cursor
     if folder.name == ".cursor":

@@ -1,9 +1,10 @@
 """Applies the allow and deny lists with which MCP hosts disable servers and tools.
 
 A host keeps these settings outside a server's own entry, and often in other files. Ignoring one would offer the mesh
-something that the user has disabled. `read_config` therefore checks each entry against a `Switches` for every file.
-The files are not merged, so none can allow what another forbids. A misspelled restriction would silently have no
-effect, so this module also detects keys that resemble one.
+something that the user has disabled. `read_config` therefore checks each entry against a `Switches` for every
+settings file, and a `Policy` for every policy file of Gemini CLI. The files are not merged, so none can allow what
+another forbids. A misspelled restriction would silently have no effect, so this module also detects keys that resemble
+one.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
+lazy import tomllib
 
 from peercore.mesh.servers.syntax import Document
 
@@ -31,7 +33,7 @@ _ALL_OFF: dict[_Keys, list[object]] = {("admin", "mcp", "enabled"): [False], ("i
 _ALL_OFF |= {("chat.mcp.enabled",): [False], ("chat.mcp.access",): ["none", "registry"]}
 _SETTINGS = tuple(".".join(keys) for keys in (*_ALLOWED_SERVERS, *_DENIED_SERVERS, *_DENIED_TOOLS, *_ALL_OFF))
 # Valid keys that must not be reported as misspellings.
-_HARMLESS = ("mcpServers", "enabledMcpServers", "enabledMcpjsonServers", "name")
+_HARMLESS = ("mcpServers", "enabledMcpServers", "enabledMcpjsonServers", "name", "policyPaths", "adminPolicyPaths")
 _UNRELATED_VS_CODE_KEY = re.compile(r"chat\.(?!mcp\.\w+$)")
 RESTRICTING = ("allow", "tools", "disabled", "enabled", "disabledTools", "excludeTools", "includeTools")
 """The keys that restrict within an entry."""
@@ -85,6 +87,8 @@ class Switches:
         }
         self._denied = [(".".join(keys), self._rules_at(keys, True)) for keys in _DENIED_SERVERS]
         self._tool_rules = [(keys, rule) for keys in _DENIED_TOOLS for rule in self._rules_at(keys)]
+        self.policy_paths: list[str] = [*self._rules_at(("policyPaths",)), *self._rules_at(("adminPolicyPaths",))]
+        """The further files and directories in which Gemini CLI looks for policies."""
 
         projects = self._value_at(("projects",))
         for folder in projects if isinstance(projects, dict) else ():
@@ -164,6 +168,41 @@ class Switches:
         raise self._document.error(
             f'"{".".join(keys)}" must be a list of {"servers" if lists_servers else "names"}', *keys
         )
+
+
+class Policy:
+    """The restrictions in a TOML policy file of Gemini CLI. The constructor raises ValueError if it is malformed.
+
+    Each rule that does not allow counts as ``tools.exclude``, since a member cannot ask a user for confirmation. Its
+    priority and its conditions are ignored, so this never allows more than Gemini CLI does.
+    """
+
+    def __init__(self, path: Path, text: str) -> None:
+        self._path = path
+        self._denied: list[tuple[str, str]] = []  # a server's name or "*", and a pattern of tools
+        rules = tomllib.loads(text).get("rule", [])
+        if not isinstance(rules, list) or not all(isinstance(each, dict) for each in rules):
+            raise ValueError("each rule must begin with [[rule]]")
+        for number, rule in enumerate(rules, 1):
+            is_for_the_shell = "commandPrefix" in rule or "commandRegex" in rule
+            if rule.get("decision") == "allow" or is_for_the_shell:
+                continue
+            server = rule.get("mcpName", "*")
+            names = rule.get("toolName", "*")
+            tools = names if isinstance(names, list) else [names]
+            if not all(isinstance(each, str) for each in (server, *tools)):
+                raise ValueError(f"rule {number}: mcpName must be a name, and toolName a name or a list of names")
+            self._denied += [(server, each) for each in tools]
+
+    def check(self, title: str, command: list[str], url: str) -> None:
+        """Raise ValueError if a rule denies all tools of a server. The arguments are those of `Switches.check`."""
+        if "*" in self.denied_tools(title):
+            raise ValueError(f"it is disabled by a rule in {self._path}")
+
+    def denied_tools(self, title: str) -> set[str]:
+        """Return the patterns of those tools of a server that are denied."""
+        rules = [tools for server, tools in self._denied if is_denied(title, [server])]
+        return {each for rule in rules for each in _tool_patterns(("tools", "exclude"), rule, title) if each}
 
 
 def _is_rule(rule: object) -> bool:
