@@ -45,6 +45,7 @@ ForwardingConfig config(ByteReader& input) {
   config.keep_forwarded = (shape & 2U) != 0;
   config.has_copies = (shape & 4U) != 0;
   config.v1_2 = (shape & 24U) == 24U;
+  config.single_attempt = config.v1_2;
   return config;
 }
 
@@ -167,7 +168,7 @@ class Run {
     require(!known || arrival == Arrival::duplicate || arrival == Arrival::queue_full, "no message passes twice");
     require((arrival == Arrival::local) <= local, "only what is for this node is handled here");
     if (arrival == Arrival::queued) {
-      require(before < kMostHeld || returning, "the queue is bounded");
+      require(before < Forwarding::kQueueShares * kMostHeld || returning, "the queue is bounded");
       require(forwarding_.find(id) != nullptr, "what was taken is here");
     }
   }
@@ -175,7 +176,7 @@ class Run {
   void submit() {
     const std::string destination = node();
     const std::int64_t ttl_s = number<std::int64_t>();
-    if (!forwarding_.refusal(destination, ttl_s).empty()) {
+    if (!forwarding_.refusal(destination, ttl_s, now_).empty()) {
       return;
     }
     const bool confirm = input_.below(2) == 0;

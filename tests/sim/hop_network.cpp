@@ -133,7 +133,7 @@ bool HopNetwork::cut(std::size_t a, std::size_t b) const noexcept {
 void HopNetwork::send_one() {
   const std::size_t from = below(next_.size());
   const std::size_t to = (from + 1 + below(next_.size() - 1)) % next_.size();
-  if (nodes_[from].core->refusal(nodes_[to].name, 1800).empty()) {
+  if (nodes_[from].core->refusal(nodes_[to].name, 1800, now()).empty()) {
     const std::string id(nodes_[from].core->submit(nodes_[to].name, "{}", 1800, true, now()).id);
     sent_[id].to = to;
     sent_[id].sent_at = now_;

@@ -291,6 +291,7 @@ ForwardingConfig config_of(const py::dict& given) {
   read("keep_forwarded", config.keep_forwarded);
   read("has_copies", config.has_copies);
   read("sign_confirmations", config.sign_confirmations);
+  read("single_attempt", config.single_attempt);
   read("v1_2", config.v1_2);
   read_seconds("confirm_timeout", config.confirm_timeout);
   read_seconds("route_max_age", config.route_max_age);

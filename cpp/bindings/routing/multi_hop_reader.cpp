@@ -136,10 +136,10 @@ bool read_payload(PyObject* value, HopForwarding::From from, std::size_t max_byt
 
 std::optional<HopForwarding::Submitted> HopForwarding::submit(std::string_view destination, PyObject* payload,
                                                               std::int64_t ttl_s, bool confirm) {
-  if (const std::string_view refusal = core().refusal(destination, ttl_s); !refusal.empty()) {
+  const routing::Moment time = now();  // first, because a clock callable would invalidate the payload's text
+  if (const std::string_view refusal = core().refusal(destination, ttl_s, time); !refusal.empty()) {
     return Submitted{{}, refusal};
   }
-  const routing::Moment time = now();  // first, because a clock callable would invalidate the payload's text
   std::string spill;
   const std::optional<std::string_view> text = payload_text(payload, spill);
   if (!text) {

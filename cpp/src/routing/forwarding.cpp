@@ -49,11 +49,15 @@ Forwarding::Forwarding(std::string own_id, const ForwardingConfig& config)
 
 // ---- messages of the application
 
-std::string_view Forwarding::refusal(std::string_view destination, std::int64_t ttl_s) {
-  const std::string_view reason = ttl_s <= 0                             ? "ttl"
-                                  : routes_.find(destination) == nullptr ? "no_route"
-                                  : full()                               ? "queue_full"
-                                                                         : "";
+std::string_view Forwarding::refusal(std::string_view destination, std::int64_t ttl_s, Moment now) {
+  std::string_view reason;
+  if (ttl_s <= 0) {
+    reason = "ttl";
+  } else if (routes_.find(destination) == nullptr) {
+    reason = "no_route";
+  } else if (!has_room() && !has_room_for(first_hop(destination, now))) {  // the first check saves choosing a hop
+    reason = "queue_full";
+  }
   counters_.refused += reason.empty() ? 0 : 1;
   return reason;
 }
@@ -163,7 +167,7 @@ Arrival Forwarding::receive(HopMessage& message, std::string_view sender, Moment
     if (hop.empty()) {
       return Arrival::no_route;
     }
-    if (full(returning ? kConfirmationsBeyond : 0)) {
+    if (!has_room_for(hop, returning ? kConfirmationsBeyond : 0)) {
       return Arrival::queue_full;
     }
     if (!passed_.add(id, now.steady) || held_.find(id) != nullptr) {
@@ -227,7 +231,8 @@ Forwarding::ConfirmTo Forwarding::confirm_to(const HopMessage& message) {
 // A confirmation is a message as any other, so that v1.2 nodes forward it; the payload says what it is. `by`: the node
 // that has the message, which cannot say so itself if it is a v1.2 one.
 void Forwarding::acknowledge(std::string_view id, std::string_view by, ConfirmTo to, Moment now) {
-  if (full(kConfirmationsBeyond)) {
+  const std::string_view routed_hop = first_hop(to.original_sender, now);
+  if (!has_room_for(routed_hop.empty() ? to.via.front() : routed_hop, kConfirmationsBeyond)) {
     return;  // its sender asks again
   }
   auto extension = std::make_unique<HopExtension>();

@@ -48,6 +48,30 @@ bool has_sends_left(const Held& held) noexcept { return held.message.retry_count
   return route != nullptr ? std::string_view(route->next_hop) : previous_hop(message, own_id_);
 }
 
+std::string_view Forwarding::first_hop(std::string_view destination, Moment now) const {
+  HopMessage message;
+  message.final_destination = destination;
+  return next_hop(message, {}, now);
+}
+
+bool Forwarding::has_room_for(std::string_view hop, std::int64_t beyond) const noexcept {
+  if (has_room(beyond)) {
+    return true;
+  }
+  // Routes through a dead neighbour are withdrawn, so its backlog may be among the stranded messages.
+  std::int64_t stuck_elsewhere = hop.empty() ? 0 : stranded_.size();
+  std::int64_t shares = kQueueShares;
+  for (const auto& [name, lane] : lanes_) {
+    if (lane.failing() && name == hop) {
+      --shares;
+    } else if (lane.failing()) {
+      stuck_elsewhere += lane.size();
+    }
+  }
+  const std::int64_t total = static_cast<std::int64_t>(held_.size()) - beyond;
+  return total - stuck_elsewhere < config_.max_queue_size && total / shares < config_.max_queue_size;
+}
+
 Seconds Forwarding::rests_until(std::string_view hop) const noexcept {
   const auto known = lanes_.find(hop);
   return known != lanes_.end() ? known->second.rests_until() : Seconds{0.0};
@@ -235,6 +259,9 @@ void Forwarding::settle(std::string_view hop, std::string_view id, HopResponse r
     accepted(*held, hop, response == HopResponse::accepted_ex, now);
   } else {
     failed(*held, response, now);
+    if (response != HopResponse::refused) {
+      lane.mark_backlogged();
+    }
   }
 }
 
@@ -267,7 +294,7 @@ void Forwarding::failed(Held& held, HopResponse response, Moment now) {
     finish(held, HopStatus::failed, response == HopResponse::refused ? "refused" : "failed", now);
     return;
   }
-  if (config_.v1_2) {  // no second attempt
+  if (config_.single_attempt) {
     move_until(held, held.confirm ? unconfirmed_ : listed_, held.deadline);
     return;
   }

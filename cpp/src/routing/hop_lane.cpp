@@ -23,6 +23,7 @@ void HopLane::join(Held& held) noexcept {
   }
   Held* const after = before != nullptr ? before->next : first_;
   held.lane = this;
+  ++size_;
   joined_ = &held;
   held.previous = before;
   held.next = after;
@@ -38,6 +39,9 @@ void HopLane::leave(Held& held) noexcept {
   (held.next != nullptr ? held.next->previous : held.lane->last_) = held.previous;
   if (held.lane->joined_ == &held) {
     held.lane->joined_ = held.previous;
+  }
+  if (--held.lane->size_ == 0) {
+    held.lane->backlogged_ = false;
   }
   held.lane = nullptr;
   held.previous = held.next = nullptr;

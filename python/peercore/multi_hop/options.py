@@ -159,5 +159,6 @@ class HopOptions:
             "sign_confirmations": self.signer is not None,
             # A signed message can be replayed until it expires, so its id must be remembered for longer.
             "remember": max(_SIGNED_REMEMBERED_S if self.verifier is not None else _REMEMBERED_S, default_ttl),
+            "single_attempt": self.v1_2 and self.max_retries is None,
             "v1_2": self.v1_2,
         }

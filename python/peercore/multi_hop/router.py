@@ -69,7 +69,8 @@ class MultiHopRouter(_core.HopRouter):
         event loop is running, `start` reads it instead. While the disk is full, the router refuses new messages as if
         its queue were full.
     max_queue_size
-        How many messages may wait in the queue.
+        How many messages may wait in the queue. Those that wait for a route, or for another next hop that is
+        unreachable or busy, do not count against a new message. In total, the queue holds at most four times as many.
     default_ttl
         The seconds for which a message lives, unless `send_message` is given a `ttl`.
     transport

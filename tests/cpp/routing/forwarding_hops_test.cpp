@@ -316,7 +316,7 @@ TEST(ForwardingHops, AMessageWhoseWayHasAgedIsNotShownForEver) {
 }
 
 TEST(ForwardingHops, V12TriesOnceAndKeepsWhatItSent) {
-  Node node({.keep_forwarded = true, .v1_2 = true});
+  Node node({.keep_forwarded = true, .single_attempt = true, .v1_2 = true});
   const std::string sent = node.send(0), lost = node.send(0);
   static_cast<void>(node.taken("c", 0));
   node.settle("c", sent, HopResponse::accepted, at(0));

@@ -20,12 +20,86 @@ Arrival arrive(Node& node, HopMessage message, double when = 0, std::string_view
 
 TEST(Forwarding, SaysWhyAMessageIsNotTaken) {
   Node node({.max_queue_size = 1});
-  EXPECT_EQ(node.refusal("nowhere", 1), "no_route");
-  EXPECT_EQ(node.refusal("d", 0), "ttl");
-  EXPECT_EQ(node.refusal("d", 1), "");
+  EXPECT_EQ(node.refusal("nowhere", 1, at(0)), "no_route");
+  EXPECT_EQ(node.refusal("d", 0, at(0)), "ttl");
+  EXPECT_EQ(node.refusal("d", 1, at(0)), "");
   node.send(0);
-  EXPECT_EQ(node.refusal("d", 1), "queue_full");
+  EXPECT_EQ(node.refusal("d", 1, at(0)), "queue_full");
   EXPECT_EQ(node.counters().refused, 3U);
+}
+
+/// Adds the neighbour `hop`, and sends it messages until one is refused. Returns how many were taken.
+int fill(Node& node, const std::string& hop) {
+  node.way(hop, hop);
+  int taken = 0;
+  for (; node.refusal(hop, 1, at(0)).empty(); ++taken) {
+    node.send(0, false, hop);
+  }
+  return taken;
+}
+
+void respond(Node& node, std::string_view hop, HopResponse response, double when = 0) {
+  node.settle(hop, node.taken(hop, when, 1).at(0), response, at(when));
+}
+
+TEST(Forwarding, TheBacklogOfAFailingHopBlocksOnlyThatHop) {
+  for (const HopResponse response : {HopResponse::unreachable, HopResponse::error, HopResponse::declined}) {
+    Node node({.max_queue_size = 5});
+    ASSERT_EQ(fill(node, "off"), 5);
+    EXPECT_EQ(node.refusal("d", 1, at(0)), "queue_full") << "nothing has failed yet";
+    respond(node, "off", response);
+    EXPECT_EQ(node.refusal("off", 1, at(0)), "queue_full");
+    EXPECT_EQ(arrive(node, from_a()), Arrival::queued);
+    EXPECT_EQ(fill(node, "on"), 4);
+  }
+}
+
+TEST(Forwarding, AHopCountsAgainOnceItHasWorkedOffItsBacklog) {
+  Node node({.max_queue_size = 2});
+  ASSERT_EQ(fill(node, "off"), 2);
+  respond(node, "off", HopResponse::unreachable);
+  respond(node, "off", HopResponse::accepted, 10);
+  node.send(10);
+  EXPECT_EQ(node.refusal("d", 1, at(10)), "");
+  respond(node, "off", HopResponse::accepted, 10);
+  node.send(10, false, "off");
+  EXPECT_EQ(node.refusal("d", 1, at(10)), "queue_full");
+}
+
+TEST(Forwarding, MessagesThatHaveLostTheirRouteBlockNoHop) {
+  Node node({.max_queue_size = 5});
+  ASSERT_EQ(fill(node, "off"), 5);
+  node.remove_route("off", at(0));
+  EXPECT_EQ(fill(node, "on"), 5);
+}
+
+TEST(Forwarding, FailingHopsLeaveAShareOfTheTotalToTheOthers) {
+  Node node({.max_queue_size = 100});
+  const std::vector<std::string> dead = {"u", "v", "w", "x", "y", "z"};
+  for (const std::string& hop : dead) {
+    node.way(hop, hop);
+    node.send(0, false, hop);
+    respond(node, hop, HopResponse::unreachable);
+  }
+  for (const std::string& hop : dead) {
+    fill(node, hop);
+  }
+  EXPECT_EQ(node.size(), 300U);
+  EXPECT_EQ(fill(node, "on"), 100);
+  respond(node, "on", HopResponse::unreachable);
+  EXPECT_EQ(fill(node, "another"), 0) << "the total is bounded";
+}
+
+TEST(Forwarding, TheBacklogOfAFailingHopBlocksNoConfirmation) {
+  Node node({.max_queue_size = 100});
+  ASSERT_EQ(fill(node, "off"), 100);
+  respond(node, "off", HopResponse::unreachable);
+  ASSERT_EQ(fill(node, "on"), 100);
+  respond(node, "on", HopResponse::declined);
+  const std::string_view id = "00000000000000aa~0";
+  ASSERT_EQ(arrive(node, from_a(id, "b")), Arrival::local);
+  node.handled(id, Arrival::local, at(0));
+  EXPECT_THAT(node.taken("a", 0), SizeIs(1));
 }
 
 TEST(Forwarding, IdsAreSixteenDigitsAndNeverTwiceTheSame) {

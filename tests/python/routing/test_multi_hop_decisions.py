@@ -85,7 +85,9 @@ def test_decision_statistics_keep_v1_2s_names() -> None:
     }
 
 
-@pytest.mark.parametrize(("options", "sends"), [({}, 10), ({"max_retries": 2}, 2), (V1_2, 1)])
+@pytest.mark.parametrize(
+    ("options", "sends"), [({}, 10), ({"max_retries": 2}, 2), (V1_2, 1), (V1_2 | {"max_retries": 2}, 2)]
+)
 def test_decision_retry(options: dict[str, Any], sends: int) -> None:
     async def main(clock: Any) -> None:
         async with Nodes(clock) as nodes:

@@ -491,3 +491,21 @@ def test_every_expired_message_is_counted() -> None:
         assert a.get_stats()["queue_size"] == 0
 
     in_virtual_time(scenario)
+
+
+@pytest.mark.parametrize("is_behind_a_relay", [False, True])
+def test_the_backlog_of_a_dead_hop_blocks_no_message_to_another(is_behind_a_relay: bool) -> None:
+    async def main(clock: Any) -> None:
+        async with Nodes(clock) as nodes:
+            healthy, office, _, _ = await nodes.line("healthy", "office", "relay", "site", max_queue_size=5)
+            got = collector(healthy)
+            dead_end = ("relay", "site") if is_behind_a_relay else ("office", "relay")
+            nodes.wires[dead_end[0]].away.add(dead_end[1])
+            while await office.send_message("site", {}):
+                await asyncio.sleep(0.01)
+            assert office.get_stats()["queue_size"] == 5
+            assert await office.send_message("healthy", {"n": 1})
+            await asyncio.sleep(1)
+            assert got == [{"n": 1}]
+
+    virtual_time.run(main)

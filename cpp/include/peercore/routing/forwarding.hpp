@@ -24,11 +24,11 @@ namespace peercore::routing {
 
 /// How a node forwards.
 struct ForwardingConfig {
-  std::int64_t max_queue_size = 1000;
-  std::int64_t default_ttl_s = 3600;  ///< also the maximum for incoming messages
-  std::int32_t max_hops = 10;         ///< also the maximum for incoming messages
-  std::int32_t max_retries = 3;       ///< maximum number of sends of a message
-  Seconds first_delay{1.0};           ///< after the first failure; doubled by each further one
+  std::int64_t max_queue_size = 1000;  ///< without the messages that wait for other, failing hops, or for a route
+  std::int64_t default_ttl_s = 3600;   ///< also the maximum for incoming messages
+  std::int32_t max_hops = 10;          ///< also the maximum for incoming messages
+  std::int32_t max_retries = 3;        ///< maximum number of sends of a message
+  Seconds first_delay{1.0};            ///< after the first failure; doubled by each further one
   Seconds max_delay{60.0};
   Seconds confirm_timeout{30.0};  ///< after which a message that is not confirmed is resent
   /// How many sends of such a message a hop may accept. Sends that fail count only towards `max_retries`.
@@ -40,7 +40,8 @@ struct ForwardingConfig {
   bool has_copies = false;          ///< a message is sent once it is `copied`; `gone` reports when the copy can go
   bool sign_confirmations = false;  ///< list this node's confirmations in `unsigned_confirmations`
   bool keep_forwarded = false;      ///< messages handed over stay in the queue until they expire, as in v1.2
-  bool v1_2 = false;                ///< one attempt, no retry; routes replaced by strictly better ones only
+  bool single_attempt = false;      ///< a failed send is not retried, as in v1.2
+  bool v1_2 = false;                ///< routes are replaced by strictly better ones only
   crypto::HashKey hash_key{};
 };
 
@@ -98,6 +99,8 @@ class Forwarding {
   static constexpr std::size_t kMaxSignatureBytes = 1024;
   /// Extra room for confirmations beyond `max_queue_size`; without it, delivered messages would be resent.
   static constexpr std::int64_t kConfirmationsBeyond = 64;
+  /// The limit on all messages, as a multiple of `max_queue_size`. The last share is kept for the hops that work.
+  static constexpr std::int64_t kQueueShares = 4;
 
   struct Counters {
     std::uint64_t forwarded = 0;
@@ -116,7 +119,7 @@ class Forwarding {
   // -- messages of the application
 
   /// Why a message would not be taken: "no_route", "queue_full", "ttl"; empty when it would. Counts refusals.
-  [[nodiscard]] std::string_view refusal(std::string_view destination, std::int64_t ttl_s);
+  [[nodiscard]] std::string_view refusal(std::string_view destination, std::int64_t ttl_s, Moment now);
   /// Counts a refusal for a reason of the caller's.
   void count_refused() noexcept { ++counters_.refused; }
   /// Queues a message. `payload`: JSON text. `confirm`: its end is reported in `confirmations`.
@@ -215,8 +218,8 @@ class Forwarding {
   // listed       `listed_`       not pending when it is dropped     dropped when due
   //
   // In any stage but listed, a message also ends at its deadline or by a confirmation. `finish` then drops it, or lists
-  // it with `keep_forwarded`. With `v1_2`, a failed send leads to unconfirmed or listed instead of a retry. `take_one`
-  // moves a message from any stage but uncopied to in_flight.
+  // it with `keep_forwarded`. With `single_attempt`, a failed send leads to unconfirmed or listed instead of a retry.
+  // `take_one` moves a message from any stage but uncopied to in_flight.
   enum class Stage : std::uint8_t { uncopied, stranded, queued, in_flight, unconfirmed, listed };
 
   struct ConfirmTo {  // a message whose sender wants to know that it has arrived
@@ -224,9 +227,12 @@ class Forwarding {
     std::vector<std::string> via;  // the way back
   };
 
-  [[nodiscard]] bool full(std::int64_t beyond = 0) const noexcept {
-    return static_cast<std::int64_t>(held_.size()) - beyond >= config_.max_queue_size;
+  /// Whether there is room for a message to any hop. `beyond`: the message's allowance above the limits.
+  [[nodiscard]] bool has_room(std::int64_t beyond = 0) const noexcept {
+    return static_cast<std::int64_t>(held_.size()) - beyond < config_.max_queue_size;
   }
+  /// Whether there is room for a message to `hop`. The backlog of a failing hop must not block the others.
+  [[nodiscard]] bool has_room_for(std::string_view hop, std::int64_t beyond = 0) const noexcept;
   [[nodiscard]] HashedId key(std::string_view id) const noexcept {
     return {id, static_cast<std::uint32_t>(crypto::siphash13(table_key_, id))};
   }
@@ -249,6 +255,8 @@ class Forwarding {
   [[nodiscard]] NewId new_id(Moment now) noexcept;
   /// Empty when there is none. Valid until a route changes or the message goes.
   [[nodiscard]] std::string_view next_hop(const HopMessage& message, std::string_view sender, Moment now) const;
+  /// The `next_hop` of a message that would start here.
+  [[nodiscard]] std::string_view first_hop(std::string_view destination, Moment now) const;
   [[nodiscard]] Seconds rests_until(std::string_view hop) const noexcept;
   [[nodiscard]] HopLane& lane(std::string_view hop);
   void place(Held& held, Moment now) { place(held, next_hop(held.message, {}, now)); }

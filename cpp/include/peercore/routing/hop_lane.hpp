@@ -49,6 +49,12 @@ class HopLane {
 
   [[nodiscard]] Held* first() const noexcept { return first_; }
   [[nodiscard]] bool empty() const noexcept { return first_ == nullptr; }
+  [[nodiscard]] std::int64_t size() const noexcept { return size_; }
+
+  /// Whether the hop does not respond, or has not yet worked off the backlog of a failed or declined send.
+  [[nodiscard]] bool failing() const noexcept { return failures_ > 0 || backlogged_; }
+  /// The hop has not taken a message. It counts as `failing` until the lane is empty.
+  void mark_backlogged() noexcept { backlogged_ = !empty(); }
 
   /// Whether the hop is in back-off.
   [[nodiscard]] bool resting(Seconds now) const noexcept { return now < rests_until_; }
@@ -68,7 +74,9 @@ class HopLane {
   Held* last_ = nullptr;
   Held* joined_ = nullptr;  // last: those that move here from another lane come in order
   Seconds rests_until_{0.0};
+  std::int64_t size_ = 0;
   int failures_ = 0;
+  bool backlogged_ = false;
 };
 
 }  // namespace peercore::routing
