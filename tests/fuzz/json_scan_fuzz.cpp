@@ -1,7 +1,8 @@
-// The innermost loops of the JSON reader on any bytes: they keep within them, and agree with slower ways to the same
-// result: byte by byte, and the C library.
+// The innermost loops of the JSON reader and writer on any bytes: they keep within them, and agree with slower ways to
+// the same result: byte by byte, and the C library.
 
 #include <algorithm>
+#include <array>
 #include <bit>
 #include <cmath>
 #include <cstdint>
@@ -11,9 +12,12 @@
 #include <vector>
 
 #include "byte_reader.hpp"
+#include "peercore/wire/json/escape.hpp"
+#include "peercore/wire/json/real.hpp"
 #include "peercore/wire/json/scan.hpp"
 #include "peercore/wire/json/text.hpp"
 #include "peercore/wire/json/value.hpp"
+#include "peercore/wire/json/vectors.hpp"
 
 namespace peercore::fuzz {
 namespace {
@@ -42,33 +46,71 @@ void check_number(const char* at, const char* end) {
     const double expected = std::strtod(text.c_str(), nullptr);
     require(std::bit_cast<std::uint64_t>(number.real) == std::bit_cast<std::uint64_t>(expected),
             "reals as the C library reads them");
+    std::array<char, kRealRoom> room{};
+    const std::string written(room.data(), put_real(room.data(), number.real));
+    require(
+        std::bit_cast<std::uint64_t>(std::strtod(written.c_str(), nullptr)) == std::bit_cast<std::uint64_t>(expected),
+        "a written real is read back");
   }
+}
+
+// A string's code points and its closing quote, which is null if it is malformed.
+struct Decoded {
+  std::vector<std::uint32_t> characters;
+  const char* end = nullptr;
+
+  bool operator==(const Decoded&) const = default;
+};
+
+Decoded decoded(const char* at, const char* end) {
+  std::vector<std::uint32_t> characters;
+  TextBuffer buffer;
+  TextPart part{.end = at};
+  while (!part.is_last) {
+    part = decode_text(part.end, end, buffer);
+    if (part.end == nullptr) {
+      return {};
+    }
+    characters.insert(characters.end(), buffer.data(), buffer.data() + part.characters);
+  }
+  return {characters, part.end};
 }
 
 template <class Char>
-void check_copy(const char* at, const TextShape& shape, const std::vector<std::uint32_t>& wide) {
-  std::vector<Char> narrow(wide.size());
-  copy_text(at, shape.end, narrow.data());
-  require(std::equal(narrow.begin(), narrow.end(), wide.begin(), wide.end()), "the same characters in less room");
+std::string escaped(const std::vector<std::uint32_t>& characters, Encoding encoding) {
+  const std::vector<Char> narrow(characters.begin(), characters.end());
+  std::vector<char> room(escape_room(narrow.size()));
+  return {room.data(), escape_text(std::span(narrow), encoding, room.data())};
+}
+
+// Returns the result, on which the portable and the vector loops must agree.
+template <class Work>
+auto on_both_paths(Work work) {
+  vectors::enable(false);
+  auto portable = work();
+  vectors::enable(true);
+  require(work() == portable, "the vector loops agree with the portable ones");
+  return portable;
+}
+
+void check_escapes(const std::vector<std::uint32_t>& characters) {
+  for (const Encoding encoding : {Encoding::ascii, Encoding::utf8}) {
+    const std::string text = on_both_paths([&] { return escaped<std::uint32_t>(characters, encoding); }) + '"';
+    require(decoded(text.data(), text.data() + text.size()).characters == characters, "what is written is read back");
+    on_both_paths([&] { return escaped<std::uint16_t>(characters, encoding); });
+    on_both_paths([&] { return escaped<std::uint8_t>(characters, encoding); });
+  }
 }
 
 void check_text(const char* at, const char* end) {
-  const TextShape shape = measure_text(at, end);
-  if (shape.end == nullptr) {
+  const Decoded text = on_both_paths([&] { return decoded(at, end); });
+  if (text.end == nullptr) {
     require(!is_json('"' + std::string(at, end)), "a malformed string is no JSON");
     return;
   }
-  require(shape.end >= at && shape.end < end && *shape.end == '"', "a string ends with a quote");
-  require(is_json('"' + std::string(at, shape.end + 1)), "a string is JSON");
-  std::vector<std::uint32_t> wide(shape.characters);
-  copy_text(at, shape.end, wide.data());
-  require(std::all_of(wide.begin(), wide.end(), [&](std::uint32_t c) { return c <= shape.highest; }), "none is higher");
-  if (shape.highest <= 0xFFFF) {
-    check_copy<std::uint16_t>(at, shape, wide);
-  }
-  if (shape.highest <= 0xFF) {
-    check_copy<std::uint8_t>(at, shape, wide);
-  }
+  require(text.end >= at && text.end < end && *text.end == '"', "a string ends with a quote");
+  require(is_json('"' + std::string(at, text.end + 1)), "a string is JSON");
+  check_escapes(text.characters);
 }
 
 }  // namespace

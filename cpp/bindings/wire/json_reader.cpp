@@ -2,8 +2,12 @@
 
 #include <algorithm>
 #include <array>
+#include <functional>
 #include <limits>
+#include <memory>
 #include <new>
+#include <numeric>
+#include <span>
 #include <string_view>
 #include <vector>
 
@@ -71,23 +75,34 @@ PyObject* ascii_str(std::string_view text) {
   return made;
 }
 
-PyObject* unescaped_str(const char* at, const scan::TextShape& shape) {
-  PyObject* made = PyUnicode_New(static_cast<Py_ssize_t>(shape.characters), shape.highest);
-  if (made == nullptr || shape.characters == 0) {
-    return made;
+// As PyUnicode_FromKindAndData, but with loops that the compiler vectorizes.
+PyObject* str_of(std::span<const std::uint32_t> characters) {
+  constexpr std::uint32_t kMaxCodePoint = 0x10FFFF;
+  // The limits of a str's kinds are powers of two, so the union of the bits selects the same kind as the maximum.
+  const std::uint32_t bits = std::accumulate(characters.begin(), characters.end(), 0U, std::bit_or());
+  PyObject* made = PyUnicode_New(std::ssize(characters), std::min(bits, kMaxCodePoint));
+  if (made == nullptr) {
+    return nullptr;
   }
+  const auto fill = [&]<class Char>(Char* out) {
+    std::ranges::transform(characters, out, [](std::uint32_t c) { return static_cast<Char>(c); });
+  };
   switch (PyUnicode_KIND(made)) {
     case PyUnicode_1BYTE_KIND:
-      scan::copy_text(at, shape.end, PyUnicode_1BYTE_DATA(made));
+      fill(PyUnicode_1BYTE_DATA(made));
       break;
     case PyUnicode_2BYTE_KIND:
-      scan::copy_text(at, shape.end, PyUnicode_2BYTE_DATA(made));
+      fill(PyUnicode_2BYTE_DATA(made));
       break;
     default:
-      scan::copy_text(at, shape.end, PyUnicode_4BYTE_DATA(made));
+      std::ranges::copy(characters, PyUnicode_4BYTE_DATA(made));
   }
   return made;
 }
+
+struct DiscardWriter {
+  void operator()(PyUnicodeWriter* writer) const noexcept { PyUnicodeWriter_Discard(writer); }
+};
 
 // A recursive-descent parser. A method that fails returns null. A Python error is then set if memory ran out. If none
 // is set, the caller falls back to Python's parser.
@@ -247,12 +262,31 @@ class Reader {
       at_ = stop + 1;
       return ascii_str({start, stop});
     }
-    const scan::TextShape shape = scan::measure_text(start, end_);
-    if (shape.end == nullptr) {
-      return nullptr;
+    return decoded_string();
+  }
+
+  // Not inline, so that the recursive methods do not have its buffer on their stack.
+  [[gnu::noinline]] PyObject* decoded_string() {
+    scan::TextBuffer buffer;
+    std::unique_ptr<PyUnicodeWriter, DiscardWriter> writer;  // only for a string of several parts
+    for (scan::TextPart part{.end = at_ + 1}; !part.is_last;) {
+      part = scan::decode_text(part.end, end_, buffer);
+      Ref text = Ref::steal(part.end != nullptr ? str_of({buffer.data(), part.characters}) : nullptr);
+      if (!text) {
+        return nullptr;
+      }
+      at_ = part.end + 1;
+      if (!writer) {
+        if (part.is_last) {
+          return text.release();
+        }
+        writer.reset(PyUnicodeWriter_Create(0));
+      }
+      if (!writer || PyUnicodeWriter_WriteStr(writer.get(), text.get()) < 0) {
+        return nullptr;
+      }
     }
-    at_ = shape.end + 1;
-    return unescaped_str(start, shape);
+    return PyUnicodeWriter_Finish(writer.release());
   }
 
   bool consume(std::string_view word) noexcept {

@@ -14,6 +14,7 @@
 #include "base/dict_items.hpp"
 #include "peercore/base/large_memory.hpp"
 #include "peercore/base/short_text.hpp"
+#include "peercore/wire/json/real.hpp"
 #include "wire/json_plain.hpp"
 
 namespace peercore::bindings {
@@ -21,14 +22,15 @@ namespace {
 
 // Far below the depth at which Python's encoder gives up, and where circular structures end up.
 constexpr int kMaxDepth = 100;
-// No number is longer than 24 ("-2.2250738585072014e-308").
-constexpr std::size_t kMaxNumberBytes = 32;
+// Of "-9223372036854775808".
+constexpr std::size_t kMaxIntegerBytes = 20;
 // Texts that are copied before it is known whether they need an escape.
 constexpr std::size_t kShort = 64;
 // Keys that are copied: with quotes, colon and space.
 constexpr std::size_t kMaxKeyBytes = 32;
 // A short key, a short text, their quotes and two separators, which need no capacity check.
 constexpr std::size_t kItem = 160;
+static_assert(wire::json::kRealRoom <= kShort, "a number needs no more room than a short text");
 // Most bodies fit at once.
 constexpr std::size_t kMinGrowth = 512;
 
@@ -74,6 +76,8 @@ class Output {
     }
   }
   [[nodiscard]] char* at() const noexcept { return at_; }
+  /// The bytes that can be written before the room for an item.
+  [[nodiscard]] std::size_t room() const noexcept { return static_cast<std::size_t>(end_ - at_) - kItem; }
   [[nodiscard]] const char* written_at(std::size_t place) const noexcept { return bytes_.data() + place; }
   /// All before `end` is written.
   void written(char* end) noexcept { at_ = end; }
@@ -97,22 +101,6 @@ class Output {
   char* at_ = nullptr;
   char* end_ = nullptr;
 };
-
-// As repr() writes it: the shortest text that is read back as the same number, with an exponent where repr has one.
-char* put_real(char* at, char* end, double number) noexcept {
-  constexpr double kMinFixed = 1e-4;
-  constexpr double kMinScientific = 1e16;
-  const double size = std::fabs(number);
-  if (size != 0 && (size < kMinFixed || size >= kMinScientific)) {
-    return std::to_chars(at, end, number, std::chars_format::scientific).ptr;
-  }
-  char* stop = std::to_chars(at, end, number, std::chars_format::fixed).ptr;
-  if (std::find(at, stop, '.') == stop) {
-    *stop++ = '.';
-    *stop++ = '0';
-  }
-  return stop;
-}
 
 template <class Bytes>
 class Writer {
@@ -251,7 +239,7 @@ class Writer {
     if (small >= 0 && small < 10) {
       out_.put(static_cast<char>('0' + small));
     } else {
-      out_.written(std::to_chars(out_.at(), out_.at() + kMaxNumberBytes, small).ptr);
+      out_.written(std::to_chars(out_.at(), out_.at() + kMaxIntegerBytes, small).ptr);
     }
     return true;
   }
@@ -260,7 +248,7 @@ class Writer {
     if (!std::isfinite(number)) {
       return false;
     }
-    out_.written(put_real(out_.at(), out_.at() + kMaxNumberBytes, number));
+    out_.written(wire::json::put_real(out_.at(), number));
     return true;
   }
 
@@ -294,14 +282,16 @@ class Writer {
     out_.put('"');
   }
 
-  // In parts, because each needs room for the longest form of all its characters.
+  // Reserving the longest form of every character would waste memory. So each part is as long as surely fits.
   template <class Character>
   void characters(const Character* text, std::size_t length) {
-    constexpr std::size_t kPart = 256;
-    for (std::size_t start = 0; start < length; start += kPart) {
-      const std::span part(text + start, std::min(kPart, length - start));
-      out_.ask(wire::json::escape_room(part.size()));
-      out_.written(wire::json::escape_text(part, encoding_, out_.at()));
+    using wire::json::escape_room;
+    constexpr std::size_t kMinPart = 64;
+    for (std::span rest(text, length); !rest.empty();) {
+      out_.ask(rest.size() + escape_room(std::min(rest.size(), kMinPart)));
+      const std::size_t part = std::min(rest.size(), (out_.room() - escape_room(0)) / wire::json::kMaxCharacterBytes);
+      out_.written(wire::json::escape_text(rest.first(part), encoding_, out_.at()));
+      rest = rest.subspan(part);
     }
   }
 

@@ -155,6 +155,26 @@ def test_floats_are_rounded_as_python_rounds_them(number: float, form: str) -> N
         assert outcome(read_json, text) == outcome(python_reads, text)
 
 
+def check_decimals(seed: int, count: int) -> None:
+    source = random.Random(seed)
+    for _ in range(count):
+        digits = source.randrange(10 ** source.randint(14, 21))
+        places = source.randrange(4)
+        tie = (2 * source.randrange(2**52, 2**53) + 1) * 5**places  # times 10**-places, halfway between two doubles
+        near_tie = f"{tie + source.choice([-1, 0, 1])}e-{places}"
+        text = f"[{digits}e-{source.randrange(32)}, -0.{'0' * source.randrange(12)}{digits}, {near_tie}]"
+        assert repr(read_json(text)) == repr(json.loads(text)), text
+
+
+def test_decimals_with_many_digits() -> None:
+    check_decimals(seed=1, count=5_000)
+
+
+@pytest.mark.soak
+def test_many_decimals_with_many_digits() -> None:
+    check_decimals(seed=2, count=300_000)
+
+
 def check_mutated(seed: int, count: int) -> None:
     source = random.Random(seed)
     for number in range(count):

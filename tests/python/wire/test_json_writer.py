@@ -3,6 +3,7 @@
 import collections
 import enum
 import json
+import math
 import random
 import struct
 import types
@@ -148,8 +149,17 @@ def check_floats(seed: int, count: int) -> None:
         (number,) = struct.unpack("<d", source.randbytes(8))
         short = source.randrange(-(10**6), 10**6) / 10 ** source.randrange(12)
         whole = float(source.randrange(2**53) * 2 ** source.randrange(12))
-        numbers = [number, short, whole]
+        everyday = source.uniform(-1, 1) * 2.0 ** source.randrange(-40, 56)
+        (single,) = struct.unpack("f", struct.pack("f", everyday))
+        dyadic = source.randrange(2 ** source.randint(1, 53)) / 2 ** source.randrange(60)  # has ties between two texts
+        numbers = [number, short, whole, everyday, single, dyadic]
         assert json_body(numbers) == dumped(numbers), numbers
+
+
+def test_floats_beside_powers_of_two_and_ten() -> None:
+    powers = [2.0**power for power in range(-40, 60)] + [float(f"1e{power}") for power in range(-12, 18)]
+    numbers = [each for power in powers for each in (math.nextafter(power, 0), power, math.nextafter(power, math.inf))]
+    assert json_body(numbers) == dumped(numbers)
 
 
 def test_floats_of_any_bits() -> None:

@@ -5,6 +5,7 @@
 #include <string_view>
 
 #include "peercore/wire/json/scan.hpp"
+#include "peercore/wire/json/vectors.hpp"
 
 namespace peercore::wire::json {
 namespace {
@@ -121,46 +122,51 @@ Character special(const char* at, const char* end) noexcept {
   return static_cast<unsigned char>(*at) < 0x80 ? Character{} : wide(at, end);
 }
 
+// Decodes plain ASCII until `from.out` has reached `limit`.
+vectors::Decoding decode_plain(vectors::Decoding from, const char* end, const std::uint32_t* limit) noexcept {
+  const char* const stop = plain_end(from.at, from.at + std::min(end - from.at, limit - from.out));
+  return {stop, std::copy(from.at, stop, from.out)};
+}
+
 }  // namespace
 
-TextShape measure_text(const char* at, const char* end) noexcept {
-  TextShape shape;
-  while (true) {
-    const char* const stop = plain_end(at, end);
-    shape.characters += static_cast<std::size_t>(stop - at);
-    if (stop == end) {
-      return shape;
+[[gnu::flatten]] TextPart decode_text(const char* at, const char* end, TextBuffer& buffer) noexcept {
+  const std::uint32_t* const limit = buffer.data() + buffer.size() - vectors::kDecodeSlack;
+  const bool has_vectors = vectors::enabled();
+  // A text has its other scripts either in UTF-8 or as escapes. The last such character says which loop suits it.
+  auto* decode_run = has_vectors ? vectors::decode_utf8 : decode_plain;
+  vectors::Decoding now{at, buffer.data()};
+  while (now.at != end) {
+    if (*now.at == '"' || now.out >= limit) {
+      return {now.at, static_cast<std::size_t>(now.out - buffer.data()), *now.at == '"'};
     }
-    if (*stop == '"') {
-      shape.end = stop;
-      return shape;
+    if (is_plain(*now.at)) {
+      *now.out++ = static_cast<unsigned char>(*now.at++);
+    } else {
+      const Character character = special(now.at, end);
+      if (character.next == nullptr) {
+        break;
+      }
+      if (has_vectors && character.code >= 0x80) {
+        decode_run = *now.at == '\\' ? vectors::decode_escapes : vectors::decode_utf8;
+      }
+      *now.out++ = character.code;
+      now.at = character.next;
     }
-    const Character character = special(stop, end);
-    if (character.next == nullptr) {
-      return shape;
+    if (now.at != end && (has_vectors || is_plain(*now.at))) {
+      now = decode_run(now, end, limit);
     }
-    ++shape.characters;
-    shape.highest = std::max(shape.highest, character.code);
-    at = character.next;
   }
+  return {};
 }
 
-template <class Char>
-void copy_text(const char* at, const char* end, Char* out) noexcept {
-  while (true) {
-    const char* const stop = plain_end(at, end);
-    out = std::transform(at, stop, out, [](char c) { return static_cast<Char>(c); });
-    if (stop == end) {
-      return;
-    }
-    const Character character = special(stop, end);
-    *out++ = static_cast<Char>(character.code);
-    at = character.next;
+const char* text_end(const char* at, const char* end) noexcept {
+  TextBuffer buffer;
+  TextPart part = decode_text(at, end, buffer);
+  while (part.end != nullptr && !part.is_last) {
+    part = decode_text(part.end, end, buffer);
   }
+  return part.end;
 }
-
-template void copy_text(const char* at, const char* end, std::uint8_t* out) noexcept;
-template void copy_text(const char* at, const char* end, std::uint16_t* out) noexcept;
-template void copy_text(const char* at, const char* end, std::uint32_t* out) noexcept;
 
 }  // namespace peercore::wire::json

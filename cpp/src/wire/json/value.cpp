@@ -21,7 +21,7 @@ const char* string_end(const char* at, const char* end) noexcept {
   }
   const char* quote = plain_end(at + 1, end);
   if (!is_at('"', quote, end)) {
-    quote = measure_text(quote, end).end;
+    quote = text_end(quote, end);
   }
   return quote != nullptr ? quote + 1 : nullptr;
 }
@@ -85,9 +85,12 @@ std::string_view take_token(std::string_view& rest) noexcept {
 
 // The code points of a valid string, which is given with its quotes.
 std::vector<std::uint32_t> characters_of(std::string_view string) {
-  const TextShape shape = measure_text(string.data() + 1, string.data() + string.size());
-  std::vector<std::uint32_t> characters(shape.characters);
-  copy_text(string.data() + 1, shape.end, characters.data());
+  std::vector<std::uint32_t> characters;
+  TextBuffer buffer;
+  for (TextPart part{.end = string.data() + 1}; !part.is_last;) {
+    part = decode_text(part.end, string.data() + string.size(), buffer);
+    characters.insert(characters.end(), buffer.data(), buffer.data() + part.characters);
+  }
   return characters;
 }
 

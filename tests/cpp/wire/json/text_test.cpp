@@ -14,19 +14,16 @@ using namespace std::string_literals;
 
 // The characters of a string's inside, given with its closing quote; none when it is malformed.
 std::optional<std::u32string> read(std::string_view text) {
-  const TextShape shape = measure_text(text.data(), text.data() + text.size());
-  if (shape.end == nullptr) {
-    return std::nullopt;
+  const char* const end = text.data() + text.size();
+  std::u32string characters;
+  TextBuffer buffer;
+  TextPart part{.end = text.data()};
+  while (part.end != nullptr && !part.is_last) {
+    part = decode_text(part.end, end, buffer);
+    characters.append(buffer.data(), buffer.data() + part.characters);
   }
-  std::u32string wide(shape.characters + 1, U'#');
-  static_assert(sizeof(char32_t) == sizeof(std::uint32_t));
-  copy_text(text.data(), shape.end, reinterpret_cast<std::uint32_t*>(wide.data()));
-  EXPECT_EQ(wide.back(), U'#') << "nothing is written beyond the last character";
-  wide.pop_back();
-  for (const char32_t character : wide) {
-    EXPECT_LE(character, shape.highest);
-  }
-  return wide;
+  EXPECT_EQ(text_end(text.data(), end), part.end);
+  return part.end != nullptr ? std::optional(characters) : std::nullopt;
 }
 
 TEST(Text, PlainAndEscaped) {
@@ -96,17 +93,12 @@ TEST(Text, EveryAlignment) {
   }
 }
 
-TEST(Text, NarrowCopies) {
-  const std::string_view text = "caf\xC3\xA9 \\u00fc\"";
-  const TextShape shape = measure_text(text.data(), text.data() + text.size());
-  ASSERT_EQ(shape.characters, 6U);
-  ASSERT_EQ(shape.highest, 0xFCU);
-  std::uint8_t narrow[6];
-  copy_text(text.data(), shape.end, narrow);
-  EXPECT_EQ(std::string(narrow, narrow + 6), "caf\xE9 \xFC");
-  std::uint16_t middle[6];
-  copy_text(text.data(), shape.end, middle);
-  EXPECT_EQ(std::u16string(middle, middle + 6), u"caf\u00e9 \u00fc");
+TEST(Text, SeveralParts) {
+  constexpr std::size_t kLength = 3 * std::tuple_size_v<TextBuffer>;
+  const std::string text(kLength, 'x');
+  EXPECT_EQ(read(text + "\xC3\xA9\""), std::u32string(kLength, U'x') + U'\u00e9');
+  EXPECT_EQ(read(text + "\xC3\""), std::nullopt);
+  EXPECT_EQ(read(text), std::nullopt);
 }
 
 }  // namespace

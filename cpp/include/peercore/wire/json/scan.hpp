@@ -13,6 +13,7 @@
 #endif
 
 #include "peercore/base/platform/system.hpp"
+#include "peercore/wire/json/real.hpp"
 
 // The innermost loops of a JSON reader (RFC 8259, as Python's json module takes it), inline because a call for each
 // token would cost as much as the token. All of them look at [at, end) only.
@@ -139,6 +140,15 @@ inline const char* take_many_digits(const char* at, const char* end, std::uint64
   return take_digits(at, end, value);
 }
 
+// The zeros before the first other digit of a number without its sign.
+inline std::ptrdiff_t leading_zeros(const char* at, const char* end) noexcept {
+  std::ptrdiff_t zeros = 0;
+  for (; at != end && (*at == '0' || *at == '.'); ++at) {
+    zeros += *at == '0' ? 1 : 0;
+  }
+  return zeros;
+}
+
 // [at, end) of a number's text is not empty and well-formed.
 inline Number any_real(const char* at, const char* end) noexcept {
   Number number;
@@ -192,12 +202,21 @@ inline Number any_real(const char* at, const char* end) noexcept {
     at = stop;
     exponent += down ? -static_cast<std::int64_t>(power) : static_cast<std::int64_t>(power);
   }
+  if (digits > kSafeDigits && digits - leading_zeros(whole, at) > kSafeDigits) {  // the mantissa has overflowed
+    return any_real(start, at);
+  }
+  const double sign = 1 - 2 * static_cast<int>(negative);  // a branch would be unpredictable in an embedding
   // Both factors are exact, so one rounding: Clinger's fast path. (Not where doubles are computed with more digits.)
-  if (FLT_EVAL_METHOD == 0 && digits <= kSafeDigits && mantissa <= kMaxExactInteger && exponent >= -kMaxExactPower &&
+  if (FLT_EVAL_METHOD == 0 && mantissa <= kMaxExactInteger && exponent >= -kMaxExactPower &&
       exponent <= kMaxExactPower) {
     const auto exact = static_cast<double>(mantissa);
     const double real = exponent < 0 ? exact / kExactPowers[-exponent] : exact * kExactPowers[exponent];
-    return {NumberKind::real, 0, negative ? -real : real, at};
+    return {NumberKind::real, 0, sign * real, at};
+  }
+  if (exponent <= 0) {
+    if (const std::optional<double> real = nearest_double({mantissa, static_cast<std::size_t>(-exponent)})) {
+      return {NumberKind::real, 0, sign * *real, at};
+    }
   }
   return any_real(start, at);
 }

@@ -1,30 +1,28 @@
 #pragma once
 
+#include <array>
 #include <cstddef>
 #include <cstdint>
 
+// Reads the inside of a JSON string as Python's json module does. Control characters are errors, and so is invalid
+// UTF-8, which includes surrogates and overlong forms. A pair of escaped surrogates is one character, and a lone one
+// stands for itself.
 namespace peercore::wire::json {
 
-/// What is inside the quotes of a JSON string, found by walking over it once.
-struct TextShape {
-  const char* end = nullptr;   ///< its closing quote; null when the string is malformed
-  std::size_t characters = 0;  ///< code points, escapes resolved
-  char32_t highest = 0x7F;     ///< the greatest of them; all of ASCII counts as its last
+/// Room for the code points of one part of a string. Decoding in parts keeps them in the processor's fastest cache.
+using TextBuffer = std::array<std::uint32_t, 4096>;
+
+/// What `decode_text` has put into its buffer.
+struct TextPart {
+  const char* end = nullptr;   ///< where the next part begins, or the closing quote; null if the string is malformed
+  std::size_t characters = 0;  ///< code points, with escapes resolved
+  bool is_last = false;        ///< `end` is the closing quote
 };
 
-/// Walks over the string that begins at `at`, behind its opening quote, in [at, end).
-///
-/// As Python's json module has it: strict (no control characters), UTF-8 valid (no surrogates, no needlessly long
-/// forms), a pair of escaped surrogates is one character, a lone one stands for itself.
-[[nodiscard]] TextShape measure_text(const char* at, const char* end) noexcept;
+/// Decodes the next part of a string in [at, end). `at` follows the opening quote, or is the end of the previous part.
+[[nodiscard]] TextPart decode_text(const char* at, const char* end, TextBuffer& buffer) noexcept;
 
-/// Writes the characters of a string that `measure_text` found well-formed. `end` is its closing quote; `out` has room
-/// for all its characters, and `Char` is wide enough for the highest. For std::uint8_t, std::uint16_t, std::uint32_t.
-template <class Char>
-void copy_text(const char* at, const char* end, Char* out) noexcept;
-
-extern template void copy_text(const char* at, const char* end, std::uint8_t* out) noexcept;
-extern template void copy_text(const char* at, const char* end, std::uint16_t* out) noexcept;
-extern template void copy_text(const char* at, const char* end, std::uint32_t* out) noexcept;
+/// The closing quote of the string that continues at `at`, or null if the string is malformed.
+[[nodiscard]] const char* text_end(const char* at, const char* end) noexcept;
 
 }  // namespace peercore::wire::json
