@@ -18,9 +18,9 @@ std::optional<Seconds> deadline(Seconds now, double timeout) {
   return timeout > 0.0 && std::isfinite(timeout) ? std::optional(now + Seconds{timeout}) : std::nullopt;
 }
 
-void abandon_permit(Exchange& self) {
+void abandon(Exchange& self) {
   if (self.call != nullptr) {
-    return_permit(*self.call, pool::Outcome::neutral);
+    abandon_call(*self.call);
   }
 }
 
@@ -141,14 +141,15 @@ void Exchange::wake() noexcept {
   const bool over = submission.future && http_.done();
   const Ref waiting = over ? Ref() : std::move(future);
   const Ref uploading = drain && (http_.done() || http_.unsent() == 0) ? std::move(drain) : Ref();
-  if (!waiting && !over && !uploading) {
+  const Ref watching = http_.done() ? std::move(end) : Ref();
+  if (!waiting && !over && !uploading && !watching) {
     return;
   }
   const SavedError saved;
   if (over) {
     driver_->wake(std::move(submission));
   }
-  for (PyObject* each : {waiting.get(), uploading.get()}) {
+  for (PyObject* each : {waiting.get(), uploading.get(), watching.get()}) {
     if (each != nullptr) {
       set_future_result(each, Py_None);
     }
@@ -169,9 +170,13 @@ PyObject* Exchange::drained() {
   return drain && !is_future_done(drain.get()) ? Py_NewRef(drain.get()) : wait_in(drain, false);
 }
 
+PyObject* Exchange::ended() { return end ? Py_NewRef(end.get()) : wait_in(end, false); }
+
 PyObject* Exchange::wait_in(Ref& waiter, bool at_once) {
-  // The next iteration of the loop lets the Tasks of several responses send together. A lone one gains nothing by it.
-  const bool direct = call != nullptr && (peer_->step_directly || driver_->in_flight() == 1);
+  // The next iteration of the loop lets the Tasks of several responses send together. A lone one gains nothing by it,
+  // and nor does the reader of a stream.
+  const bool is_stream = http_.request.streaming && http_.head_arrived();
+  const bool direct = is_stream || (call != nullptr && (peer_->step_directly || driver_->in_flight() == 1));
   Ref made = Ref::steal(driver_->new_future(direct));
   if (!made) {
     return nullptr;
@@ -207,21 +212,23 @@ int Exchange::traverse(visitproc visit, void* arg) const {
   Py_VISIT(continuation.get());
   Py_VISIT(future.get());
   Py_VISIT(drain.get());
+  Py_VISIT(end.get());
   Py_VISIT(submission.future.get());
   return 0;
 }
 
 void ExchangeObject::clear() const {
-  abandon_permit(*exchange);
+  abandon(*exchange);
   exchange->call.reset();
   exchange->continuation = Ref();
   exchange->future = Ref();
   exchange->drain = Ref();
+  exchange->end = Ref();
   exchange->submission = {};
 }
 
 void ExchangeObject::destroy() const {
-  abandon_permit(*exchange);
+  abandon(*exchange);
   delete exchange;
 }
 
@@ -302,7 +309,7 @@ PyObject* method_throw(PyObject* object, PyObject* const* args, Py_ssize_t count
   }
   const Ref keep = Ref::share(object);
   self.cancel();
-  abandon_permit(self);
+  abandon(self);
   return raise_thrown(args, count);
 }
 
@@ -311,7 +318,7 @@ PyObject* method_close(PyObject* object, PyObject* /*unused*/) {
   const Ref keep = Ref::share(object);
   const Ref inner = std::move(self.continuation);
   self.cancel();
-  abandon_permit(self);
+  abandon(self);
   const Ref closed = inner ? Ref::steal(PyObject_CallMethod(inner.get(), "close", nullptr)) : Ref::share(Py_None);
   return closed ? Py_NewRef(Py_None) : nullptr;
 }
@@ -326,7 +333,7 @@ PyObject* method_cancel(PyObject* object, PyObject* /*unused*/) {
   const Ref keep = Ref::share(object);
   Exchange& self = exchange_of(object);
   self.cancel();
-  abandon_permit(self);
+  abandon(self);
   const Wakeup dropped = std::move(self.submission);
   self.wake();  // another Task may be reading the response
   Py_RETURN_NONE;
@@ -334,10 +341,16 @@ PyObject* method_cancel(PyObject* object, PyObject* /*unused*/) {
 
 PyObject* method_take(PyObject* object, PyObject* /*unused*/) { return exchange_of(object).take(); }
 
-PyObject* method_progress(PyObject* object, PyObject* /*unused*/) {
-  Exchange& self = exchange_of(object);
+bool check_started(const Exchange& self) {
   if (!self.started()) {
     PyErr_SetString(PyExc_RuntimeError, "the exchange has not been started");
+  }
+  return self.started();
+}
+
+PyObject* method_progress(PyObject* object, PyObject* /*unused*/) {
+  Exchange& self = exchange_of(object);
+  if (!check_started(self)) {
     return nullptr;
   }
   if (self.future && !is_future_done(self.future.get())) {
@@ -345,6 +358,10 @@ PyObject* method_progress(PyObject* object, PyObject* /*unused*/) {
     return nullptr;
   }
   return self.progress(!self.http().response.content().empty());
+}
+
+PyObject* method_ended(PyObject* object, PyObject* /*unused*/) {
+  return check_started(exchange_of(object)) ? exchange_of(object).ended() : nullptr;
 }
 
 PyObject* text(std::string_view bytes) {
@@ -420,7 +437,8 @@ PyMethodDef methods[] = {
     {"start", method_start, METH_NOARGS, "start(): send the request, without waiting for its response."},
     {"cancel", method_cancel, METH_NOARGS, "cancel(): abandon the request and close its connection."},
     {"take", method_take, METH_NOARGS, "take() -> bytes: the part of the body received since the last call."},
-    {"progress", method_progress, METH_NOARGS, "progress() -> Future: done at the next progress, or now."}};
+    {"progress", method_progress, METH_NOARGS, "progress() -> Future: done at the next progress, or now."},
+    {"ended", method_ended, METH_NOARGS, "ended() -> Future: done when it is complete, has failed or is cancelled."}};
 
 PyGetSetDef getters[] = {
     {"status", of_response<&net::HttpResponse::status>, nullptr, "int: 0 before the head has arrived.", nullptr},

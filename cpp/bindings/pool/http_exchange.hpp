@@ -1,48 +1,16 @@
 #pragma once
 
-#include <array>
 #include <memory>
 #include <string>
 
 #include "base/loop_io.hpp"
-#include "base/native_method.hpp"
 #include "base/python_api.hpp"
 #include "base/wakeups.hpp"
 #include "peercore/net/http_exchange.hpp"
-#include "peercore/pool/circuit_breaker.hpp"
 #include "pool/http_peer.hpp"
+#include "pool/pool_call.hpp"
 
 namespace peercore::bindings {
-
-/// A call of one of `PooledConnectionManager`'s native methods, on the fast path.
-struct PoolCall {
-  /// What the method returns.
-  enum class Kind : std::uint8_t {
-    body,         ///< `request`, `get`, `post` and `submit`
-    full,         ///< `request_full`
-    single_post,  ///< `_post_once`, whose `path` is the whole request target
-    json_post,    ///< `_post_json`, likewise
-  };
-
-  Kind kind = Kind::body;
-  bool raise_for_status = false;
-  bool allow_redirects = true;
-  const char* body_type = nullptr;  ///< the content type that the body implies; null without a body
-  pool::Permit permit;              ///< from the peer's circuit breaker
-  Ref manager;
-  Ref published;  ///< a PublishedPeer
-
-  // The arguments, since Python may have to continue.
-  Ref method;
-  Ref path;
-  Ref keywords;  ///< a dict, or null
-  Ref headers;   ///< a copy, or null; it replaces that in `keywords`
-  Ref params;    ///< likewise
-
-  [[nodiscard]] std::array<PyObject*, 7> references() const noexcept {
-    return {manager.get(), published.get(), method.get(), path.get(), keywords.get(), headers.get(), params.get()};
-  }
-};
 
 /// One request as a Python awaitable that waits for the response.
 ///
@@ -81,6 +49,8 @@ class Exchange final : private net::HttpExchange::Observer {
   /// A future that is done the next time that all of an upload so far has been sent, or when the exchange is over. Null
   /// with a Python error set.
   [[nodiscard]] PyObject* drained();
+  /// A future that is done when the exchange is over: complete, failed or cancelled. Null with a Python error set.
+  [[nodiscard]] PyObject* ended();
   /// Completes the futures that are waited for, if any are. On its loop's thread.
   void wake() noexcept;
   /// A future for its result, in place of awaiting it: `callback` is called with that future when the
@@ -105,10 +75,12 @@ class Exchange final : private net::HttpExchange::Observer {
   Ref continuation;                ///< the Python coroutine that took over
   Ref future;                      ///< what the awaiting Task waits for
   Ref drain;                       ///< what the source of an upload waits for
+  Ref end;                         ///< what the watcher of a stream waits for
   Wakeup submission;               ///< the callback and the future of `submit`
   Listener* listener = nullptr;    ///< not owned
   bool chunked = false;            ///< an upload of unknown length
   Ref body;                        ///< the bytes or the str that `HttpRequest::body` views
+  std::string json;                ///< or else what it views, if the fast path has encoded the body
   Ref lease;                       ///< owns the HttpLease of `http`
 
  private:
@@ -153,13 +125,5 @@ struct ExchangeObject {
 [[nodiscard]] PyObject* new_exchange(std::shared_ptr<HttpPeer> peer, net::HttpRequest request, std::string target,
                                      double connect_timeout, double total_timeout);
 [[nodiscard]] Exchange& exchange_of(PyObject* object) noexcept;
-
-/// How an exchange with a `call` ends once its response has arrived: `returned`, `raised`, or `delegate` when
-/// Python has to take over (`continue_call`).
-[[nodiscard]] Step finish_call(PyObject* exchange, PyObject** result);
-/// The coroutine that continues a call where the fast path ends. New reference, or null with an error set.
-[[nodiscard]] PyObject* continue_call(PyObject* exchange);
-/// Returns the call's permit to its breaker, as a success or as neutral. Later calls do nothing.
-void return_permit(PoolCall& call, pool::Outcome outcome);
 
 }  // namespace peercore::bindings

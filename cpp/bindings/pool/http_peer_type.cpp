@@ -80,7 +80,8 @@ std::shared_ptr<HttpPeer> make_peer(const std::string& text, const py::dict& opt
   if (const py::object proxy = options["proxy"]; !proxy.is_none()) {
     settings.target.proxy = net::HttpProxy{.host = proxy.attr("host").cast<std::string>(),
                                            .port = proxy.attr("port").cast<std::uint16_t>(),
-                                           .authorization = proxy.attr("authorization").cast<std::string>()};
+                                           .authorization = proxy.attr("authorization").cast<std::string>(),
+                                           .user_agent = options["user_agent"].cast<std::string>()};
   }
   if (url.secure()) {
     use_tls(options["tls"], settings.target);

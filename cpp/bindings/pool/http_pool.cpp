@@ -1,6 +1,4 @@
 // peercore._core.HttpPool: the fast path, for a request whose first attempt succeeds. Python does everything else.
-#include <algorithm>
-#include <cctype>
 #include <cstddef>
 
 #include "base/errors.hpp"
@@ -13,16 +11,16 @@
 #include "pool/http_request.hpp"
 #include "pool/published_peer.hpp"
 #include "pool/request_options.hpp"
-#include "wire/json_reader.hpp"
+#include "pool/request_span.hpp"
+#include "wire/json_writer.hpp"
 
 namespace peercore::bindings {
 namespace {
 
 using CallKind = PoolCall::Kind;
 
-PyObject *continue_ = nullptr, *continue_post_ = nullptr, *find_native_ = nullptr, *full_response_ = nullptr;
-PyObject *record_success_ = nullptr, *max_retries_ = nullptr, *get_ = nullptr, *post_ = nullptr, *no_path_ = nullptr;
-PyObject *continue_json_post_ = nullptr, *trace_api_ = nullptr, *tracer_provider_ = nullptr;
+PyObject *read_response_ = nullptr, *find_native_ = nullptr, *max_retries_ = nullptr, *get_ = nullptr, *post_ = nullptr,
+         *no_path_ = nullptr;
 
 // Watches PooledConnectionManager.request, which `get` and `post` call through self.
 OverrideGuard guard_;
@@ -39,8 +37,6 @@ struct HttpPoolObject {
     return natives != nullptr;
   }
 };
-
-PublishedPeer& published_of(const PoolCall& call) noexcept { return *published_peer_of(call.published.get()); }
 
 HttpPoolObject* as_pool(PyObject* object) noexcept { return reinterpret_cast<HttpPoolObject*>(object); }
 
@@ -74,16 +70,6 @@ bool allows_an_attempt(const PublishedPeer& published) {
   return attempts && PyLong_CheckExact(attempts.get()) && PyLong_AsLong(attempts.get()) >= 1;
 }
 
-// What `tracing.provider` tells, without the cost of a call into Python.
-bool has_tracer_provider() {
-  PyObject* api = PyDict_GetItemWithError(PyImport_GetModuleDict(), trace_api_);
-  if (api == nullptr || !PyModule_Check(api)) [[likely]] {
-    return false;
-  }
-  PyObject* provider = PyDict_GetItemWithError(PyModule_GetDict(api), tracer_provider_);
-  return provider != nullptr && provider != Py_None;
-}
-
 // The caller of `submit` may change its headers or parameters before a retry reads them. Throws std::bad_alloc.
 Ref copy_of_pairs(PyObject* given) {
   if (given == nullptr || (!PyDict_CheckExact(given) && !PyList_CheckExact(given))) {
@@ -97,15 +83,19 @@ Ref copy_of_pairs(PyObject* given) {
 }
 
 // The content types are those of Python's `body_of`. False when Python has to convert or reject the arguments.
-bool read_body(const RequestCall& call, RequestArguments& arguments) {
+// `json` receives the body if it has to be encoded.
+bool read_body(const RequestCall& call, RequestArguments& arguments, std::string& json) {
   PyObject* const data = call.options.data;
-  if (data == nullptr) {
-    arguments.json = call.options.json;
-    arguments.body_type = arguments.json != nullptr ? "application/json" : nullptr;
-    return true;
-  }
   if (call.options.json != nullptr) {
-    return false;
+    // `json=` keeps aiohttp's bytes, because applications sign them.
+    const JsonEncoding encoding = call.kind == CallKind::json_post ? JsonEncoding::utf8 : JsonEncoding::ascii;
+    const bool is_written = data == nullptr && write_json(call.options.json, false, json, encoding);
+    arguments.body = json;
+    arguments.body_type = "application/json";
+    return is_written;
+  }
+  if (data == nullptr) {
+    return true;
   }
   if (PyBytes_CheckExact(data)) {
     arguments.body = {PyBytes_AS_STRING(data), static_cast<std::size_t>(PyBytes_GET_SIZE(data))};
@@ -123,7 +113,7 @@ bool has_whole_target(CallKind kind) noexcept { return kind == CallKind::single_
 bool can_skip_python(const PublishedPeer& published, const pool::CircuitBreaker* breaker, CallKind kind) {
   // A probe can change the breaker's state, which Python's path logs.
   const bool closed = breaker != nullptr && breaker->state() == pool::CircuitBreaker::State::closed;
-  return closed && !(*published.http)->has_cookies && !has_tracer_provider() &&
+  return closed && !(*published.http)->has_cookies &&
          (has_whole_target(kind) || (!published.has_query && allows_an_attempt(published)));
 }
 
@@ -131,6 +121,32 @@ bool can_skip_python(const PublishedPeer& published, const pool::CircuitBreaker*
 Step leave_to_python() {
   PyErr_Clear();
   return Step::delegate;
+}
+
+// What a call keeps of its own arguments. Throws std::bad_alloc.
+std::unique_ptr<PoolCall> state_of(const RequestCall& call, const HttpPeer& peer) {
+  const RequestOptions& options = call.options;
+  const bool returns_body = call.kind == CallKind::body && options.read_response;
+  auto state = std::make_unique<PoolCall>();
+  state->kind = call.kind;
+  state->read_response = options.read_response;
+  state->raise_for_status = options.raise_for_status.value_or(peer.raise_for_status.value_or(returns_body));
+  state->allow_redirects = options.allow_redirects;
+  state->method = Ref::share(call.method);
+  state->keywords = Ref::share(call.keywords);
+  state->headers = copy_of_pairs(options.headers);
+  state->params = copy_of_pairs(options.params);
+  return state;
+}
+
+// Applies the peer's `total_timeout` to an open response, by the rules of Python's `Call.long_lived`.
+void limit_stream(Exchange& exchange, double total_s) {
+  net::HttpDeadlines& deadlines = exchange.http().deadlines;
+  if (exchange.call->kind == CallKind::json_post && !deadlines.read_timeout && total_s > 0.0) {
+    deadlines.read_timeout = Seconds{total_s};
+  }
+  deadlines.head_suffices = deadlines.read_timeout.has_value();
+  exchange.call->cut_after_s = deadlines.head_suffices ? 0.0 : total_s;
 }
 
 Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
@@ -151,9 +167,10 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   const RequestOptions& options = call.options;
   const std::shared_ptr<HttpPeer>& peer = *published->http;
   pool::CircuitBreaker* breaker = pristine_breaker_of(published->breaker);
-  const std::optional<AttemptTimeouts> timeouts = read_timeouts(options, published->config);
+  const std::optional<AttemptTimeouts> timeouts =
+      read_timeouts(options, published->config, call.kind == CallKind::json_post);
   net::HttpRequest request;
-  request.streaming = single_post;  // the response's body may never end
+  request.streaming = single_post || !options.read_response;  // the body of a webhook's response may never end
   request.decode = !single_post;
   request.reuse_idle = call.reuse_idle;
   RequestArguments arguments{.params = options.params,
@@ -162,8 +179,9 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
                              .redirected = whole_target,
                              .add_peer_headers = true};
   std::string_view method;
+  std::string json;
   if (!timeouts || !can_skip_python(*published, breaker, call.kind) || !view_text(call.method, method) ||
-      !known_method(method, request.idempotent) || !read_body(call, arguments)) {
+      !known_method(method, request.idempotent) || !read_body(call, arguments, json)) {
     return leave_to_python();
   }
   request.idempotent = request.idempotent || options.retry;
@@ -171,33 +189,37 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   if (build_request(*peer, method, path.get(), arguments, request, target) != Built::ready) {
     return leave_to_python();
   }
-  auto state = std::make_unique<PoolCall>();
-  state->kind = call.kind;
-  state->raise_for_status =
-      options.raise_for_status.value_or(peer->raise_for_status.value_or(call.kind == CallKind::body));
-  state->allow_redirects = options.allow_redirects;
+  std::unique_ptr<PoolCall> state = state_of(call, *peer);
   state->body_type = arguments.body_type;
   state->manager = Ref::share(pool);
   state->published = std::move(found);
-  state->method = Ref::share(call.method);
   state->path = std::move(path);
-  state->keywords = Ref::share(call.keywords);
-  state->headers = copy_of_pairs(options.headers);
-  state->params = copy_of_pairs(options.params);
   std::optional<pool::Permit> permit = breaker->admit({});  // a closed breaker needs no time
   if (!permit) {
     return Step::delegate;
   }
   state->permit = std::move(*permit);
-  *result = new_exchange(peer, std::move(request), std::move(target), timeouts->connect_s, timeouts->total_s);
-  if (*result == nullptr) {
-    return_permit(*state, pool::Outcome::neutral);
+  Ref made =
+      Ref::steal(new_exchange(peer, std::move(request), std::move(target), timeouts->connect_s, timeouts->total_s));
+  if (!made) {
+    abandon_call(*state);
     return Step::raised;
   }
-  Exchange& exchange = exchange_of(*result);
-  exchange.http().deadlines.read_timeout = peer->defaults().read_timeout;
-  exchange.body = Ref::share(options.data);
+  Exchange& exchange = exchange_of(made.get());
   exchange.call = std::move(state);
+  exchange.body = Ref::share(options.data);
+  if (options.json != nullptr) {
+    exchange.http().request.body = exchange.json = std::move(json);
+  }
+  exchange.http().deadlines.read_timeout = peer->defaults().read_timeout;
+  if (!options.read_response && options.timeout == nullptr) {
+    limit_stream(exchange, timeouts->total_s);
+  }
+  // Last, because it runs the application's code, and because Python would start a span of its own.
+  if (has_tracer_provider() && !start_span(*exchange.call, exchange.http().request.bytes)) {
+    return Step::raised;
+  }
+  *result = made.release();
   return Step::await;
 }
 
@@ -205,13 +227,22 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
 Step begin_with_keywords(CallKind kind, PyObject* method, PyObject* path, NativeCall& call, PyObject** result) {
   PyObject* const keywords = call.arguments[kKeywords];
   const std::optional<RequestOptions> options = read_request_options(keywords);
-  return options ? begin(call.self, {kind, call.arguments[0], method, path, keywords, *options}, result)
-                 : Step::delegate;
+  if (!options || (!options->read_response && options->deadline_s > 0.0)) {
+    return Step::delegate;
+  }
+  return begin(call.self, {kind, call.arguments[0], method, path, keywords, *options}, result);
+}
+
+bool has_read_response(const NativeCall& call) {
+  return call.arguments[kKeywords] != nullptr && PyDict_Contains(call.arguments[kKeywords], read_response_) != 0;
 }
 
 template <CallKind Kind>
 Step run_request(NativeCall& call, PyObject** result) {
   const auto [peer_id, method, path] = call.first<3>();
+  if (Kind == CallKind::full && has_read_response(call)) {  // Python rejects it
+    return leave_to_python();
+  }
   return begin_with_keywords(Kind, method, path, call, result);
 }
 
@@ -250,8 +281,9 @@ PyObject* deliver(PyObject* /*unused*/, PyObject* outcome) {
 PyMethodDef deliver_method = {"deliver", Guarded<deliver>::call, METH_O, "deliver(future): set its result."};
 
 Step run_submit(NativeCall& call, PyObject** result) {
-  if (!guard_.pristine(Py_TYPE(call.self), as_pool(call.self)->dict)) {
-    return Step::delegate;
+  // Its future waits for the whole response, so Python opens a stream.
+  if (!guard_.pristine(Py_TYPE(call.self), as_pool(call.self)->dict) || has_read_response(call)) {
+    return leave_to_python();
   }
   PyObject* made = nullptr;
   const Step begun = run_request<CallKind::body>(call, &made);
@@ -291,14 +323,15 @@ Step run_post_once(NativeCall& call, PyObject** result) {
 }
 
 Step run_post_json(NativeCall& call, PyObject** result) {
-  const auto [peer_id, payload] = call.first<2>();
-  const RequestCall post{.kind = CallKind::json_post,
-                         .peer_id = peer_id,
-                         .method = post_,
-                         .path = no_path_,
-                         .keywords = nullptr,
-                         .options = {.json = payload}};
-  return begin(call.self, post, result);
+  const auto [peer_id, payload, given] = call.first<3>();
+  PyObject* const keywords = given != Py_None ? given : nullptr;
+  std::optional<RequestOptions> options =
+      keywords == nullptr || PyDict_CheckExact(keywords) ? read_request_options(keywords) : std::nullopt;
+  if (!options) {
+    return Step::delegate;
+  }
+  options->json = payload;
+  return begin(call.self, {CallKind::json_post, peer_id, post_, no_path_, keywords, *options}, result);
 }
 
 constexpr NativeOperation kRequest{
@@ -353,81 +386,10 @@ constexpr NativeOperation kPostOnce{
 constexpr NativeOperation kPostJson{
     .name = "http_pool.post_json",
     .run = Guarded<run_post_json, Step::raised>::call,
-    .parameters = {"peer_id", "payload"},
+    .parameters = {"peer_id", "payload", "options"},
     .required = 2,
-    .positional = 2,
+    .positional = 3,
 };
-
-// ---- responses
-
-bool contains_ignoring_case(std::string_view text, std::string_view part) {
-  const auto same = [](char a, char b) {
-    return std::tolower(static_cast<unsigned char>(a)) == std::tolower(static_cast<unsigned char>(b));
-  };
-  return std::search(text.begin(), text.end(), part.begin(), part.end(), same) != text.end();
-}
-
-/// What v1.2's `request` gives for a body in UTF-8. New reference; null, perhaps with an error set, when Python has to
-/// look at it.
-PyObject* value_of(const net::HttpResponse& response) {
-  const std::string_view type = response.content_type();
-  const std::string_view body = response.content();
-  if (type == "application/json") {  // the usual case
-    return read_json_body(body);
-  }
-  if (contains_ignoring_case(type, "charset") && !contains_ignoring_case(type, "charset=utf-8")) {
-    return nullptr;
-  }
-  if (!contains_ignoring_case(type, "application/json")) {
-    return PyUnicode_DecodeUTF8(body.data(), static_cast<Py_ssize_t>(body.size()), nullptr);
-  }
-  return read_json_body(body);
-}
-
-bool is_redirect(int status) noexcept {
-  return status == 301 || status == 302 || status == 303 || status == 307 || status == 308;
-}
-
-/// Whether a retry, a redirect or an exception may follow from the status. The options decide that in Python.
-bool status_needs_python(const PoolCall& call, int status) noexcept {
-  return status >= 500 || (is_redirect(status) && call.allow_redirects) || (status >= 400 && call.raise_for_status);
-}
-
-PyObject* or_none(const Ref& object) noexcept { return object ? object.get() : Py_None; }
-
-/// What the call returns. New reference; null, perhaps with an error set, when Python has to look at the response.
-PyObject* result_of(PyObject* object) {
-  Exchange& exchange = exchange_of(object);
-  const PoolCall& call = *exchange.call;
-  const net::HttpResponse& response = exchange.http().response;
-  if (exchange.http().error || (response.sets_cookie && !exchange.peer().ignores_cookies)) {
-    return nullptr;
-  }
-  if (call.kind == CallKind::single_post) {  // Python discards a body that has not arrived with the head
-    return response.status >= 200 && response.status < 300 && exchange.http().done() ? Py_NewRef(Py_None) : nullptr;
-  }
-  if (call.kind == CallKind::json_post) {
-    return response.status >= 200 && response.status < 300 ? value_of(response) : nullptr;
-  }
-  if (status_needs_python(call, response.status)) {
-    return nullptr;
-  }
-  if (call.kind == CallKind::body) {
-    return value_of(response);
-  }
-  const Ref body_type = Ref::steal(Py_BuildValue("z", call.body_type));
-  return body_type ? PyObject_CallMethodObjArgs(call.manager.get(), full_response_, object, call.method.get(),
-                                                or_none(call.headers), body_type.get(), nullptr)
-                   : nullptr;
-}
-
-/// The body that was written from a call's `json`, or empty bytes. Null with a Python error set.
-Ref sent_json(PyObject* exchange) {
-  constexpr std::string_view kEndOfHead = "\r\n\r\n";
-  std::string_view sent = exchange_of(exchange).http().request.bytes;
-  sent.remove_prefix(sent.find(kEndOfHead) + kEndOfHead.size());
-  return Ref::steal(PyBytes_FromStringAndSize(sent.data(), std::ssize(sent)));
-}
 
 PyObject* bind(PyObject* /*module*/, PyObject* type) {
   return guard_.watch(type, {"request"}) ? Py_NewRef(Py_None) : nullptr;
@@ -439,72 +401,13 @@ PyMethodDef functions[] = {
 
 }  // namespace
 
-void return_permit(PoolCall& call, pool::Outcome outcome) {
-  if (call.permit) {  // only a failure needs the time, and Python records those
-    breaker_object(published_of(call).breaker)->breaker.settle(std::move(call.permit), outcome, {});
-  }
-}
-
-Step finish_call(PyObject* exchange, PyObject** result) {
-  PoolCall& call = *exchange_of(exchange).call;
-  const Ref value = Ref::steal(result_of(exchange));
-  if (!value) {
-    // `request_full` runs Python code, which may have taken the body before a signal handler raised.
-    return call.kind == CallKind::full && PyErr_Occurred() != nullptr ? Step::raised : leave_to_python();
-  }
-  return_permit(call, pool::Outcome::success);
-  const Ref took = Ref::steal(PyFloat_FromDouble(exchange_of(exchange).elapsed().count() * 1e3));
-  PyObject* metrics = published_of(call).metrics;
-  const Ref recorded = took ? Ref::steal(PyObject_CallMethodOneArg(metrics, record_success_, took.get())) : Ref();
-  if (!recorded) {
-    return Step::raised;
-  }
-  *result = Py_NewRef(value.get());
-  return Step::returned;
-}
-
-PyObject* continue_call(PyObject* exchange) {
-  PoolCall& call = *exchange_of(exchange).call;
-  const Ref admission = Ref::steal(new_admission(published_of(call).breaker, std::move(call.permit)));
-  if (!admission) {
-    return nullptr;
-  }
-  if (call.kind == CallKind::single_post) {
-    return PyObject_CallMethodObjArgs(call.manager.get(), continue_post_, call.published.get(), call.path.get(),
-                                      exchange_of(exchange).body.get(), or_none(call.headers), admission.get(),
-                                      exchange, nullptr);
-  }
-  if (call.kind == CallKind::json_post) {
-    const Ref body = sent_json(exchange);
-    return body ? PyObject_CallMethodObjArgs(call.manager.get(), continue_json_post_, call.published.get(), body.get(),
-                                             admission.get(), exchange, nullptr)
-                : nullptr;
-  }
-  const Ref options = call.keywords ? std::move(call.keywords) : Ref::steal(PyDict_New());
-  if (!options || PyDict_SetItemString(options.get(), "headers", or_none(call.headers)) < 0 ||
-      PyDict_SetItemString(options.get(), "params", or_none(call.params)) < 0) {
-    return nullptr;
-  }
-  const Ref json = sent_json(exchange);
-  PyObject* const whole = call.kind == CallKind::full ? Py_True : Py_False;
-  return json ? PyObject_CallMethodObjArgs(call.manager.get(), continue_, call.published.get(), call.method.get(),
-                                           call.path.get(), options.get(), json.get(), whole, admission.get(), exchange,
-                                           nullptr)
-              : nullptr;
-}
-
 bool register_http_pool(PyObject* module) {
   intern_request_options();
-  continue_ = PyUnicode_InternFromString("_continue");
-  continue_post_ = PyUnicode_InternFromString("_continue_post");
-  continue_json_post_ = PyUnicode_InternFromString("_continue_json_post");
+  intern_pool_call();
   find_native_ = PyUnicode_InternFromString("_find_native");
-  full_response_ = PyUnicode_InternFromString("_full_response");
   no_path_ = PyUnicode_InternFromString("");
-  record_success_ = PyUnicode_InternFromString("record_success");
+  read_response_ = PyUnicode_InternFromString("read_response");
   max_retries_ = PyUnicode_InternFromString("max_retries");
-  trace_api_ = PyUnicode_InternFromString("opentelemetry.trace");
-  tracer_provider_ = PyUnicode_InternFromString("_TRACER_PROVIDER");
   get_ = PyUnicode_InternFromString("GET");
   post_ = PyUnicode_InternFromString("POST");
   add_operations<HttpPoolObject>({&kRequest, &kRequestFull, &kSubmit, &kGet, &kPost, &kPostOnce, &kPostJson});

@@ -9,7 +9,6 @@
 #include "peercore/wire/http/request_writer.hpp"
 #include "peercore/wire/http/target.hpp"
 #include "pool/http_request.hpp"
-#include "wire/json_writer.hpp"
 
 namespace peercore::bindings {
 namespace {
@@ -147,15 +146,7 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
   if (arguments.add_peer_headers) {
     add_missing(fields, peer.defaults().headers);
   }
-  std::string json;
-  std::string_view body = arguments.body;
-  const bool has_json = arguments.json != nullptr;
-  if (has_json) {
-    if (!write_json(arguments.json, false, json)) {
-      return Built::unusual;
-    }
-    body = json;
-  }
+  const std::string_view body = arguments.body;
   if ((arguments.body_type != nullptr || expects_body(method)) && !contains(fields, "content-type")) {
     fields.push_back(
         {"Content-Type", arguments.body_type != nullptr ? arguments.body_type : "application/octet-stream"});
@@ -174,13 +165,13 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
     return Built::failed;
   }
   target = std::move(quoted).value();
-  const bool framed = has_json || !body.empty() || !only_reads(method);
+  const bool framed = !body.empty() || !only_reads(method);
   const Framing framing = arguments.upload ? (arguments.length < 0 ? Framing::chunked : Framing::length)
                           : framed         ? Framing::length
                                            : Framing::none;
   const std::uint64_t length =
       arguments.upload ? static_cast<std::uint64_t>(std::max<std::int64_t>(arguments.length, 0)) : body.size();
-  request.bytes.reserve(512 + json.size());
+  request.bytes.reserve(512);
   const std::string_view origin = proxy != nullptr ? peer.origin_text() : std::string_view();
   if (auto head = wire::http::append_request_head(request.bytes, method, target, peer.url().host_header, fields,
                                                   framing, length, origin);
@@ -188,11 +179,7 @@ Built build_request(HttpPeer& peer, std::string_view method, PyObject* path, con
     raise(head.error());
     return Built::failed;
   }
-  if (has_json) {
-    request.bytes.append(json);
-  } else {
-    request.body = body;
-  }
+  request.body = body;
   if (plain) {
     peer.plain_requests().keep({std::string(method), std::string(path_text), request.bytes, target});
   }

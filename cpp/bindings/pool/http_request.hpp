@@ -13,9 +13,8 @@ namespace peercore::bindings {
 struct RequestArguments {
   PyObject* params = nullptr;   ///< list of (str, str), a dict of str to str or int, or a str
   PyObject* headers = nullptr;  ///< list of (str, str), or a dict of str to str
-  PyObject* json = nullptr;
   std::string_view body = {};
-  const char* body_type = nullptr;  ///< the default content type of `json` or `body`; null if neither is given
+  const char* body_type = nullptr;  ///< the default content type of `body`; null if none is given
   bool key_allows_resend = false;   ///< an Idempotency-Key among `headers` makes the request idempotent
   bool upload = false;
   bool redirected = false;        ///< the path is a whole target, quoted already: the peer's prefix does not apply
@@ -39,7 +38,7 @@ enum class Built {
   failed,   ///< a Python error is set
 };
 
-/// Builds a request; a given `body` stays where it is (`HttpRequest::body`). `target`: the request target as sent.
+/// Builds a request; the `body` stays where it is (`HttpRequest::body`). `target`: the request target as sent.
 [[nodiscard]] Built build_request(HttpPeer& peer, std::string_view method, PyObject* path,
                                   const RequestArguments& arguments, net::HttpRequest& request, std::string& target);
 

@@ -11,6 +11,7 @@ namespace {
 // Keywords of a call.
 PyObject *json_ = nullptr, *data_ = nullptr, *headers_ = nullptr, *params_ = nullptr, *timeout_ = nullptr;
 PyObject *deadline_ = nullptr, *raise_for_status_ = nullptr, *allow_redirects_ = nullptr, *retry_ = nullptr;
+PyObject* read_response_ = nullptr;
 // Attributes of a PeerConnectionPool, and of aiohttp's ClientTimeout.
 PyObject *connect_timeout_ = nullptr, *total_timeout_ = nullptr;
 PyObject *total_ = nullptr, *connect_ = nullptr, *sock_connect_ = nullptr, *sock_read_ = nullptr;
@@ -43,7 +44,7 @@ bool read_timeout_attribute(PyObject* object, PyObject* name, double& seconds) {
 
 // False also for a ClientTimeout with a sock_* field.
 bool read_given_timeout(PyObject* given, AttemptTimeouts& timeouts) {
-  if (const std::optional<double> seconds = plain_seconds(given)) {
+  if (const std::optional<double> seconds = given == Py_None ? 0.0 : plain_seconds(given)) {
     timeouts.total_s = *seconds;
     return true;
   }
@@ -62,11 +63,12 @@ std::optional<RequestOptions> read_request_options(PyObject* keywords) {
     return options;
   }
   const auto values = items_named(keywords, std::array{json_, data_, headers_, params_, timeout_, deadline_,
-                                                       raise_for_status_, allow_redirects_, retry_});
+                                                       raise_for_status_, allow_redirects_, retry_, read_response_});
   const auto known = std::count_if(values.begin(), values.end(), [](PyObject* value) { return value != nullptr; });
-  const auto [json, data, headers, params, timeout, deadline, raise_for_status, allow_redirects, retry] = values;
+  const auto [json, data, headers, params, timeout, deadline, raise_for_status, allow_redirects, retry, read_response] =
+      values;
   const auto is_flag = [](PyObject* value) { return value == nullptr || PyBool_Check(value); };
-  if (known != PyDict_GET_SIZE(keywords) || !is_flag(allow_redirects) || !is_flag(retry) ||
+  if (known != PyDict_GET_SIZE(keywords) || !is_flag(allow_redirects) || !is_flag(retry) || !is_flag(read_response) ||
       (is_given(raise_for_status) && !PyBool_Check(raise_for_status))) {
     return std::nullopt;
   }
@@ -86,16 +88,19 @@ std::optional<RequestOptions> read_request_options(PyObject* keywords) {
   options.timeout = timeout;
   options.allow_redirects = allow_redirects != Py_False;
   options.retry = retry == Py_True;
+  options.read_response = read_response != Py_False;
   return options;
 }
 
-std::optional<AttemptTimeouts> read_timeouts(const RequestOptions& options, PyObject* config) {
+std::optional<AttemptTimeouts> read_timeouts(const RequestOptions& options, PyObject* config,
+                                             bool keeps_connect_timeout) {
   AttemptTimeouts timeouts;
   const bool readable = options.timeout != nullptr
                             ? read_given_timeout(options.timeout, timeouts)
                             : read_timeout_attribute(config, connect_timeout_, timeouts.connect_s) &&
                                   read_timeout_attribute(config, total_timeout_, timeouts.total_s);
-  if (!readable) {
+  const bool lacks_connect_timeout = keeps_connect_timeout && timeouts.connect_s <= 0.0;
+  if (!readable || (lacks_connect_timeout && !read_timeout_attribute(config, connect_timeout_, timeouts.connect_s))) {
     return std::nullopt;
   }
   if (options.deadline_s > 0.0) {
@@ -114,6 +119,7 @@ void intern_request_options() {
   raise_for_status_ = PyUnicode_InternFromString("raise_for_status");
   allow_redirects_ = PyUnicode_InternFromString("allow_redirects");
   retry_ = PyUnicode_InternFromString("retry");
+  read_response_ = PyUnicode_InternFromString("read_response");
   connect_timeout_ = PyUnicode_InternFromString("connect_timeout");
   total_timeout_ = PyUnicode_InternFromString("total_timeout");
   total_ = PyUnicode_InternFromString("total");

@@ -20,6 +20,7 @@ struct RequestOptions {
   std::optional<bool> raise_for_status{};  ///< empty: as the pool says
   bool allow_redirects = true;
   bool retry = false;
+  bool read_response = true;
 };
 
 /// The limits on one attempt, in seconds. 0 is none.
@@ -32,8 +33,9 @@ struct AttemptTimeouts {
 [[nodiscard]] std::optional<RequestOptions> read_request_options(PyObject* keywords);
 
 /// The call's `timeout=`, or else those of the peer's `config`, cut short by the call's `deadline=`. Empty, with no
-/// error set, when Python has to read them.
-[[nodiscard]] std::optional<AttemptTimeouts> read_timeouts(const RequestOptions& options, PyObject* config);
+/// error set, when Python has to read them. With `keeps_connect_timeout`, the peer's applies unless the call has one.
+[[nodiscard]] std::optional<AttemptTimeouts> read_timeouts(const RequestOptions& options, PyObject* config,
+                                                           bool keeps_connect_timeout);
 
 /// Called once, before the functions above.
 void intern_request_options();

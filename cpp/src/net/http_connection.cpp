@@ -369,6 +369,9 @@ bool HttpConnection::on_head() {
   if (exchange_->request.streaming) {
     exchange_->ended_at_ = origin_.loop_.driver.now();
   }
+  if (exchange_->deadlines.head_suffices) {
+    exchange_->deadlines.done_by.reset();  // its timer then only checks the read timeout
+  }
   response.status = last_status_ = head.status;
   response.minor_version = head.minor_version;
   response.sets_cookie = !head.find("set-cookie").empty();

@@ -12,7 +12,7 @@ std::string HttpProxy::text() const { return wire::http::host_text(host) + ":" +
 ProxyTunnel::ProxyTunnel(ByteStream& stream, const HttpProxy& proxy, std::string_view authority)
     : stream_(stream),
       authority_(authority),
-      unsent_(wire::http::connect_request(authority, proxy.authorization)),
+      unsent_(wire::http::connect_request(authority, proxy.user_agent, proxy.authorization)),
       failure_{.address = proxy.text()} {
   parser_.expect(/*head_request=*/true);  // a tunnel follows the head, and the body of a refusal is not needed
 }

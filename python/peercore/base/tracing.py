@@ -39,18 +39,38 @@ def span(name: str, kind: str, attributes: Mapping[str, Any], parent: object = N
         return
     api = sys.modules[_API]
     context = _extract(parent) if kind in ("SERVER", "CONSUMER") else None
-    with _tracer(found).start_as_current_span(
-        name[:_MAX_NAME_CHARS], context, api.SpanKind[kind], attributes, record_exception=False,
-        set_status_on_exception=False, end_on_exit=False,
-    ) as current:  # fmt: skip
+    with running(_tracer(found).start_span(name[:_MAX_NAME_CHARS], context, api.SpanKind[kind], attributes)):
+        yield _capture()
+
+
+def start_client_span(name: str, attributes: Mapping[str, Any]) -> Any:
+    """Start a child of the current span, without the cost of making it current. The program must have a provider."""
+    api = sys.modules[_API]
+    return _tracer(api._TRACER_PROVIDER).start_span(name, None, api.SpanKind.CLIENT, attributes)
+
+
+@contextmanager
+def running(started: Any) -> Iterator[None]:
+    """Make a span current for the block, and end it afterwards. An exception marks it, as in `span`."""
+    with sys.modules[_API].use_span(started, record_exception=False, set_status_on_exception=False):
         try:
-            yield _capture()
+            yield
         except Exception as error:
-            fail(current, error)
+            fail(started, error)
             raise
         finally:
-            if current.is_recording():
-                current.end()
+            if started.is_recording():
+                started.end()
+
+
+def header_values(of_span: Any) -> tuple[str, str]:
+    """Return a span's ``traceparent`` and ``tracestate``, each of which may be empty. The propagator takes longer."""
+    context = of_span.get_span_context()
+    if not context.is_valid:
+        return "", ""
+    parent = f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
+    state = context.trace_state.to_header() if context.trace_state else ""
+    return parent, state if state and _STATE.fullmatch(state) else ""
 
 
 def current_span() -> Any:
@@ -124,8 +144,7 @@ def _join(fields: Mapping[str, str]) -> str:
 
 def _capture() -> str:
     """Return the current span's context as a string."""
-    _propagator().inject(fields := dict[str, str]())
-    return _join(fields)
+    return " ".join(header_values(sys.modules[_API].get_current_span())).rstrip()
 
 
 def _extract(context: object) -> Any:

@@ -212,23 +212,28 @@ class HttpPeers:
             return await self._post(peer_id, peer, message_type, payload)
         except MessageRefused as error:
             refusal = error
-        if not refusal.temporary:
+        try:
+            if not refusal.temporary:
+                raise refusal
+            async with peer.retrying:  # one at a time, or the retries would exceed the peer's rate again
+                for delay in _RETRY_DELAYS_S:
+                    if not refusal.temporary or clock.monotonic() + delay >= give_up_at:
+                        break
+                    await asyncio.sleep(delay)
+                    if self._pool is None:
+                        raise NodeClosed("the node was stopped before the peer accepted the message") from refusal
+                    try:
+                        return await self._post(peer_id, peer, message_type, payload)
+                    except NodeError as error:
+                        unsent.mark(
+                            error, unsent.reason_of(refusal) and unsent.reason_of(error)
+                        )  # every attempt counts
+                        if not isinstance(error, MessageRefused):
+                            raise
+                        refusal = error
             raise refusal
-        async with peer.retrying:  # one at a time, or the retries would exceed the peer's rate again
-            for delay in _RETRY_DELAYS_S:
-                if not refusal.temporary or clock.monotonic() + delay >= give_up_at:
-                    break
-                await asyncio.sleep(delay)
-                if self._pool is None:
-                    raise NodeClosed("the node was stopped before the peer accepted the message") from refusal
-                try:
-                    return await self._post(peer_id, peer, message_type, payload)
-                except NodeError as error:
-                    unsent.mark(error, unsent.reason_of(refusal) and unsent.reason_of(error))  # every attempt counts
-                    if not isinstance(error, MessageRefused):
-                        raise
-                    refusal = error
-        raise refusal
+        finally:
+            del refusal  # its traceback holds this frame, and that cycle would keep the payload in memory
 
     async def _post(self, peer_id: str, peer: _Peer, message_type: str, payload: Any) -> Any:
         """Return the JSON of the response, {} if it has none. Raises LinkLost and MessageRefused."""

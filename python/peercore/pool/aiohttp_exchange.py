@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from peercore import _core
 from peercore.base.url import parse_url
 from peercore.pool.aiohttp_session import SessionSettings
-from peercore.pool.call import MIN_TIMEOUT_S, OWN, Call
+from peercore.pool.call import MIN_TIMEOUT_S, OWN, Call, CallKind
 from peercore.pool.error_import import import_errors
 from peercore.pool.peer import Peer
 from peercore.pool.response import PooledResponse, RequestInfo
@@ -39,6 +39,7 @@ class AiohttpExchange:
         self.elapsed = 0.0
         self.sent = False  # set by the trace hook in `aiohttp_session` once the headers are sent
         self.complete = False
+        self.keeps_tls = False  # read by the hook for redirects in `aiohttp_session`
         self._response: Any = None
         self._slot: _core.HttpExchange | None = None
         self._body = bytearray()
@@ -87,6 +88,7 @@ class AiohttpExchange:
         aiohttp cannot check.
         """
         began = time.monotonic()
+        self.keeps_tls = not peer.options.v1_2
         try:
             response = await self._request(peer, call, total)
             info = self._take_head(response, tuple(map(_redirect, response.history)))
@@ -147,7 +149,9 @@ class AiohttpExchange:
             url = url.with_user(None)
         fingerprint = tls.get("fingerprint", b"")
         socket_path = call.registration.unix_socket
-        settings = SessionSettings(socket_path, peer.config.keepalive_timeout, fingerprint, call.single_post)
+        settings = SessionSettings(
+            socket_path, peer.config.keepalive_timeout, fingerprint, call.kind is CallKind.SINGLE_POST
+        )
         session = await peer.sessions.get(settings, peer.cookies.jar)
         return await session.request(call.method, url, trace_request_ctx=self, **options)
 

@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from peercore.pool.call import IDEMPOTENT
+from peercore.pool.downgrade import check_downgrade
 from peercore.pool.tls import file_version
 
 MAX_TLS_SETTINGS = 16
@@ -135,6 +136,7 @@ async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
 
     tracing: Any = aiohttp.TraceConfig()
     tracing.on_request_headers_sent.append(note_sent)
+    tracing.on_request_redirect.append(_keep_tls)
     options: dict[str, Any] = {"limit": 0, "keepalive_timeout": keepalive_timeout}  # the native pool has the limit
     if fingerprint and not socket_path:  # the request's own `ssl=` is needed for the client certificate
         options["ssl"] = aiohttp.Fingerprint(fingerprint)
@@ -148,6 +150,28 @@ async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
         response_class=Response,
     ) as session:
         yield session
+
+
+async def _keep_tls(_session: Any, context: Any, details: Any) -> None:
+    """Apply `check_downgrade` to a redirect that aiohttp is about to follow."""
+    from yarl import URL
+
+    response = details.response
+    name = "Location" if response.headers.get("Location") else "URI"
+    try:
+        target = URL(response.headers.get(name, ""))
+    except ValueError:  # aiohttp reports it
+        return
+    if (details.url.scheme, target.scheme) != ("https", "http") or not context.trace_request_ctx.keeps_tls:
+        return
+    try:
+        await check_downgrade(str(details.url.origin()), str(target.origin()))
+    except BaseException:
+        response.close()
+        raise
+    headers = response.headers.copy()
+    headers[name] = str(target.with_scheme("https").with_port(details.url.explicit_port))
+    response._cache["headers"] = type(response.headers)(headers)
 
 
 def _proxy_keeps_connection(headers: Any) -> bool:

@@ -92,6 +92,10 @@ class BodyReader:
         async for part in self.iter_any():
             yield part, False
 
+    def _take_buffered(self) -> bytes:
+        """Remove and return what is buffered, without waiting."""
+        return self._take(self._unread) if self._unread else b""
+
     def _find_in_tail(self, separator: bytes, searched: int) -> int:
         """Return the buffer position of `separator` after the first `searched` unread bytes, or -1.
 

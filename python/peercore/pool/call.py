@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from peercore import _core
@@ -67,6 +69,21 @@ class Timeouts(NamedTuple):
     sock_read: float | None = None
 
 
+class CallKind(Enum):
+    """What a call returns, and the rules that come with it. The fast path's ``PoolCall::Kind`` has the same names."""
+
+    BODY = auto()
+    """`request` returns the decoded body, or an open response."""
+    FULL = auto()
+    """`request_full` returns a `FullResponse`."""
+    SINGLE_POST = auto()
+    """`_post_once` makes one attempt, and keeps only the beginning of the body of a response that is not 2xx."""
+    JSON_POST = auto()
+    """`_post_json` returns what `request` does, but only a 2xx is a success, and nothing that was sent is repeated."""
+    CONNECT = auto()
+    """`acquire` obtains a connection, and sends nothing."""
+
+
 @dataclass(eq=False, repr=False)  # generating these methods would slow down the import
 class Call:
     """The validated arguments of one request, and the state that its attempts share.
@@ -81,14 +98,10 @@ class Call:
     own_header_names
         The lower-case names of the headers that take precedence over the peer's default headers.
     long_lived
-        The caller streams the response from a peer that has a ``read_timeout``.
-    single_post
-        The call comes from `post_once`. Its `path` is the whole request target, which is sent as it is. It gets one
-        attempt, and only the beginning of the body of a response that is not 2xx is kept.
+        The caller streams the response, and a read timeout limits its pauses. The peer's ``total_timeout`` then ends
+        with the response's headers.
     reuse_idle
         The argument of `_post_once`.
-    json_post
-        The call comes from `_post_json`. `bind` sets its `path` to the whole request target. Only a 2xx is a success.
     cut_after
         The peer's ``total_timeout``, if that is the limit that would end the latest attempt.
     uploading
@@ -115,14 +128,11 @@ class Call:
     idempotent: bool
     own_header_names: set[str]
     long_lived: bool
-    single_post: bool = False
+    kind: CallKind = CallKind.BODY
     reuse_idle: bool = False
-    json_post: bool = False
     cut_after: float | None = None
-    whole: bool = False  # return a `FullResponse` instead of only the body
     lease: _core.HttpLease | None = None  # the connection that `acquire` has reserved
-    only_connect: bool = False  # obtain the connection for `acquire`, and send nothing
-    slot: _core.HttpExchange | None = None  # what `only_connect` obtains instead, if aiohttp makes the connections
+    slot: _core.HttpExchange | None = None  # what `acquire` obtains instead, if aiohttp makes the connections
     given: dict[str, Any] = field(default_factory=dict)  # the caller's original keywords
     rare_options: frozenset[str] = frozenset()  # the given options that need aiohttp
     uploading: asyncio.Task[None] | None = None
@@ -144,7 +154,7 @@ class Call:
     @property
     def has_whole_target(self) -> bool:
         """Whether `path` is the whole request target, instead of a path to append to the peer's URL."""
-        return self.single_post or self.json_post
+        return self.kind in (CallKind.SINGLE_POST, CallKind.JSON_POST)
 
     def record_exchange(self, *, sent: bool) -> None:
         """Record whether an exchange has sent any bytes. Call this however it ends, also when it is cancelled."""
@@ -166,7 +176,7 @@ class Call:
     def bind(self, registration: Registration) -> None:
         """Use these settings for the next attempt."""
         self.registration = registration
-        if self.json_post:
+        if self.kind is CallKind.JSON_POST:
             self.path = registration.post_targets[""]
         self.foreign = self.rare_options | {"proxy"} if registration.needs_aiohttp else self.rare_options
 
@@ -218,7 +228,7 @@ def read_call(
     return Call(
         method=method,
         path=path,
-        params=_params(options.get("params")),
+        params=read_params(options.get("params")),
         headers=headers,
         body=body,
         timeouts=_timeouts(options, defaults),
@@ -237,10 +247,17 @@ def read_call(
     )
 
 
-def read_json_post(registration: Registration, body: Body, timeouts: Timeouts) -> Call:
+def read_json_post(registration: Registration, body: Body, options: dict[str, Any], defaults: Timeouts) -> Call:
     """Return the call of `_post_json`, to which the pool's `raise_for_status` does not apply."""
-    call = read_call("POST", "", True, {"data": body, "allow_redirects": False}, timeouts)
-    call.json_post = True
+    options = {**options, "data": body, "allow_redirects": False}
+    read_response = options.pop("read_response", True)
+    if not read_response and "timeout" not in options:
+        defaults = defaults._replace(sock_read=defaults.sock_read or defaults.total)
+    call = read_call("POST", "", read_response, options, defaults)
+    call.kind = CallKind.JSON_POST
+    call.idempotent = False  # even with an Idempotency-Key
+    # The router's failover must not wait for a long `timeout=` when a host is down.
+    call.timeouts = call.timeouts._replace(connect=call.timeouts.connect or defaults.connect)
     call.bind(registration)
     return call
 
@@ -283,7 +300,7 @@ def with_missing_headers(headers: list[tuple[str, str]], defaults: Iterable[tupl
     return headers + [(name, value) for name, value in defaults if name.lower() not in names]
 
 
-def _params(given: Any) -> list[tuple[str, str]] | str:
+def read_params(given: Any) -> list[tuple[str, str]] | str:
     """Convert `params=` to pairs of strings, by aiohttp's rules. A string is taken as the whole query."""
     if not given:
         return []
@@ -335,3 +352,8 @@ def _seconds(name: str, value: Any) -> float | None:
     if not 0 <= value < math.inf:
         raise ValueError(f"{name} must be at least 0 and finite, got {value!r}")
     return float(value)
+
+
+def time_left(ends: float | None) -> float | None:
+    """Return the seconds until a deadline on the monotonic clock. It is never 0, which would disable a timeout."""
+    return None if ends is None else max(ends - time.monotonic(), MIN_TIMEOUT_S)

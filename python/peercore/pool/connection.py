@@ -11,10 +11,11 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from peercore.pool.call import CallKind
 from peercore.pool.response import FullResponse, PooledResponse
 
-Send = Callable[[str, str, bool, dict[str, Any], bool], Awaitable[Any]]
-"""``send(method, path, read_response, options, whole)``. With `whole`, the result is a `FullResponse`."""
+Send = Callable[[str, str, bool, dict[str, Any], CallKind], Awaitable[Any]]
+"""``send(method, path, read_response, options, kind)``."""
 
 
 class PeerConnection:
@@ -35,7 +36,7 @@ class PeerConnection:
 
     async def request(self, method: str, path: str, read_response: bool = True, **kwargs: Any) -> Any:
         """As the pool's `request`. An open response has to be read or released before the next request."""
-        return await self._request(method, path, read_response, kwargs, False)
+        return await self._request(method, path, read_response, kwargs, CallKind.BODY)
 
     async def get(self, path: str, **kwargs: Any) -> Any:
         """`request` with GET."""
@@ -47,14 +48,16 @@ class PeerConnection:
 
     async def request_full(self, method: str, path: str, **kwargs: Any) -> FullResponse:
         """As `request`, but return the status and the headers with the body."""
-        response: FullResponse = await self._request(method, path, True, kwargs, True)
+        response: FullResponse = await self._request(method, path, True, kwargs, CallKind.FULL)
         return response
 
     def end(self) -> None:
         """Reject further requests. The pool calls this at the end of the ``acquire`` block."""
         self._ended = True
 
-    async def _request(self, method: str, path: str, read_response: bool, options: dict[str, Any], whole: bool) -> Any:
+    async def _request(
+        self, method: str, path: str, read_response: bool, options: dict[str, Any], kind: CallKind
+    ) -> Any:
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError("this connection belongs to another event loop, the one on which it was acquired")
         async with self._busy:
@@ -63,7 +66,7 @@ class PeerConnection:
             before = self._open() if self._open is not None else None
             if before is not None and not before.closed:
                 raise RuntimeError("the last response on this connection was neither read to its end nor released")
-            response = await self._send(method, path, read_response, options, whole)
+            response = await self._send(method, path, read_response, options, kind)
             self._open = weakref.ref(response) if isinstance(response, PooledResponse) else None
             return response
 

@@ -184,7 +184,7 @@ class _ResponseError(_Text):
 
 
 class StatusError(_ResponseError, base.ClientResponseError):
-    """The peer responded with a status of 400 or more, or with a 3xx to an `HttpPeerService`.
+    """The peer responded with a status of 400 or more, with a 301 to a POST, or with a 3xx to an `HttpPeerService`.
 
     Attributes
     ----------
@@ -287,6 +287,10 @@ class InvalidAddress(_Text, base.InvalidUrlClientError):
 
 class InvalidRedirect(InvalidAddress, BadAnswer, base.InvalidUrlRedirectClientError):
     """A redirect leads to an invalid URL."""
+
+
+class InsecureRedirect(InvalidRedirect):
+    """A redirect leads from https to http on another host or port. The request was not sent there."""
 
 
 class NonHttpRedirect(BadAnswer, base.NonHttpUrlRedirectClientError):

@@ -4,9 +4,8 @@ Applications read and change v1.2's private dicts, so `register_peer` fills `_po
 and `_metrics`. The `Peer`, which owns the connections, is usually created on first use.
 
 The C++ base class runs the fast path for the peers in its `_natives` dict, which `_publish` fills. It calls
-`_find_native`, `_continue`, `_continue_post`, `_continue_json_post`, `_full_response` and `_finish_in_task` by name. A
-request leaves the fast path because of its own arguments or its outcome. It then goes through `read_call` and
-`perform`.
+`_find_native`, `_finish_in_task`, `_full_response`, `_open_response` and the `_continue` methods by name. A request
+leaves the fast path because of its own arguments or its outcome. It then goes through `read_call` and `perform`.
 """
 
 from __future__ import annotations
@@ -30,10 +29,10 @@ from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.task_group import TaskGroup
 from peercore.compat import V1_2
-from peercore.pool.attempts import FirstAttempt, perform, perform_maybe_traced
-from peercore.pool.body import body_of, json_body
+from peercore.pool.attempts import FirstAttempt, perform_maybe_traced
+from peercore.pool.body import json_body
 from peercore.pool.breaker import CircuitBreaker, apply_settings, breaker_for, states_of
-from peercore.pool.call import Call, header_pairs, read_call, read_json_post, with_missing_headers
+from peercore.pool.call import Call, CallKind, header_pairs, read_call, read_json_post, with_missing_headers
 from peercore.pool.config import CircuitState, ConnectionMetrics, PeerConnectionPool
 from peercore.pool.connection import PeerConnection
 from peercore.pool.options import DEFAULT_MAX_ANSWER_BYTES, HttpPoolOptions, PeerKeywords
@@ -41,7 +40,7 @@ from peercore.pool.peer import Peer
 from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults, read_defaults
 from peercore.pool.pool_metrics import breaker_figures, http_metrics
 from peercore.pool.refusals import ConnectionPoolError, PeerNotRegisteredError
-from peercore.pool.response import FullResponse, RequestInfo, full_response
+from peercore.pool.response import FullResponse, PooledResponse, RequestInfo, full_response
 from peercore.pool.single_post import PostResponse, perform_single_post, read_single_post
 from peercore.pool.tls import client_tls
 
@@ -54,6 +53,9 @@ class _Default(int):
 
 
 _MAX_KEEPALIVE = _Default(PeerConnectionPool.max_keepalive)
+
+type _Begun = tuple[_core.HttpExchange, _core.Admission, Any]
+"""The first three fields of a `FirstAttempt`."""
 
 
 class SessionsView(Mapping[str, Peer]):
@@ -436,6 +438,7 @@ class PooledConnectionManager(_core.HttpPool):
         aiohttp.ClientError
             The last attempt failed. For a status of 500 or more, the error is a `ServerError`. For a 4xx it is a
             `StatusError`, and for a 429 with ``Retry-After`` its subclass `TooManyRequests`. All have the ``body``.
+            A 301 to a POST is a `StatusError` too, and a redirect from https to http an `InsecureRedirect`.
         asyncio.TimeoutError
             The last attempt exceeded ``total_timeout`` or ``read_timeout``, or the ``deadline`` has passed.
         json.JSONDecodeError, UnicodeDecodeError
@@ -491,17 +494,23 @@ class PooledConnectionManager(_core.HttpPool):
         """
         peer = self._peer(peer_id)
         call = self._read(peer, method, path, True, kwargs)
-        call.whole = True
+        call.kind = CallKind.FULL
         response: FullResponse = await self._perform(peer, call)
         return response
 
     @staticmethod
     def _full_response(exchange: _core.HttpExchange, method: str, headers: Any, body_type: str | None) -> FullResponse:
         """Return the result of a `request_full` that the fast path has finished."""
-        own = header_pairs(headers)
-        if body_type is not None:
-            own = with_missing_headers(own, (("Content-Type", body_type),))
-        return full_response(exchange, exchange.take(), RequestInfo(method, exchange.url, own))
+        return full_response(exchange, exchange.take(), _request_info(exchange, method, headers, body_type))
+
+    @staticmethod
+    def _open_response(
+        exchange: _core.HttpExchange, method: str, headers: Any, body_type: str | None, cut_after: float
+    ) -> PooledResponse:
+        """Return the result of a request with ``read_response=False`` whose headers the fast path has received."""
+        response = PooledResponse(exchange, _request_info(exchange, method, headers, body_type))
+        response._source.total_timeout = cut_after or None
+        return response
 
     @native("http_pool.post_once")
     def _post_once(
@@ -563,23 +572,27 @@ class PooledConnectionManager(_core.HttpPool):
         return perform_single_post(peer, call)
 
     @native("http_pool.post_json")
-    async def _post_json(self, peer_id: str, payload: Any) -> Any:
-        """POST `payload` to exactly the registered URL, and return the body as `post` does. For `HttpPeerService`.
+    async def _post_json(self, peer_id: str, payload: Any, options: dict[str, Any] | None = None) -> Any:
+        """POST `payload` in UTF-8 to exactly the registered URL, and return what `post` does. For `HttpPeerService`.
 
         Whatever the pool's options are, any status but a 2xx raises an error, no redirect is followed, and a request
         that may have arrived is not retried.
+
+        `options` may have the ``headers``, ``timeout`` and ``read_response`` of `request`. The peer's
+        ``connect_timeout`` still applies with a ``timeout``. A stream without a ``timeout`` has the peer's
+        ``total_timeout`` as its default ``read_timeout``.
         """
         peer = self._peer(peer_id)
-        call = read_json_post(peer.registration, body_of(None, payload), peer.timeouts())
-        return await perform_maybe_traced(peer, call)
+        body = json_body(_core.utf8_json_body(payload))
+        return await perform_maybe_traced(peer, read_json_post(peer.registration, body, options or {}, peer.timeouts()))
 
     async def _continue_json_post(
-        self, published: _core.PublishedPeer, sent_json: bytes, admission: _core.Admission, exchange: _core.HttpExchange
+        self, published: _core.PublishedPeer, begun: _Begun, options: dict[str, Any], sent_json: bytes
     ) -> Any:
         """Finish a call of `_post_json` whose request the fast path has sent."""
         peer = published.peer
-        call = read_json_post(published.registration, json_body(sent_json), peer.timeouts())
-        return await perform(peer, call, FirstAttempt(exchange, admission, published.metrics))
+        call = read_json_post(published.registration, json_body(sent_json), options, peer.timeouts())
+        return await perform_maybe_traced(peer, call, FirstAttempt(*begun, published.metrics))
 
     @asynccontextmanager
     async def acquire(self, peer_id: str) -> AsyncIterator[PeerConnection]:
@@ -591,17 +604,17 @@ class PooledConnectionManager(_core.HttpPool):
         peer = self._peer(peer_id)
         lease = _core.HttpLease()
 
-        async def send(method: str, path: str, read_response: bool, options: dict[str, Any], whole: bool) -> Any:
+        async def send(method: str, path: str, read_response: bool, options: dict[str, Any], kind: CallKind) -> Any:
             peer = self._peer(peer_id)
             call = self._read(peer, method, path, read_response, options)
             call.lease = lease
-            call.whole = whole
+            call.kind = kind
             return await self._perform(peer, call)
 
         connection = PeerConnection(send)
         connecting = self._read(peer, "GET", "", True, {})
         connecting.lease = lease
-        connecting.only_connect = True
+        connecting.kind = CallKind.CONNECT
         try:
             await self._perform(peer, connecting)
             yield connection
@@ -619,36 +632,30 @@ class PooledConnectionManager(_core.HttpPool):
     async def _continue(
         self,
         published: _core.PublishedPeer,
+        begun: _Begun,
         method: str,
         path: str,
         options: dict[str, Any],
         sent_json: bytes,
-        whole: bool,
-        admission: _core.Admission,
-        exchange: _core.HttpExchange,
+        is_full: bool,
     ) -> Any:
         """Continue a request whose first attempt the fast path made but cannot finish."""
         peer = published.peer
         if sent_json:  # the caller's object may have changed since
             options.update(json=None, data=json_body(sent_json))
-        call = read_call(method, path, True, options, peer.timeouts(), self._options.raise_for_status)
+        read_response = options.pop("read_response", True)
+        call = read_call(method, path, read_response, options, peer.timeouts(), self._options.raise_for_status)
         call.bind(published.registration)  # that of the first attempt, even if the peer has been registered again since
-        call.whole = whole
-        return await perform(peer, call, FirstAttempt(exchange, admission, published.metrics))
+        call.kind = CallKind.FULL if is_full else CallKind.BODY
+        return await perform_maybe_traced(peer, call, FirstAttempt(*begun, published.metrics))
 
     async def _continue_post(
-        self,
-        published: _core.PublishedPeer,
-        target: str,
-        body: bytes,
-        headers: Mapping[str, str] | None,
-        admission: _core.Admission,
-        exchange: _core.HttpExchange,
+        self, published: _core.PublishedPeer, begun: _Begun, target: str, body: bytes, headers: Mapping[str, str] | None
     ) -> PostResponse | None:
         """Finish a call of `_post_once` whose request the fast path has sent."""
         peer = published.peer
         call = read_single_post(peer, published.registration, target, body, headers)
-        return await perform_single_post(peer, call, FirstAttempt(exchange, admission, published.metrics))
+        return await perform_single_post(peer, call, FirstAttempt(*begun, published.metrics))
 
     def _peer(self, peer_id: str) -> Peer:
         peer = self._find_peer(peer_id)
@@ -695,6 +702,14 @@ class PooledConnectionManager(_core.HttpPool):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} peers={len(self._pools)} with_connections={len(self._sessions)}>"
+
+
+def _request_info(exchange: _core.HttpExchange, method: str, headers: Any, body_type: str | None) -> RequestInfo:
+    """Describe a request of the fast path, which has the caller's `headers`."""
+    own = header_pairs(headers)
+    if body_type is not None:
+        own = with_missing_headers(own, (("Content-Type", body_type),))
+    return RequestInfo(method, exchange.url, own)
 
 
 def _renew_lock(manager: PooledConnectionManager) -> None:

@@ -33,6 +33,8 @@ from peercore.pool.refusals import CircuitBreakerOpenError
 from peercore.pool.registration import PostTargets, Registration
 from peercore.pool.tls import file_version, tls_settings
 
+USER_AGENT = f"peercore/{_core.__version__}"
+
 MAX_VARIANTS = 16
 """How many variants a peer keeps. The least recently used one is retired first."""
 
@@ -92,6 +94,7 @@ class Peer:
             self.defaults.headers,
             self.defaults.proxy,
             self.defaults.unix_socket,
+            span_attributes={},
         )
 
     def _connect(self) -> _core.HttpPeer:
@@ -129,6 +132,7 @@ class Peer:
                 tls=tls,
                 proxy=proxy,
                 unix_socket=os.fsencode(unix_socket),
+                user_agent=USER_AGENT,
                 fields=default_fields(url, config.keepalive_timeout),
             )
         except (ValueError, TypeError) as error:
@@ -150,6 +154,11 @@ class Peer:
     def connections(self) -> int:
         """Connections open now, on all loops."""
         return sum(each.connections for each in self._natives())
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether a request or an open response occupies one of its connections."""
+        return bool(self.counters()["connections"].get("in_use"))
 
     def _natives(self) -> list[_core.HttpPeer]:
         return [each for each in (self.native, *self._variants.values()) if each is not None]
@@ -355,7 +364,7 @@ def default_fields(url: str, keepalive_timeout: float) -> list[tuple[str, str]]:
         ("Keep-Alive", f"timeout={keepalive_timeout}"),
         ("Accept", "*/*"),
         ("Accept-Encoding", "gzip, deflate, zstd"),
-        ("User-Agent", f"peercore/{_core.__version__}"),
+        ("User-Agent", USER_AGENT),
     ]
     if "@" in url and (userinfo := parse_url(url).userinfo):
         fields.append(("Authorization", basic_authorization(userinfo)))
@@ -367,8 +376,10 @@ def merged_counters(each: list[dict[str, Any]]) -> dict[str, Any]:
     merged: dict[str, Any] = {}
     for counters in each:
         for name, value in counters.items():
-            if isinstance(value, dict):
-                merged[name] = merged_counters([merged.get(name, {}), value])
+            if name not in merged:  # mostly so, and a scrape does this for every peer
+                merged[name] = value
+            elif isinstance(value, dict):
+                merged[name] = merged_counters([merged[name], value])
             else:
-                merged[name] = merged.get(name, 0) + value
+                merged[name] += value
     return merged

@@ -58,6 +58,7 @@ class Registration(NamedTuple):
     headers: tuple[tuple[str, str], ...]
     proxy: Proxy | None
     unix_socket: str  # or ""
+    span_attributes: dict[str, str | int]  # a cache, which `span` fills for the first traced request
 
     @property
     def needs_aiohttp(self) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import codecs
 import json
+import re
 from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -20,6 +21,7 @@ from peercore import _core
 from peercore.pool.body_reader import BodyReader
 from peercore.pool.error_import import import_errors
 from peercore.pool.headers import Headers
+from peercore.pool.stream_end import EndWatch, StreamWatcher
 lazy from peercore.pool.errors import StatusError
 
 if TYPE_CHECKING:
@@ -32,6 +34,9 @@ _ERROR_BODY_TIMEOUT_S = 1.0
 # An unwanted body is read only to keep its connection. Beyond these limits, a new connection is cheaper.
 _DISCARDED_BODY_BYTES = 256 << 10
 _DISCARDED_BODY_TIMEOUT_S = 0.25
+
+
+_JSON_TYPE = r"(?i)application/json(?!l|-lines|-nd|-seq)"
 
 
 class HttpVersion(NamedTuple):
@@ -210,8 +215,6 @@ class PooledResponse(_ResponseHead):
         self.request_info = request_info
         self.status: int = exchange.status
         self.reason: str = exchange.reason
-        self.version = HttpVersion(1, exchange.minor_version)
-        self.headers = Headers(exchange.headers)
         self._body: bytes | None = None
         self._streamed = True
 
@@ -222,6 +225,16 @@ class PooledResponse(_ResponseHead):
         response._streamed = not call.read_response
         response._source.total_timeout = call.cut_after
         return response
+
+    @cached_property
+    def headers(self) -> Headers:  # type: ignore[override]
+        """The response's header fields."""
+        return Headers(self._exchange.headers)
+
+    @cached_property
+    def version(self) -> HttpVersion:
+        """The response's version of HTTP."""
+        return HttpVersion(1, self._exchange.minor_version)
 
     @property
     def content_type(self) -> str:
@@ -255,8 +268,16 @@ class PooledResponse(_ResponseHead):
         RuntimeError
             Another task is already waiting for a part.
         """
+        exchange = self._exchange
+        content = self.content
         try:
-            while part := await self.content.readany():
+            # `readany` alone would do, but its two coroutines would make each of a model's tokens a fifth dearer.
+            while not exchange.complete:
+                if part := content._take_buffered() or exchange.take():
+                    yield part
+                else:
+                    await exchange.progress()
+            while part := await content.readany():
                 yield part
         except asyncio.CancelledError, GeneratorExit:  # the latter if the reader is cancelled between two parts
             self.release()
@@ -304,8 +325,7 @@ class PooledResponse(_ResponseHead):
 
     def release(self) -> _Done:
         """Give the connection back to the pool, or close it if the body is incomplete. A repeated call is harmless."""
-        self._source.cut = self._source.cut or not self._exchange.complete
-        self._exchange.cancel()
+        self._source.release()
         return _Done()
 
     def close(self) -> None:
@@ -323,11 +343,17 @@ class PooledResponse(_ResponseHead):
         error's ``body`` has only what has arrived. Pass ``raise_for_status=True`` to the request to wait for the body.
         """
         if self.status >= 400:
-            body = self._error_body()
-            self.release()
-            error = StatusError(self.status, self.reason, self.headers, self.request_info)
-            error.body = body
-            raise error
+            raise self._release_with_error()  # in a local variable, the error would be in a cycle with its traceback
+
+    def _release_with_error(self) -> StatusError:
+        error = StatusError(self.status, self.reason, self.headers, self.request_info)
+        error.body = self._error_body()
+        self.release()
+        return error
+
+    def _watch(self, watcher: StreamWatcher) -> None:
+        """Tell `watcher` how the response ends. It may do so at once."""
+        self._source.watch = EndWatch(self._exchange, watcher)
 
     async def _buffer_error_body(self) -> None:
         """Wait briefly for the beginning of the body, without consuming it."""
@@ -368,6 +394,7 @@ class _Source:
     def __init__(self, exchange: Any, uploading: asyncio.Task[None] | None) -> None:
         self.cut = False  # released before its end
         self.total_timeout: float | None = None  # the peer's setting, if it limits this body
+        self.watch: EndWatch | None = None
         self._exchange = exchange
         self._uploading = uploading  # sends the rest of the request's body
         self._loop = asyncio.get_running_loop()
@@ -380,6 +407,8 @@ class _Source:
             if part:
                 return part
             if exchange.complete:
+                if self.watch is not None:
+                    self.watch.check()
                 if exchange.failed:
                     raise await self._failure()
                 if self._uploading is not None:
@@ -389,19 +418,28 @@ class _Source:
             await exchange.progress()
         raise (await import_errors()).ClientConnectionError("the response was released before it was fully read")
 
+    def release(self) -> None:
+        """End the exchange."""
+        self.cut = self.cut or not self._exchange.complete
+        (self._exchange if self.watch is None else self.watch).cancel()
+
     async def _failure(self) -> Exception:
-        error: Exception = (await import_errors()).failure_of(self._exchange)
+        error: Exception = (await import_errors()).failure_of(self._exchange).with_traceback(None)  # no cycle
         ran_out_of_time = type(error) is TimeoutError  # its subclasses report other timeouts
         if ran_out_of_time and self.total_timeout is not None:
-            return TimeoutError(
+            error = TimeoutError(
                 f"the response was still streaming after total_timeout ({self.total_timeout:g} s); "
                 "pass read_timeout= to register_peer() to limit only the peer's silence"
             )
+        if self.watch is not None:
+            self.watch.watcher.annotate(error)
         return error
 
     def __del__(self) -> None:
         """Schedule the release on the connection's loop, because a finalizer can run on any thread at any time."""
-        if not self._exchange.complete:
+        if self.watch is not None:
+            self.watch.cancel_soon(self._loop)
+        elif not self._exchange.complete:
             with suppress(RuntimeError):  # the loop was closed, and the connection with it
                 self._loop.call_soon_threadsafe(self._exchange.cancel)
 
@@ -475,14 +513,14 @@ def body_value(content: bytes, content_type: str) -> Any:
     """Convert a body to the value that v1.2's ``request`` returns.
 
     If the content type contains ``application/json``, the result is the parsed body, or None for an empty body. Any
-    other body is returned as text.
+    other body is returned as text, and so is JSON Lines, which has several values.
 
     Raises
     ------
     json.JSONDecodeError, UnicodeDecodeError
         The body does not match its content type.
     """
-    if "application/json" in content_type.lower():
+    if re.search(_JSON_TYPE, content_type):
         content = content.strip()
         return _read_json(content, content_type) if content else None
     return content.decode(charset_of(content_type))

@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from peercore.base.failures import unsent
 from peercore.base.url import origin_for_log, scheme_of
-from peercore.pool.attempts import FirstAttempt, perform, perform_maybe_traced
+from peercore.pool.attempts import FirstAttempt, perform_maybe_traced
 from peercore.pool.body import json_body
-from peercore.pool.call import Call, read_call
+from peercore.pool.call import Call, CallKind, read_call
 from peercore.pool.error_import import import_errors
 from peercore.pool.headers import Headers
 from peercore.pool.peer import Peer
@@ -41,7 +41,7 @@ def read_single_post(
     options = {"data": json_body(data), "headers": headers, "allow_redirects": False, "auto_decompress": False}
     call = read_call("POST", target, False, options, peer.timeouts(), peer.options.raise_for_status)
     call.bind(registration)
-    call.single_post = True
+    call.kind = CallKind.SINGLE_POST
     call.idempotent = False  # with an Idempotency-Key, the native client would resend it if a reused connection broke
     return call
 
@@ -49,7 +49,7 @@ def read_single_post(
 async def perform_single_post(peer: Peer, call: Call, first: FirstAttempt | None = None) -> PostResponse | None:
     """Perform such a call, or continue it after the fast path has made its `first` attempt, and convert the outcome."""
     try:
-        response = await (perform_maybe_traced(peer, call) if first is None else perform(peer, call, first))
+        response = await perform_maybe_traced(peer, call, first)
     except Exception as error:
         errors = await import_errors()
         if isinstance(error, errors.ServerError):

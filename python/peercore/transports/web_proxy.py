@@ -15,6 +15,7 @@ from contextlib import suppress
 lazy from base64 import b64encode
 lazy from urllib.parse import unquote_to_bytes
 
+from peercore import _core
 from peercore.base.attempts import Attempts
 from peercore.base.race import first_success
 from peercore.base.url import Url, parse_url, scheme_of
@@ -113,7 +114,9 @@ async def _tunnel(proxy: str, to: Url) -> socket.socket:
     response = b""
     tunnel = await happy_eyeballs.connect(where.host, where.port)
     try:
-        await loop.sock_sendall(tunnel, f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n".encode())
+        # Some proxies refuse a request without a User-Agent.
+        fields = f"Host: {target}\r\nUser-Agent: peercore/{_core.__version__}\r\n{login}"
+        await loop.sock_sendall(tunnel, f"CONNECT {target} HTTP/1.1\r\n{fields}\r\n".encode())
         # Nothing of the server can follow the response, since the client speaks first.
         while not re.search(rb"\n\r?\n", response) and len(response) < _MAX_RESPONSE_BYTES:
             if not (data := await loop.sock_recv(tunnel, 4096)):

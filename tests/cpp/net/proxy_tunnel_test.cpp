@@ -17,12 +17,13 @@ class ProxyTunnelTest : public ::testing::Test {
 
   SocketPair proxy_;
   PlainStream stream_{SystemCalls::real(), std::move(proxy_.ours)};
-  ProxyTunnel tunnel_{stream_, {"::1", 3128, "Basic c2VjcmV0"}, "peer.test:443"};
+  ProxyTunnel tunnel_{stream_, {"::1", 3128, "Basic c2VjcmV0", "agent/1"}, "peer.test:443"};
 
   Result<Progress> outcome_of(const std::string& response) {
     EXPECT_EQ(tunnel_.step().value(), Progress::reading);
     EXPECT_EQ(proxy_.receive(),
-              "CONNECT peer.test:443 HTTP/1.1\r\nHost: peer.test:443\r\nProxy-Authorization: Basic c2VjcmV0\r\n\r\n");
+              "CONNECT peer.test:443 HTTP/1.1\r\nHost: peer.test:443\r\nUser-Agent: agent/1\r\n"
+              "Proxy-Authorization: Basic c2VjcmV0\r\n\r\n");
     for (const char byte : response.substr(0, response.size() - 1)) {
       proxy_.send({&byte, 1});
       EXPECT_EQ(tunnel_.step().value(), Progress::reading);

@@ -12,7 +12,7 @@ from waiting import until
 
 from peercore.pool.errors import ServerError, ServerStatusError, StatusError
 from peercore.pool.response import PooledResponse
-from tests.servers.scripted import ScriptedServer, answer, forever, hang, pause, request, send
+from tests.servers.scripted import ScriptedServer, answer, forever, hang, pause, request, reset, send
 
 pytestmark = pytest.mark.parametrize("options", [{}, {"max_line_size": 9999}], ids=["native", "aiohttp"])
 
@@ -85,3 +85,19 @@ async def test_raise_for_status_has_what_arrived_and_leaves_it_readable(options:
                 with pytest.raises(StatusError) as raised:
                     response.raise_for_status()
                 assert raised.value.body == await response.read() == b"no such model"
+
+
+@pytest.mark.parametrize("call", ["post", "request_full", "stream"])
+@pytest.mark.parametrize(("status", "kind"), [(407, StatusError), (502, ServerError)])
+async def test_a_broken_body_does_not_hide_the_status(options: Any, call: str, status: int, kind: Any) -> None:
+    cut = answer(b"wrong pass", status, content_length=100)
+    with ScriptedServer([request(), send(cut), pause(0.05), reset()]) as server:
+        async with manager_for(server.url) as manager:
+            calls = {
+                "post": lambda: manager.post(PEER, "/", **options),
+                "request_full": lambda: manager.request_full(PEER, "POST", "/", **options),
+                "stream": lambda: manager.post(PEER, "/", read_response=False, raise_for_status=True, **options),
+            }
+            with pytest.raises(kind) as raised:
+                await calls[call]()
+    assert (raised.value.status, raised.value.body) == (status, b"wrong pass")

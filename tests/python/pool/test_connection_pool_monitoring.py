@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import re
 import socket
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import aiohttp
 import pytest
 from opentelemetry import trace
 from opentelemetry.sdk import trace as sdk
 from pool_managers import OK, PEER, Delays, busy, manager_for, outcome
+from waiting import until
 
 from peercore.base.log_throttle import LogThrottle
 from peercore.pool import failure_log
 from peercore.services.connection_pool import CircuitBreaker, WebSocketConnectionPool
 from peercore.services.websocket_transport import WebSocketClient
 from tests.servers.misbehaviour import FLAWLESS
-from tests.servers.scripted import ScriptedServer, answer, forever, respond
+from tests.servers.scripted import ScriptedServer, answer, forever, hang, request, respond, send
 
 PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 BY_PATH = [forever(respond(lambda request: answer(status=int(request.target[1:4]))))]
@@ -120,11 +123,9 @@ async def test_a_request_continues_the_callers_trace(spans: list[Any], options: 
                 await manager.submit(PEER, "POST", "/", params={"key": "secret"}, headers=headers, **options)
                 await manager.get(PEER, "/", headers={"TraceParent": PARENT}, **options)
     (*clients, order), (*traced, own) = spans, server.requests
-    for span, request in zip(clients, traced, strict=True):
-        assert request.headers["traceparent"].startswith(
-            f"00-{order.context.trace_id:032x}-{span.context.span_id:016x}"
-        )
-        assert (request.headers["x-own"], span.parent.span_id) == ("1", order.context.span_id)
+    for span, sent in zip(clients, traced, strict=True):
+        assert sent.headers["traceparent"].startswith(f"00-{order.context.trace_id:032x}-{span.context.span_id:016x}")
+        assert (sent.headers["x-own"], span.parent.span_id) == ("1", order.context.span_id)
         assert dict(span.attributes) == {
             "http.request.method": "POST",
             "peer.service": PEER,
@@ -182,7 +183,7 @@ async def test_a_traced_submit_still_starts_at_once(spans: list[Any]) -> None:
             sent = manager.submit(PEER, "POST", "/", json=batch)
             batch.clear()
             await sent
-    assert ([request.body for request in server.requests], len(spans)) == ([b"[1]"], 1)
+    assert ([each.body for each in server.requests], len(spans)) == ([b"[1]"], 1)
 
 
 async def test_a_failed_requests_span_has_its_status(spans: list[Any]) -> None:
@@ -191,6 +192,47 @@ async def test_a_failed_requests_span_has_its_status(spans: list[Any]) -> None:
             with pytest.raises(aiohttp.ClientResponseError):
                 await manager.get(PEER, "/404", raise_for_status=True)
     assert [span.attributes["error.type"] for span in spans] == ["404"]
+
+
+@pytest.mark.usefixtures("both_paths")
+@pytest.mark.parametrize("sampled", [True, False])
+async def test_a_retry_belongs_to_the_same_span_and_keeps_the_tracestate(
+    spans: list[Any], delays: Delays, sampled: bool
+) -> None:
+    state = trace.TraceState([("vendor", "a:1")])
+    parent = trace.NonRecordingSpan(trace.SpanContext(7, 8, True, trace.TraceFlags(sampled), state))
+    with ScriptedServer([request(), send(answer(status=503)), *FLAWLESS], FLAWLESS) as server:
+        async with manager_for(server.url, max_retries=2) as manager:
+            with trace.use_span(parent):
+                assert await manager.get(PEER, "/") == OK
+                assert await manager.get(PEER, "/", headers={"TraceState": "own=1"}) == OK
+    first, retry, own = [(each.headers["traceparent"], each.headers["tracestate"]) for each in server.requests]
+    assert first == retry
+    assert re.fullmatch(f"00-{7:032x}-[0-9a-f]{{16}}-0{sampled:d}", first[0])
+    assert (first[1], own[1], own[0] != first[0]) == ("vendor=a:1", "own=1", True)
+    assert [span.attributes["http.response.status_code"] for span in spans] == [200, 200] * sampled
+
+
+@pytest.mark.usefixtures("both_paths")
+async def test_a_cancelled_request_ends_its_span(spans: list[Any]) -> None:
+    with ScriptedServer([request(), hang()]) as server:
+        async with manager_for(server.url) as manager:
+            call = asyncio.ensure_future(manager.get(PEER, "/"))
+            await until(lambda: server.requests)
+            call.cancel()
+            await asyncio.wait([call])
+            assert [(span.status.is_ok, "http.response.status_code" in span.attributes) for span in spans] == [
+                (True, False)
+            ]
+
+
+@pytest.mark.usefixtures("both_paths")
+async def test_a_samplers_error_reaches_the_caller_and_frees_the_permit(spans: list[Any]) -> None:
+    trace.get_tracer_provider().sampler = Mock(should_sample=Mock(side_effect=LookupError))
+    with ScriptedServer(FLAWLESS) as server:
+        async with manager_for(server.url) as manager:
+            assert await outcome(manager.get(PEER, "/")) == "LookupError"
+            assert (server.requests, manager._circuit_breakers[PEER]._in_flight) == ([], 0)
 
 
 async def test_without_a_provider_a_request_stays_on_the_fast_path(monkeypatch: pytest.MonkeyPatch) -> None:

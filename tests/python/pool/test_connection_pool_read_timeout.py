@@ -168,7 +168,7 @@ async def test_a_caller_that_is_cancelled_as_the_headers_arrive_leaks_no_connect
     monkeypatch.setattr(attempts, "attempt", attempt_and_cancel)
     with ScriptedServer(ENDLESS) as server:
         async with manager_for(server.url, read_timeout=600) as manager:
-            caller = asyncio.create_task(open_stream(manager))
+            caller = asyncio.create_task(open_stream(manager, max_redirects=5))  # which only Python reads
             await asyncio.wait([caller])
             assert caller.cancelled()
             await until(lambda: in_use(manager) == 0)

@@ -242,7 +242,7 @@ async def test_what_a_redirected_post_becomes(
             with pytest.raises(aiohttp.ClientError, match="only once"):
                 await pool.post(PEER, "/", data=body, allow_redirects=True)
             return
-        assert await pool.post(PEER, "/", data=body, allow_redirects=True) == OK
+        assert (await pool.request_full(PEER, "POST", "/", data=body, allow_redirects=True)).body == OK
         last = server.requests[-1]
         assert (last.method, last.target) == (method, "/there?x=1")
         assert last.body == (b"abc" if method == "POST" else b"")

@@ -305,8 +305,7 @@ async def test_pins_hold_after_a_redirect_to_another_origin(
 
 
 @pytest.mark.parametrize("own_context", [False, True])
-async def test_a_pinned_peer_is_not_followed_to_plain_http(
-    pool: PooledConnectionManager,
+async def test_a_pinned_peer_is_not_followed_to_plain_http_even_with_compat(
     authority: Authority,
     certificate: Certificate,
     server_tls: ssl.SSLContext,
@@ -316,13 +315,14 @@ async def test_a_pinned_peer_is_not_followed_to_plain_http(
     with ScriptedServer([forever(request(), send(json_answer()))]) as target:
         moved = answer(status=307, headers={"Location": target.url})
         with ScriptedServer([start_tls(server_tls), forever(request(), send(moved))]) as server:
-            options = {"json": "secret", "ssl": context if own_context else None}
-            register(pool, server, ca_file=authority.ca_file, spki_pins=[certificate.spki_sha256])
-            with pytest.raises(aiohttp.ClientError, match="spki_pins cannot be checked"):
-                await pool.post(PEER, "/", **options)
-            assert target.requests == []
-            register(pool, server, ca_file=authority.ca_file)
-            assert await pool.post(PEER, "/", **options) == OK
+            async with PooledConnectionManager(compat="v1.2") as pool:
+                options = {"json": "secret", "ssl": context if own_context else None}
+                register(pool, server, ca_file=authority.ca_file, spki_pins=[certificate.spki_sha256])
+                with pytest.raises(aiohttp.ClientError, match="spki_pins cannot be checked"):
+                    await pool.post(PEER, "/", **options)
+                assert target.requests == []
+                register(pool, server, ca_file=authority.ca_file)
+                assert await pool.post(PEER, "/", **options) == OK
 
 
 async def test_another_thread_unregisters_the_peer_in_the_middle_of_a_read(

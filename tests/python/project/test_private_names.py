@@ -48,6 +48,7 @@ IN_PYTHON = [
     ("overlay/replay.py overlay/replay_check.py", "_nonce_timestamps _seen_nonces", "The graft replaces their scan."),
     # That file also overrides the connector's `_release`, which the scan takes for a name of our own.
     ("pool/aiohttp_session.py", "_factory", "aiohttp has no option for the protocol class of its connections."),
+    ("pool/aiohttp_session.py", "_cache", "Nor can a hook change where a redirect leads."),
     ("pool/body.py", "_size _start_position _value", "Copies an aiohttp payload and its `_parts` for each upload."),
     ("postgres/default_files.py", "_dot_postgresql_path", "asyncpg has no option to skip its default TLS files."),
     ("postgres/server.py", "_transport", "Reaches asyncpg's socket."),
@@ -90,7 +91,7 @@ IN_BINDINGS = [
     ("members/membership.cpp", "detail::type_caster", "This is pybind11's documented way to convert a type."),
     ("node/node.cpp", "detail::get_type_info detail::type_caster_generic detail::type_info", "Saves a type's lookup."),
     # OpenTelemetry
-    ("pool/http_pool.cpp", "_TRACER_PROVIDER", "Has the same reason as base/tracing.py."),
+    ("pool/request_span.cpp", "_TRACER_PROVIDER", "Has the same reason as base/tracing.py."),
 ]
 
 PRIVATE = re.compile(r"_[A-Za-z]\w*")

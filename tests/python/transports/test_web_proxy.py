@@ -7,7 +7,7 @@ import pytest
 from node_pairs import identity
 from web_proxies import behind_nginx, office_proxy  # noqa: F401
 
-from peercore import Node
+from peercore import Node, __version__
 from peercore.base.url import parse_url
 from peercore.transports import web_proxy
 from peercore.wire import websocket_client
@@ -39,7 +39,9 @@ async def test_a_link_that_is_refused_goes_through_the_proxy(proxy, inside, outs
     inside.add_peer(outside.peer_id, address := at(outside, host, scheme))
     assert await inside.request(outside.peer_id, "echo", bytes(1_000_000)) == bytes(1_000_000)
     target = f"{host}:{parse_url(address).port}"
-    assert proxy.requests == [f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n\r\n"]
+    assert proxy.requests == [
+        f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: peercore/{__version__}\r\n\r\n"
+    ]
 
 
 async def test_a_silent_firewall_is_waited_for_only_once(proxy, inside, outside, monkeypatch):

@@ -72,6 +72,8 @@ struct HttpDeadlines {
   std::optional<Seconds> dial_timeout{};
   /// How long the peer may be silent once the request has been sent.
   std::optional<Seconds> read_timeout{};
+  /// The response's head meets `done_by`, so the body may take any time. Needs a `read_timeout`.
+  bool head_suffices = false;
 };
 
 /// One request and its response, from `HttpOrigin::submit` to the last call of its observer.

@@ -15,6 +15,7 @@ struct HttpProxy {
   std::string host;  ///< a name or an address, IPv6 without brackets
   std::uint16_t port = 0;
   std::string authorization;  ///< the value of Proxy-Authorization, or empty; a secret
+  std::string user_agent;     ///< for CONNECT, which some proxies refuse without one
 
   /// "host:port", as errors name it.
   [[nodiscard]] std::string text() const;

@@ -142,11 +142,12 @@ Result<void> append_request_head(std::string& out, std::string_view method, std:
   return {};
 }
 
-std::string connect_request(std::string_view authority, std::string_view authorization) {
-  PEERCORE_ASSERT(is_visible_ascii(authority) && is_field_value(authorization));
+std::string connect_request(std::string_view authority, std::string_view user_agent, std::string_view authorization) {
+  PEERCORE_ASSERT(is_visible_ascii(authority) && is_field_value(user_agent) && is_field_value(authorization));
   std::string out = "CONNECT ";
   out.append(authority).append(" HTTP/1.1\r\n");
   append_field(out, "Host", authority);
+  append_field(out, "User-Agent", user_agent);
   if (!authorization.empty()) {
     append_field(out, "Proxy-Authorization", authorization);
   }

@@ -787,7 +787,7 @@ class WebSocketConnectionPool:
                 data = await websocket.receive_json()
             except (ValueError, KeyError, RecursionError) as error:
                 logger.warning("Unreadable message from %s: %s", peer_id, error, extra={"peer_id": peer_id})
-                failure = error
+                failure = error.with_traceback(None)  # a cycle through this frame would keep the message in memory
                 continue
             except Exception as error:
                 _log_error(logging.INFO, "WebSocket of %s ended", peer_id, error)

@@ -12,6 +12,7 @@ import pytest
 from pool_managers import OK, PEER, make_manager, manager_for
 from waiting import until
 
+from peercore import __version__
 from peercore.pool.refusals import ConnectionPoolError
 from tests.servers.scripted import (
     ScriptedServer,
@@ -79,6 +80,7 @@ async def test_the_checks_of_tls_apply_inside_the_tunnel(authority, host, certif
             assert await pool.get(PEER, "/a") == OK
         connect, inside = proxy.requests
         assert (connect.method, connect.target, connect.headers["host"]) == ("CONNECT", f"{host}:443", f"{host}:443")
+        assert connect.headers["user-agent"] == f"peercore/{__version__}"
         assert (inside.target, "proxy-authorization" in inside.headers) == ("/a", False)
         for url, wrong in [(host, {"spki_pins": bytes(32)}), (host, {"ca_file": None}), ("other.invalid", {})]:
             async with manager_for(f"https://{url}", **options | wrong) as pool:

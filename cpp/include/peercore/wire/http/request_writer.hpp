@@ -31,8 +31,9 @@ enum class Framing : std::uint8_t {
                                                std::uint64_t length = 0, std::string_view origin = {});
 
 /// A whole CONNECT request (RFC 9110 §9.3.6) for the "host:port" of a parsed URL. `authorization` is the value of
-/// Proxy-Authorization, or empty. Precondition: neither has a control character.
-[[nodiscard]] std::string connect_request(std::string_view authority, std::string_view authorization);
+/// Proxy-Authorization, or empty. Precondition: none has a control character.
+[[nodiscard]] std::string connect_request(std::string_view authority, std::string_view user_agent,
+                                          std::string_view authorization);
 
 /// Appends one chunk. Empty data appends nothing: an empty chunk would end the body.
 void append_chunk(std::string& out, std::string_view data);

@@ -1,0 +1,74 @@
+"""Redirects that would leak a request, or pass another request's result off as its own."""
+
+import ssl
+
+import pytest
+from pool_managers import OK, PEER, manager_for, outcome
+
+from peercore.pool.errors import InsecureRedirect, StatusError
+from tests.servers.misbehaviour import FLAWLESS
+from tests.servers.scripted import ScriptedServer, answer, forever, json_answer, respond, start_tls
+
+pytestmark = pytest.mark.parametrize("options", [{}, {"max_line_size": 9999}], ids=["native", "aiohttp"])
+
+
+def moving(status, location):
+    """A step that redirects "/old" to what the function `location` returns."""
+
+    def response(request):
+        return answer(status=status, headers={"Location": location()}) if request.target == "/old" else json_answer()
+
+    return forever(respond(response))
+
+
+@pytest.fixture(scope="module")
+def tls(authority):
+    certificate = authority.issue("redirects")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate.certificate_file, certificate.key_file)
+    return start_tls(context)
+
+
+@pytest.mark.parametrize("named", ["http://localhost:{port}", "http://localhost", "HTTP://LocalHost:80"])
+async def test_a_server_that_names_itself_with_http_stays_on_https(authority, tls, options, named):
+    with ScriptedServer([tls, moving(307, lambda: named.format(port=server.port) + "/new?a=1")]) as server:
+        url = f"https://localhost:{server.port}"
+        async with manager_for(url, ca_file=authority.ca_file, headers={"X-Key": "secret"}) as pool:
+            assert await pool.post(PEER, "/old", json=1, headers={"Authorization": "a"}, **options) == OK
+    sent = server.requests[-1]
+    assert (sent.target, sent.body) == ("/new?a=1", b"1")
+    assert (sent.headers["x-key"], sent.headers["authorization"]) == ("secret", "a")
+
+
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.1"], ids=["another port", "another host"])
+@pytest.mark.parametrize("method", ["GET", "POST"])
+async def test_any_other_redirect_to_http_raises_unless_with_compat(authority, tls, options, host, method):
+    with (
+        ScriptedServer(FLAWLESS) as plain,
+        ScriptedServer([tls, moving(307, lambda: f"http://{host}:{plain.port}/secret")]) as server,
+    ):
+        url = f"https://localhost:{server.port}"
+        async with manager_for(url, ca_file=authority.ca_file, max_retries=3, failure_threshold=1) as pool:
+            with pytest.raises(InsecureRedirect, match=f"to http://{host}:{plain.port}; have the server"):
+                await pool.request(PEER, method, "/old", **options)
+            assert await pool.get_circuit_states() == {PEER: "closed"}
+        assert (len(server.requests), plain.requests) == (1, [])
+        async with manager_for(url, {"compat": "v1.2"}, ca_file=authority.ca_file) as pool:
+            assert await pool.request(PEER, method, "/old", **options) == OK
+
+
+async def test_a_post_that_a_301_turns_into_a_get_raises(options):
+    with ScriptedServer([moving(301, lambda: "/new")]) as server:
+        async with manager_for(server.url, failure_threshold=1) as pool:
+            with pytest.raises(StatusError, match="Location") as raised:
+                await pool.post(PEER, "/old", json=1, **options)
+            assert (raised.value.status, raised.value.headers["location"]) == (301, "/new")
+            assert await pool.request(PEER, "PUT", "/old", json=1, **options) == OK
+            assert (await pool.request_full(PEER, "POST", "/old", **options)).method == "GET"
+
+
+@pytest.mark.parametrize(("status", "of_pool"), [(302, {}), (303, {}), (301, {"compat": "v1.2"})])
+async def test_other_redirects_of_a_post_give_the_gets_result(options, status, of_pool):
+    with ScriptedServer([moving(status, lambda: "/new")]) as server:
+        async with manager_for(server.url, of_pool) as pool:
+            assert await outcome(pool.post(PEER, "/old", json=1, **options)) == OK
