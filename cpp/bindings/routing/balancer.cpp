@@ -80,12 +80,30 @@ bool store_number(PyObject* table, PyObject* key, std::uint32_t number) {
   return value && PyDict_SetItem(table, key, value.get()) == 0;
 }
 
+// Of a str in UTF-8, with any lone surrogates. Nothing for another object, or with a Python error set.
+std::optional<Balancer::Hash> hash_of(PyObject* text) {
+  if (!PyUnicode_Check(text)) {
+    return std::nullopt;
+  }
+  const Ref bytes = Ref::steal(PyUnicode_AsEncodedString(text, nullptr, "surrogatepass"));
+  if (!bytes) {
+    return std::nullopt;
+  }
+  return Balancer::hash_of({PyBytes_AS_STRING(bytes.get()), static_cast<std::size_t>(PyBytes_GET_SIZE(bytes.get()))});
+}
+
 // Adds the agent if it is new. Nothing with a Python error set.
 std::optional<Balancer::AgentId> agent_number(const BalancerObject& self, PyObject* id) {
   if (const auto known = number_in(self.agents, id); known || PyErr_Occurred() != nullptr) [[likely]] {
     return known;
   }
-  const Balancer::AgentId number = self.state->core.add_agent();
+  // A custom registry may have numbers for ids, and Python's hash of those is the same in every process.
+  const std::optional<Balancer::Hash> name =
+      PyUnicode_Check(id) ? hash_of(id) : static_cast<Balancer::Hash>(PyObject_Hash(id));
+  if (!name) {
+    return std::nullopt;
+  }
+  const Balancer::AgentId number = self.state->core.add_agent(*name);
   std::vector<Ref>& ids = self.state->agent_ids;
   ids.resize(std::max<std::size_t>(ids.size(), number + 1));
   ids[number] = Ref::share(id);
@@ -277,8 +295,8 @@ PyObject* next_expiry(PyObject* object, PyObject* /*unused*/) {
 
 PyObject* choose(PyObject* object, PyObject* const* arguments, Py_ssize_t count) {
   const BalancerObject& self = as_balancer(object);
-  const auto [capability, policy, now, tried_ids, trusted_ids] = unpack<5>(arguments, count);
-  if (!check_count("choose", count, 5, 5) || !Ref::steal(advance(object, now))) {
+  const auto [capability, policy, now, key, tried_ids, trusted_ids] = unpack<6>(arguments, count);
+  if (!check_count("choose", count, 6, 6) || !Ref::steal(advance(object, now))) {
     return nullptr;
   }
   const bool is_retry = tried_ids != Py_None;
@@ -288,6 +306,7 @@ PyObject* choose(PyObject* object, PyObject* const* arguments, Py_ssize_t count)
   if ((is_retry && !read_agents(self, tried_ids, tried)) || (is_last && !read_agents(self, trusted_ids, trusted))) {
     return nullptr;
   }
+  const std::optional<Balancer::Hash> affinity = hash_of(key);
   const auto fleet = number_in(self.fleets, capability);
   const auto kind = static_cast<Balancer::Policy>(PyLong_AsInt(policy));
   if (PyErr_Occurred() != nullptr) {
@@ -295,7 +314,7 @@ PyObject* choose(PyObject* object, PyObject* const* arguments, Py_ssize_t count)
   }
   Balancer& core = self.state->core;
   const Balancer::Choice choice =
-      fleet ? core.choose(*fleet, {kind, is_retry, tried, is_last, trusted}) : Balancer::Choice{};
+      fleet ? core.choose(*fleet, {kind, is_retry, tried, is_last, trusted, affinity}) : Balancer::Choice{};
   if (!choice.send) {
     return PyBool_FromLong(choice.should_wait ? 1 : 0);
   }
@@ -312,16 +331,18 @@ PyObject* next_number(PyObject* object, PyObject* /*unused*/) {
 
 PyObject* join(PyObject* object, PyObject* arguments) {
   const BalancerObject& self = as_balancer(object);
-  PyObject *capability = nullptr, *future = nullptr;
+  PyObject *capability = nullptr, *key = nullptr, *future = nullptr;
   unsigned long long place = 0;
-  if (PyArg_ParseTuple(arguments, "OKO:join", &capability, &place, &future) == 0) {
+  const bool parsed = PyArg_ParseTuple(arguments, "OKOO:join", &capability, &place, &key, &future) != 0;
+  const std::optional<Balancer::Hash> affinity = parsed ? hash_of(key) : std::nullopt;
+  if (PyErr_Occurred() != nullptr) {
     return nullptr;
   }
   const auto fleet = number_in(self.fleets, capability);
   if (!fleet || !self.state->waiters.try_emplace(place, *fleet, Ref::share(future)).second) {
     return PyErr_Format(PyExc_ValueError, "the place %llu in the line of %R is not available", place, capability);
   }
-  self.state->core.join(*fleet, place);
+  self.state->core.join(*fleet, place, affinity);
   return after_change(self);
 }
 
@@ -393,10 +414,10 @@ PyMethodDef methods[] = {
     {"advance", Guarded<advance>::call, METH_O, "advance(now): end what has expired."},
     {"next_expiry", next_expiry, METH_NOARGS, "Return when `advance` will next change something, or infinity."},
     {"choose", method(Guarded<choose>::call), METH_FASTCALL,
-     "choose(capability, policy, now, tried, trusted): begin a send, or else return whether to wait for one."},
+     "choose(capability, policy, now, key, tried, trusted): begin a send, or else return whether to wait for one."},
     {"next_number", next_number, METH_NOARGS, "Return a place in line, behind all earlier calls."},
     {"join", Guarded<join>::call, METH_VARARGS,
-     "join(capability, place, future): the future gets a send, or None if the call should choose again."},
+     "join(capability, place, key, future): the future gets a send, or None if the call should choose again."},
     {"leave", leave, METH_O, "leave(place): remove a call from its line, if it is still there."},
     {"end_send", method(Guarded<end_send>::call), METH_FASTCALL, "end_send(agent, succeeded)."},
     {"refuse", Guarded<refuse>::call, METH_VARARGS, "refuse(agent, number, until): limit it to its other sends."},

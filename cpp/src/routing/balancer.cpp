@@ -16,6 +16,13 @@ bool has_agent(std::span<const Balancer::AgentId> agents, Balancer::AgentId agen
   return std::ranges::binary_search(agents, agent);
 }
 
+// The finalizer of SplitMix64. Each bit of the result depends on every bit of `value`.
+std::uint64_t mix(std::uint64_t value) noexcept {
+  value = (value ^ (value >> 30U)) * 0xbf58476d1ce4e5b9U;
+  value = (value ^ (value >> 27U)) * 0x94d049bb133111ebU;
+  return value ^ (value >> 31U);
+}
+
 template <class Id, class Item>
 Id store_in_free_place(std::vector<Item>& items, std::vector<Id>& free, Item item) {
   if (free.empty()) {
@@ -84,7 +91,17 @@ void Balancer::update_expiry(AgentId id) {
 
 // ---- agents and fleets
 
-Balancer::AgentId Balancer::add_agent() { return store_in_free_place(agents_, free_agents_, Agent{}); }
+Balancer::Hash Balancer::hash_of(std::string_view text) noexcept {
+  Hash hash = 0xcbf29ce484222325U;  // FNV-1a
+  for (const char each : text) {
+    hash = (hash ^ static_cast<unsigned char>(each)) * 0x100000001b3U;
+  }
+  return mix(hash);
+}
+
+Balancer::AgentId Balancer::add_agent(Hash name) {
+  return store_in_free_place(agents_, free_agents_, Agent{.name = name});
+}
 
 std::vector<Balancer::AgentId> Balancer::remove_unused_agents() {
   std::vector<AgentId> removed;
@@ -130,7 +147,8 @@ void Balancer::set_members(FleetId id, std::span<const Listed> listing) {
     }
     is_listed[listed.agent] = true;
     const Member* const before = find_member(fleet, listed.agent);
-    Member& member = members.emplace_back(before != nullptr ? *before : Member{.agent = listed.agent});
+    Member& member = members.emplace_back(
+        before != nullptr ? *before : Member{.agent = listed.agent, .name = agents_[listed.agent].name});
     member.position = position;
     member.is_known = listed.is_known;
     member.is_spare = member.is_spare || is_large;
@@ -227,12 +245,13 @@ Balancer::Choice Balancer::choose_least_busy(Fleet& fleet, const Request& reques
   if (best->is_full) {
     return {.should_wait = is_worth_waiting_for(best->tier)};
   }
-  if (!request.is_retry) [[likely]] {
+  if (!request.is_retry && !request.affinity) [[likely]] {
     return {.send = send_to(fleet, first_choice(fleet)->index)};
   }
   auto chosen = request.is_last ? most_promising(fleet, request) : fleet.keys.end();
   if (chosen == fleet.keys.end()) {
-    chosen = random_among_equals(fleet, best, request);
+    chosen = request.affinity ? highest_score(fleet, best, *request.affinity, request.tried)
+                              : random_among_equals(fleet, best, request);
   }
   return {.send = send_to(fleet, chosen->index)};
 }
@@ -268,6 +287,21 @@ Balancer::Keys::iterator Balancer::most_promising(Fleet& fleet, const Request& r
     return key.tier < Tier::blocked && !key.is_full &&
            (agents_[agent].last_succeeded || has_agent(request.trusted, agent)) && !has_agent(request.tried, agent);
   });
+}
+
+// `best` has room. The members are contiguous, unlike their keys, and few have a higher score than all before them.
+Balancer::Keys::iterator Balancer::highest_score(Fleet& fleet, Keys::iterator best, Hash affinity,
+                                                 std::span<const AgentId> tried) {
+  auto chosen = best;
+  std::uint64_t highest = mix(fleet.members[best->index].name + affinity);
+  for (const Member& member : fleet.members) {
+    const std::uint64_t score = mix(member.name + affinity);
+    if (score > highest && member.key->tier == best->tier && !member.key->is_full && !has_agent(tried, member.agent)) {
+      chosen = member.key;
+      highest = score;
+    }
+  }
+  return chosen;
 }
 
 Balancer::Choice Balancer::choose_in_order(Fleet& fleet, const Request& request) {
@@ -309,12 +343,12 @@ Balancer::Send Balancer::send_to(Fleet& fleet, std::uint32_t index) {
 
 // ---- the line
 
-void Balancer::join(FleetId id, Number place) {
+void Balancer::join(FleetId id, Number place, std::optional<Hash> affinity) {
   Fleet& fleet = *fleets_[id];
   if (fleet.line.empty()) {
     with_line_.push_back(&fleet);
   }
-  fleet.line.insert(place);
+  fleet.line.emplace(place, affinity);
 }
 
 void Balancer::leave(FleetId id, Number place) noexcept {
@@ -331,19 +365,22 @@ std::optional<Balancer::Grant> Balancer::next_grant() {
   Fleet* oldest = nullptr;
   for (Fleet* const fleet : with_line_) {
     const bool must_wait = has_prospect(*fleet) && fleet->keys.begin()->is_full;
-    if (!must_wait && (oldest == nullptr || *fleet->line.begin() < *oldest->line.begin())) {
+    if (!must_wait && (oldest == nullptr || fleet->line.begin()->first < oldest->line.begin()->first)) {
       oldest = fleet;
     }
   }
   if (oldest == nullptr) {
     return std::nullopt;
   }
-  Grant grant{.place = oldest->line.extract(oldest->line.begin()).value()};
+  const auto [place, affinity] = *oldest->line.begin();
+  oldest->line.erase(oldest->line.begin());
+  Grant grant{.place = place};
   if (oldest->line.empty()) {
     std::erase(with_line_, oldest);
   }
   if (has_prospect(*oldest)) {
-    grant.send = send_to(*oldest, first_choice(*oldest)->index);
+    const auto chosen = affinity ? highest_score(*oldest, oldest->keys.begin(), *affinity, {}) : first_choice(*oldest);
+    grant.send = send_to(*oldest, chosen->index);
   }
   return grant;
 }

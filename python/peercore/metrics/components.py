@@ -279,6 +279,12 @@ COMPONENTS = {
             Metric("peers", "Peers of the peer service.", "peers"),
             Metric("routes", "Routes via other peers.", "routing_table_size"),
             Metric("remembered_messages", "Message ids kept for duplicate detection.", "sent_messages"),
+            Metric("calls_total", "Calls that have ended.", "calls", "capability", inner_label="outcome"),
+            Metric("running_calls", "Calls that are at an agent, including streams.", "running_calls", "capability"),
+            Metric("waiting_calls", "Calls waiting for an agent with room.", "waiting_calls", "capability"),
+            Metric("waited_calls_total", "Calls that had to wait for room.", "waited_calls", "capability"),
+            Metric("wait_seconds_total", "Time that calls have waited for room.", "waited_s", "capability"),
+            Metric("ejected_agents", "Agents avoided after errors.", "ejected_agents", "capability", summed=False),
         ),
     ),
     "multi_hop": Component(

@@ -24,7 +24,7 @@ _SHOWN = {
         "breaker_state",
     ),
     "websocket": ("connected", "messages_total", "queued_messages", "heartbeat_seconds", "breaker_state"),
-    "router": ("peers", "routes", "remembered_messages"),
+    "router": ("calls_total", "running_calls", "waiting_calls", "ejected_agents", "peers", "remembered_messages"),
     "multi_hop": ("queued_messages", "forwarded_total", "failed_total", "dropped_total"),
     "node": (
         "linked_peers",

@@ -227,6 +227,13 @@ def _no_service(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
         yield "no peer service is configured"
 
 
+@_rule(DEGRADED, "router")
+def _capability_fails(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
+    """a capability's calls in the last minute, or the last five of them, have all failed or found no agent"""
+    for capability, calls in figures["failing"].items():
+        yield f"the last {calls} calls for {capability!r} failed or found no agent"
+
+
 @_rule(DEGRADED, "multi_hop")
 def _many_hops_wait(figures: Mapping[str, Any], growth: Growth) -> Iterator[str]:
     """queued messages reach 80 % of `max_queue_size`"""

@@ -138,7 +138,7 @@ def _of_peer(figures: Mapping[str, Any]) -> Figures:
 
 def message_router(router: Any) -> Figures:
     """Read a MessageRouter."""
-    return {**router.get_stats(), "has_peer_service": router.peer_service is not None}
+    return {**router.get_stats(), **router._call_figures(), "has_peer_service": router.peer_service is not None}
 
 
 def multi_hop_router(router: Any) -> Figures:

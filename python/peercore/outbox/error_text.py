@@ -15,8 +15,10 @@ def describe_error(error: BaseException) -> str:
 
 
 def error_text(error: BaseException) -> str:
-    """Return an error's text. That of an exception group only counts its errors, so add those."""
+    """Return an error's text and its notes. The text of an exception group only counts its errors, so add those."""
     text = safe_text(str, error)
+    if isinstance(notes := vars(error).get("__notes__"), list):
+        text = " ".join([text, *(f"({note})" for note in notes if isinstance(note, str))]).lstrip()
     distinct = dict.fromkeys(map(describe_error, errors_inside(error)))
     return f"{text}: {'; '.join(distinct)}" if distinct else text
 

@@ -51,6 +51,14 @@ class Ejections:
         else:
             self._count_error(capability, agent, self._streak_of(capability, agent, endpoint, number), outcome)
 
+    def count_ejected(self) -> dict[str, int]:
+        """Return the number of ejected agents by capability. Any thread may call this."""
+        return {
+            capability: ejected
+            for capability, streaks in self.streaks.copy().items()
+            if (ejected := sum(streak.is_ejected for streak in streaks.copy().values()))
+        }
+
     def forget_moved(self, capability: str, agents: list[Any]) -> None:
         """Forget the errors of those listed `agents` that have a new endpoint, and so probably a new process."""
         streaks = self.streaks[capability]

@@ -1,4 +1,4 @@
-"""The exception with which `MessageRouter.call` reports that no agent has taken a message."""
+"""The errors of `MessageRouter.call`."""
 
 from __future__ import annotations
 
@@ -21,3 +21,18 @@ class NoAgentAvailable(RetryLater):
 
     def __str__(self) -> str:
         return str(self.args[0])
+
+
+def name_agent(error: Exception, agent: str, *, is_own: bool) -> None:
+    """Say in an error which agent has failed, without changing its class.
+
+    If the error `is_own`, which means that peercore has made it, its text gets the name. An application may compare the
+    arguments of its own errors, so those get a note, which tracebacks and dead letters show.
+    """
+    name = f"at agent {agent!r}"
+    if is_own and error.args == (str(error),):
+        error.args = (f"{error} ({name})",)
+    elif is_own and not error.args and not str(error):
+        error.args = (name,)
+    elif isinstance(notes := vars(error).setdefault("__notes__", []), list) and name not in notes:
+        notes.append(name)  # a frozen dataclass would reject `add_note`

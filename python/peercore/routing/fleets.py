@@ -68,24 +68,28 @@ class Fleets:
         capability: str,
         policy: int,
         now: float,
+        key: str | None = None,
         tried: Iterable[str] | None = None,
         trusted: Iterable[str] | None = None,
     ) -> Send | bool:
         """Begin a send to the best agent. If none has room, return whether one is worth waiting for.
 
-        The last four arguments are those of ``_core.Balancer.choose``.
+        The last five arguments are those of ``_core.Balancer.choose``.
         """
         balancer = self.balancer
         if (large := self._large.get(capability)) is not None:
             large.jobs_until_listing -= 1
-            if now - large.listed_at < RELIST_S or (large.jobs_until_listing > 0 and balancer.has_idle(capability)):
-                choice = balancer.choose(capability, policy, now, tried, trusted)
+            # Gateways agree on a key's agent only if they know the same agents, so an idle one is not enough then.
+            if now - large.listed_at < RELIST_S or (
+                key is None and large.jobs_until_listing > 0 and balancer.has_idle(capability)
+            ):
+                choice = balancer.choose(capability, policy, now, key, tried, trusted)
                 if isinstance(choice, bool):
                     return choice
                 if send := self.confirm(router, capability, choice):
                     return send
         agents = self.refresh(router, capability, policy == LEAST_BUSY)
-        choice = balancer.choose(capability, policy, now, tried, trusted)
+        choice = balancer.choose(capability, policy, now, key, tried, trusted)
         if isinstance(choice, bool):
             return choice
         agent_id, position, number = choice
@@ -104,6 +108,12 @@ class Fleets:
             if agent is None:
                 self.balancer.end_send(agent_id, False)
         return None if agent is None else (agent_id, getattr(agent, "endpoint", None), number)
+
+    def has_local_agent(self, router: Router, capability: str) -> bool:
+        """Return whether one of the router's local agents has a capability."""
+        if capability not in self._large:
+            self.refresh(router, capability)
+        return any(self.balancer.is_member(capability, agent_id) for agent_id in router._agents)
 
     def refresh(self, router: Router, capability: str, is_ranked: bool = True) -> list[Any]:
         """Give the balancer the registry's agents with a capability, and return them.

@@ -11,8 +11,8 @@ import asyncio
 import itertools
 import json
 import math
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Unpack
@@ -43,7 +43,24 @@ _MAX_REFUSAL_S = 60.0
 _MAX_CAPACITY = 2**31
 _OPTIONAL_TIMEOUTS = ("connect_timeout", "total_timeout")
 _service_numbers = itertools.count(1)
-_replies: ContextVar[dict[str, Any] | None] = ContextVar("peercore_replies", default=None)  # see `collect_replies`
+
+type RequestOptions = dict[str, Any]
+"""Those of ``read_response``, ``timeout`` and ``headers`` that `MessageRouter.call` was given."""
+
+
+@dataclass(slots=True)
+class PendingCall:
+    """What passes between `MessageRouter.call` and `HttpPeerService.send_message`, through a wrapper of the latter.
+
+    That method has a peer service's parameters, and returns only True.
+    """
+
+    agent_id: str | None  # None once the call has ended, because a task that the wrapper has begun may outlive it
+    options: RequestOptions | None
+    reply: Any = True
+
+
+_pending_call: ContextVar[PendingCall | None] = ContextVar("peercore_pending_call", default=None)
 
 
 @dataclass(slots=True)
@@ -58,7 +75,7 @@ class _PooledAgent:
 
 
 class HttpPeerService:
-    """A peer service for `MessageRouter` that POSTs each message as JSON through a connection pool.
+    """A peer service for `MessageRouter` that POSTs each message as JSON in UTF-8 through a connection pool.
 
     Only a 2xx response is a success, and redirects are not followed. Any other status raises the pool's `StatusError`
     or `ServerError`. The service behaves the same with and without ``compat``. Use it from one event loop at a time.
@@ -67,7 +84,7 @@ class HttpPeerService:
     those that it has not used for two to four minutes.
 
     You can override or wrap `send_message`, to log or sign messages for example. Pass ``registry_address`` on. If your
-    method returns True, `MessageRouter.call` still returns the response's body.
+    method returns True, `MessageRouter.call` still returns the reply, and its keywords still apply.
 
     Parameters
     ----------
@@ -127,19 +144,16 @@ class HttpPeerService:
 
         `message_type` is not sent, because the router takes it from the payload's ``msg_type``.
         """
-        replies = _replies.get()
-        try:
-            reply = await self._post(peer, payload, registry_address)
-        except json.JSONDecodeError, UnicodeDecodeError:
-            if replies is None:  # the message has arrived, and nobody needs the reply
-                return True
-            raise
-        if replies is not None:
-            replies[peer] = reply
+        call = _pending_call.get()
+        if call is not None and call.agent_id == peer:
+            call.reply = await self._post(peer, payload, registry_address, call.options)
+        else:
+            with suppress(json.JSONDecodeError, UnicodeDecodeError):  # it has arrived, and nobody needs the reply
+                await self._post(peer, payload, registry_address, None)
         return True
 
-    async def _post(self, agent_id: str, payload: Any, registry_address: object) -> Any:
-        """POST `payload` to an agent, and return the decoded body of its response."""
+    async def _post(self, agent_id: str, payload: Any, registry_address: object, options: RequestOptions | None) -> Any:
+        """POST `payload` to an agent, and return the decoded body of its response, or the open response."""
         address = self.peers.get(agent_id) or registry_address
         agent = self._pooled.get(agent_id)
         # The pool forgets its peers when it is stopped, and may be used again afterwards.
@@ -147,7 +161,11 @@ class HttpPeerService:
             agent = self._register(agent_id, address)
         agent.running += 1
         try:
-            return await self._pool._post_json(agent.peer_id, payload)
+            return await self._pool._post_json(agent.peer_id, payload, options)
+        except ValueError as error:
+            if type(error) is ValueError and options and "headers" in options:
+                unsent.mark(error, None)  # no other agent would get these headers either, so the call must end
+            raise
         finally:
             agent.running -= 1
             agent.was_used = True
@@ -196,9 +214,9 @@ class HttpPeerService:
         self._sweeping_loop.call_later(SWEEP_INTERVAL_S, self._sweep)
 
     def _sweep(self) -> None:
-        """Remove the agents that have had no request since the last sweep."""
+        """Remove the agents that have had no request since the last sweep, and have no open stream."""
         for agent_id, agent in list(self._pooled.items()):
-            if not agent.was_used and not agent.running:
+            if not agent.was_used and not agent.running and not self._is_streaming(agent):
                 del self._pooled[agent_id]
                 self._pool.unregister_peer(agent.peer_id)
             agent.was_used = False
@@ -206,6 +224,10 @@ class HttpPeerService:
             self._schedule_sweep()
         else:
             self._sweeping_loop = None
+
+    def _is_streaming(self, agent: _PooledAgent) -> bool:
+        peer = self._pool._find_peer(agent.peer_id)
+        return peer is not None and peer.is_in_use
 
 
 def _check_peer_options(options: PeerKeywords) -> None:
@@ -223,18 +245,26 @@ def _check_peer_options(options: PeerKeywords) -> None:
     client_tls(dict(options))
 
 
-@contextmanager
-def collect_replies() -> Iterator[dict[str, Any]]:
-    """Yield a dict in which `HttpPeerService.send_message` stores each agent's reply, by the agent's id.
+def request_options(read_response: bool, timeout: Any, headers: Any) -> RequestOptions:
+    """Return the options for the pool. `timeout` is ``...`` if it was not given."""
+    options: RequestOptions = {"read_response": bool(read_response)}
+    if timeout is not ...:
+        options["timeout"] = timeout
+    if headers is not None:  # a failover reads them again, which an iterator would not allow
+        options["headers"] = headers if isinstance(headers, (dict, Mapping, list)) else list(headers)
+    return options
 
-    That method returns only True, as a peer service does. This lets the reply pass an application's wrapper of it.
-    """
-    replies: dict[str, Any] = {}
-    token = _replies.set(replies)
+
+@contextmanager
+def pending_call(agent_id: str, options: RequestOptions | None) -> Iterator[PendingCall]:
+    """Let an `HttpPeerService.send_message` to this agent in the block use the options, and store its reply."""
+    call = PendingCall(agent_id, options)
+    token = _pending_call.set(call)
     try:
-        yield replies
+        yield call
     finally:
-        _replies.reset(token)
+        call.agent_id = None
+        _pending_call.reset(token)
 
 
 def refusal_delay(error: object) -> float | None:

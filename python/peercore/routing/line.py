@@ -27,7 +27,7 @@ class Line:
         self._loop: asyncio.AbstractEventLoop | None = None  # the timer's
 
     async def wait(
-        self, capability: str, place: int, timeout: float, refresh: Callable[[str], object]
+        self, capability: str, place: int, key: str | None, timeout: float, refresh: Callable[[str], object]
     ) -> tuple[str, int, int] | None:
         """Return the balancer's choice, or None after `timeout` seconds or once no agent is worth waiting for.
 
@@ -35,7 +35,7 @@ class Line:
         """
         loop = asyncio.get_running_loop()
         granted: asyncio.Future[tuple[str, int, int] | None] = loop.create_future()
-        self._balancer.join(capability, place, granted)
+        self._balancer.join(capability, place, key, granted)
         deadline = None if timeout == math.inf else loop.call_later(timeout, _give_up, granted)
         self._waiting[capability] += 1
         if self._refresh is None or loop is not self._loop:

@@ -40,6 +40,7 @@ from peercore.base.native import native
 from peercore.base.options import read_duration
 from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
+from peercore.routing.call_counts import CallCounts, CallTable
 from peercore.routing.delivery import (
     Delivery,
     Outcome,
@@ -50,15 +51,23 @@ from peercore.routing.delivery import (
     summarize_anycast,
     summarize_direct,
 )
-from peercore.routing.errors import NoAgentAvailable
+from peercore.routing.errors import NoAgentAvailable, name_agent
 from peercore.routing.fan_out import OnWait, fan_out
 from peercore.routing.fleets import Fleets
-from peercore.routing.http_service import HttpPeerService, collect_replies, returns_replies
+from peercore.routing.http_service import (
+    HttpPeerService,
+    RequestOptions,
+    pending_call,
+    request_options,
+    returns_replies,
+)
 from peercore.routing.line import Line
 from peercore.routing.options import FIRST, LEAST_BUSY, POLICIES, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.search import Rule, Search
 from peercore.routing.steps import Begun, finish
+lazy from peercore.pool.response import PooledResponse
+lazy from peercore.routing.streams import RunningStream
 
 logger = get_logger("services.message_router")
 
@@ -66,6 +75,7 @@ Message = dict[str, Any]
 
 _NO_SERVICE = "PeerService not available"
 _NO_CANDIDATE = "No suitable peer found for anycast"
+_HTTP_KEYWORDS = "read_response, timeout and headers"
 _MAX_ANYCAST_AGENTS = 3
 _MAX_CALL_AGENTS = 32
 _V1_2_STRATEGY_METHODS = ("_route_direct", "_route_broadcast", "_route_multicast", "_route_anycast")
@@ -154,6 +164,7 @@ class MessageRouter(_core.MessageRouter):
         "_address_parameter",
         "_anycast_rule",
         "_call_rule",
+        "_calls",
         "_fleets",
         "_line",
         "_message_handlers",
@@ -207,6 +218,7 @@ class MessageRouter(_core.MessageRouter):
         self._anycast_rule = Rule(POLICIES[options.anycast], 1 if options.anycast == FIRST else _MAX_ANYCAST_AGENTS, 0)
         self._call_rule = Rule(POLICIES.get(anycast, LEAST_BUSY), _MAX_CALL_AGENTS, 0)
         self._fleets = Fleets(self._balancer)
+        self._calls = CallTable(self._balancer)
         self._line = Line(self._balancer)
         self._registry: Any = None
         self._message_handlers: dict[str, Any] = {}
@@ -283,7 +295,17 @@ class MessageRouter(_core.MessageRouter):
         """
         raise _not_a_router(self)  # for a router, the native operation always runs
 
-    async def call(self, message: dict[str, Any], *, capability: str, wait: float | EllipsisType | None = ...) -> Any:
+    async def call(
+        self,
+        message: dict[str, Any],
+        *,
+        capability: str,
+        key: str | None = None,
+        wait: float | EllipsisType | None = ...,
+        read_response: bool = True,
+        timeout: Any = ...,
+        headers: Mapping[Any, str] | Iterable[tuple[str, str]] | None = None,
+    ) -> Any:
         """Send a message to one agent with a capability, and return the agent's reply.
 
         The least busy agent gets the message. If all agents of an `HttpPeerService` are full or refuse it, the call
@@ -297,9 +319,21 @@ class MessageRouter(_core.MessageRouter):
             The job.
         capability
             The capability that the agent must have.
+        key
+            Calls with equal keys go to the same agent, from every router that knows the same agents. While that agent
+            is full or failing, another gets the job. So a key suits caches, but not state.
         wait
             The seconds for which the call may wait for room, or None for no limit. The default is the
             `HttpPeerService`'s ``connect_timeout``. The wait does not count toward ``total_timeout``.
+        read_response
+            With False, return the pool's open `PooledResponse` as soon as a 2xx has arrived. It occupies one of the
+            agent's slots until its body ends, or until you release or drop it. Without a `timeout`, ``total_timeout``
+            limits the wait for the headers, and ``read_timeout`` or else ``total_timeout`` limits each pause.
+        timeout
+            The seconds for each agent's whole response, as for ``pool.post``. It replaces ``total_timeout``, but not
+            ``connect_timeout``.
+        headers
+            Headers to send, which win over the `HttpPeerService`'s own.
 
         Returns
         -------
@@ -315,50 +349,72 @@ class MessageRouter(_core.MessageRouter):
             The result of another peer service's ``send_message`` is false, or a local handler has raised
             `NoAgentAvailable`. The agent may have got the message.
         TypeError, ValueError
-            `message` is not a dict, `capability` is not a string, or `wait` is not a duration.
+            An argument is invalid. `read_response`, `timeout` and `headers` need an `HttpPeerService`, and a capability
+            without a local agent. Nothing was sent.
         Exception
-            Whatever the send or the handler raises, if the agent may have got the message.
+            Whatever the send or the handler raises, if the agent may have got the message. The error's text names the
+            agent, or a note does if the error is the application's own.
         """
         if type(message) is not dict and not isinstance(message, Mapping):
             raise TypeError(f"message must be a dict, not {type(message).__name__}")
         if not isinstance(capability, str):
             raise TypeError(f"capability must be str, not {type(capability).__name__}")
-        rule = self._call_rule if wait is ... else Rule(self._call_rule.policy, _MAX_CALL_AGENTS, _read_wait(wait))
-        return await self._send_to_one(message, capability, rule)
+        rule = self._call_rule if wait is ... and key is None else _rule_with(self._call_rule, wait, key)
+        options = None
+        if not read_response or timeout is not ... or headers is not None:
+            self._check_http(capability)
+            options = request_options(read_response, timeout, headers)
+        choice = self._fleets.choose(self, capability, rule.policy, clock.monotonic(), key)
+        counts = self._calls[capability]
+        counts.active += 1
+        try:
+            return await self._send_to_one(message, capability, rule, choice, counts, options)
+        except Exception as error:
+            counts.end_failed(found_agent=not isinstance(error, NoAgentAvailable))
+            raise
+        except BaseException:
+            counts.end_cancelled()
+            raise
+
+    def _check_http(self, capability: str) -> None:
+        """Raise TypeError unless every agent with a capability is reached by an HTTP request of the pool."""
+        if not isinstance(service := self.peer_service, HttpPeerService):
+            raise TypeError(f"{_HTTP_KEYWORDS} need an HttpPeerService, not {type(service).__name__}")
+        if self._agents and self._fleets.has_local_agent(self, capability):
+            raise TypeError(f"{_HTTP_KEYWORDS} do not apply to local agents, and one has the capability {capability!r}")
 
     async def _send_to_one(
         self,
         message: Message,
         capability: str,
         rule: Rule,
+        choice: Send | bool | None,
+        counts: CallCounts | None,
+        options: RequestOptions | None = None,
         outcomes: dict[str, Outcome] | None = None,
-        choice: Send | bool | None = None,
         begun: Begun | None = None,
     ) -> Any:
-        """Send to one agent after the other, until one may have taken the message.
+        """Send to one agent after the other, beginning with `choice`, until one may have taken the message.
 
-        For `call`, return the reply or raise. An anycast gets the outcome of each send in `outcomes` instead, and the
-        result says why it has given up, if it has. It may have made a `choice`, and `begun` that
-        send.
+        For `call`, return the reply and record it in `counts`, or raise. An anycast gets the outcome of each send in
+        `outcomes` instead, and the result says why it has given up, if it has. It may have `begun` the first send.
         """
         search: Search | None = None  # most jobs need none
         outcome: Outcome = False
         began_at = clock.monotonic()
-        if choice is None:
-            choice = self._fleets.choose(self, capability, rule.policy, began_at)
         try:
             while True:
                 if type(choice) is not tuple:
-                    search = search or Search(self, self._fleets, self._line, capability, rule)
+                    search = search or Search(self, self._fleets, self._line, capability, rule, counts)
                     if (choice := await search.next_send(choice)) is None:
                         return search.give_up(raises=outcomes is None)
                     began_at = clock.monotonic()
                 peer, endpoint, _ = choice
-                reply = None
+                reply = stream = None
                 try:
                     try:
                         if outcomes is None:
-                            reply = await self._call_agent(peer, message, endpoint)
+                            reply = await self._call_agent(peer, message, endpoint, options)
                             outcome = True
                         elif begun is None:
                             outcome = outcomes[peer] = await self._send_to(peer, message, endpoint, is_chosen=True)
@@ -367,15 +423,24 @@ class MessageRouter(_core.MessageRouter):
                     except Exception as error:
                         outcome = error
                     if outcome is True:
+                        if options and counts and isinstance(reply, PooledResponse):
+                            stream = RunningStream(self._fleets, counts, capability, choice, rule.policy == LEAST_BUSY)
+                            reply._watch(stream)
+                            return reply
+                        if counts:
+                            counts.end_replied()
                         if self._fleets.ejections.streaks:
                             self._fleets.ejections.record(capability, choice, True)
                         return reply
-                    search = search or Search(self, self._fleets, self._line, capability, rule)
+                    search = search or Search(self, self._fleets, self._line, capability, rule, counts)
                     may_go_on = search.record_failure(choice, outcome, began_at)
                 finally:  # a cancellation says nothing about the agent
-                    self._balancer.end_send(peer, outcome is True)
+                    if stream is None:
+                        self._balancer.end_send(peer, outcome is True)
                 raises = not may_go_on if outcomes is None else self._options.raise_transport_errors
                 if raises and isinstance(outcome, Exception):
+                    if outcomes is None:
+                        name_agent(outcome, peer, is_own=unsent.is_marked(outcome))
                     raise outcome
                 if not may_go_on or rule.max_agents == 1:
                     return None
@@ -383,14 +448,14 @@ class MessageRouter(_core.MessageRouter):
         finally:  # an error's traceback refers to this frame, so keeping the error would make a cycle
             del search, outcome, begun
 
-    def _call_agent(self, peer: str, message: Message, endpoint: Any) -> Awaitable[Any]:
+    def _call_agent(self, peer: str, message: Message, endpoint: Any, options: RequestOptions | None) -> Awaitable[Any]:
         if peer in self._agents:
             return self._call_local_agent(peer, message)
         service = self._peer_service
         if returns_replies(service) and peer not in self._routing_table:
-            reply: Awaitable[Any] = service._post(peer, message, endpoint)
+            reply: Awaitable[Any] = service._post(peer, message, endpoint, options)
             return reply
-        return self._call_through_service(peer, message, endpoint)
+        return self._call_through_service(peer, message, endpoint, options)
 
     async def _call_local_agent(self, peer: str, message: Message) -> Any:
         try:
@@ -398,22 +463,24 @@ class MessageRouter(_core.MessageRouter):
         except NoAgentAvailable as error:  # the caller would send the message again
             raise ConnectionError(f"agent {peer!r} took the message, and then failed: {error}") from error
 
-    async def _call_through_service(self, peer: str, message: Message, endpoint: Any) -> Any:
+    async def _call_through_service(
+        self, peer: str, message: Message, endpoint: Any, options: RequestOptions | None
+    ) -> Any:
         """Return the reply that the peer service gets. Raises ConnectionError if ``send_message`` returns none."""
         service = self.peer_service
         if not service:
             raise unsent.mark(ConnectionError(_NO_SERVICE), Unsent.INVALID)
         next_hop, address = self._prepare_send(peer, endpoint)
         if returns_replies(service):
-            return await service._post(next_hop, message, address)
+            return await service._post(next_hop, message, address, options)
         keywords = {"registry_address": address} if address else {}
-        with collect_replies() as replies:
+        with pending_call(next_hop, options) as call:
             sent = service.send_message(next_hop, message.get("msg_type", "message"), message, **keywords)
             result = await sent if inspect.isawaitable(sent) else sent
         if not result:
             error = ConnectionError(f"sending to {peer!r} failed: send_message returned {result!r}")
             raise unsent.mark(error, unsent.reported_reason(service.send_message))
-        return replies.get(next_hop, True) if result is True else result
+        return call.reply if result is True else result
 
     # -- local agents
 
@@ -484,6 +551,10 @@ class MessageRouter(_core.MessageRouter):
             "sent_messages": self._sent_count(),
             "peers": len(service.peers) if service else 0,
         }
+
+    def _call_figures(self) -> dict[str, Any]:
+        """Return the metrics of `call`. Any thread may call this."""
+        return self._calls.figures(self._fleets.ejections.count_ejected())
 
     @property
     def _sent_messages(self) -> dict[Any, datetime]:
@@ -626,11 +697,14 @@ class MessageRouter(_core.MessageRouter):
     ) -> Delivery:
         """Finish an anycast, for which the base class may have made a `choice`, and `begun` that send."""
         outcomes: dict[str, Outcome] = {}
-        gave_up = await self._send_to_one(message, capability, self._anycast_rule, outcomes, choice, begun)
+        rule = self._anycast_rule
+        if choice is None:
+            choice = self._fleets.choose(self, capability, rule.policy, clock.monotonic())
+        gave_up = await self._send_to_one(message, capability, rule, choice, None, None, outcomes, begun)
         if not outcomes:
             reasons = [gave_up] if self._balancer.size(capability) else []
             return [], [], [_NO_CANDIDATE, *notes, *reasons]
-        if len(outcomes) == 1 and (self._anycast_rule.max_agents == 1 or True in outcomes.values()):
+        if len(outcomes) == 1 and (rule.max_agents == 1 or True in outcomes.values()):
             recipients, failed, errors = summarize_direct(*outcomes.popitem())
             return recipients, failed, [*errors, *notes]
         return summarize_anycast(outcomes, notes)
@@ -720,8 +794,15 @@ class MessageRouter(_core.MessageRouter):
         return next_hop
 
 
-def _read_wait(wait: object) -> float:
-    return math.inf if wait is None else read_duration("wait", wait, allow_zero=True, allow_infinite=True)
+def _rule_with(rule: Rule, wait: object, key: object) -> Rule:
+    """Return the rule of a call that has a `wait` or a `key`."""
+    if key is not None and not isinstance(key, str):
+        raise TypeError(f"key must be str, not {type(key).__name__}")
+    if wait is ...:
+        seconds = rule.wait
+    else:
+        seconds = math.inf if wait is None else read_duration("wait", wait, allow_zero=True, allow_infinite=True)
+    return Rule(rule.policy if key is None else LEAST_BUSY, rule.max_agents, seconds, key)
 
 
 def _warn_of_overrides(router_class: type) -> None:

@@ -10,6 +10,7 @@ from peercore.base import clock
 from peercore.base.failures import unsent
 from peercore.base.failures.unsent import Unsent
 from peercore.outbox.errors import RetryLater
+from peercore.routing.call_counts import CallCounts
 from peercore.routing.delivery import Outcome, Send, describe
 from peercore.routing.errors import NoAgentAvailable
 from peercore.routing.fleets import Fleets, Router
@@ -37,12 +38,19 @@ class Rule(NamedTuple):
     """The job gives up after so many agents that it could not reach."""
     wait: float
     """The seconds for which it may wait, from the first time that it is refused or finds all agents full."""
+    key: str | None = None
+    """Jobs with the same key prefer the same agents. It needs the policy `LEAST_BUSY`, for its limits and its line."""
 
 
 class Search:
-    """The state of a job that its first choice has not settled. Most jobs need none."""
+    """The state of a job that its first choice has not settled. Most jobs need none.
 
-    def __init__(self, router: Router, fleets: Fleets, line: Line, capability: str, rule: Rule) -> None:
+    The job's waits are added to `counts`, which an anycast does not have.
+    """
+
+    def __init__(
+        self, router: Router, fleets: Fleets, line: Line, capability: str, rule: Rule, counts: CallCounts | None
+    ) -> None:
         self._router = router
         self._fleets = fleets
         self._balancer = fleets.balancer
@@ -50,8 +58,10 @@ class Search:
         self._http = router.peer_service if isinstance(router.peer_service, HttpPeerService) else None
         self._pool_stops = self._http and self._http._pool._stops
         self._capability = capability
-        self._policy, self._max_agents, self._wait = rule
+        self._policy, self._max_agents, self._wait, self._key = rule
+        self._counts = counts or CallCounts()
         self._waiting_since: float | None = None
+        self._has_waited = False
         self._place: int | None = None
         self._unreached: set[str] = set()
         self._was_refused_late = False
@@ -74,13 +84,25 @@ class Search:
                 return choice
             if not choice or (timeout := self._begin_waiting()) <= 0:
                 return None
-            self._place = self._place or self._balancer.next_number()
-            refresh = partial(self._fleets.refresh, router)
-            granted = await self._line.wait(self._capability, self._place, timeout, refresh)
+            granted = await self._wait_in_line(timeout)
             choice = granted and self._fleets.confirm(router, self._capability, granted)
             if choice and self._was_pool_stopped():
                 self._balancer.end_send(choice[0], False)
                 return None
+
+    async def _wait_in_line(self, timeout: float) -> tuple[str, int, int] | None:
+        self._place = self._place or self._balancer.next_number()
+        refresh = partial(self._fleets.refresh, self._router)
+        counts = self._counts
+        counts.waiting += 1
+        counts.waited += not self._has_waited
+        self._has_waited = True
+        began_at = clock.monotonic()
+        try:
+            return await self._line.wait(self._capability, self._place, self._key, timeout, refresh)
+        finally:
+            counts.waiting -= 1
+            counts.waited_s += clock.monotonic() - began_at
 
     def record_failure(self, send: Send, outcome: Outcome, began_at: float) -> bool:
         """Record what a failed send has shown, and return whether the agent certainly did not take the job.
@@ -158,7 +180,7 @@ class Search:
             return False
         trusted = getattr(router.peer_service, "peers", ()) if agents_left == 1 else None
         now = clock.monotonic()
-        return self._fleets.choose(router, self._capability, self._policy, now, self._unreached, trusted)
+        return self._fleets.choose(router, self._capability, self._policy, now, self._key, self._unreached, trusted)
 
     def _busy_for(self, agent: str, outcome: Outcome, reason: Unsent) -> float | None:
         """Return the seconds for which an agent that has not taken the job is busy, or None if no job waits for it."""

@@ -6,7 +6,9 @@
 #include <array>
 #include <map>
 #include <random>
+#include <ranges>
 #include <set>
+#include <string>
 #include <vector>
 
 #include "peercore/routing/balancer.hpp"
@@ -18,7 +20,8 @@ class BalancerModel {
  public:
   explicit BalancerModel(unsigned seed) : random_(seed), agents_(seed % 4 == 0 ? 60 : 5) {
     for (Agent& agent : agents_) {
-      static_cast<void>(balancer_.add_agent());
+      agent.name = random_();
+      static_cast<void>(balancer_.add_agent(agent.name));
       agent.capacity = 1 + below(3);
     }
     for (std::uint32_t fleet = 0; fleet < kFleets; ++fleet) {
@@ -73,6 +76,7 @@ class BalancerModel {
   enum Tier : std::uint8_t { ready, suspect, blocked, ejected, none };
   struct Agent {
     std::uint32_t capacity = 0, running = 0, refusal_limit = 0;
+    Balancer::Hash name = 0;
     Balancer::Number last_success = 0;
     double limited_until = 0, suspect_until = 0, blocked_until = 0;
     std::array<double, kFleets> ejected_until{};
@@ -119,27 +123,51 @@ class BalancerModel {
   }
   [[nodiscard]] bool must_wait(std::uint32_t fleet) const { return is_worth_waiting(fleet) && takers(fleet).empty(); }
 
-  void begin(std::uint32_t fleet, const Balancer::Send& send, Balancer::Number place) {
+  // Every fourth call that waits, and every fourth that does not, has an affinity.
+  [[nodiscard]] static std::optional<Balancer::Hash> affinity_of(Balancer::Number number) {
+    return number % 4 == 3 ? std::optional(Balancer::hash_of(std::to_string(number % 28))) : std::nullopt;
+  }
+
+  // What another router would choose, which has only these agents, all idle, and listed in reverse.
+  [[nodiscard]] std::uint32_t owner_among(const std::map<std::uint32_t, std::uint32_t>& able,
+                                          Balancer::Hash affinity) const {
+    Balancer other;
+    std::vector<Balancer::Listed> listing;
+    std::vector<std::uint32_t> ids;
+    for (const std::uint32_t id : able | std::views::keys | std::views::reverse) {
+      listing.push_back({.agent = other.add_agent(agents_[id].name)});
+      ids.push_back(id);
+    }
+    const Balancer::FleetId fleet = other.add_fleet(0);
+    other.set_members(fleet, listing);
+    return ids.at(other.choose(fleet, {.affinity = affinity}).send.value_or(Balancer::Send{}).position);
+  }
+
+  void begin(std::uint32_t fleet, const Balancer::Send& send, Balancer::Number place,
+             std::optional<Balancer::Hash> affinity) {
     const auto able = takers(fleet);
     ASSERT_TRUE(able.contains(send.agent));
-    for (const auto& [id, running] : able) {
-      ASSERT_LE(able.at(send.agent), running);
+    if (affinity) {
+      ASSERT_EQ(send.agent, owner_among(able, *affinity));
+    } else {
+      ASSERT_EQ(able.at(send.agent), std::ranges::min(able | std::views::values));
     }
     ++agents_[send.agent].running;
     running_.push_back({send.agent, fleet, send.number, place != 0 ? place : send.number});
   }
 
   void call(std::uint32_t fleet, Balancer::Number place) {
-    const Balancer::Choice choice = balancer_.choose(fleet, {.is_retry = place != 0, .is_last = false});
+    const std::optional<Balancer::Hash> affinity = affinity_of(below(28));
+    const Balancer::Choice choice = balancer_.choose(fleet, {.is_retry = place != 0, .affinity = affinity});
     ASSERT_EQ(choice.send.has_value(), !takers(fleet).empty());
     if (choice.send) {
-      begin(fleet, *choice.send, place);
+      begin(fleet, *choice.send, place, affinity);
       return;
     }
     ASSERT_EQ(choice.should_wait, is_worth_waiting(fleet));
     if (choice.should_wait) {
       place = place != 0 ? place : balancer_.next_number();
-      balancer_.join(fleet, place);
+      balancer_.join(fleet, place, affinity_of(place));
       waiting_[place] = fleet;
     }
   }
@@ -161,7 +189,7 @@ class BalancerModel {
       ASSERT_EQ(grant->send.has_value(), is_worth_waiting(fleet));
       waiting_.erase(expected);
       if (grant->send) {
-        begin(fleet, *grant->send, place);
+        begin(fleet, *grant->send, place, affinity_of(place));
         ++grants_;
       }
     }

@@ -19,7 +19,8 @@ class Balancing : public ::testing::Test {
  protected:
   void list(std::uint32_t agents, std::uint32_t capacity = Balancer::kUnlimited) {
     while (listing_.size() < agents) {
-      listing_.push_back({.agent = balancer_.add_agent(), .capacity = capacity});
+      listing_.push_back(
+          {.agent = balancer_.add_agent(Balancer::hash_of(std::to_string(listing_.size()))), .capacity = capacity});
     }
     balancer_.advance(Seconds{0});
     balancer_.set_members(fleet_, listing_);

@@ -134,7 +134,7 @@ FULL = {
         "9 messages are waiting (limit 10)",
     ),
     "multi_hop": ({"queue_size": 10, "max_queue_size": 10, "running": True}, "10 messages are queued (limit 10)"),
-    "router": ({"has_peer_service": False}, "no peer service is configured"),
+    "router": ({"has_peer_service": False, "failing": {}}, "no peer service is configured"),
     "websocket": (
         {"b": {"circuit_state": "closed", "queued": 3, "connected": False, "state": "failed"}},
         "3 messages are queued for peer 'b', which is failed",

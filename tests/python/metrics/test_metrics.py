@@ -59,7 +59,7 @@ LEFT_OUT = {
         *("round_trip_us", "longest_round_trip_us"),
     },
     "counted by another metric too": {"dropped_oldest", "corrupt", "cleaned"},
-    "seen by health": {"running", "has_peer_service"},
+    "seen by health": {"running", "has_peer_service", "failing"},
     "for developers": {"largest_batch", "withdrawn", "recipients_active", "forwarded_cache_size"},
     "details of a peer or file": {"last_failure", "data_file_exists", "links"},
 }

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from node_pairs import identity
+from router_peers import Agents
 
 from peercore import Mesh, Node, Relay
 from peercore.agents import P2PNode
@@ -40,6 +41,10 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
         await pool.get("b", "/")
     async with queue, Node(identity(1)) as node, DeliveryWorker(queue, lambda _: True) as worker:
         assert node.onion.card
+        router = MessageRouter(node)
+        router.registry = Agents("local")
+        router.register_agent("local", len)
+        await router.call({}, capability="cap")
         discovery = await Discovery(node, "udp://127.0.0.1:0", []).__aenter__()
         (groups := Groups(node, None)).attach()
         await cluster.start()
@@ -58,7 +63,7 @@ async def everything(folder: Path) -> AsyncIterator[dict[str, Any]]:
                 "agents": ServiceRegistry(str(folder / "agents")),
                 "http": pool,
                 "ws": websockets,
-                "router": MessageRouter(node),
+                "router": router,
                 "hops": hops,
                 "node": node,
                 "groups": groups,

@@ -3,11 +3,13 @@
 #include <cstddef>
 #include <cstdint>
 #include <limits>
+#include <map>
 #include <memory>
 #include <optional>
 #include <random>
 #include <set>
 #include <span>
+#include <string_view>
 #include <utility>
 #include <vector>
 
@@ -34,6 +36,9 @@ namespace peercore::routing {
 /// Up to `kMaxRotation` members of a fleet take turns, so that their connections stay open. The others are *spares*,
 /// which get jobs while those are busier. A member that fails leaves the rotation, and a spare takes its place.
 ///
+/// A job with an *affinity* goes by rendezvous hashing instead: among all members of the best tier that have room, to
+/// the one with the highest score for it. Its choice costs O(n).
+///
 /// A send costs O(log n) for each fleet that its agent is in. Times are one clock's, any epoch. Not thread-safe.
 class Balancer {
  public:
@@ -41,6 +46,10 @@ class Balancer {
   using FleetId = std::uint32_t;
   /// From one increasing sequence. A send has one, and a call's place in line is the first that the call has got.
   using Number = std::uint64_t;
+
+  /// Of an agent's id, or of a job's affinity. Gateways of different releases must agree, so it can never change.
+  using Hash = std::uint64_t;
+  [[nodiscard]] static Hash hash_of(std::string_view text) noexcept;
 
   static constexpr std::size_t kMaxRotation = 32;
   static constexpr Seconds kRampStep{0.1};
@@ -53,7 +62,7 @@ class Balancer {
 
   // Agents and fleets. The ids are small, and are used again.
 
-  [[nodiscard]] AgentId add_agent();
+  [[nodiscard]] AgentId add_agent(Hash name);
   /// Removes the agents that are in no fleet and have no running send, and returns them.
   [[nodiscard]] std::vector<AgentId> remove_unused_agents();
   /// `seed` decides which members of a large fleet take turns.
@@ -86,6 +95,7 @@ class Balancer {
     /// The call gives up after this attempt. It then prefers an agent whose last send succeeded, or one of `trusted`.
     bool is_last = false;
     std::span<const AgentId> trusted{};  ///< sorted
+    std::optional<Hash> affinity{};      ///< only with `least_busy`
   };
   /// A send that counts as running until `end_send`.
   struct Send {
@@ -102,7 +112,7 @@ class Balancer {
   // The line.
 
   [[nodiscard]] Number next_number() noexcept { return ++numbers_; }
-  void join(FleetId id, Number place);
+  void join(FleetId id, Number place, std::optional<Hash> affinity = {});
   void leave(FleetId id, Number place) noexcept;
   [[nodiscard]] bool has_line(FleetId id) const noexcept { return !fleets_[id]->line.empty(); }
   struct Grant {
@@ -144,6 +154,7 @@ class Balancer {
 
   struct Member {
     AgentId agent = 0;
+    Hash name = 0;
     std::uint32_t position = 0;
     bool is_known = true;
     bool is_spare = true;
@@ -163,7 +174,7 @@ class Balancer {
     Seconds grow_after = kLongAgo;
     std::size_t next_first = 0;  ///< of a round robin
     std::size_t retries = 0;     ///< likewise. They rotate separately, or the agent after a failed one would get all.
-    std::set<Number> line;
+    std::map<Number, std::optional<Hash>> line;  ///< each call's affinity, by its place
     std::minstd_rand random;
   };
   struct Membership {
@@ -172,6 +183,7 @@ class Balancer {
   };
   struct Agent {
     bool exists = true;
+    Hash name = 0;
     bool last_succeeded = false;
     std::uint32_t running = 0;
     std::uint32_t capacity = kUnlimited;
@@ -198,6 +210,8 @@ class Balancer {
   [[nodiscard]] Keys::iterator first_choice(Fleet& fleet) const;
   [[nodiscard]] static Keys::iterator random_among_equals(Fleet& fleet, Keys::iterator best, const Request& request);
   [[nodiscard]] Keys::iterator most_promising(Fleet& fleet, const Request& request) const;
+  [[nodiscard]] static Keys::iterator highest_score(Fleet& fleet, Keys::iterator best, Hash affinity,
+                                                    std::span<const AgentId> tried);
   [[nodiscard]] Send send_to(Fleet& fleet, std::uint32_t index);
 
   Seconds now_ = kLongAgo;

@@ -43,6 +43,11 @@ def mark[Error: BaseException](error: Error, reason: Unsent | None) -> Error:
     return error
 
 
+def is_marked(error: BaseException) -> bool:
+    """Return whether one of peercore's senders has raised an error, even if the message may have been taken."""
+    return hasattr(error, "_unsent")
+
+
 def reason_of(error: BaseException | None) -> Unsent | None:
     """Return why the message of a failed send was certainly not taken, or None if it may have been."""
     reason = getattr(error, "_unsent", None)
