@@ -9,7 +9,7 @@ from typing import Any
 lazy import random
 
 from peercore.base.backoff import backoff_delay
-from peercore.compat import check_compat
+from peercore.compat import v1_2_defaults
 
 MIN_DELAY_S = 0.1
 _MAX_EXPONENT = 1e9  # a larger int may not fit a float, and the delay no longer changes
@@ -41,7 +41,7 @@ class ExponentialBackoff:
     cap_before_jitter
         Let the jitter lengthen a delay beyond `max_delay`, as in v1.2.
     compat
-        ``"v1.2"`` switches `cap_before_jitter` on.
+        ``"v1.2"`` makes `cap_before_jitter` default to True.
 
     Raises
     ------
@@ -49,6 +49,7 @@ class ExponentialBackoff:
         A number is given under both of its names.
     """
 
+    @v1_2_defaults(cap_before_jitter=True)
     def __init__(
         self,
         initial_delay: float = _INITIAL_DELAY,
@@ -66,7 +67,7 @@ class ExponentialBackoff:
         self.max_delay = max_delay
         self.multiplier = _either("multiplier", multiplier, _MULTIPLIER, "exponential_base", exponential_base)
         self.jitter_percent = 0.0 if alternate and jitter_percent is _JITTER_PERCENT else jitter_percent
-        self.cap_before_jitter = check_compat(compat) or cap_before_jitter
+        self.cap_before_jitter = cap_before_jitter
 
     def get_delay(self, retry_count: int) -> float:
         """Return the seconds to wait after `retry_count` failures.

@@ -17,6 +17,7 @@ from typing import Any, cast
 
 from peercore._core import Lease
 from peercore.base.monitored import monitored
+from peercore.compat import v1_2_defaults
 from peercore.outbox.store import (
     DELIVERED,
     Claim,
@@ -44,7 +45,6 @@ from peercore.queue.options import (
     RETRY_LIMIT,
     V1_2_OPTIONS,
     QueueOptions,
-    compat_defaults,
     new_owner,
 )
 from peercore.queue.postponement import stored_error, was_rejected_by_pool
@@ -54,7 +54,7 @@ _MAX_PROMOTED_SINGLY = 100  # each takes a commit, for which the caller waits
 
 
 def _with_v1_2_retry_defaults[Method: Callable[..., Coroutine[Any, Any, Any]]](method: Method) -> Method:
-    """Do for `get_messages_for_retry` what `compat_defaults` does for the constructor."""
+    """Do for `get_messages_for_retry` what `v1_2_defaults` does for the constructor."""
 
     @functools.wraps(method)
     async def call_with_defaults(self: PersistentOfflineQueue, **given: Any) -> Any:
@@ -141,7 +141,7 @@ class PersistentOfflineQueue(QueueInspection):
         asyncio.run(main())
     """
 
-    @compat_defaults(**V1_2_OPTIONS)
+    @v1_2_defaults(**V1_2_OPTIONS)
     def __init__(
         self,
         db_path: str = DEFAULT_PATH,

@@ -6,12 +6,11 @@ are not checked here, such as the size limits.
 
 from __future__ import annotations
 
-import functools
 import math
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import Any
 
 from peercore import _core
 from peercore.compat import V1_2, check_compat, side
@@ -34,22 +33,6 @@ V1_2_OPTIONS: dict[str, Any] = {
     "max_messages_per_recipient": None,
     "max_messages": None,
 }
-
-
-def compat_defaults[Init: Callable[..., None]](**defaults: Any) -> Callable[[Init], Init]:
-    """Return a decorator that gives a constructor these defaults if its `compat` selects v1.2's behaviour.
-
-    Only a wrapper can tell an omitted argument from one that was passed with the usual default's value, which must win.
-    """
-
-    def decorate(init: Init) -> Init:
-        @functools.wraps(init)
-        def init_with_defaults(*args: Any, **given: Any) -> None:
-            init(*args, **(defaults | given if check_compat(given.get("compat")) else given))
-
-        return cast(Init, init_with_defaults)
-
-    return decorate
 
 
 @dataclass

@@ -28,6 +28,7 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.options import check_choice, check_int
 from peercore.base.waiting import end_task
+from peercore.compat import v1_2_defaults
 from peercore.outbox.errors import RetryLater, drop_tracebacks
 from peercore.outbox.memory import Lane, MemoryStore
 from peercore.outbox.outbox import Outbox
@@ -35,7 +36,6 @@ from peercore.outbox.sender import Sender, Undeliverable, call_hook
 from peercore.outbox.settings import Settings
 from peercore.outbox.store import SendResult, to_epoch
 from peercore.queue.backoff import MIN_DELAY_S, ExponentialBackoff
-from peercore.queue.options import compat_defaults
 from peercore.queue.postponement import requested_delay
 from peercore.queue.retry_messages import DeadLetter, MessageEntry, QueuedMessage, WaitingView
 
@@ -105,7 +105,7 @@ class MessageQueue:
         An argument has the wrong type, or is out of range.
     """
 
-    @compat_defaults(max_queue_size=None, concurrency=1, per_target_order=False, send_in_thread=False)
+    @v1_2_defaults(max_queue_size=None, concurrency=1, per_target_order=False, send_in_thread=False)
     def __init__(
         self,
         max_retries: int = 3,

@@ -5,10 +5,12 @@ The router's constructor creates `RouterOptions` from its arguments, and keeps t
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import math
+import sys
+from dataclasses import dataclass, replace
 
 from peercore.base.options import check_choice
-from peercore.compat import V1_2, check_compat
+from peercore.compat import V1_2, check_compat, side
 
 # The values of the `anycast` option.
 RANKED = "ranked"
@@ -18,10 +20,22 @@ ROUND_ROBIN = "round_robin"
 LEAST_BUSY = 0
 POLICIES = {RANKED: LEAST_BUSY, FIRST: 1, ROUND_ROBIN: 2}
 
+_FIRST_EXCEPT_IN_CALL = object()
+"""Becomes `FIRST` in `resolved`. It is not in `POLICIES`, so `call`, which v1.2 lacks, keeps its default policy."""
+V1_2_DEFAULTS = {
+    "dedup_failed": True,
+    "dedup_ttl": math.inf,  # None would discard a `dedup_max_ids` that the caller has passed
+    "dedup_max_ids": sys.maxsize,
+    "raise_transport_errors": True,
+    "anycast": _FIRST_EXCEPT_IN_CALL,
+    "multicast_self": True,
+    "multicast_concurrency": 1,
+}
+
 
 @dataclass(frozen=True)
 class RouterOptions:
-    """Every option of a MessageRouter that v1.2 does not have. `compat="v1.2"` overrides them all."""
+    """Every option of a MessageRouter that v1.2 does not have."""
 
     dedup_failed: bool = False
     dedup_ttl: float | None = 3600.0
@@ -36,18 +50,14 @@ class RouterOptions:
 
     def resolved(self) -> RouterOptions:
         """Return the options that apply. Raises ValueError naming the option."""
-        if check_compat(self.compat):
-            # v1.2's behaviour, in the order of the fields above. It remembers every id forever, even after a failure,
-            # so `dedup_max_ids` is unused. It raises transport errors, and tries only the first anycast candidate. It
-            # multicasts to itself too, sends to one peer at a time, and ignores the routing table.
-            return RouterOptions(True, None, 0, True, FIRST, False, True, 1, False, V1_2)
-        check_choice("anycast", self.anycast, (RANKED, FIRST, ROUND_ROBIN))
+        anycast = FIRST if self.anycast is _FIRST_EXCEPT_IN_CALL else self.anycast
+        check_choice("anycast", anycast, (RANKED, FIRST, ROUND_ROBIN))
         if self.dedup_ttl is not None and not self.dedup_ttl >= 0:
             raise ValueError(f"dedup_ttl must be None or at least 0, got {self.dedup_ttl!r}")
         for name in ("dedup_max_ids", "multicast_concurrency"):
             if getattr(self, name) < 1:
                 raise ValueError(f"{name} must be at least 1, got {getattr(self, name)!r}")
-        return self
+        return replace(self, anycast=anycast, compat=side(check_compat(self.compat)))
 
     @property
     def v1_2(self) -> bool:

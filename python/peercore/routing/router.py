@@ -38,6 +38,7 @@ from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
 from peercore.base.options import read_duration
+from peercore.compat import v1_2_defaults
 from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
 from peercore.routing.call_counts import CallCounts, CallTable
@@ -62,7 +63,7 @@ from peercore.routing.http_service import (
     returns_replies,
 )
 from peercore.routing.line import Line
-from peercore.routing.options import FIRST, LEAST_BUSY, POLICIES, RouterOptions
+from peercore.routing.options import FIRST, LEAST_BUSY, POLICIES, V1_2_DEFAULTS, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
 from peercore.routing.search import Rule, Search
 from peercore.routing.steps import Begun, finish
@@ -130,7 +131,7 @@ class MessageRouter(_core.MessageRouter):
         If a message's target is not in ``peers``, send the message to the next hop of the target's route. The
         message does not name its target, so set this only if your hops know how to forward it.
     compat
-        ``"v1.2"`` selects v1.2's behaviour for all of these options.
+        ``"v1.2"`` selects v1.2's behaviour for the options that you do not pass.
 
     Raises
     ------
@@ -172,6 +173,7 @@ class MessageRouter(_core.MessageRouter):
         "_registry",
     )
 
+    @v1_2_defaults(**V1_2_DEFAULTS)
     def __init__(
         self,
         peer_service: Optional[Any] = None,  # noqa: UP045

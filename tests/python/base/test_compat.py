@@ -70,6 +70,11 @@ EXPLICIT = [
     (WebSocketConnectionPool, "_options.{}", {"flush_on_accept": True, "max_queued_per_peer": 0, "queue_ttl": 3600.0}),
     (WebSocketConnectionPool, "_options.{}", {"queue_unknown_peers": False, "ignore_unknown_options": False}),
     (WebSocketConnectionPool, "_options.{}", {"max_messages_per_minute": None}),
+    (MessageRouter, "_options.{}", {"dedup_failed": False, "dedup_ttl": 3600.0, "dedup_max_ids": 100_000}),
+    (MessageRouter, "_options.{}", {"raise_transport_errors": False, "anycast": "ranked", "multicast_self": False}),
+    (MessageRouter, "_options.{}", {"multicast_concurrency": 100, "anycast_strict_target": True}),
+    (MessageRouter, "_options.{}", {"use_routing_table": True}),
+    (ExponentialBackoff, "{}", {"cap_before_jitter": False}),
 ]
 
 
