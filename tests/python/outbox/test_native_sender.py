@@ -14,6 +14,7 @@ from functools import partial
 import pytest
 import pytest_asyncio
 from aiohttp import web
+from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
 from queue_files import HOUR, execute, put, row_of, update_row
 from waiting import until
 from webhook_receivers import Receiver, accept, responding, stall
@@ -82,6 +83,21 @@ async def test_a_delivery_needs_no_task_and_without_headers_no_message(queue, po
     stats = await send_due(queue, pool, order=order, headers=(lambda message, body: {"A": "b"}) if signs else None)
     assert (stats["delivered"], tasks, len(made)) == (20, [], len(ids) if signs else 0)
     assert (await pool.get_metrics("bob"))["successful_requests"] == 20
+
+
+@pytest.mark.parametrize("signs", [False, True])
+async def test_a_traced_delivery_needs_no_task_and_begins_a_trace(queue, pool, bob, tasks, monkeypatch, signs):
+    spans = []
+    provider, processor = TracerProvider(shutdown_on_exit=False), SpanProcessor()
+    processor.on_end = spans.append
+    provider.add_span_processor(processor)
+    monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", provider)
+    await put_many(queue, 3)
+    with provider.get_tracer("shop").start_as_current_span("startup", end_on_exit=False):
+        await send_due(queue, pool, headers=(lambda message, body: {"A": "b"}) if signs else None)
+    assert [(span.parent, span.attributes["http.response.status_code"] // 100) for span in spans] == [(None, 2)] * 3
+    sent = [request.headers["traceparent"].split("-")[2] for request in bob.requests]
+    assert (sent, tasks) == ([f"{span.context.span_id:016x}" for span in spans], [])
 
 
 @pytest.mark.parametrize(
