@@ -1,9 +1,13 @@
-"""The rows of a whole dispatch, which `benchmarks.message_router.dispatch` measures."""
+"""The rows of a whole dispatch: small jobs beside aiohttp, and real payloads beside the fastest Python."""
 
 from __future__ import annotations
 
+from functools import partial
+
 from benchmarks.message_router import dispatch
+from benchmarks.real_payloads import dispatch as real_payloads
 from peercore.bench.harness import Bench, Parts
+from peercore.bench.report import Row
 
 
 class DispatchBench(Bench):
@@ -15,5 +19,12 @@ class DispatchBench(Bench):
         return self.scale.wall_rounds
 
 
+def _beside_fastest(workload: real_payloads.Workload, bench: DispatchBench) -> list[Row]:
+    return [real_payloads.measure(workload, bench.scale)]
+
+
 BENCH = DispatchBench
-PARTS: Parts = {"a whole dispatch": lambda bench: dispatch.measure(bench.scale, bench.loop)}
+PARTS: Parts = {
+    "a whole dispatch": lambda bench: dispatch.measure(bench.scale, bench.loop),
+    **{workload.name: partial(_beside_fastest, workload) for workload in real_payloads.WORKLOADS},
+}

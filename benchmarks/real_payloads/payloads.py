@@ -10,9 +10,8 @@ import base64
 import json
 import random
 import struct
-from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 Payload = dict[str, Any]
 
@@ -147,7 +146,15 @@ def _order(chance: random.Random) -> Payload:
     }
 
 
-KINDS: dict[str, Callable[[int], Payload]] = {
+class Generator(Protocol):
+    """Makes payloads of one kind."""
+
+    def __call__(self, size: int, *, seed: int = 0) -> Payload:
+        """Return a payload of about `size` bytes."""
+        ...
+
+
+KINDS: dict[str, Generator] = {
     **{language: partial(chat, language=language) for language in LANGUAGES},
     "embedding": embedding,
     "image": image,

@@ -10,7 +10,8 @@ import peercore
 from benchmarks import floors
 from benchmarks.connection_pool import broadcast, new_peers
 from benchmarks.message_router import choice_cost, compat, dispatch, large_fleet, waits
-from benchmarks.real_payloads import scrape
+from benchmarks.real_payloads import dispatch as real_payloads
+from benchmarks.real_payloads import payloads, scrape
 from peercore.bench.report import compared
 from peercore.bench.scale import QUICK
 
@@ -32,6 +33,23 @@ def test_a_quick_run_of_the_router_beside_itself_prints_the_rows(capsys):
     assert choice_cost.main([str(Path(peercore.__file__).parents[1]), "--quick"]) is None
     printed = capsys.readouterr().out
     assert all(name in printed for name in choice_cost.ROWS)
+
+
+@pytest.mark.integration
+@pytest.mark.usefixtures("nginx_server")
+@pytest.mark.parametrize(
+    ("words", "rows"), [([], real_payloads.WORKLOADS), (["--sizes", ", 10 kB"], real_payloads.SIZES[1::5])]
+)
+def test_a_quick_run_of_real_payloads_prints_the_rows(words, rows, capsys):
+    assert real_payloads.main([*words, "--quick"]) is None
+    printed = capsys.readouterr().out
+    assert all(f"| {row.name} |" in printed for row in rows)
+
+
+@pytest.mark.parametrize("generate", payloads.KINDS.values(), ids=payloads.KINDS)
+def test_a_payload_has_its_size_and_depends_only_on_its_seed(generate):
+    assert payloads.size_of(generate(50_000)) == pytest.approx(50_000, rel=0.02)
+    assert generate(5000, seed=1) == generate(5000, seed=1) != generate(5000, seed=2)
 
 
 def test_without_haproxy_the_waits_are_not_measured(monkeypatch, capsys):
