@@ -160,7 +160,8 @@ vectors::Decoding decode_plain(vectors::Decoding from, const char* end, const st
   return {};
 }
 
-const char* text_end(const char* at, const char* end) noexcept {
+// Not inline, so that a recursive caller does not have the buffer on its stack.
+[[gnu::noinline]] const char* text_end(const char* at, const char* end) noexcept {
   TextBuffer buffer;
   TextPart part = decode_text(at, end, buffer);
   while (part.end != nullptr && !part.is_last) {
