@@ -28,6 +28,8 @@ constexpr const char* kOrder = " ORDER BY m.priority, m.created_at, m.id";
 constexpr int kManySteps = 100'000;
 // The same for a claim, which goes through a recipient's whole backlog for every few messages: about a hundred rows.
 constexpr int kManyStepsForClaim = 3'000;
+// The same for a claim that ends after this many bytes, since going through a row means reading its payload.
+constexpr std::size_t kManyBytesForClaim = 256 << 10U;
 // Attempts beyond which they are worth an index. A sweep of this many takes about as long as a commit.
 constexpr std::int64_t kManyAttempts = 1000;
 
@@ -145,6 +147,10 @@ Result<void> SqliteQueueStore::add_index(LazyIndex index) {
 
 void SqliteQueueStore::want_index_if_many_steps(Statement& query, int many_steps) noexcept {
   wants_pending_index_ = wants_pending_index_ || query.take_steps() > many_steps;
+}
+
+void SqliteQueueStore::want_index_if_many_bytes(const Selection& selection, std::size_t bytes) noexcept {
+  wants_pending_index_ = wants_pending_index_ || (selection.is_claim && bytes >= kManyBytesForClaim);
 }
 
 Result<void> SqliteQueueStore::want_index_if_many_attempts() {
@@ -343,6 +349,7 @@ Result<std::vector<Message>> SqliteQueueStore::list(Statement& query, const Sele
       return ran.error();
     }
     want_index_if_many_steps(query, selection.is_claim ? kManyStepsForClaim : kManySteps);
+    want_index_if_many_bytes(selection, taken.is_full(selection) ? taken.bytes : 0);
     if (taken.is_full(selection) || rows < limit || sql_limit(limit) < 0) {
       return std::move(taken.messages);
     }
@@ -392,6 +399,7 @@ Result<std::optional<std::vector<Message>>> SqliteQueueStore::pending_in_row_ord
   PEERCORE_RETURN_IF_ERROR(
       query.for_each(take, selection.recipient, selection.not_expired_at, selection.due_at, selection.not_leased_at));
   want_index_if_many_steps(query, kManyStepsForClaim);
+  want_index_if_many_bytes(selection, taken && taken->is_full(selection) ? taken->bytes : 0);
   return std::move(taken).transform([](Taken&& all) { return std::move(all.messages); });
 }
 

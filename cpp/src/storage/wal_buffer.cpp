@@ -30,6 +30,7 @@ class WalBuffer::Hook : public sqlite3_io_methods {
 
  private:
   static constexpr int kCapacity = 64 << 10U;  // the largest page, and so the largest write that every VFS supports
+  static constexpr int kHeaderBytes = 32;
 
   static Hook& of(sqlite3_file* file) noexcept { return const_cast<Hook&>(static_cast<const Hook&>(*file->pMethods)); }
 
@@ -49,11 +50,12 @@ class WalBuffer::Hook : public sqlite3_io_methods {
     return SQLITE_OK;
   }
 
-  // Buffering ends here, because SQLite may pad a commit after its sync, and nothing would flush that.
+  // Buffering ends here, because SQLite may pad a commit after its sync, and nothing would flush that. It goes on
+  // after the header of a log that begins anew, which SQLite syncs before it writes the commit's frames.
   template <auto Method, class... Arguments>
   static int after_flush(sqlite3_file* file, Arguments... arguments) {
     Hook& self = of(file);
-    self.is_buffering_ = false;
+    self.is_buffering_ = self.size_ == kHeaderBytes && self.end_ == kHeaderBytes;
     const int status = self.flush(file);
     return status == SQLITE_OK ? (self.original_->*Method)(file, arguments...) : status;
   }

@@ -61,6 +61,17 @@ TEST_F(WalBufferTest, ACommitMayBeLargerThanTheBuffer) {
   expect_same_content();
 }
 
+TEST_F(WalBufferTest, TheFirstCommitAfterACheckpointIsBufferedToo) {
+  ours_.rows("PRAGMA wal_checkpoint(RESTART)");
+  ours_.rows("BEGIN; INSERT INTO t VALUES (randomblob(30000))");
+  const std::size_t before = disk_.log_size();
+  ASSERT_EQ(commit(), SQLITE_OK);
+  const auto log = disk_.log();
+  ASSERT_EQ(log.size(), before + 4) << "the header and the frames are each written and synced";
+  EXPECT_EQ(log.back().kind, Operation::Kind::sync);
+  expect_same_content();
+}
+
 TEST_F(WalBufferTest, ACommitMayRewritePagesThatWereSpilled) {
   ours_.rows("PRAGMA cache_size = 10; BEGIN; INSERT INTO t VALUES (randomblob(300000))");
   ours_.rows("UPDATE t SET value = randomblob(300000)");

@@ -124,6 +124,8 @@ class SqliteQueueStore final : public queue::QueueStore {
   [[nodiscard]] Result<std::optional<std::vector<queue::Message>>> pending_in_row_order(
       const queue::Selection& selection);
   void want_index_if_many_steps(Statement& query, int many_steps) noexcept;
+  /// `bytes` are the payloads of a list that may have left messages out.
+  void want_index_if_many_bytes(const queue::Selection& selection, std::size_t bytes) noexcept;
   template <class... Values>
   [[nodiscard]] Result<void> delete_rows(Table table, queue::Deleted& deleted, queue::RowSlice slice,
                                          const std::string& clauses, const Values&... values);

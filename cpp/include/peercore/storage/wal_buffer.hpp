@@ -25,7 +25,7 @@ class WalBuffer {
   void attach(sqlite3_file& wal) noexcept;
 
   /// Holds writes back until the WAL is next synced, read, truncated or asked for its size. That call then also
-  /// reports their errors.
+  /// reports their errors. Syncing only the WAL's header does not end this.
   void begin_commit() noexcept;
   /// Discards what a failed commit has left in the buffer.
   void end_commit() noexcept;
