@@ -1,4 +1,5 @@
 // Stores a new message. peercore.queue.codec converts its arguments, unless they are plain and so need no conversion.
+#include <algorithm>
 #include <chrono>
 #include <optional>
 #include <string>
@@ -68,6 +69,21 @@ std::optional<std::int64_t> plain_integer(py::handle value) {
   return overflow == 0 ? std::optional(number) : std::nullopt;
 }
 
+// Nothing unless the payload is plain. A text that grows is copied several times, so the next one begins with room for
+// the last one. Thread safety: the GIL.
+std::optional<std::string> plain_payload(py::handle value, bool compact, bool ensure_ascii) {
+  constexpr std::size_t kMinReserve = 512;
+  constexpr std::size_t kMaxReserve = std::size_t{1} << 20U;
+  static std::size_t last_size = 0;
+  std::string text;
+  text.reserve(std::clamp(2 * last_size, kMinReserve, kMaxReserve));
+  if (!write_json(value.ptr(), compact, text, ensure_ascii ? JsonEncoding::ascii : JsonEncoding::utf8)) {
+    return std::nullopt;
+  }
+  last_size = text.size();
+  return text;
+}
+
 // What `find_io()` returns. It is called only when the running loop has changed. Thread safety: the GIL.
 std::shared_ptr<LoopIo> cached_io(py::handle find_io) {
   static std::weak_ptr<LoopIo> last_used;
@@ -93,14 +109,16 @@ py::object enqueue_plain(Engine& engine, py::handle find_io, bool compact_json, 
   const auto max_retries = plain_integer(given_max_retries);
   const bool has_plain_texts = (id || given_id.is_none()) && sender && recipient && type;
   const bool has_plain_numbers = priority && max_retries && ttl_hours && *ttl_hours > 0 && *ttl_hours <= kMaxPlainHours;
-  const JsonEncoding encoding = ensure_ascii ? JsonEncoding::ascii : JsonEncoding::utf8;
-  std::string payload;
-  if (!has_plain_texts || !has_plain_numbers || !write_json(given_payload.ptr(), compact_json, payload, encoding)) {
+  if (!has_plain_texts || !has_plain_numbers) {
+    return py::none();
+  }
+  auto payload = plain_payload(given_payload, compact_json, ensure_ascii);
+  if (!payload) {
     return py::none();
   }
   const microseconds ttl = std::chrono::hours{*ttl_hours};
   return enqueue(engine, *cached_io(find_io), at, ttl.count(), std::move(id), *std::move(sender), *std::move(recipient),
-                 *std::move(type), std::move(payload), *priority, *max_retries, /*delay_us=*/0);
+                 *std::move(type), *std::move(payload), *priority, *max_retries, /*delay_us=*/0);
 }
 
 }  // namespace

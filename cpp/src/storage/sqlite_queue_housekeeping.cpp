@@ -252,6 +252,7 @@ Result<bool> SqliteQueueStore::insert_record(std::span<const std::string> column
   }
   Statement& insert =
       statement("INSERT INTO messages (" + names + ") VALUES (" + marks + ") ON CONFLICT (message_id) DO NOTHING");
+  first_own_row_.reset();
   const auto ran = insert.run_record(values);
   return ran ? Result<bool>(ran.value() > 0) : ran.error();
 }

@@ -50,7 +50,8 @@ queue::Status status_of(const std::string& text) noexcept {
 
 bool is_time(const std::optional<std::string>& text) { return !text || queue::parse_instant(*text).has_value(); }
 
-Message message_of(const Statement& row) {
+// Checking a payload of many numbers takes a tenth of its webhook's time, so that is skipped from `first_own_row` on.
+Message message_of(const Statement& row, std::optional<std::int64_t> first_own_row = {}) {
   Message message;
   message.row = row.integer(0);
   message.message_id = row.text(1);
@@ -65,7 +66,8 @@ Message message_of(const Statement& row) {
   message.status = status_of(row.text(10));
   message.retry_count = row.integer(11);
   message.max_retries = row.optional_scalar(12);
-  message.readable = wire::json::is_json(message.payload) && is_time(message.created_at) &&
+  const bool is_own = first_own_row && message.row >= *first_own_row;
+  message.readable = (is_own || wire::json::is_json(message.payload)) && is_time(message.created_at) &&
                      is_time(message.expires_at) && is_time(message.next_retry_at);
   return message;
 }
@@ -205,7 +207,23 @@ Result<bool> SqliteQueueStore::insert(const queue::NewMessage& message, std::str
             "expires_at, max_retries) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (message_id) DO NOTHING";
   const auto ran = statement(sql).run(message.message_id, message.sender_id, message.recipient_id, message.message_type,
                                       message.payload, message.priority, created_at, expires_at, message.max_retries);
-  return ran ? Result<bool>(ran.value() > 0) : ran.error();
+  if (!ran || ran.value() == 0) {
+    return ran ? Result<bool>(false) : ran.error();
+  }
+  if (!first_own_row_) {
+    const auto row = last_inserted_row();
+    if (!row) {
+      return row.error();
+    }
+    first_own_row_ = row.value();
+  }
+  return true;
+}
+
+Result<std::int64_t> SqliteQueueStore::last_inserted_row() {
+  std::int64_t found = 0;
+  const auto ran = statement("SELECT last_insert_rowid()").for_each([&](Statement& row) { found = row.integer(0); });
+  return ran ? Result<std::int64_t>(found) : ran.error();
 }
 
 Result<std::string> SqliteQueueStore::last_created_at(std::string_view recipient) {
@@ -333,7 +351,7 @@ Result<std::vector<Message>> SqliteQueueStore::list(Statement& query, const Sele
     const auto ran = query.for_each(
         [&](Statement& row) {
           ++rows;
-          Message message = message_of(row);
+          Message message = message_of(row, selection.is_claim ? first_own_row_ : std::nullopt);
           if (!message.readable) {
             note_unreadable(message);
           }
@@ -389,7 +407,7 @@ Result<std::optional<std::vector<Message>>> SqliteQueueStore::pending_in_row_ord
     }
     last = std::move(key);
     if (!taken->is_full(selection)) {
-      taken->add(message_of(row));
+      taken->add(message_of(row, first_own_row_));
       if (!taken->messages.back().readable) {
         note_unreadable(taken->messages.back());
       }
@@ -527,12 +545,12 @@ Result<std::optional<std::int64_t>> SqliteQueueStore::copy_scheduled(const Messa
   if (!copied) {
     return copied.error();
   }
-  std::optional<std::int64_t> new_row;
-  if (copied.value() > 0) {
-    PEERCORE_RETURN_IF_ERROR(
-        statement("SELECT last_insert_rowid()").for_each([&](Statement& row) { new_row = row.integer(0); }));
+  if (copied.value() == 0) {
+    return std::optional<std::int64_t>();
   }
-  return new_row;
+  first_own_row_.reset();  // another program may have scheduled it
+  const auto row = last_inserted_row();
+  return row ? Result<std::optional<std::int64_t>>(row.value()) : row.error();
 }
 
 Result<void> SqliteQueueStore::drop_scheduled(std::int64_t row) {

@@ -10,7 +10,7 @@ from collections import Counter
 
 import pytest
 import pytest_asyncio
-from queue_files import HOUR, put, row_of
+from queue_files import HOUR, execute, put, row_of, update_row
 from queue_servers import sql
 from waiting import until
 from webhook_receivers import Receiver, responding
@@ -155,6 +155,24 @@ async def test_a_payload_with_nan_becomes_a_dead_letter_and_a_string_with_it_is_
     await send_due(queue, pool, headers=headers)
     assert [request.body for request in bob.requests] == [b'["NaN Infinity"]']
     assert [record["status"] for record in await queue.records()] == ["failed"] * 3 + ["delivered"]
+
+
+@pytest.mark.parametrize("queue_path", ["file"], indirect=True)
+@pytest.mark.parametrize("source", ["another program", "an import", "a delayed message"])
+async def test_an_unreadable_row_among_the_queues_own_is_not_sent(queue, queue_path, wall_clock, pool, bob, source):
+    if source == "a delayed message":
+        await put(queue, message_id="broken", delay=1)
+        execute(queue_path, "UPDATE peercore_scheduled SET payload = '{'")
+        wall_clock.advance(2)
+    ids = [await put(queue)]
+    if source == "an import":
+        await queue.import_records([RECORD | {"message_id": "broken", "payload": "{"}])
+    elif source == "another program":
+        update_row(queue_path, await put(queue, message_id="broken"), payload="{")
+    ids.append(await put(queue))
+    await send_due(queue, pool)
+    assert bob.accepted == ids
+    assert [record["message_id"] for record in await queue.records(status="failed")] == ["broken"]
 
 
 async def test_a_payload_is_parsed_only_if_the_headers_function_reads_it(queue, pool, bob, monkeypatch):

@@ -28,9 +28,13 @@ class SqliteQueueStore final : public queue::QueueStore {
   void rolled_back() noexcept {
     schema_version_ = -1;
     first_pending_.reset();
+    first_own_row_.reset();
   }
   /// Another connection has written, and may have made old messages pending again.
-  void foreign_change() noexcept { first_pending_.reset(); }
+  void foreign_change() noexcept {
+    first_pending_.reset();
+    first_own_row_.reset();
+  }
   /// Whether queries have to go through so many rows that the index pays. It is made by `add_index`.
   [[nodiscard]] bool wants_index(LazyIndex index) const noexcept;
   [[nodiscard]] Result<void> add_index(LazyIndex index);
@@ -135,6 +139,7 @@ class SqliteQueueStore final : public queue::QueueStore {
   /// Whether the filter can match a scheduled message.
   [[nodiscard]] bool reaches_scheduled(const queue::Filter& filter) const noexcept;
   [[nodiscard]] Result<bool> is_scheduled(std::string_view message_id);
+  [[nodiscard]] Result<std::int64_t> last_inserted_row();
   void note_unreadable(const queue::Message& message);
   [[nodiscard]] Result<void> need_failed_at();
   /// Whether a new row with this payload gets padding. Adds the column for it if necessary.
@@ -153,6 +158,8 @@ class SqliteQueueStore final : public queue::QueueStore {
   std::int64_t schema_version_ = -1;
   std::vector<std::pair<std::int64_t, std::string>> unreadable_;
   std::optional<std::int64_t> first_pending_;  ///< no earlier row is pending, so `drop_oldest` skips the history
+  /// `insert` has made this row and all later ones, and nobody else has written since, so their payloads are JSON.
+  std::optional<std::int64_t> first_own_row_;
   bool wants_pending_index_ = false;
   bool wants_attempts_index_ = false;  ///< for one transaction, so that only a use of the attempts leads to a build
 };
