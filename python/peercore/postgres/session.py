@@ -1,8 +1,8 @@
 """Runs operations on a PostgreSQL connection, and tells a slow server from a dead one.
 
-A fixed timeout would either abort long queries or notice failures late. `Session.run` instead starts a watchdog, which
-asks over a second connection whether the server is still working on the operation. If not, it drops the connection and
-raises `Unavailable`. The owner calls `open` again when `is_open` is False.
+A fixed timeout would either abort long queries or notice failures late. If an operation stalls, `Session.run` instead
+starts a watchdog, which asks over a second connection whether the server is still working on it. If not, it drops the
+connection and raises `Unavailable`. The owner calls `open` again when `is_open` is False.
 
 The session also tracks the server's clock, and converts asyncpg's errors to sqlite3's.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import random
 import sqlite3
 import time
@@ -161,26 +162,36 @@ class Session:
         size: the bytes that it sends.
         max_idle_ms: makes it one transaction, which the server ends if it is idle for so long.
         """
-        if self._begin or max_idle_ms:
-            task = asyncio.ensure_future(self._in_transaction(operation, max_idle_ms or _MAX_IDLE_MS))
-            task.add_done_callback(lambda _: operation.close())  # the task may end without having awaited it
-        else:
-            task = asyncio.ensure_future(operation)
-        watchdog = asyncio.ensure_future(self._until_silent(_IDLE_TIMEOUT_S + size / _MIN_BYTES_PER_S))
+        watchdog: asyncio.Task[None] | None = None
+
+        async def watch() -> None:
+            await self._until_silent(_IDLE_TIMEOUT_S + size / _MIN_BYTES_PER_S)
+            self.abort()
+            deadline.reschedule(0)  # the abort does not end a wait for room to write
+
+        def start_watchdog() -> None:
+            nonlocal watchdog
+            watchdog = asyncio.ensure_future(watch())
+
+        timer = asyncio.get_running_loop().call_later(_STALL_S, start_watchdog)
         try:
-            await asyncio.wait((task, watchdog), return_when=asyncio.FIRST_COMPLETED)
-            if not task.done():
-                pool = ", or its pooler has no free connection" if self.backend.is_pooled else ""
-                raise Unavailable(f"{self.url} does not respond{pool}")
-            return task.result()
+            async with asyncio.timeout(None) as deadline:
+                if self._begin or max_idle_ms:
+                    return await self._in_transaction(operation, max_idle_ms or _MAX_IDLE_MS)
+                return await operation
         except (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError, OSError) as error:
+            if watchdog is not None and watchdog.done():
+                pool = ", or its pooler has no free connection" if self.backend.is_pooled else ""
+                raise Unavailable(f"{self.url} does not respond{pool}") from None
             raise self._translated(error) from error
+        except asyncio.CancelledError:
+            self.abort()
+            raise
         finally:
-            watchdog.cancel()
-            if not task.done():
-                self.abort()
-                task.cancel()
-                await asyncio.gather(task, return_exceptions=True)
+            operation.close()  # it was never awaited if the transaction could not begin
+            timer.cancel()
+            if watchdog is not None:
+                watchdog.cancel()
 
     async def _in_transaction(self, operation: Coroutine[Any, Any, Any], max_idle_ms: int) -> Any:
         begin = f"BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL {_MAX_IDLE} = {max_idle_ms}; {self._begin}"
@@ -198,10 +209,10 @@ class Session:
         return result
 
     async def _until_silent(self, idle_timeout_s: float) -> None:
-        """Return once the current operation should be given up. This is the watchdog of `run`."""
-        last_working = time.monotonic()
-        while True:
-            await asyncio.sleep(_STALL_S)
+        """Return once the current operation should be given up. `run` calls it after the first `_STALL_S`."""
+        last_working = time.monotonic() - _STALL_S
+        for pause_s in itertools.chain([0.0], itertools.repeat(_STALL_S)):
+            await asyncio.sleep(pause_s)
             self._record_outage()
             if not self.is_open:  # a replaced primary may wait for ever for the standby that has replaced it
                 return
@@ -277,10 +288,14 @@ class Session:
         if is_read_only and not self.read_only:  # a connection that never writes would stay on it for ever
             self.abort()
             raise Unavailable(f"{self.url}: the server has become read-only")
+        self.note_time(now, asked)
+        return now, value
+
+    def note_time(self, now: datetime, asked: float) -> None:
+        """Take in the server's time, from the response to a query that was sent at the monotonic time `asked`."""
         if (took := time.monotonic() - asked) < 0.1:  # a slow round trip would give an imprecise offset
             self.clock_offset = now.timestamp() - asked - took / 2
         self._last_contact = now
-        return now, value
 
 
 def _literal(text: str) -> str:
