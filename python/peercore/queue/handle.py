@@ -205,7 +205,7 @@ class QueueHandle:
         from peercore.queue.postgres.engine import PostgresEngine
 
         try:
-            engine = PostgresEngine(self._url, self._options, functools.partial(call_watchers, self._watchers), self)
+            engine = PostgresEngine(self._url, self._options, functools.partial(_announce, self._watchers), self)
         except OSError as error:  # out of file descriptors
             raise sqlite3.OperationalError(f"cannot connect to {self._url}: {error}") from error
         if self._watchers:
@@ -377,6 +377,18 @@ def call_watchers(watchers: dict[Watcher, asyncio.AbstractEventLoop], name: str 
         else:
             with contextlib.suppress(RuntimeError):  # that loop was closed
                 loop.call_soon_threadsafe(callback, name, online)
+
+
+def _announce(watchers: dict[Watcher, asyncio.AbstractEventLoop], names: list[str] | None) -> None:
+    """Tell each watcher of all these recipients (None for any) in one call on its loop, so that they share a claim."""
+
+    def call_for_each(callback: Watcher) -> None:
+        for name in [None] if names is None else names:
+            callback(name, False)
+
+    for callback, loop in list(watchers.items()):
+        with contextlib.suppress(RuntimeError):  # that loop was closed
+            loop.call_soon_threadsafe(call_for_each, callback)
 
 
 def _add_counters(before: dict[str, int], more: dict[str, int]) -> dict[str, int]:

@@ -37,6 +37,7 @@ _DELAY = 10
 
 StoredValues = tuple[Any, ...]
 """The stored values of `_FIELDS`, then `priority_tie`, `originals`, and the microseconds to expiry and of delay."""
+_TYPES = ("text", "text", "text", "text", "text", "float8", "float8", "bytea", "text", "bigint", "bigint")
 
 _PENDING = "peercore_messages WHERE status = 'pending'"
 _UNLEASED = "(lease_until IS NULL OR lease_until <= $1)"
@@ -72,25 +73,25 @@ def _select_counted(db: QueueSession, columns: str, clauses: str = "") -> str:
 
 
 @functools.cache
-def _insert_sql(has_scheduled_table: bool, if_unused: bool) -> str:
+def _insert_sql(has_scheduled_table: bool, if_unused: bool, is_single: bool) -> str:
     """Return the statement that inserts a batch.
 
     $1 is the time, $2 the precision of `created_at`, and $3 the highest row id at which to insert. $4 and $5 are the
     notification. The remaining parameters are one array for each item of `StoredValues`. That of the delays
-    may be empty.
+    may be empty. With `is_single` they are the values of one message, which cost less than arrays.
     """
     columns = ", ".join([*_FIELDS, "priority_tie", "originals"])
     with_scheduled = has_scheduled_table and not if_unused
     condition = scheduled.IS_UNUSED if if_unused else "true"
     _, highest_id = _id_bounds(with_scheduled)
+    values = ", ".join(f"${number}::{kind}{'' if is_single else '[]'}" for number, kind in enumerate(_TYPES, 6))
+    source = f"(SELECT {values})" if is_single else f"unnest({values})"
     return f"""WITH room AS (SELECT {highest_id} <= $3::bigint AND {condition} AS is_left),
     stored AS (
         INSERT INTO peercore_messages ({columns}, created_at, expires_at, next_retry_at)
         SELECT {columns}, date_trunc($2, now), now + ttl / 1000000 * interval '1 s' + ttl % 1000000 * interval '1 us',
             now + nullif(delay, 0) * interval '1 us'
-        FROM coalesce($1, statement_timestamp()) now, unnest(
-            $6::text[], $7::text[], $8::text[], $9::text[], $10::text[], $11::float8[], $12::float8[], $13::bytea[],
-            $14::text[], $15::bigint[], $16::bigint[]) new({columns}, ttl, delay)
+        FROM (SELECT coalesce($1, statement_timestamp())) clock(now), {source} new({columns}, ttl, delay)
         WHERE (SELECT is_left FROM room) AND {scheduled.IS_ID_FREE if with_scheduled else "true"}
         ON CONFLICT (message_id) DO NOTHING RETURNING message_id)
     SELECT is_left, ARRAY(SELECT message_id FROM stored), pg_notify($4, $5) FROM room"""
@@ -148,9 +149,10 @@ async def _insert(
     if not any(columns[_DELAY]):
         columns[_DELAY] = ()  # saves sending and reading a zero for each message
     announcement = db.announcement(set(columns[_RECIPIENT]))
-    sql = _insert_sql(db.has_scheduled_table, if_unused)
+    is_single = len(messages) == 1
+    sql = _insert_sql(db.has_scheduled_table, if_unused, is_single)
     has_room, inserted, _ = await db.connection.fetchrow(
-        sql, rows.instant(at), db.created_at_unit, max_id, *announcement, *columns
+        sql, rows.instant(at), db.created_at_unit, max_id, *announcement, *(messages[0] if is_single else columns)
     )
     stored = set(inserted)
     if columns[_DELAY]:

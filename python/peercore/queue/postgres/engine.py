@@ -17,7 +17,7 @@ import threading
 import time
 import weakref
 from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, Concatenate
@@ -37,7 +37,7 @@ from peercore.queue.postgres.session import QueueSession
 
 logger = get_logger("services.persistent_offline_queue")
 
-_MAX_BATCH_CALLS = 1000
+_MAX_BATCH_MESSAGES = 1000
 _MAX_BATCH_BYTES = 2**23
 _ROOM_POLL_S = 0.1  # how often blocked enqueues are retried, since another process may make room
 _RECONNECT_S = 0.5  # the delay before the listening connection is reopened
@@ -63,7 +63,7 @@ class _PendingCall:
     kind: _Kind
     operation: Callable[..., Coroutine[Any, Any, Any]]
     args: tuple[Any, ...] = ()
-    message_id: str = ""  # a batch has at most one call for each message
+    message_ids: Sequence[str] = ()  # a batch has at most one call for each message
     size: int = 0  # the length of an enqueue's payload
     future: Any = None
     started: bool = False
@@ -104,12 +104,12 @@ def _method[**P, T](
 class PostgresEngine:
     """An `Engine` with three connections: one writes, one reads, and one listens once there is a worker.
 
-    on_change: called on the engine's thread with the recipient for which another queue has stored something, or None.
+    on_change: called on the engine's thread with the recipients that have news from another queue, or None for any.
     owner: the engine closes when this is collected.
     """
 
     def __init__(
-        self, url: ServerUrl, options: QueueOptions, on_change: Callable[[str | None], None], owner: object
+        self, url: ServerUrl, options: QueueOptions, on_change: Callable[[list[str] | None], None], owner: object
     ) -> None:
         check_real_threads("a queue on PostgreSQL")
         self._url = url
@@ -149,7 +149,6 @@ class PostgresEngine:
     take_due = _method(_Kind.WRITE, leases.take_due)
     claim = _method(_Kind.WRITE, leases.claim)
     renew = _method(_Kind.WRITE, leases.renew)
-    release = _method(_Kind.WRITE, leases.release)
     pending = _method(_Kind.READ, reads.pending)
     pending_rows = _method(_Kind.READ, reads.pending_rows)
     all_pending_rows = _method(_Kind.READ, reads.all_pending_rows)
@@ -170,12 +169,15 @@ class PostgresEngine:
     def enqueue(self, message: NewMessage, at: int | None) -> Call[str]:
         message_id = message.message_id or _core.new_message_id()
         stored = admission.to_stored(self._options, time.time() if at is None else at / 1e6, message_id, message)
-        return self._start(_PendingCall(_Kind.BATCH, admission.enqueue, (stored, at), message_id, len(message.payload)))
+        call = _PendingCall(_Kind.BATCH, admission.enqueue, (stored, at), (message_id,), len(message.payload))
+        return self._start(call)
 
     def complete(self, leases: list[_core.Lease], at: int | None) -> Call[list[str]]:
-        deliveries = [(lease.message.message_id, lease.owner) for lease in leases]
-        first_id, _ = deliveries[0]
-        return self._start(_PendingCall(_Kind.BATCH, writes.complete, (deliveries, at), first_id))
+        owners = {lease.message.message_id: lease.owner for lease in leases}
+        return self._start(_PendingCall(_Kind.BATCH, writes.complete, (owners, at), [*owners]))
+
+    def release(self, owner: str, ids: list[str]) -> Call[int]:
+        return self._start(_PendingCall(_Kind.BATCH, leases.release, (owner, ids), ids))
 
     def mark_delivered(self, message_id: str, at: int | None, generation: Generation | None = None) -> Call[None]:
         if generation is not None:
@@ -224,7 +226,7 @@ class PostgresEngine:
     def _start_batched[Args: tuple[Any, ...], T](
         self, operation: Callable[[QueueSession, list[Args]], Coroutine[Any, Any, list[T]]], args: Args
     ) -> Call[T]:
-        return self._start(_PendingCall(_Kind.BATCH, operation, args, args[0]))
+        return self._start(_PendingCall(_Kind.BATCH, operation, args, args[:1]))
 
     def _start(self, call: _PendingCall) -> Call[Any]:
         loop = asyncio.get_running_loop()
@@ -356,9 +358,9 @@ class PostgresEngine:
         groups: dict[object, list[_PendingCall]] = {}
         ids: set[str] = set()
         size = 0
-        while waiting and len(ids) < _MAX_BATCH_CALLS and size < _MAX_BATCH_BYTES:
+        while waiting and len(ids) < _MAX_BATCH_MESSAGES and size < _MAX_BATCH_BYTES:
             call = waiting[0]
-            if groups and (call.kind is not _Kind.BATCH or call.message_id in ids):
+            if groups and (call.kind is not _Kind.BATCH or not ids.isdisjoint(call.message_ids)):
                 break
             waiting.popleft().started = True
             if call.cancelled:
@@ -367,7 +369,7 @@ class PostgresEngine:
             groups.setdefault(call.operation, []).append(call)
             if call.kind is not _Kind.BATCH:
                 break
-            ids.add(call.message_id)
+            ids.update(call.message_ids)
             size += call.size
         batches = deque(groups.values())
         try:
@@ -418,7 +420,7 @@ class PostgresEngine:
                 call.started = False  # the caller may withdraw it again
                 lane.blocked.append(call)
             else:
-                ended.append((call, refusal or call.message_id))
+                ended.append((call, refusal or call.message_ids[0]))
         return ended
 
     def _update_counters(self, session: QueueSession, committed_calls: int) -> None:
@@ -470,8 +472,7 @@ class PostgresEngine:
         """Handle a notification, unless our own writer sent it. The queue tells its own workers directly."""
         writer = self._writer.session
         if not (writer.is_open and writer.backend.process_id == process_id):
-            for recipient in json.loads(payload) if payload else [None]:
-                self._on_change(recipient)
+            self._on_change(json.loads(payload) if payload else None)
 
 
 def _arguments(call: _PendingCall) -> tuple[Any, ...]:

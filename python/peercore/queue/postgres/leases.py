@@ -11,6 +11,7 @@ ignored. A *suspect* is a message with an expired lease, which may have crashed 
 from __future__ import annotations
 
 import itertools
+import json
 from datetime import datetime
 from typing import Any
 
@@ -69,6 +70,9 @@ CROSS JOIN unnest(ids) WITH ORDINALITY each(row_id, rank)
 LEFT JOIN LATERAL (SELECT * FROM peercore_messages
     WHERE id = row_id AND {STILL_PENDING} AND {AVAILABLE} FOR UPDATE SKIP LOCKED) locked ON true
 ORDER BY place, rank"""
+# Not min(): if the statistics show no retries, its plan can read every pending row.
+_NEXT_RETRY = """SELECT next_retry_at FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $1
+    ORDER BY next_retry_at LIMIT 1"""
 _OWNED = f"message_id = ANY($1) AND lease_owner IN ($2, $2 || '{SUSPECT}', $2 || '{ALONE}')"
 
 
@@ -136,8 +140,7 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
         suspect_ids = {rows.key(message_id) for message_id, _ in suspects}
         marked = [row for row in sendable if row["message_id"] in suspect_ids and _has_mark(row)]
         await _lease(db, marked, owner + SUSPECT, lease_s, now)
-        sql = "SELECT min(next_retry_at) FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $1"
-        next_due = await db.connection.fetchval(sql, now)
+        next_due = await db.connection.fetchval(_NEXT_RETRY, now)
     if first_scheduled is not None:
         next_due = min(next_due or rows.LATEST, first_scheduled)
     # The transaction that held a lock may claim nothing, and then sends no notification. Look again soon.
@@ -155,7 +158,9 @@ def _has_mark(row: rows.Row) -> bool:
 async def _reset_distant_retries(db: QueueSession, now: datetime) -> None:
     """Make retries due that lie beyond any back-off. They were scheduled before the clock was set back."""
     sql = "UPDATE peercore_messages SET next_retry_at = $1 WHERE status = 'pending' AND next_retry_at > $2"
-    await db.connection.execute(sql, now, rows.shifted(now, 2 * MAX_DELAY_S))
+    too_late = rows.shifted(now, 2 * MAX_DELAY_S)
+    if await db.connection.fetchval(_NEXT_RETRY, too_late):  # the update's plan may read every pending row
+        await db.connection.execute(sql, now, too_late)
 
 
 async def _select_sendable(
@@ -209,9 +214,12 @@ async def renew(
     return [by_key[key] for (key,) in kept]
 
 
-async def release(db: QueueSession, owner: str, ids: list[str]) -> int:
-    sql = f"UPDATE peercore_messages SET lease_owner = NULL, lease_until = NULL WHERE {_OWNED} RETURNING recipient_id"
+async def release(db: QueueSession, batch: list[tuple[str, list[str]]]) -> list[int]:
+    """End leases, and return how many each call has ended. Each call is ``(owner, ids)``."""
+    sql = f"""UPDATE peercore_messages SET lease_owner = NULL, lease_until = NULL
+        WHERE {writes.OWNED_BY_EACH} RETURNING message_id, recipient_id"""
+    owners = {rows.key(message_id): owner for owner, ids in batch for message_id in ids}
     async with db.transaction():
-        released = await db.connection.fetch(sql, [*map(rows.key, ids)], owner)
-        await db.announce({recipient for (recipient,) in released})
-    return len(released)
+        recipients = dict(await db.connection.fetch(sql, list(owners), json.dumps(owners)))
+        await db.announce(set(recipients.values()))
+    return [len(recipients.keys() & map(rows.key, ids)) for _, ids in batch]

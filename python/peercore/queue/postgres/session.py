@@ -27,6 +27,10 @@ _WRITER_SETTINGS = {
     "plan_cache_mode": "force_generic_plan",
     **dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_hashjoin", "enable_mergejoin"), "off"),
 }
+# It compresses large payloads several times as fast as the default. A server may be built without it.
+_HAS_LZ4 = "SELECT 'lz4' = ANY(enumvals) FROM pg_settings WHERE name = 'default_toast_compression'"
+_FIRST_EXPIRED = """SELECT expires_at FROM peercore_messages WHERE status = 'pending' AND expires_at <= now()
+    ORDER BY expires_at LIMIT 1"""
 _FIRST_SCHEDULED = "SELECT min(due_at) FROM peercore_scheduled"
 _HAS_RESTARTED = "SELECT true FROM peercore_queue WHERE server_started <> pg_postmaster_start_time()"
 _RECORD_RESTART = """UPDATE peercore_queue SET server_started = pg_postmaster_start_time()
@@ -70,7 +74,9 @@ class QueueSession(Session):
 
     async def _open_tables(self) -> None:
         self.queue_id, path = await self.run(schema.open_tables(self, was_open=bool(self.queue_id)))
-        await self._configure(self.url.parameters.settings | {"search_path": path})
+        has_lz4 = self._writes and await self.run(self.connection.fetchval(_HAS_LZ4))
+        defaults = {"default_toast_compression": "lz4"} if has_lz4 else {}
+        await self._configure(defaults | self.url.parameters.settings | {"search_path": path})
         self.last_free_id = 0
         if self._writes and not self.options.read_only:
             subscriber = self._refuse_subscriber("peercore_messages", "Use the publisher or read_only=True")
@@ -116,6 +122,11 @@ class QueueSession(Session):
         if self.has_scheduled_table:
             now, first_due = await self._server_time_and(_FIRST_SCHEDULED)
         return rows.instant(given_us) or now, first_due
+
+    async def has_expired_messages(self) -> bool:
+        """Return whether any pending message has expired by the server's clock, in one round trip."""
+        _, first_expired = await self._server_time_and(_FIRST_EXPIRED)
+        return first_expired is not None
 
     async def extend_leases_after_outage(self) -> None:
         """Give the owners of leases time to renew them, which they could not while the server was away."""

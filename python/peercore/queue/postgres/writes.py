@@ -34,6 +34,9 @@ _GIVE_UP = _FAILED.format(
 )
 _DELIVERED = f"""status = 'delivered', {_UNLEASED},
     error_message = CASE WHEN status <> 'pending' THEN error_message END"""
+# A join with the batch would let the planner scan the table. A JSON object gives each row its owner instead.
+_OWNER = "($2::jsonb ->> message_id)"
+OWNED_BY_EACH = f"message_id = ANY($1) AND lease_owner IN ({_OWNER}, {_OWNER} || '{SUSPECT}', {_OWNER} || '{ALONE}')"
 
 
 async def check(db: QueueSession) -> None:
@@ -61,18 +64,15 @@ async def mark_generation_delivered(db: QueueSession, batch: list[tuple[str, int
     return [None] * len(batch)
 
 
-async def complete(db: QueueSession, batch: list[tuple[list[tuple[str, str]], int | None]]) -> list[list[str]]:
-    """Mark messages as delivered if the caller holds their lease. Each call is ``(deliveries, at)``."""
-    # A join with the batch would let the planner scan the table. A JSON object gives each row its owner instead.
-    leased_by = "($2::jsonb ->> message_id)"
+async def complete(db: QueueSession, batch: list[tuple[dict[str, str], int | None]]) -> list[list[str]]:
+    """Mark messages as delivered if the caller holds their lease. Each call is ``(owners by message id, at)``."""
     sql = f"""UPDATE peercore_messages SET {_DELIVERED}, delivered_at = coalesce($3, statement_timestamp())
-        WHERE message_id = ANY($1)
-        AND lease_owner IN ({leased_by}, {leased_by} || '{SUSPECT}', {leased_by} || '{ALONE}') RETURNING message_id"""
-    owners = {rows.key(message_id): owner for deliveries, _ in batch for message_id, owner in deliveries}
+        WHERE {OWNED_BY_EACH} RETURNING message_id"""
+    owners = {rows.key(message_id): owner for each, _ in batch for message_id, owner in each.items()}
     updated = await db.connection.fetch(sql, list(owners), json.dumps(owners), rows.instant(batch[-1][1]))
     db.counted["delivered"] += len(updated)
     completed = {row["message_id"] for row in updated}
-    return [[each for each, _ in deliveries if rows.key(each) not in completed] for deliveries, _ in batch]
+    return [[message_id for message_id in each if rows.key(message_id) not in completed] for each, _ in batch]
 
 
 async def mark_failed(
@@ -183,6 +183,8 @@ async def set_peer(db: QueueSession, peer: str, online: bool, at: int | None) ->
 
 
 async def expire(db: QueueSession, limit: int, at: int | None) -> bool:
+    if at is None and not await db.has_expired_messages():  # as at nearly every poll
+        return False
     async with db.transaction():
         return len(await give_up_expired(db, limit, await db.now(at))) == limit
 
