@@ -127,8 +127,10 @@ def _is_refusal(peer: Peer, call: Call, exchange: Exchange) -> bool:
     return may_refuse and "retry-after" in Headers(exchange.headers)
 
 
-def _unsent_reason(call: Call, error: Exception) -> Unsent:
+def _unsent_reason(call: Call, error: Exception) -> Unsent | None:
     """Return why a request has failed of which no attempt was taken."""
+    if call.kind is CallKind.JSON_POST and type(error) is ValueError and call.given.get("headers"):
+        return None  # the router would blame the agent for the caller's headers, and try all the others
     if call.was_refused:
         return Unsent.REFUSED
     if reason := unsent.reason_of(error):

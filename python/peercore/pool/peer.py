@@ -157,8 +157,8 @@ class Peer:
 
     @property
     def is_in_use(self) -> bool:
-        """Whether a request or an open response occupies one of its connections."""
-        return bool(self.counters()["connections"].get("in_use"))
+        """Whether it has an open response, or a request that is running or waits for a retry."""
+        return bool(self.pauses or self.counters()["connections"].get("in_use"))
 
     def _natives(self) -> list[_core.HttpPeer]:
         return [each for each in (self.native, *self._variants.values()) if each is not None]

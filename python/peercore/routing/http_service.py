@@ -11,7 +11,7 @@ import asyncio
 import itertools
 import json
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -70,8 +70,7 @@ class _PooledAgent:
     peer_id: str
     address: str = ""
     config: PeerConnectionPool | None = None  # the result of `register_peer`
-    running: int = 0
-    was_used: bool = True  # a request has ended since the last sweep
+    was_used: bool = True  # a request has begun since the last sweep
 
 
 class HttpPeerService:
@@ -152,23 +151,17 @@ class HttpPeerService:
                 await self._post(peer, payload, registry_address, None)
         return True
 
-    async def _post(self, agent_id: str, payload: Any, registry_address: object, options: RequestOptions | None) -> Any:
+    def _post(
+        self, agent_id: str, payload: Any, registry_address: object, options: RequestOptions | None
+    ) -> Awaitable[Any]:
         """POST `payload` to an agent, and return the decoded body of its response, or the open response."""
         address = self.peers.get(agent_id) or registry_address
         agent = self._pooled.get(agent_id)
         # The pool forgets its peers when it is stopped, and may be used again afterwards.
         if agent is None or agent.address != address or self._pool._pools.get(agent.peer_id) is not agent.config:
             agent = self._register(agent_id, address)
-        agent.running += 1
-        try:
-            return await self._pool._post_json(agent.peer_id, payload, options)
-        except ValueError as error:
-            if type(error) is ValueError and options and "headers" in options:
-                unsent.mark(error, None)  # no other agent would get these headers either, so the call must end
-            raise
-        finally:
-            agent.running -= 1
-            agent.was_used = True
+        agent.was_used = True
+        return self._pool._post_json(agent.peer_id, payload, options)
 
     def _limits(self) -> tuple[int, float]:
         """Return how many sends may run at one agent, with 0 for any number, and how long a job may wait for room."""
@@ -214,9 +207,9 @@ class HttpPeerService:
         self._sweeping_loop.call_later(SWEEP_INTERVAL_S, self._sweep)
 
     def _sweep(self) -> None:
-        """Remove the agents that have had no request since the last sweep, and have no open stream."""
+        """Remove the agents at which no request has begun since the last sweep, and none is running."""
         for agent_id, agent in list(self._pooled.items()):
-            if not agent.was_used and not agent.running and not self._is_streaming(agent):
+            if not agent.was_used and not self._is_busy(agent):
                 del self._pooled[agent_id]
                 self._pool.unregister_peer(agent.peer_id)
             agent.was_used = False
@@ -225,7 +218,7 @@ class HttpPeerService:
         else:
             self._sweeping_loop = None
 
-    def _is_streaming(self, agent: _PooledAgent) -> bool:
+    def _is_busy(self, agent: _PooledAgent) -> bool:
         peer = self._pool._find_peer(agent.peer_id)
         return peer is not None and peer.is_in_use
 

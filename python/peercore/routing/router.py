@@ -380,7 +380,7 @@ class MessageRouter(_core.MessageRouter):
 
     def _check_http(self, capability: str) -> None:
         """Raise TypeError unless every agent with a capability is reached by an HTTP request of the pool."""
-        if not isinstance(service := self.peer_service, HttpPeerService):
+        if not isinstance(service := self._peer_service or self.peer_service, HttpPeerService):
             raise TypeError(f"{_HTTP_KEYWORDS} need an HttpPeerService, not {type(service).__name__}")
         if self._agents and self._fleets.has_local_agent(self, capability):
             raise TypeError(f"{_HTTP_KEYWORDS} do not apply to local agents, and one has the capability {capability!r}")
