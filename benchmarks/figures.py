@@ -43,7 +43,7 @@ def _bar(label: str, new_label: str) -> Headline:
 
 
 _DISPATCH = Headline(
-    "**Whole dispatch**: limit, choose among 1,000 agents, and call; 50 concurrent",
+    "**Whole dispatch**: limit, choose among ten of 1,000 agents, and call; 50 concurrent",
     "dispatch",
     dispatch.CONCURRENT,
     dispatch.CAREFUL,
