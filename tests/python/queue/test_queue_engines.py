@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import pytest
+from queue_servers import sql
 
 from peercore._core import Lease
 from peercore.outbox.store import ALONE, SUSPECT, Claim, ClaimRequest
@@ -14,6 +15,7 @@ from peercore.queue.errors import MessageIdConflict, QueueFull
 from peercore.queue.file_engine import FileEngine
 from peercore.queue.handle import BEFORE_ALL_ROWS
 from peercore.queue.options import QueueOptions
+from peercore.queue.postgres.claim_sql import FUNCTION_NAME
 from peercore.queue.postgres.engine import PostgresEngine
 from peercore.queue.records import IMPORTED, attempt, normalized
 
@@ -103,6 +105,7 @@ class Program:
         """Follow a scan to its end, since the engines may pause it at different recipients."""
         named = self.dice.choice([{}, {self.peer: False}, {self.peer: True}])
         request = ClaimRequest(30, self.dice.choice([1, 10]), self.limit, "", named, self.flag)
+        request = request._replace(bytes_per_recipient=self.dice.choice([1, 10, 2**62]))
         if self.dice.random() < 0.3:
             request = request._replace(excluded=[self.peer], due_by={self.peer: self.at / SECOND - 30})
         messages, corrupt, suspects = [], [], []
@@ -193,7 +196,10 @@ class Program:
         (3, QueueOptions(max_messages_per_recipient=2, on_full="drop_oldest", return_expired=True, keep_failed=True)),
     ],
 )
-async def test_every_operation_gives_the_same_result_on_both_engines(seed, options, tmp_path, queue_url):
+@pytest.mark.parametrize("has_function", [True, False])
+async def test_every_operation_gives_the_same_result_on_both_engines(seed, options, has_function, tmp_path, queue_url):
+    if not has_function:  # a function that is not ours is neither called nor replaced
+        sql(queue_url, f"CREATE FUNCTION {FUNCTION_NAME}() RETURNS int LANGUAGE sql AS 'SELECT 1'")
     file = Program(FileEngine(str(tmp_path / "queue.db"), options), seed, options)
     server = Program(PostgresEngine(parse_url(queue_url), options, lambda _: None, owner=file), seed, options)
     try:

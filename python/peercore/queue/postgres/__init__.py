@@ -10,11 +10,12 @@ A message takes these steps:
 2. `admission` checks the queue's size limits and inserts the batch. It notifies the workers of other processes with
    ``pg_notify``. `rows` converts between messages and the tables that `schema` creates.
 3. A worker claims the message through `leases`. Advisory locks on recipients and ``FOR UPDATE SKIP LOCKED`` keep
-   concurrent workers apart.
-4. `writes` records the delivery, schedules a retry, or marks the message as failed. It also cleans up old rows.
+   concurrent workers apart. `plain_claim` makes most claims in one call of an SQL function, which also records the
+   worker's last deliveries. Both use the statements of `claim_sql`.
+4. If the attempt fails, `writes` schedules a retry or marks the message as failed. It also cleans up old rows.
 
 A delayed message waits in the table of `scheduled` after step 2, until `promotion` moves it into the queue. `extras`
-creates that table, and the SQL function with which an application does step 2 in its own transaction.
+creates that table, and the SQL functions. With one of them, an application does step 2 in its own transaction.
 
 `reads` has the queries that change nothing. They use a separate connection, so they do not wait behind writes.
 

@@ -18,7 +18,7 @@ import time
 import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any, Concatenate
 
@@ -27,12 +27,12 @@ import asyncpg
 from peercore import _core
 from peercore.base.fork import reset_after_fork
 from peercore.base.logs import get_logger
-from peercore.outbox.store import Generation, Verdict
+from peercore.outbox.store import Claim, ClaimRequest, Generation, Verdict
 from peercore.postgres.libpq import ServerUrl
 from peercore.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable, check_real_threads
 from peercore.queue.engine import BlockingCall, Call, NewMessage
 from peercore.queue.options import QueueOptions
-from peercore.queue.postgres import admission, leases, promotion, reads, writes
+from peercore.queue.postgres import admission, leases, plain_claim, promotion, reads, writes
 from peercore.queue.postgres.session import QueueSession
 
 logger = get_logger("services.persistent_offline_queue")
@@ -147,7 +147,6 @@ class PostgresEngine:
     compact = _method(_Kind.WRITE, writes.compact)
     peer_online = _method(_Kind.WRITE, leases.peer_online)
     take_due = _method(_Kind.WRITE, leases.take_due)
-    claim = _method(_Kind.WRITE, leases.claim)
     renew = _method(_Kind.WRITE, leases.renew)
     pending = _method(_Kind.READ, reads.pending)
     pending_rows = _method(_Kind.READ, reads.pending_rows)
@@ -174,7 +173,13 @@ class PostgresEngine:
 
     def complete(self, leases: list[_core.Lease], at: int | None) -> Call[list[str]]:
         owners = {lease.message.message_id: lease.owner for lease in leases}
-        return self._start(_PendingCall(_Kind.BATCH, writes.complete, (owners, at), [*owners]))
+        return self._start(_PendingCall(_Kind.BATCH, plain_claim.complete_and_claim, (owners, at), [*owners]))
+
+    def claim(self, owner: str, request: ClaimRequest, at: int | None) -> Call[Claim]:
+        args = plain_claim.Claiming(owner, request, at)
+        if plain_claim.suits(self._writer.session, args):
+            return self._start(_PendingCall(_Kind.BATCH, plain_claim.complete_and_claim, args))
+        return self._start(_PendingCall(_Kind.WRITE, leases.claim, args))
 
     def release(self, owner: str, ids: list[str]) -> Call[int]:
         return self._start(_PendingCall(_Kind.BATCH, leases.release, (owner, ids), ids))
@@ -369,13 +374,20 @@ class PostgresEngine:
             groups.setdefault(call.operation, []).append(call)
             if call.kind is not _Kind.BATCH:
                 break
+            if isinstance(call.args, plain_claim.Claiming):  # it has to see the effects of all earlier calls
+                groups[call.operation] = groups.pop(call.operation)
+                break
             ids.update(call.message_ids)
             size += call.size
         batches = deque(groups.values())
         try:
             while batches:
-                _resolve(await self._run_batch(lane, batches[0]))
-                batches.popleft()
+                outcomes = await self._run_batch(lane, batches[0])
+                last = batches.popleft()[-1]
+                if outcomes and outcomes[-1][1] is plain_claim.DECLINED:
+                    outcomes.pop()
+                    batches.append([replace(last, kind=_Kind.WRITE, operation=leases.claim)])
+                _resolve(outcomes)
         finally:
             waiting.extendleft(call for batch in reversed(batches) for call in reversed(batch))
 

@@ -1,19 +1,22 @@
-"""Creates the parts of the schema that a queue can do without: `peercore_scheduled` and `peercore_enqueue`.
+"""Creates the parts of the schema that a queue can do without.
 
 A queue that an older release created lacks them, and its users may have no right to add them, or to use the table.
-Everything but these two features must then keep working. The statements are in the SQL files of the same names.
+Everything but the features of `peercore_scheduled` and `peercore_enqueue` must then keep working. Their statements are
+in the SQL files of the same names. The function of `claim_sql` only saves time, and is never replaced.
 
-The function of an earlier release is replaced, unless another user owns it or somebody has modified it. The last
-release may share the queue. It overwrites a function without its search path, and adds an overload to one with another
-signature, so both must stay.
+The `peercore_enqueue` of an earlier release is replaced, unless another user owns it or somebody has modified it. The
+last release may share the queue. It overwrites a function without its search path, and adds an overload to one with
+another signature, so both must stay.
 """
 
 from __future__ import annotations
 
 from importlib import resources
+from typing import Any
 
 from peercore.postgres.grants import copy_grants
 from peercore.postgres.session import Session, logger
+from peercore.queue.postgres import claim_sql
 from peercore.queue.postgres.schema import CREATION_LOCK
 
 REMEDY = (
@@ -39,6 +42,16 @@ _STATE = """SELECT quote_ident(nspname) AS schema, has_schema_privilege(n.oid, '
             AND cardinality(proconfig) = 2 AND 'enable_seqscan=off' = ANY(proconfig)
             AND NOT (prosecdef OR proisstrict) AND provolatile = 'v' AND proparallel = 'u') AS is_outdated
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = 'peercore_queue'::regclass"""
+# Whoever owns a function can replace it, and so run code as its callers. The tables' owner can do that with a trigger
+# anyway, so the function must belong to a user with that owner's rights.
+_CLAIM_STATE = """SELECT quote_ident(nspname) AS schema,
+        p.oid IS NULL AND has_schema_privilege(n.oid, 'CREATE') AND pg_has_role(relowner, 'USAGE') AS is_to_create,
+        prosrc = $2 AND pg_has_role(proowner, relowner, 'USAGE') AND has_function_privilege(p.oid, 'EXECUTE')
+            AND oidvectortypes(proargtypes) = array_to_string($3::text[]::regtype[], ', ')
+            AND NOT (prosecdef OR proisstrict) AND provolatile = 'v' AND proconfig IS NULL AS is_usable
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    LEFT JOIN pg_proc p ON proname = $1 AND pronamespace = n.oid WHERE c.oid = 'peercore_queue'::regclass"""
+_TAKE_CREATION_LOCK = f"SET LOCAL lock_timeout = 0; SELECT pg_advisory_xact_lock({CREATION_LOCK})"
 _PUBLICATIONS = """SELECT string_agg(quote_ident(pubname), ', ') FROM pg_publication_tables
     WHERE schemaname = current_schema() AND tablename = 'peercore_messages'"""
 _IS_SEQUENCE_BEHIND = """SELECT CASE
@@ -70,13 +83,33 @@ async def create(db: Session) -> None:
     if not state["may_create"] or (state["has_table"] and state["has_function"] and not state["is_outdated"]):
         return
     async with db.transaction():
-        await connection.execute(f"SET LOCAL lock_timeout = 0; SELECT pg_advisory_xact_lock({CREATION_LOCK})")
+        await connection.execute(_TAKE_CREATION_LOCK)
         state = await connection.fetchrow(_STATE, _EARLIER_BODIES, _ARGUMENTS)
         await connection.execute(f"SET LOCAL search_path = {state['schema']}, pg_temp")  # the function keeps this path
         if not state["has_table"]:
             await _create_table(db)
         if not state["has_function"] or state["is_outdated"]:
             await connection.execute(statements("peercore_enqueue"))
+
+
+async def _claim_state(db: Session) -> Any:
+    function = (claim_sql.FUNCTION_NAME, claim_sql.BODY, claim_sql.ARGUMENT_TYPES)
+    return await db.connection.fetchrow(_CLAIM_STATE, *function)
+
+
+async def has_claim_function(db: Session) -> bool:
+    """Return whether the queue's schema has the function of `claim_sql` unmodified, and this user may call it."""
+    return bool((await _claim_state(db))["is_usable"])
+
+
+async def create_claim_function(db: Session) -> None:
+    """Create the function of `claim_sql`, if it is missing and this user may."""
+    if not (await _claim_state(db))["is_to_create"]:
+        return
+    async with db.transaction():
+        await db.connection.execute(_TAKE_CREATION_LOCK)
+        if (state := await _claim_state(db))["is_to_create"]:
+            await db.connection.execute(f"SET LOCAL search_path = {state['schema']}, pg_temp; {claim_sql.FUNCTION}")
 
 
 async def _create_table(db: Session) -> None:

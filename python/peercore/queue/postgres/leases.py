@@ -4,75 +4,29 @@ Workers on several hosts claim at once, but each recipient's messages may have t
 takes an advisory lock on each recipient. It then locks their first messages, and leases those that can be sent. The
 locks end with the transaction, and from then on the leases keep other workers away.
 
-In the SQL, ``name`` is a recipient's id. ``at_once`` means that the recipient has just come online, so its backoff is
-ignored. A *suspect* is a message with an expired lease, which may have crashed its worker.
+`claim_sql` has the statements, and `plain_claim` runs most claims in a single call. A *suspect* is a message with an
+expired lease, which may have crashed its worker.
 """
 
 from __future__ import annotations
 
 import itertools
 import json
+from collections.abc import Collection
 from datetime import datetime
 from typing import Any
 
 from peercore import _core
 from peercore.outbox.store import ALONE, SUSPECT, Claim, ClaimRequest, LeaseMark
 from peercore.queue.engine import Messages
-from peercore.queue.postgres import promotion, reads, rows, writes
-from peercore.queue.postgres.reads import AVAILABLE
-from peercore.queue.postgres.schema import ORDER, STILL_PENDING
+from peercore.queue.postgres import claim_sql, promotion, reads, rows, writes
+from peercore.queue.postgres.claim_sql import CONTENDED_S
 from peercore.queue.postgres.session import QueueSession
-from peercore.queue.postponement import MAX_DELAY_S
 
-_MAX_LOOKED_AT = 1024  # the most recipients that one claim examines
+type Report = tuple[dict[str, str], int | None]
+"""The arguments of `complete`: the owner of each delivered message's lease by its id, and the time `at`."""
+
 _MAX_WORKER_DEATHS = 5  # a message that has crashed this many workers becomes a dead letter
-_CONTENDED_S = 0.05  # the delay before the next claim, if this one skipped a locked recipient or row
-
-# In the statements of a claim $1 and $2 are those of AVAILABLE, $3 is the time, and $4 whether order is kept.
-_IS_DUE = "(next_retry_at IS NULL OR next_retry_at <= $3)"
-_IS_ONLINE = "NOT EXISTS (SELECT FROM peercore_peers WHERE peer_id = name AND status = 'offline')"
-_IS_FREE = "NOT ($4 AND EXISTS (SELECT FROM peercore_messages WHERE recipient_id = name AND lease_until > $2))"
-_WAITING = f"FROM peercore_messages WHERE status = 'pending' AND recipient_id = name AND {AVAILABLE}"
-# A row lock cannot keep a recipient to one worker: another could take a more urgent message that has just come.
-# We wait for the lock of a recipient that has just come online, since no other worker would ignore its backoff.
-_LOCK_NAMED = """SELECT name, CASE WHEN at_once THEN pg_advisory_xact_lock($3, hashtext(name)) IS NOT NULL
-    ELSE pg_try_advisory_xact_lock($3, hashtext(name)) END AS is_locked
-    FROM unnest($1::text[], $2::bool[]) each(name, at_once) ORDER BY NOT at_once, hashtext(name)"""
-# Walks through the recipients after the cursor $6, until it has locked $7 that have a due message. $5 is the queue's
-# id, and $8 the excluded recipients. `is_locked` is NULL if a recipient has nothing to claim, and false if another
-# worker holds its lock.
-_SCAN = f"""
-WITH RECURSIVE scan(recipient, looked_at, served, is_locked) AS (
-    SELECT $6::text COLLATE "C", 0, 0, NULL::bool
-    UNION ALL
-    SELECT name, looked_at + 1, served + (got IS TRUE)::int, got
-    FROM scan, LATERAL (SELECT recipient_id FROM peercore_messages
-        WHERE status = 'pending' AND recipient_id > recipient ORDER BY recipient_id LIMIT 1) next(name),
-    LATERAL (SELECT CASE WHEN name <> ALL($8::text[]) AND {_IS_ONLINE} AND {_IS_FREE}
-        AND (SELECT {_IS_DUE} {_WAITING} AND ($4 OR {_IS_DUE}) ORDER BY {ORDER} LIMIT 1)
-        THEN pg_try_advisory_xact_lock($5, hashtext(name)) END) tried(got)
-    WHERE looked_at < {_MAX_LOOKED_AT} AND served < $7)
-SELECT * FROM scan"""
-# The ids of a recipient's first $7 messages, without those that follow $9 bytes of payload. Finding a payload's length
-# does not read it.
-_FIRST_IDS = f"""SELECT id FROM (
-    SELECT id, sum(size) OVER (ROWS UNBOUNDED PRECEDING) - size AS bytes_before FROM (
-        SELECT id, octet_length(payload) AS size {_WAITING}
-        AND ($4 OR at_once OR next_retry_at IS NULL OR next_retry_at <= least($3, due_by)) ORDER BY {ORDER} LIMIT $7
-    ) counted) summed WHERE bytes_before < $9"""
-# Run once the recipients are locked, so that it sees the leases of whoever had them before. A row that another
-# transaction is changing comes as NULLs: it is not waited for, and not overtaken either.
-_FIRST_MESSAGES = f"""
-SELECT name, at_once, locked.*
-FROM unnest($5::text[], $6::bool[], $8::timestamptz[]) WITH ORDINALITY wanted(name, at_once, due_by, place)
-CROSS JOIN LATERAL (SELECT ARRAY({_FIRST_IDS}) WHERE (at_once OR {_IS_ONLINE}) AND {_IS_FREE}) first(ids)
-CROSS JOIN unnest(ids) WITH ORDINALITY each(row_id, rank)
-LEFT JOIN LATERAL (SELECT * FROM peercore_messages
-    WHERE id = row_id AND {STILL_PENDING} AND {AVAILABLE} FOR UPDATE SKIP LOCKED) locked ON true
-ORDER BY place, rank"""
-# Not min(): if the statistics show no retries, its plan can read every pending row.
-_NEXT_RETRY = """SELECT next_retry_at FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $1
-    ORDER BY next_retry_at LIMIT 1"""
 _OWNED = f"message_id = ANY($1) AND lease_owner IN ($2, $2 || '{SUSPECT}', $2 || '{ALONE}')"
 
 
@@ -110,45 +64,72 @@ async def take_due(
     return db.messages(found)
 
 
+def claim_values(db: QueueSession, owner: str, request: ClaimRequest) -> dict[str, Any]:
+    """Return the values of `claim_sql` that describe a claim."""
+    return {
+        "queue": db.queue_id,
+        "with_expired": db.options.return_expired,
+        "owner": owner,
+        "lease_s": request.lease_s,
+        "in_order": request.in_order,
+        "names": [*map(rows.key, request.named)],
+        "after": request.after[1:],
+        "recipients": request.recipients,
+        "excluded": [*map(rows.key, request.excluded)],
+        "per_recipient": request.per_recipient,
+        "max_bytes": request.bytes_per_recipient,
+        "due_names": [*map(rows.key, request.due_by)],
+        "due_by": [rows.shifted(rows.EPOCH, seconds) for seconds in request.due_by.values()],
+    }
+
+
+def cursor_after(recipient: str | None) -> str:
+    """Return a scan's cursor, in the format of the SQLite engine and `full_disk`. None stands for the end."""
+    return "" if recipient is None else ">" + recipient
+
+
 async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | None) -> Claim:
-    lease_s, recipients, per_recipient, after, named, in_order, excluded, due_by_s, max_bytes = request
-    due_by = {rows.key(name): rows.shifted(rows.EPOCH, seconds) for name, seconds in due_by_s.items()}
+    lease_s = request.lease_s
     now, first_scheduled = await db.now_and_first_scheduled(at)
     can_promote = first_scheduled is not None and first_scheduled <= now
     if can_promote and not await promotion.promote_slice(db, at, waits=False):
-        first_scheduled = rows.shifted(now, _CONTENDED_S)
-    cursor = ""
-    common = (*reads.available(db, now), now, in_order)
+        first_scheduled = rows.shifted(now, CONTENDED_S)
+    values = claim_values(db, owner, request)
+    values["live_after"], values["now"] = reads.available(db, now)
+    values["just_online"] = [rows.key(name) for name, at_once in request.named.items() if at_once]
     await db.extend_leases_after_outage()
-    if not named and not after:
+    if not request.named and not request.after:
         await _reset_distant_retries(db, now)
     async with db.transaction():
-        if named:
-            named = {rows.key(name): at_once for name, at_once in named.items()}
-            steps = await db.connection.fetch(_LOCK_NAMED, list(named), list(named.values()), db.queue_id)
-        else:
-            skipped = [*map(rows.key, excluded)]
-            steps = await db.connection.fetch(_SCAN, *common, db.queue_id, after[1:], recipients, skipped)
-            if steps[-1]["served"] >= recipients or steps[-1]["looked_at"] >= _MAX_LOOKED_AT:
-                cursor = ">" + steps[-1]["recipient"]  # the format of the SQLite engine and `full_disk`
-        wanted = {step[0]: named.get(step[0], False) for step in steps if step["is_locked"]}
-        arguments = (*common, list(wanted), list(wanted.values()), per_recipient, [*map(due_by.get, wanted)], max_bytes)
-        found = await db.connection.fetch(_FIRST_MESSAGES, *arguments) if wanted else []
-        sendable, corrupt, suspects = await _select_sendable(db, found, in_order, now)
+        values["names"], is_contended, scan_end = await _lock_recipients(db, values)
+        found = await claim_sql.FIRST_MESSAGES.fetch(db.connection, values) if values["names"] else []
+        sendable, corrupt, suspects = await _select_sendable(db, found, request.in_order, now)
         await _lease(db, sendable, owner, lease_s, now)
         # A repeat suspect keeps a mark, in case another message crashes the worker before this one is sent.
         suspect_ids = {rows.key(message_id) for message_id, _ in suspects}
         marked = [row for row in sendable if row["message_id"] in suspect_ids and _has_mark(row)]
         await _lease(db, marked, owner + SUSPECT, lease_s, now)
-        next_due = await db.connection.fetchval(_NEXT_RETRY, now)
+        retries = await claim_sql.NEXT_RETRY.fetch(db.connection, values)
+    next_due = retries[0][0] if retries else None
     if first_scheduled is not None:
         next_due = min(next_due or rows.LATEST, first_scheduled)
     # The transaction that held a lock may claim nothing, and then sends no notification. Look again soon.
-    if any(step["is_locked"] is False for step in steps) or any(row["id"] is None for row in found):
-        next_due = min(next_due or rows.LATEST, rows.shifted(now, _CONTENDED_S))
+    if is_contended or any(row["id"] is None for row in found):
+        next_due = min(next_due or rows.LATEST, rows.shifted(now, CONTENDED_S))
     repeat_suspects = [rows.text_of(row, "message_id") for row in marked]
     messages = db.messages(sendable, parse=False)
-    return Claim(messages, cursor, next_due and next_due.timestamp(), corrupt, suspects, repeat_suspects)
+    return Claim(
+        messages, cursor_after(scan_end), next_due and next_due.timestamp(), corrupt, suspects, repeat_suspects
+    )
+
+
+async def _lock_recipients(db: QueueSession, values: dict[str, Any]) -> tuple[list[str], bool, str | None]:
+    """Return the recipients that are now locked, whether another worker has one, and where a scan has paused."""
+    if values["names"]:
+        tried = dict(await claim_sql.LOCK_NAMED.fetch(db.connection, values))
+        return [name for name, is_locked in tried.items() if is_locked], not all(tried.values()), None
+    ((names, is_contended, scan_end),) = await claim_sql.SCAN.fetch(db.connection, values)
+    return names or [], bool(is_contended), scan_end
 
 
 def _has_mark(row: rows.Row) -> bool:
@@ -158,9 +139,8 @@ def _has_mark(row: rows.Row) -> bool:
 async def _reset_distant_retries(db: QueueSession, now: datetime) -> None:
     """Make retries due that lie beyond any back-off. They were scheduled before the clock was set back."""
     sql = "UPDATE peercore_messages SET next_retry_at = $1 WHERE status = 'pending' AND next_retry_at > $2"
-    too_late = rows.shifted(now, 2 * MAX_DELAY_S)
-    if await db.connection.fetchval(_NEXT_RETRY, too_late):  # the update's plan may read every pending row
-        await db.connection.execute(sql, now, too_late)
+    if await claim_sql.DISTANT_RETRY.fetch(db.connection, {"now": now}):  # the update's plan may read every pending row
+        await db.connection.execute(sql, now, rows.shifted(now, claim_sql.DISTANT_S))
 
 
 async def _select_sendable(
@@ -177,7 +157,7 @@ async def _select_sendable(
                 await writes.give_up(db, [(row, "unreadable row")], now)
                 corrupt.append(rows.text_of(row, "message_id"))
                 continue
-            if row["id"] is None or not (row["at_once"] or (row["next_retry_at"] or now) <= now):
+            if not row["may_go"]:  # it is locked, or has changed since it was chosen
                 if in_order:
                     break
                 continue
@@ -216,10 +196,27 @@ async def renew(
 
 async def release(db: QueueSession, batch: list[tuple[str, list[str]]]) -> list[int]:
     """End leases, and return how many each call has ended. Each call is ``(owner, ids)``."""
-    sql = f"""UPDATE peercore_messages SET lease_owner = NULL, lease_until = NULL
-        WHERE {writes.OWNED_BY_EACH} RETURNING message_id, recipient_id"""
-    owners = {rows.key(message_id): owner for owner, ids in batch for message_id in ids}
+    values = report_values([(dict.fromkeys(ids, owner), None) for owner, ids in batch], None)
     async with db.transaction():
-        recipients = dict(await db.connection.fetch(sql, list(owners), json.dumps(owners)))
+        recipients = dict(await claim_sql.RELEASE.fetch(db.connection, values))
         await db.announce(set(recipients.values()))
     return [len(recipients.keys() & map(rows.key, ids)) for _, ids in batch]
+
+
+async def complete(db: QueueSession, batch: list[Report]) -> list[list[str]]:
+    """Mark messages as delivered if the caller holds their lease. The batch uses the time of its last call."""
+    recorded = await claim_sql.COMPLETE.fetch(db.connection, report_values(batch, batch[-1][1]))
+    return count_deliveries(db, batch, [key for (key,) in recorded])
+
+
+def report_values(reports: list[Report], at: int | None) -> dict[str, Any]:
+    """Return the values of `claim_sql` that describe the reported messages."""
+    owners = {rows.key(message_id): owner for each, _ in reports for message_id, owner in each.items()}
+    return {"ids": list(owners), "owners": json.dumps(owners), "at": rows.instant(at)}
+
+
+def count_deliveries(db: QueueSession, reports: list[Report], recorded: Collection[str]) -> list[list[str]]:
+    """Count the deliveries that were `recorded`, given as keys. Return the other ids of each report."""
+    db.counted["delivered"] += len(recorded)
+    keys = set(recorded)
+    return [[each for each in owners if each not in keys and rows.key(each) not in keys] for owners, _ in reports]

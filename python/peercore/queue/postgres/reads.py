@@ -13,14 +13,14 @@ from typing import Any
 
 from peercore.queue.engine import Filter, Messages
 from peercore.queue.messages import QueuedMessage, QueueStats
-from peercore.queue.postgres import rows, scheduled
+from peercore.queue.postgres import rows, scheduled, schema
 from peercore.queue.postgres.schema import ORDER, STILL_PENDING
 from peercore.queue.postgres.session import QueueSession
 from peercore.queue.records import SCHEDULED, Record
 
 NO_LIMIT = 2**62
 NOT_OFFLINE = "NOT EXISTS (SELECT FROM peercore_peers WHERE peer_id = recipient_id AND status = 'offline')"
-AVAILABLE = "(expires_at IS NULL OR expires_at > $1) AND (lease_until IS NULL OR lease_until <= $2)"
+AVAILABLE = schema.AVAILABLE.format("$1", "$2")
 """Neither expired nor leased. Its parameters are what `available` returns."""
 
 

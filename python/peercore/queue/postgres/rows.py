@@ -121,11 +121,16 @@ def originals_in(text: str | None) -> Record:
     return {} if text is None else json.loads(text, object_hook=_from_json)
 
 
+def number(value: float) -> int | float:
+    """Convert a float8 to the form that SQLite would return."""
+    return int(value) if value.is_integer() and abs(value) < MAX_EXACT else value
+
+
 def _read(name: str, value: Any) -> Any:
     """Convert a column's value to the form that SQLite would return."""
     kind = type(value)
     if kind is float:
-        return int(value) if value.is_integer() and abs(value) < MAX_EXACT else value
+        return number(value)
     if kind is datetime:
         text = value.isoformat(" ")
         # By default, `created_at` has the form "YYYY-MM-DD HH:MM:SS", without an offset.

@@ -84,6 +84,11 @@ _LACKS_REPLICA_IDENTITY = """SELECT true FROM pg_class
 
 ORDER = "priority, priority_tie, created_at NULLS FIRST, id"
 """The order of delivery."""
+AVAILABLE = "(expires_at IS NULL OR expires_at > {}) AND (lease_until IS NULL OR lease_until <= {})"
+"""Neither expired nor leased, at the two times that are to be filled in."""
+DELIVERED = """status = 'delivered', lease_owner = NULL, lease_until = NULL,
+    error_message = CASE WHEN status <> 'pending' THEN error_message END"""
+"""The changes that record a delivery, apart from its time."""
 STILL_PENDING = "status || '' = 'pending'"
 """A status check for rows that are looked up by key. The concatenation hides it from the query planner.
 

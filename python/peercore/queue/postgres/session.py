@@ -16,7 +16,7 @@ from peercore.postgres.server import Server
 from peercore.postgres.session import Session, logger
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import QueueOptions
-from peercore.queue.postgres import extras, rows, schema
+from peercore.queue.postgres import claim_sql, extras, rows, schema
 
 _MAX_NOTIFY_BYTES = 7900  # PostgreSQL's limit is 8000
 _MAX_UNREADABLE = 10_000
@@ -54,6 +54,7 @@ class QueueSession(Session):
         self.queue_id = 0  # the OID of `peercore_queue`, which identifies the queue's locks and channel
         self.created_at_unit = "microseconds" if options.precise_created_at else "second"  # for date_trunc
         self.has_scheduled_table = False  # whether this user could use it at the last check
+        self.has_claim_function = False  # whether this user could use it when the connection was opened
         self._may_use_scheduled = extras.may_use_table(options.read_only)
         self.counted: Counter[str] = Counter()  # the current operation's events, which the engine adds up
         self.expired: list[str] = []  # the ids that the engine reports to the `ExpiryWatch` after the current operation
@@ -72,6 +73,11 @@ class QueueSession(Session):
         """Whether the database's encoding is UTF-8. In any other, a payload has to be stored with escapes."""
         return bool(self.connection.get_settings().server_encoding == "UTF8")
 
+    @property
+    def may_use_claim_function(self) -> bool:
+        """Whether `plain_claim` may call its function. After an outage, a claim has to extend the leases first."""
+        return self.has_claim_function and self.has_scheduled_table and self._outage_since is None
+
     async def _open_tables(self) -> None:
         self.queue_id, path = await self.run(schema.open_tables(self, was_open=bool(self.queue_id)))
         has_lz4 = self._writes and await self.run(self.connection.fetchval(_HAS_LZ4))
@@ -85,6 +91,8 @@ class QueueSession(Session):
             await self.run(self._advance_sequences("id", "peercore_messages", "peercore_attempts"))
             await self._run_optional(self._record_restart(), "extend the leases after the server's restart")
             await self._run_optional(extras.create(self), "create peercore_scheduled and peercore_enqueue")
+            await self._run_optional(extras.create_claim_function(self), f"create {claim_sql.FUNCTION_NAME}")
+            self.has_claim_function = await self.run(extras.has_claim_function(self))
         await self.run(self._open_scheduled_table())
 
     async def _open_scheduled_table(self) -> None:

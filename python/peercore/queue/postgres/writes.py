@@ -7,7 +7,6 @@ clock. A *generation* is a message's creation and expiry time, which distinguish
 
 from __future__ import annotations
 
-import json
 import operator
 from datetime import datetime
 from typing import Any
@@ -17,6 +16,7 @@ from peercore.outbox.store import ALONE, SUSPECT, Generation, Verdict
 from peercore.queue.engine import Attempts, Deleted, Filter
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows, scheduled
+from peercore.queue.postgres.schema import DELIVERED
 from peercore.queue.postgres.session import QueueSession
 from peercore.queue.records import SCHEDULED, with_escaped_payload
 
@@ -32,11 +32,6 @@ _GIVE_UP = _FAILED.format(
     f"""status = 'failed', failed_at = $2, error_message = CASE WHEN {_HAS_LAST_ERROR} AND error_message <> $3
     THEN $3 || '{_core.LAST_ERROR}'::bytea || error_message ELSE $3 END"""
 )
-_DELIVERED = f"""status = 'delivered', {_UNLEASED},
-    error_message = CASE WHEN status <> 'pending' THEN error_message END"""
-# A join with the batch would let the planner scan the table. A JSON object gives each row its owner instead.
-_OWNER = "($2::jsonb ->> message_id)"
-OWNED_BY_EACH = f"message_id = ANY($1) AND lease_owner IN ({_OWNER}, {_OWNER} || '{SUSPECT}', {_OWNER} || '{ALONE}')"
 
 
 async def check(db: QueueSession) -> None:
@@ -46,7 +41,7 @@ async def check(db: QueueSession) -> None:
 
 async def mark_delivered(db: QueueSession, batch: list[tuple[str, int | None]]) -> list[None]:
     """Mark messages as delivered, whoever has leased them. Each call is ``(message_id, at)``."""
-    sql = f"""UPDATE peercore_messages SET {_DELIVERED}, delivered_at = coalesce($2, statement_timestamp())
+    sql = f"""UPDATE peercore_messages SET {DELIVERED}, delivered_at = coalesce($2, statement_timestamp())
         WHERE message_id = ANY($1) AND ($3 OR status <> 'delivered')"""
     ids = [rows.key(message_id) for message_id, _ in batch]
     db.counted["delivered"] += changed(
@@ -62,17 +57,6 @@ async def mark_generation_delivered(db: QueueSession, batch: list[tuple[str, int
         if found:
             await mark_delivered(db, [(message_id, at) for message_id, at, _ in batch if rows.key(message_id) in found])
     return [None] * len(batch)
-
-
-async def complete(db: QueueSession, batch: list[tuple[dict[str, str], int | None]]) -> list[list[str]]:
-    """Mark messages as delivered if the caller holds their lease. Each call is ``(owners by message id, at)``."""
-    sql = f"""UPDATE peercore_messages SET {_DELIVERED}, delivered_at = coalesce($3, statement_timestamp())
-        WHERE {OWNED_BY_EACH} RETURNING message_id"""
-    owners = {rows.key(message_id): owner for each, _ in batch for message_id, owner in each.items()}
-    updated = await db.connection.fetch(sql, list(owners), json.dumps(owners), rows.instant(batch[-1][1]))
-    db.counted["delivered"] += len(updated)
-    completed = {row["message_id"] for row in updated}
-    return [[message_id for message_id in each if rows.key(message_id) not in completed] for each, _ in batch]
 
 
 async def mark_failed(
