@@ -1,7 +1,8 @@
 """Reads JSON text from a file one value at a time, so that memory does not grow with the size of the file.
 
 The caller walks the outer arrays and objects with `members`, `peek` and `take`, and reads each element with `value`.
-That uses the standard decoder on a buffer, and parses again with more input if the value may have been cut off.
+That uses the standard decoder on a buffer, and parses again with more input if the value may have been cut off. An
+object that ends its line, as in JSON Lines, goes to the faster native parser, which needs to know where a value ends.
 """
 
 from __future__ import annotations
@@ -12,10 +13,12 @@ import re
 from collections.abc import Iterator
 from typing import IO, Any
 
+from peercore import _core
 from peercore.base.text_files import HAS_NUL
 
 _CHUNK_BYTES = 2**18
 _LOOKAHEAD = 32  # characters; closer to the end of the buffer, a token may be cut off
+_MAX_LINE = 2**12  # characters; bounds the search for a line's end, since a whole file may be one line
 _TOKEN = re.compile(r"[^ \t\r\n\ufeff]")  # files that were concatenated have a byte order mark each
 _decode = json.JSONDecoder().raw_decode
 
@@ -52,6 +55,16 @@ class JsonStream:
     def value(self) -> Any:
         """Consume and return the next value."""
         self.peek()
+        if (end := self._text.find("\n", self._position, self._position + _MAX_LINE)) > 0 and self._text[
+            end - 1
+        ] == "}":
+            try:
+                value = _core.read_json(self._text[self._position : end])
+            except ValueError, RecursionError:
+                pass  # the line has more or less than one value, or an error for the standard decoder to describe
+            else:
+                self._position = end
+                return value
         while True:
             try:
                 value, end = _decode(self._text, self._position)

@@ -16,6 +16,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from peercore import _core
 from peercore.base.logs import printable
 
 _WIDE = 200  # columns of a table that does not go to a terminal
@@ -41,7 +42,8 @@ _DISPENSABLE = ("next try", "created", "type", "failures", "prio", "recipient") 
 
 def json_text(value: Any, indent: int | None = None) -> str:
     """Return `value` as ASCII JSON text; bytes, which only a damaged row holds, as ``{"$hex": "…"}``."""
-    text = json.dumps(value, indent=indent, default=_as_json)
+    text = _core.plain_json(value, False) if indent is None else None  # the native encoder handles only plain types
+    text = text or json.dumps(value, indent=indent, default=_as_json)
     return text.replace(_DELETE, "\\u007f")
 
 

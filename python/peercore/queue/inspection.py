@@ -24,9 +24,11 @@ from peercore.queue.records import (
     IMPORTED,
     OFFLINE,
     SCHEDULED,
+    Packed,
     Record,
     attempt,
     normalized,
+    packed,
     with_escaped_payload,
 )
 
@@ -247,19 +249,20 @@ class QueueInspection(QueueHandle):
 
     async def _insert(self, rows: list[Record]) -> tuple[int, int]:
         """Store normalized records with their attempts in one transaction."""
+        offline = {row["recipient_id"] for row in rows if row.get(OFFLINE)}
+        return await self._insert_packed([*map(packed, rows)], offline)
+
+    async def _insert_packed(self, rows: list[Packed], offline: set[str]) -> tuple[int, int]:
+        """Like `_insert`. `offline` has the recipients that are marked offline."""
         if not rows:
             return 0, 0
-        if offline := {row["recipient_id"] for row in rows if row.get(OFFLINE)}:
+        if offline:
             # Mark recipients offline before the insert, so that no worker sends to them. A status that this queue
             # already has is assumed to be newer.
             unknown = offline - (await self._peers()).keys()
             await asyncio.gather(*map(self._set_offline, unknown))
-        attempts = {
-            row["message_id"]: [(each["attempted_at"], each["error_message"]) for each in row[ATTEMPTS]]
-            for row in rows
-            if ATTEMPTS in row
-        }
-        values = [[row[name] for name in IMPORTED] for row in rows]
+        attempts = {values[0]: failed for values, failed in rows if failed}
+        values = [values for values, _ in rows]
         added, existing = await self._write(lambda engine: engine.import_records(list(IMPORTED), values, attempts))
         if added:
             self._notify(None, False)
@@ -291,11 +294,11 @@ class QueueInspection(QueueHandle):
                     attempts.setdefault(row["message_id"], []).append(attempt(row))
 
         def with_history(record: Record) -> Record:
-            history = {
-                ATTEMPTS: attempts.get(record["message_id"]),
-                OFFLINE: peers.get(record["recipient_id"]) == "offline",
-            }
-            return record | {name: value for name, value in history.items() if value}
+            if failed := attempts.get(record["message_id"]):
+                record[ATTEMPTS] = failed
+            if peers.get(record["recipient_id"]) == "offline":
+                record[OFFLINE] = True
+            return record
 
         return with_history
 

@@ -7,6 +7,7 @@ lose rows, so there are two ways to keep invalid values: the `damage` argument a
 
 from __future__ import annotations
 
+import operator
 import re
 import reprlib
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -18,6 +19,8 @@ from peercore import _core
 from peercore.queue import codec
 
 Record = dict[str, Any]
+Packed = tuple[list[Any], list[tuple[str, str]]]
+"""A normalized record as an engine takes it: the values of `IMPORTED`, and the time and error of each attempt."""
 
 VERBATIM = "verbatim"
 """A record in which this key is True keeps its invalid values. It is a copy of a damaged or foreign row."""
@@ -70,7 +73,8 @@ def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Re
     ValueError
         For a column that is unknown, missing, or has a value that cannot be read; it names column, value and cause.
     """
-    if unknown := record.keys() - _KNOWN:
+    if not _KNOWN.issuperset(record):
+        unknown = record.keys() - _KNOWN
         raise ValueError(f"unknown column {reprlib.repr(unknown.pop())}; the columns are {', '.join(IMPORTED)}")
     for name in _REQUIRED:
         if record.get(name) is None:
@@ -78,12 +82,13 @@ def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Re
     row = {**_DEFAULTS, **record}
     if "created_at" not in row:
         row["created_at"] = f"{datetime.now(UTC):%Y-%m-%d %H:%M:%S}"
-    result = {}
+    result = dict.fromkeys(IMPORTED)
     verbatim = record.get(VERBATIM) is True
     for name, read in IMPORTED.items():
-        value = row.get(name)
+        if (value := row.get(name)) is None and name != "status":
+            continue
         try:
-            result[name] = None if value is None and name != "status" else read(value)
+            result[name] = read(value)
             if name == "status" and result[name] == SCHEDULED and not str(row.get("next_retry_at") or "").strip():
                 raise ValueError("a scheduled message needs its due time in next_retry_at")
         except (TypeError, ValueError, OverflowError) as error:
@@ -100,6 +105,12 @@ def normalized(record: Mapping[str, Any], damage: list[str] | None = None) -> Re
         except (TypeError, ValueError, OverflowError) as error:
             raise ValueError(f"{name} is {reprlib.repr(record[name])}: {error}") from None
     return result
+
+
+def packed(record: Record) -> Packed:
+    """Convert a normalized record."""
+    attempts = [(each["attempted_at"], each["error_message"]) for each in record.get(ATTEMPTS, ())]
+    return list(_imported_values(record)), attempts
 
 
 def with_escaped_payload(record: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -214,3 +225,4 @@ IMPORTED: dict[str, Callable[[Any], Any]] = {
     **dict.fromkeys(("created_at", "expires_at", "next_retry_at", "delivered_at", "failed_at"), _time),
 }
 """The columns that an import stores, each with its parser. Row ids and leases are not carried over."""
+_imported_values = operator.itemgetter(*IMPORTED)
