@@ -227,7 +227,7 @@ PyObject* call_now(PyObject* self, PyObject* const* args, Py_ssize_t count, PyOb
   if (as_limiter(self)->store == LimiterStore::remote) [[unlikely]] {
     PyErr_SetString(PyExc_RuntimeError,
                     "the *_now methods cannot wait for Redis, which has this limiter's buckets: await "
-                    "check_rate_limit, allow or check_many, or use an shm:// store");
+                    "check_rate_limit, allow or check_many, or use an shm:// store. With @rate_limit, use async def");
     return nullptr;
   }
   NativeCall call{.self = self};

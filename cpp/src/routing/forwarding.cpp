@@ -55,7 +55,7 @@ std::string_view Forwarding::refusal(std::string_view destination, std::int64_t 
     reason = "ttl";
   } else if (routes_.find(destination) == nullptr) {
     reason = "no_route";
-  } else if (!has_room() && !has_room_for(first_hop(destination, now))) {  // the first check saves choosing a hop
+  } else if (!has_room() && !has_room_for(first_hop(destination, now), now)) {  // the first check saves choosing a hop
     reason = "queue_full";
   }
   counters_.refused += reason.empty() ? 0 : 1;
@@ -167,7 +167,7 @@ Arrival Forwarding::receive(HopMessage& message, std::string_view sender, Moment
     if (hop.empty()) {
       return Arrival::no_route;
     }
-    if (!has_room_for(hop, returning ? kConfirmationsBeyond : 0)) {
+    if (!has_room_for(hop, now, returning ? kConfirmationsBeyond : 0)) {
       return Arrival::queue_full;
     }
     if (!passed_.add(id, now.steady) || held_.find(id) != nullptr) {
@@ -232,7 +232,7 @@ Forwarding::ConfirmTo Forwarding::confirm_to(const HopMessage& message) {
 // that has the message, which cannot say so itself if it is a v1.2 one.
 void Forwarding::acknowledge(std::string_view id, std::string_view by, ConfirmTo to, Moment now) {
   const std::string_view routed_hop = first_hop(to.original_sender, now);
-  if (!has_room_for(routed_hop.empty() ? to.via.front() : routed_hop, kConfirmationsBeyond)) {
+  if (!has_room_for(routed_hop.empty() ? to.via.front() : routed_hop, now, kConfirmationsBeyond)) {
     return;  // its sender asks again
   }
   auto extension = std::make_unique<HopExtension>();

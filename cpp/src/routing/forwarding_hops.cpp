@@ -54,22 +54,26 @@ std::string_view Forwarding::first_hop(std::string_view destination, Moment now)
   return next_hop(message, {}, now);
 }
 
-bool Forwarding::has_room_for(std::string_view hop, std::int64_t beyond) const noexcept {
+bool Forwarding::has_room_for(std::string_view hop, Moment now, std::int64_t beyond) const noexcept {
   if (has_room(beyond)) {
     return true;
   }
   // Routes through a dead neighbour are withdrawn, so its backlog may be among the stranded messages.
   std::int64_t stuck_elsewhere = hop.empty() ? 0 : stranded_.size();
   std::int64_t shares = kQueueShares;
+  std::int64_t own = 0;
   for (const auto& [name, lane] : lanes_) {
-    if (lane.failing() && name == hop) {
-      --shares;
-    } else if (lane.failing()) {
+    if (name == hop) {
+      own = lane.size();
+      shares -= lane.failing(now.steady) ? 1 : 0;
+    } else if (lane.failing(now.steady)) {
       stuck_elsewhere += lane.size();
     }
   }
   const std::int64_t total = static_cast<std::int64_t>(held_.size()) - beyond;
-  return total - stuck_elsewhere < config_.max_queue_size && total / shares < config_.max_queue_size;
+  // A hop takes at most half of what is left, because it may turn out to be dead too.
+  const bool leaves_room = (total + own) / kQueueShares < config_.max_queue_size;
+  return total - stuck_elsewhere < config_.max_queue_size && total / shares < config_.max_queue_size && leaves_room;
 }
 
 Seconds Forwarding::rests_until(std::string_view hop) const noexcept {
@@ -193,6 +197,7 @@ std::vector<Forwarding::Taken> Forwarding::take(std::string_view hop, std::size_
   }
   lane.due = lane.resting(now.steady) ? lane.rests_until() : due;
   lane.served = !taken.empty();
+  lane.silent_since = lane.served ? std::min(lane.silent_since, now.steady) : lane.silent_since;
   return taken;
 }
 
@@ -237,6 +242,8 @@ std::optional<Forwarding::Taken> Forwarding::take_one(std::string_view id, std::
 // ---- responses
 
 void Forwarding::settle(std::string_view hop, std::string_view id, HopResponse response, Moment now) {
+  HopLane& lane = this->lane(hop);
+  lane.silent_since = kNever;
   if (response == HopResponse::unsent) {
     if (Held* const held = this->held(id); held != nullptr && held->message.status == HopStatus::forwarding) {
       put_back(*held);
@@ -244,7 +251,6 @@ void Forwarding::settle(std::string_view hop, std::string_view id, HopResponse r
     }
     return;
   }
-  HopLane& lane = this->lane(hop);
   if (response != HopResponse::unreachable && response != HopResponse::error) {
     lane.responded();
   } else if (!lane.resting(now.steady)) {  // once for all that were sent together

@@ -46,8 +46,8 @@ async def result_of(peer: Peer, call: Call, exchange: Exchange, info: RequestInf
     if call.kind is CallKind.SINGLE_POST and exchange.status:  # the status counts even if the body is broken
         return await _single_post_result(exchange, info)
     if info.history and (moved := _moved_post(peer, call, info)) is not None:
-        text = "Moved Permanently: the server did not get the POST, so use the URL in the Location header"
-        return Refusal((await import_errors()).StatusError(moved.status, text, moved.headers, moved.request_info))
+        text = "Moved Permanently: the server did not get the POST, so use the new URL, which is in request_info.url"
+        return Refusal((await import_errors()).StatusError(moved.status, text, moved.headers, info))
     status = exchange.status
     if exchange.failed and not (status >= CLIENT_ERROR and await _has_broken_body(exchange)):
         raise (await import_errors()).failure_of(exchange, info)

@@ -44,8 +44,7 @@ async def check_rate_limit(
     ----------
     request
         The ``Request`` or ``WebSocket``. The bucket's key is ``<client>:<route>``, with the route's template, such as
-        ``/items/{id}``. It has the request's path instead in compatibility mode, and for a GET or HEAD whose
-        template ends in ``:path}`` and has no limit of its own.
+        ``/items/{id}``. In compatibility mode, it has the request's path instead.
     limiter
         The default is the limiter of `get_rate_limiter`. For limits by path, write a dependency that awaits this
         function with an `EndpointRateLimiter`.
@@ -60,7 +59,7 @@ async def check_rate_limit(
     scope = request.scope
     target = Target(limiter)
     v1_2 = check_compat(None)
-    path, rule = target.locate(scope, by_route=not v1_2)
+    path, rule = target.locate(scope, by_route=not v1_2, may_be_file=False)  # this route was meant to be limited
     client = client_id(client_host(scope), V1_2_IPV6_PREFIX if v1_2 else IPV6_PREFIX)
     allowed, info = await target.check(scope, bounded_key(f"{client}:{path}"), target.config(rule))
     if not allowed:

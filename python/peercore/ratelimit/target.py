@@ -68,10 +68,13 @@ class Target:
         """path -> configuration, live; empty without a path table."""
         return _NO_PATHS if self._table is None else self._table._endpoint_configs
 
-    def locate(self, scope: Mapping[str, Any], router: Any = None, by_route: bool = False) -> tuple[str, str]:
+    def locate(
+        self, scope: Mapping[str, Any], router: Any = None, by_route: bool = False, may_be_file: bool = True
+    ) -> tuple[str, str]:
         """Return the path to use in the bucket's key, and the rule.
 
-        A limit on the exact path takes precedence over a template. `router` defaults to ``scope["app"]``.
+        A limit on the exact path takes precedence over a template. `router` defaults to ``scope["app"]``. Without
+        `may_be_file`, a route that ends in ``:path}`` is treated like any other.
         """
         paths = request_paths(scope)
         limits = self.paths
@@ -82,7 +85,7 @@ class Target:
         otherwise = paths[0], paths[1] if len(paths) > 1 else paths[0]
         if by_route:
             rule = route_template(router, scope)
-            if not self._keeps_path(rule, otherwise[1], scope.get("method")):
+            if not self._keeps_path(rule, otherwise[1], may_be_file and scope.get("method") in ("GET", "HEAD")):
                 otherwise = mount_template(scope) + rule, rule
         if limits and otherwise[1] not in limits:
             for path in paths:
@@ -91,11 +94,11 @@ class Target:
                     return paths[0].removesuffix(path) + template, template
         return otherwise
 
-    def _keeps_path(self, template: str, path: str, method: str | None) -> bool:
+    def _keeps_path(self, template: str, path: str, may_read_file: bool) -> bool:
         """Return whether a request needs the bucket of its path, although the others are keyed by route."""
         if template.endswith(FILES):  # one page loads many static files at once
             return True
-        if template.endswith(":path}") and method in ("GET", "HEAD"):  # Gradio and others serve their files this way
+        if template.endswith(":path}") and may_read_file:  # Gradio and others serve their files this way
             return self.is_default(self.config(template))
         # An overridden `get_limit` may have a limit for the path, which it could not find by an unknown route.
         return template.endswith(UNMATCHED) and not self.is_default(self.config(path))

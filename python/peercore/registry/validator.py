@@ -233,7 +233,7 @@ class EntrySignatureValidator:
 
     @property
     def trusted_keys(self) -> set[str]:
-        """The trusted public keys, as base64 text. You may change the set, or assign another."""
+        """The trusted public keys, as base64 text. You may change the set, or assign another. None trusts all."""
         # The set is stored under its own name, because `mock.patch.object` could not undo a change otherwise.
         keys: set[str] = self.__dict__["trusted_keys"]
         if keys:  # noted at each access, since the caller may be about to empty the set
@@ -241,9 +241,9 @@ class EntrySignatureValidator:
         return keys
 
     @trusted_keys.setter
-    def trusted_keys(self, keys: set[str]) -> None:
-        self._was_given_keys = True
-        self.__dict__["trusted_keys"] = keys
+    def trusted_keys(self, keys: set[str] | None) -> None:
+        self._was_given_keys = keys is not None
+        self.__dict__["trusted_keys"] = set() if keys is None else keys
 
     def _restricts_keys(self) -> bool:
         """Return whether only the trusted keys are accepted, even if there are none."""

@@ -85,9 +85,23 @@ TEST(Forwarding, FailingHopsLeaveAShareOfTheTotalToTheOthers) {
     fill(node, hop);
   }
   EXPECT_EQ(node.size(), 300U);
-  EXPECT_EQ(fill(node, "on"), 100);
-  respond(node, "on", HopResponse::unreachable);
-  EXPECT_EQ(fill(node, "another"), 0) << "the total is bounded";
+  for (const int expected : {50, 25, 13, 6, 3, 2, 1, 0}) {
+    const std::string hop = "next " + std::to_string(expected);
+    ASSERT_EQ(fill(node, hop), expected) << "a hop that has not failed yet leaves room for another";
+    if (expected > 0) {
+      respond(node, hop, HopResponse::unreachable);
+    }
+  }
+  EXPECT_EQ(node.size(), 400U);
+}
+
+TEST(Forwarding, ASilentHopBlocksOnlyItselfBeforeItsSendHasFailed) {
+  Node node({.max_queue_size = 5});
+  ASSERT_EQ(fill(node, "off"), 5);
+  ASSERT_THAT(node.taken("off", 0, 1), SizeIs(1));
+  EXPECT_EQ(node.refusal("d", 1, at(0.5)), "queue_full");
+  EXPECT_EQ(node.refusal("d", 1, at(2)), "");
+  EXPECT_EQ(node.refusal("off", 1, at(2)), "queue_full");
 }
 
 TEST(Forwarding, TheBacklogOfAFailingHopBlocksNoConfirmation) {

@@ -302,14 +302,14 @@ async def test_a_browser_shows_another_members_stuck_work_until_it_ends(meshes, 
 
 
 @pytest.mark.outside
-async def test_a_browser_lists_offline_members_first_and_says_that_a_list_goes_on(meshes, tmp_path):
+async def test_a_browser_lists_departed_members_last_and_says_that_a_list_goes_on(meshes, tmp_path):
     server = await meshes.found()
-    *_, last = [await meshes.join(server, f"worker-{number}") for number in range(6)]
+    first, *_ = [await meshes.join(server, f"worker-{number}") for number in range(6)]
     async with browser_tab(tmp_path / "profile") as tab, serving(server) as http:
         await tab.command("Page.navigate", url=f"{http.url}/#{TOKEN}")
         await tab.shows("#members-count", "7 listed, scroll for more")
-        await last.stop()
-        await tab.shows("#members > :first-child", "worker-5left")
+        await first.stop()
+        await tab.shows("#members > :last-child", "worker-0left")
 
 
 @pytest.mark.outside

@@ -242,7 +242,7 @@ def test_gemini_policies_are_found_in_each_place(put, tmp_path, place):
     assert read_config(path)[1] == {"files": f"it is disabled by a rule in {tmp_path / place}"}
 
 
-@pytest.mark.parametrize("text", ["[[rule]", '[rule]\ndecision = "deny"', "[[rule]]\ntoolName = 7"])
+@pytest.mark.parametrize("text", ["[[rule]", "[[rules]]", '[rule]\ndecision = "deny"', "[[rule]]\ntoolName = 7"])
 def test_a_malformed_gemini_policy_is_not_ignored(put, tmp_path, text):
     put(".gemini/policies/rules.toml", None).write_text(text)
     with pytest.raises(ValueError, match=r"rules\.toml: "):

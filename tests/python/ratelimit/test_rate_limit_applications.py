@@ -480,6 +480,13 @@ async def test_reading_from_a_route_of_files_keeps_a_bucket_for_each_path(method
     assert [await admitted(app, f"/chat/assets/{name}.js", method=method) for name in "ab"] == expected
 
 
+async def test_the_dependency_limits_a_route_of_files_as_a_whole():
+    app, limiter = FastAPI(), limits({})
+    app.dependency_overrides[get_rate_limiter] = lambda: limiter
+    app.get("/downloads/{name:path}", dependencies=[Depends(check_rate_limit)])(lambda: None)
+    assert [await admitted(app, f"/downloads/{name}") for name in "ab"] == [5, 0]
+
+
 async def test_the_routes_of_a_mounted_application_are_found_inside_middleware():
     app = FastAPI()
     app.mount("/api", GZipMiddleware(CORSMiddleware(application("/jobs/next", "/jobs/{id}", "/users/{id}"))))

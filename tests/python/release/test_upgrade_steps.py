@@ -53,6 +53,8 @@ async def test_a_sender_that_catches_status_error_records_only_what_has_arrived(
         attempts.append(order["n"])
         if order["n"] == 0:
             return Response("unknown product", 422)
+        if attempts.count(order["n"]) == 1 and order["n"] == 2:
+            return Response(None, 401)
         if attempts.count(order["n"]) == 1 and order["n"] > 2:
             return Response(None, 429, {"Retry-After": "0"} if order["n"] == 3 else None)
         return arrived.append(order["n"])
@@ -61,7 +63,7 @@ async def test_a_sender_that_catches_status_error_records_only_what_has_arrived(
         try:
             await pool.post("shop", "/orders", json=message.payload)
         except StatusError as error:
-            if error.status == 429:
+            if error.status != 422:
                 raise
             rejected.append(error.body)
         return True

@@ -232,7 +232,7 @@ class Forwarding {
     return static_cast<std::int64_t>(held_.size()) - beyond < config_.max_queue_size;
   }
   /// Whether there is room for a message to `hop`. The backlog of a failing hop must not block the others.
-  [[nodiscard]] bool has_room_for(std::string_view hop, std::int64_t beyond = 0) const noexcept;
+  [[nodiscard]] bool has_room_for(std::string_view hop, Moment now, std::int64_t beyond = 0) const noexcept;
   [[nodiscard]] HashedId key(std::string_view id) const noexcept {
     return {id, static_cast<std::uint32_t>(crypto::siphash13(table_key_, id))};
   }

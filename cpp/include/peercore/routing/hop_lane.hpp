@@ -52,7 +52,10 @@ class HopLane {
   [[nodiscard]] std::int64_t size() const noexcept { return size_; }
 
   /// Whether the hop does not respond, or has not yet worked off the backlog of a failed or declined send.
-  [[nodiscard]] bool failing() const noexcept { return failures_ > 0 || backlogged_; }
+  [[nodiscard]] bool failing(Seconds now) const noexcept {
+    constexpr Seconds kMaxSilence{1.0};  // a send to a host that is off takes half a minute to fail
+    return failures_ > 0 || backlogged_ || now - silent_since > kMaxSilence;
+  }
   /// The hop has not taken a message. It counts as `failing` until the lane is empty.
   void mark_backlogged() noexcept { backlogged_ = !empty(); }
 
@@ -66,8 +69,9 @@ class HopLane {
     rests_until_ = Seconds{0.0};
   }
 
-  bool served = false;  ///< the driver is sending its messages
-  Seconds due{kNever};  ///< when it wants to be served next
+  bool served = false;           ///< the driver is sending its messages
+  Seconds due{kNever};           ///< when it wants to be served next
+  Seconds silent_since{kNever};  ///< of its first send after the last one that has ended
 
  private:
   Held* first_ = nullptr;

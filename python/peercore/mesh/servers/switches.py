@@ -180,8 +180,9 @@ class Policy:
     def __init__(self, path: Path, text: str) -> None:
         self._path = path
         self._denied: list[tuple[str, str]] = []  # a server's name or "*", and a pattern of tools
-        rules = tomllib.loads(text).get("rule", [])
-        if not isinstance(rules, list) or not all(isinstance(each, dict) for each in rules):
+        document = tomllib.loads(text)
+        rules = document.get("rule", [])
+        if "rules" in document or not isinstance(rules, list) or not all(isinstance(each, dict) for each in rules):
             raise ValueError("each rule must begin with [[rule]]")
         for number, rule in enumerate(rules, 1):
             is_for_the_shell = "commandPrefix" in rule or "commandRegex" in rule

@@ -60,9 +60,9 @@ async def test_any_other_redirect_to_http_raises_unless_with_compat(authority, t
 async def test_a_post_that_a_301_turns_into_a_get_raises(options):
     with ScriptedServer([moving(301, lambda: "/new")]) as server:
         async with manager_for(server.url, failure_threshold=1) as pool:
-            with pytest.raises(StatusError, match="Location") as raised:
+            with pytest.raises(StatusError, match="new URL") as raised:
                 await pool.post(PEER, "/old", json=1, **options)
-            assert (raised.value.status, raised.value.headers["location"]) == (301, "/new")
+            assert (raised.value.status, str(raised.value.request_info.url)) == (301, f"{server.url}/new")
             assert await pool.request(PEER, "PUT", "/old", json=1, **options) == OK
             assert (await pool.request_full(PEER, "POST", "/old", **options)).method == "GET"
 

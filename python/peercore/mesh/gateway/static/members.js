@@ -4,7 +4,7 @@ import { showCard } from "./cards.js";
 import { byId, duration, html, item, moment, show, svg } from "./dom.js";
 
 const STATUSES = ["alive", "suspect", "dead", "left"];
-const LIST_ORDER = ["degraded", "dead", "suspect", "left", "alive"]; // the end of a long list is out of view
+const LIST_ORDER = ["degraded", "dead", "suspect", "alive", "left"]; // the end of a long list is out of view
 const RADIUS_X = 235, RADIUS_Y = 140, EDGE_X = 300, HALF_LETTER = 6.5;
 const MAX_LABELS = 14, MEMBERS_PER_RING = 50, MAX_RINGS = 6;
 const STUCK_LABELS = {
