@@ -233,6 +233,12 @@ def test_damaged_public_keys(registry: Side, public_key: str) -> None:
     assert registry.validator().validate_entry(entry).reason == "Signature verification failed"
 
 
+def test_assigning_none_trusts_every_key_again(registry: Side) -> None:
+    validator = registry.validator({base64_of(bytes(32))})
+    validator.trusted_keys = None
+    assert validator.validate_entry(registry.signed_entry()).valid is True
+
+
 def test_trusted_keys(registry: Side) -> None:
     entry = registry.signed_entry()
     other = base64_of(bytes(32))
