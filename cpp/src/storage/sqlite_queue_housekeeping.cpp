@@ -1,6 +1,5 @@
 // SqliteQueueStore's statements on many rows at once: ageing, raw rows, usage.
 #include <algorithm>
-#include <array>
 #include <limits>
 #include <utility>
 
@@ -143,11 +142,17 @@ Result<std::vector<queue::ExpiredMessage>> SqliteQueueStore::expired(const queue
 Result<queue::AddedRows> SqliteQueueStore::added_after(std::int64_t row) {
   queue::AddedRows added;
   const auto note = [&](Statement& found) { added = {found.integer(0), found.optional_text(1)}; };
+  // A row's status and expiry follow its payload, so the query would read each new payload once more.
+  const bool are_all_known = row == inserted_.last_row && first_own_row_ && *first_own_row_ - 1 <= row;
   // For min(), SQLite would walk the index of expiry times through the whole history.
   PEERCORE_RETURN_IF_ERROR(
       statement("SELECT (SELECT coalesce(max(id), 0) FROM messages), min(expires_at) FROM messages NOT INDEXED "
                 "WHERE id > ? AND status = 'pending' AND typeof(expires_at) = 'text'")
-          .for_each(note, row));
+          .for_each(note, are_all_known ? std::numeric_limits<std::int64_t>::max() : row));
+  if (are_all_known) {
+    added.earliest_expiry = std::move(inserted_.earliest_expiry);
+  }
+  inserted_ = {added.last_row, std::nullopt};
   return added;
 }
 

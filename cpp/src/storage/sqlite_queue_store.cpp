@@ -210,6 +210,9 @@ Result<bool> SqliteQueueStore::insert(const queue::NewMessage& message, std::str
   if (!ran || ran.value() == 0) {
     return ran ? Result<bool>(false) : ran.error();
   }
+  if (!inserted_.earliest_expiry || expires_at < *inserted_.earliest_expiry) {
+    inserted_.earliest_expiry = expires_at;
+  }
   if (!first_own_row_) {
     const auto row = last_inserted_row();
     if (!row) {
@@ -395,6 +398,7 @@ Result<std::optional<std::vector<Message>>> SqliteQueueStore::pending_in_row_ord
   using SortKey = std::pair<std::int64_t, std::string>;  // priority and created_at
   std::optional<Taken> taken(std::in_place);
   std::optional<SortKey> last;
+  bool has_more = false;
   const auto take = [&](Statement& row) {
     std::optional<SortKey> key;
     if (row.is_integer(6) && row.is_text(7)) {
@@ -406,7 +410,8 @@ Result<std::optional<std::vector<Message>>> SqliteQueueStore::pending_in_row_ord
       return;
     }
     last = std::move(key);
-    if (!taken->is_full(selection)) {
+    has_more = taken->is_full(selection);
+    if (!has_more) {
       taken->add(message_of(row, first_own_row_));
       if (!taken->messages.back().readable) {
         note_unreadable(taken->messages.back());
@@ -417,7 +422,7 @@ Result<std::optional<std::vector<Message>>> SqliteQueueStore::pending_in_row_ord
   PEERCORE_RETURN_IF_ERROR(
       query.for_each(take, selection.recipient, selection.not_expired_at, selection.due_at, selection.not_leased_at));
   want_index_if_many_steps(query, kManyStepsForClaim);
-  want_index_if_many_bytes(selection, taken && taken->is_full(selection) ? taken->bytes : 0);
+  want_index_if_many_bytes(selection, taken && has_more ? taken->bytes : 0);
   return std::move(taken).transform([](Taken&& all) { return std::move(all.messages); });
 }
 

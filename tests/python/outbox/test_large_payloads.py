@@ -100,6 +100,16 @@ async def test_a_worker_holds_a_part_of_a_large_backlog_and_delivers_all_without
     assert sent == [other, *ids] if order == "recipient" else Counter(sent) == Counter([other, *ids])
 
 
+@pytest.mark.parametrize("queue_path", ["file"], indirect=True)
+@pytest.mark.parametrize("count", [1, 2])
+async def test_a_backlog_of_large_payloads_gets_the_index_so_that_no_claim_reads_it_all(queue, queue_path, count):
+    for _ in range(count):
+        await put(queue, payload="x" * MIB)
+    await QueueStore(queue).claim("me", ClaimRequest(30, 1, 1, "", {}, True))
+    await queue.close()
+    assert len(execute(queue_path, "SELECT 1 FROM sqlite_master WHERE name = 'idx_peercore_pending'")) == count - 1
+
+
 # -- UTF-8
 
 

@@ -77,6 +77,20 @@ async def test_a_message_that_another_queue_object_stores_after_its_expiry(queue
     assert application.dead == [late]
 
 
+async def test_a_message_that_this_queue_stores_while_its_clock_is_set_back(queue, wall_clock):
+    application = Application()
+    await queue.mark_peer_offline("bob")
+    await put(queue)
+    async with application.worker(queue) as worker:
+        await worker.idle()
+        wall_clock.advance(-2 * HOUR)
+        late = await put(queue, ttl_hours=1)
+        await put(queue)
+        wall_clock.advance(2 * HOUR)
+        await worker.idle()
+    assert application.dead == [late]
+
+
 async def test_a_cleanup_keeps_them_only_while_the_worker_runs(queue, wall_clock):
     application = Application()
     await queue.mark_peer_offline("bob")

@@ -128,7 +128,7 @@ class SqliteQueueStore final : public queue::QueueStore {
   [[nodiscard]] Result<std::optional<std::vector<queue::Message>>> pending_in_row_order(
       const queue::Selection& selection);
   void want_index_if_many_steps(Statement& query, int many_steps) noexcept;
-  /// `bytes` are the payloads of a list that may have left messages out.
+  /// `bytes` are the payloads of a list that has gone through further rows.
   void want_index_if_many_bytes(const queue::Selection& selection, std::size_t bytes) noexcept;
   template <class... Values>
   [[nodiscard]] Result<void> delete_rows(Table table, queue::Deleted& deleted, queue::RowSlice slice,
@@ -160,6 +160,8 @@ class SqliteQueueStore final : public queue::QueueStore {
   std::optional<std::int64_t> first_pending_;  ///< no earlier row is pending, so `drop_oldest` skips the history
   /// `insert` has made this row and all later ones, and nobody else has written since, so their payloads are JSON.
   std::optional<std::int64_t> first_own_row_;
+  /// The last row that `added_after` has reported, and the earliest expiry that `insert` has stored since.
+  queue::AddedRows inserted_;
   bool wants_pending_index_ = false;
   bool wants_attempts_index_ = false;  ///< for one transaction, so that only a use of the attempts leads to a build
 };
