@@ -1,35 +1,61 @@
-"""The registry that gateways and agents share by gossip.
+"""The registry that the gateways share by gossip, and the routes through which agents join and leave it.
 
-Whoever can register an agent gets its jobs. So only nodes with the network key can connect, and only entries that a
-trusted key has signed are accepted.
+Whoever can register an agent gets its jobs. So an agent needs the token, a node needs the network key, and an entry
+needs the registry key's signature. An entry belongs to the key that first signed it. All gateways therefore sign with
+the same key, which lets each of them renew or remove any agent.
 """
 
 import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import secrets
+from base64 import b64encode
+from typing import Annotated
+
+from fastapi import APIRouter, Depends, HTTPException
+from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
+from pydantic import BaseModel, HttpUrl
 
 from peercore import Identity, Node
 from peercore.registry.bootstrap import load_bootstrap
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.entry_validator import EntrySignatureValidator
 
-identity = Identity.load(os.environ["IDENTITY_FILE"])
-trusted_keys = set(os.environ["TRUSTED_KEYS"].split())
-if not trusted_keys:
-    raise SystemExit("TRUSTED_KEYS is empty, so every key would be accepted")
+AGENT_TOKEN = os.environ["AGENT_TOKEN"].encode()
+NETWORK_KEY = bytes.fromhex(os.environ["NETWORK_KEY"])
+
+registry_key = Identity.load(os.environ["REGISTRY_KEY_FILE"])
+node = Node(Identity.load(os.environ["IDENTITY_FILE"]), os.environ["GOSSIP_ADDRESS"], network_key=NETWORK_KEY)
+registry = DistributedRegistry(
+    node.peer_id,
+    transport=node,
+    bootstrap=load_bootstrap(),
+    identity=registry_key,
+    validator=EntrySignatureValidator({b64encode(registry_key.public_key).decode()}),
+)
 
 
-@asynccontextmanager
-async def joined_registry() -> AsyncIterator[DistributedRegistry]:
-    network_key = bytes.fromhex(os.environ["NETWORK_KEY"])
-    async with (
-        Node(identity, os.environ["GOSSIP_ADDRESS"], network_key=network_key) as node,
-        DistributedRegistry(
-            node.peer_id,
-            transport=node,
-            bootstrap=load_bootstrap(),
-            identity=identity,
-            validator=EntrySignatureValidator(trusted_keys),
-        ) as registry,
-    ):
-        yield registry
+async def check_token(bearer: Annotated[HTTPAuthorizationCredentials, Depends(HTTPBearer())]) -> None:
+    if not secrets.compare_digest(bearer.credentials.encode(), AGENT_TOKEN):
+        raise HTTPException(401, "wrong agent token", {"WWW-Authenticate": "Bearer"})
+
+
+agent_routes = APIRouter(prefix="/agents", dependencies=[Depends(check_token)])
+
+
+class Agent(BaseModel):
+    url: HttpUrl  # jobs are posted to exactly this URL
+    kinds: list[str]
+
+
+@agent_routes.put("/{name}", status_code=204)
+async def register(name: str, agent: Agent) -> None:
+    """Register an agent for two minutes. A heartbeat is the same request, so it can go to any gateway."""
+    await registry.register_local(name, name, str(agent.url), agent.kinds)
+
+
+@agent_routes.delete("/{name}", status_code=204)
+async def unregister(name: str) -> None:
+    """Replace an agent's entry with one that attracts no jobs, and expires.
+
+    `unregister_local` would work only at the gateway that got the agent's last heartbeat.
+    """
+    await registry.register_local(name, name, "", [])

@@ -1,16 +1,20 @@
-"""Passes each tenant's jobs to the least busy agent, and queues them while no agent is up."""
+"""Streams chats from agents, and passes them each tenant's jobs, which are queued while no agent has room."""
 
+import asyncio
 import logging
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import asynccontextmanager, suppress
 from typing import Annotated, Any, Literal
 
-from fastapi import FastAPI, Header, HTTPException
+from fastapi import FastAPI, Header, HTTPException, Request
+from fastapi.responses import JSONResponse, Response, StreamingResponse
+from opentelemetry import propagate, trace
 from pydantic import BaseModel
 
-from cluster import joined_registry
-from peercore.errors import NoAgentAvailable, QueueFull, RateLimitExceeded
-from peercore.pool.errors import ClientError
+from cluster import agent_routes, node, registry
+from peercore import metrics
+from peercore.errors import MessageIdConflict, NoAgentAvailable, QueueFull, RateLimitExceeded
+from peercore.pool.errors import ClientError, StatusError
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.message_router import HttpPeerService, MessageRouter
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue, QueuedMessage
@@ -18,36 +22,56 @@ from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimit
 
 logger = logging.getLogger(__name__)
 limiter = TokenBucketRateLimiter(RateLimitConfig(requests_per_minute=600, burst_size=50))
-queue = PersistentOfflineQueue("data/jobs.db")
+queue = PersistentOfflineQueue("data/jobs.db", max_bytes_per_recipient=2**26)
+# A queue without a worker is a durable store. This one keeps the newest gigabyte of results.
+results = PersistentOfflineQueue("data/results.db", max_bytes=2**30, on_full="drop_oldest")
 pool = PooledConnectionManager()
-router = MessageRouter(HttpPeerService(pool, path="/run"))
-
-
-async def handle(tenant: str, job: dict[str, Any]) -> Any:
-    await limiter.acquire(tenant)
-    try:
-        return await router.call(job, capability=job["kind"])
-    except NoAgentAvailable:  # no agent has seen the job
-        return {"queued": await queue.enqueue(tenant, job["kind"], "job", job, max_retries=1)}
-
-
-async def send(message: QueuedMessage) -> bool:
-    await router.call(message.payload, capability=message.recipient_id)
-    return True
+# llama.cpp refuses jobs with a 503 while it loads its model.
+router = MessageRouter(HttpPeerService(pool, busy_statuses=[503], max_connections=10, total_timeout=120))
+router.registry = registry
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    # One kind of job gets up to 16 of the 256 slots, so a slow kind blocks no other.
     # A shutdown waits for the running jobs, because a cancelled one would run again.
-    worker = DeliveryWorker(queue, send, order="none", concurrency=256, drain_timeout=None, cleanup_interval=3600)
-    async with joined_registry() as registry:
-        router.registry = registry
-        async with limiter, pool, queue, worker:
-            yield
+    worker = DeliveryWorker(queue, run_queued, order="none", concurrency=256, drain_timeout=None, cleanup_interval=3600)
+    async with node, registry, limiter, pool, queue, results, worker:
+        yield
 
 
 app = FastAPI(lifespan=lifespan)
+app.include_router(agent_routes)
+app.add_middleware(metrics.register(router=router, jobs=queue).asgi_app)  # GET /health and GET /metrics
+
+type Tenant = Annotated[str, Header(alias="X-Tenant")]
+
+
+class Chat(BaseModel, extra="allow"):  # the agent gets the other fields too
+    messages: list[dict[str, Any]]
+    prompt_cache_key: str | None = None  # OpenAI's field for keeping a conversation at one prompt cache
+
+
+@app.post("/v1/chat/completions")
+async def chat(body: Chat, tenant: Tenant, request: Request) -> StreamingResponse:
+    await limiter.acquire(tenant)
+    message = body.model_dump(exclude_unset=True)
+    call = router.call(message, capability="chat", key=body.prompt_cache_key, read_response=False)
+    response = await while_connected(request, call)
+    return StreamingResponse(response.iter_chunks(), media_type=response.headers.get("Content-Type"))
+
+
+async def while_connected[T](request: Request, call: Coroutine[Any, Any, T]) -> T:
+    """Await a call, but cancel it if the client leaves. FastAPI notices that only once a stream has begun."""
+    calling = asyncio.create_task(call)
+    leaving = asyncio.ensure_future(request.receive())  # the body has been read, so the next event is the disconnect
+    try:
+        done, _ = await asyncio.wait([calling, leaving], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        calling.cancel()
+        leaving.cancel()
+    if calling not in done:
+        raise HTTPException(499, "the client has left")
+    return calling.result()
 
 
 class Job(BaseModel):
@@ -56,18 +80,49 @@ class Job(BaseModel):
 
 
 @app.post("/jobs")
-async def submit(job: Job, tenant: Annotated[str, Header(alias="X-Tenant")]) -> Any:
+async def submit(job: Job, tenant: Tenant) -> Any:
+    await limiter.acquire(tenant)
     try:
-        return await handle(tenant, job.model_dump())
-    except (RateLimitExceeded, QueueFull) as error:
-        raise HTTPException(429, "too many jobs are waiting") from error
-    except (TimeoutError, ClientError) as error:
-        logger.warning("A job of %r failed: %r", tenant, error)
-        raise HTTPException(502, "the agent failed, and may have run the job") from error
+        return await router.call(job.model_dump(), capability=job.kind)
+    except NoAgentAvailable:  # no agent has seen the job
+        payload = {"job": job.model_dump(), "trace": {}}
+        propagate.inject(payload["trace"])
+        # Each recipient gets up to 16 of the worker's slots, so a backlog blocks no other kind or tenant.
+        return {"queued": await queue.enqueue(tenant, f"{job.kind}/{tenant}", job.kind, payload, max_retries=1)}
 
 
-@app.get("/jobs/{message_id}")
-async def queued_job(message_id: str) -> dict[str, str]:
-    if not (records := await queue.records(message_ids=[message_id])):
+async def run_queued(message: QueuedMessage) -> bool:
+    with trace.use_span(trace.get_current_span(propagate.extract(message.payload["trace"]))):
+        reply = await router.call(message.payload["job"], capability=message.message_type)
+    with suppress(MessageIdConflict):  # after a crash, a job may run again; its first result stays
+        await results.enqueue("gateway", message.sender_id, "result", {"result": reply}, message_id=message.message_id)
+    return True
+
+
+@app.get("/jobs/{job_id}")
+async def queued_job(job_id: str, tenant: Tenant) -> dict[str, Any]:
+    job = await queue.find(job_id)
+    if job is None or job.sender_id != tenant:
         raise HTTPException(404)
-    return {"status": records[0]["status"]}
+    result = await results.find(job_id)
+    return {"status": job.status.value, **(result.payload if result else {})}
+
+
+@app.exception_handler(RateLimitExceeded)
+@app.exception_handler(QueueFull)
+async def too_many_requests(request: Request, error: Exception) -> Response:
+    return JSONResponse({"detail": "too many requests are waiting"}, 429)
+
+
+@app.exception_handler(NoAgentAvailable)
+async def no_agent(request: Request, error: Exception) -> Response:
+    return JSONResponse({"detail": "no agent has room"}, 503)
+
+
+@app.exception_handler(ClientError)
+@app.exception_handler(TimeoutError)
+async def agent_failed(request: Request, error: Exception) -> Response:
+    if isinstance(error, StatusError) and error.status == 400:  # the client's own mistake, such as too long a prompt
+        return Response(error.body, 400, media_type=error.headers.get("Content-Type"))
+    logger.warning("%s failed: %r", request.url.path, error)
+    return JSONResponse({"detail": "the agent failed, and may have done the work"}, 502)

@@ -1,40 +1,32 @@
-"""An agent that converts text to upper case. It is in the registry for as long as it runs."""
+"""An agent that converts text to upper case. It replies to a job at once, and to a chat word by word."""
 
 import asyncio
+import json
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Any
 
 from fastapi import FastAPI
-
-from cluster import joined_registry
-from peercore.services.distributed_registry import DistributedRegistry
+from fastapi.responses import StreamingResponse
 
 NAME = os.environ["NAME"]
 
-
-async def send_heartbeats(registry: DistributedRegistry) -> None:
-    while True:
-        await asyncio.sleep(30)
-        registry.update_heartbeat(NAME)
-
-
-@asynccontextmanager
-async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with joined_registry() as registry:
-        await registry.register_local(NAME, NAME, os.environ["URL"], ["upper"])
-        heartbeats = asyncio.create_task(send_heartbeats(registry))
-        yield
-        heartbeats.cancel()
-        registry.unregister_local(NAME)
-
-
-app = FastAPI(lifespan=lifespan)
+app = FastAPI()
 
 
 @app.post("/run")
-async def run(job: dict[str, Any]) -> dict[str, str]:
+async def run(job: dict[str, Any]) -> Any:
+    if "messages" in job:
+        return StreamingResponse(tokens(job["messages"][-1]["content"]), media_type="text/event-stream")
     print(f"{NAME} runs {job['text']!r}", flush=True)
     await asyncio.sleep(0.2)  # stands for real work
     return {"agent": NAME, "text": job["text"].upper()}
+
+
+async def tokens(text: str) -> AsyncIterator[str]:
+    """Yield OpenAI's server-sent events. FastAPI cancels this generator when the gateway closes the connection."""
+    for word in text.upper().split():
+        await asyncio.sleep(0.05)
+        chunk = {"model": NAME, "choices": [{"index": 0, "delta": {"content": f"{word} "}}]}
+        yield f"data: {json.dumps(chunk)}\n\n"
+    yield "data: [DONE]\n\n"

@@ -82,6 +82,9 @@ class Deployment(ExitStack):
 
     def stop(self, server, number=signal.SIGTERM):
         os.kill(server.process_id, number)
+        self.until_stopped(server)
+
+    def until_stopped(self, server):
         ended = self.until(lambda: os.waitid(os.P_PID, server.process_id, os.WEXITED | os.WNOHANG | os.WNOWAIT))
         server.kill()
         assert ended.si_status == 0

@@ -3,18 +3,25 @@
 import asyncio
 import importlib.util
 import itertools
+import os
+import runpy
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
-from types import ModuleType, SimpleNamespace
+from pathlib import Path
+from types import ModuleType
+from unittest import mock
 
+import httpx
+import uvicorn
 from aiohttp import web
 from deployments import EXAMPLES
-from fastapi import HTTPException
+from prometheus_client import CollectorRegistry
 from waiting import SAFETY_S, until
 
-from peercore.services.distributed_registry import DistributedRegistry
+from benchmarks.servers import free_port
+from peercore.pool.errors import ClientError
 from peercore.services.message_router import HttpPeerService
 
 MAX_CONNECTIONS = 2
@@ -28,6 +35,109 @@ REFUSALS = {
 """Agents with one slot, and the response with which they refuse a second job."""
 FAILURES = {"500": 500, "404": 404, "bare 429": 429, "disconnect": None}
 """Broken agents, and the status with which they fail each job after starting it."""
+
+
+def configure(folder: Path, gateways: list[str], agents: list[str]) -> dict[str, dict[str, str]]:
+    """Return the environment variables that the example's run.py gives to each process."""
+    ports = [free_port() for _ in range(2 * len(gateways) + len(agents))]
+    return runpy.run_path(str(EXAMPLES / "dispatcher/run.py"))["configure"](folder, gateways, agents, ports)
+
+
+class Gateway:
+    """A new copy of the example's gateway, with its data in the working directory."""
+
+    def __init__(self, settings: dict[str, str]) -> None:
+        self.settings = settings
+        self.port = int(settings["UVICORN_PORT"])
+        self.as_agent = {"Authorization": f"Bearer {settings['AGENT_TOKEN']}"}
+        with (
+            mock.patch.dict(os.environ, settings),
+            mock.patch("peercore.metrics.prometheus.REGISTRY", CollectorRegistry()),
+        ):
+            sys.modules["cluster"] = _load("cluster")
+            try:
+                self.module = _load("gateway")
+            finally:
+                del sys.modules["cluster"]
+
+    @asynccontextmanager
+    async def serving(self) -> AsyncIterator[Gateway]:
+        """Run it under uvicorn. `client` sends the requests of the tenant acme."""
+        server = uvicorn.Server(uvicorn.Config(self.module.app, port=self.port, log_config=None, ws="none"))
+        server.capture_signals = nullcontext
+        serving = asyncio.create_task(server.serve())
+        try:
+            await until(lambda: server.started or serving.done())
+            options = {"headers": {"X-Tenant": "acme"}, "timeout": SAFETY_S, "trust_env": False}
+            async with httpx.AsyncClient(base_url=self.settings["URL"], **options) as self.client:
+                yield self
+        finally:
+            server.should_exit = True
+            await serving
+
+    async def register(self, name: str, url: str, kinds: list[str]) -> None:
+        response = await self.client.put(f"/agents/{name}", json={"url": url, "kinds": kinds}, headers=self.as_agent)
+        assert response.status_code == 204
+
+    async def until_metric(self, name: str, value: int, *labels: str) -> None:
+        """Wait until a sample of /metrics that has these label values has this value."""
+        async with asyncio.timeout(SAFETY_S):
+            while True:
+                for line in (await self.client.get("/metrics")).text.splitlines():
+                    is_sample = line.startswith(f"{name}{{") and all(f'"{label}"' in line for label in labels)
+                    if is_sample and float(line.split()[-1]) == value:
+                        return
+                await asyncio.sleep(0.02)
+
+
+def _load(name: str) -> ModuleType:
+    spec = importlib.util.spec_from_file_location(name, EXAMPLES / f"dispatcher/{name}.py")
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+async def serve(stack: AsyncExitStack, handler) -> str:
+    """Start a server that cancels `handler` when its connection closes, and return its URL."""
+    runner = web.ServerRunner(web.Server(handler, handler_cancellation=True, access_log=None), shutdown_timeout=0.1)
+    await runner.setup()
+    stack.push_async_callback(runner.cleanup)
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+    return f"http://127.0.0.1:{runner.addresses[0][1]}"
+
+
+class Model:
+    """An agent whose streams never end. It `sends` "nothing", "headers", "a token" or "a flood"."""
+
+    def __init__(self, sends: str) -> None:
+        self.sends = sends
+        self.started = self.running = self.flooded = 0
+
+    async def serve(self, request: web.BaseRequest) -> web.StreamResponse:
+        self.started += 1
+        self.running += 1
+        try:
+            response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+            if self.sends != "nothing":
+                await response.prepare(request)
+            if self.sends == "a token":
+                await response.write(b"data: token\n\n")
+            while self.sends == "a flood":
+                await response.write(b"data: token\n\n" * 10_000)
+                self.flooded += 1
+            await asyncio.Event().wait()
+        except ConnectionError:
+            pass
+        finally:
+            self.running -= 1
+        return response
+
+    async def until_blocked(self) -> None:
+        """Wait until a flood has filled all buffers on its way."""
+        seen = None
+        while seen != self.flooded:
+            seen = self.flooded
+            await asyncio.sleep(0.1)
 
 
 class Agent:
@@ -72,11 +182,7 @@ class Ledger:
     async def add_agents(self, *kinds: str) -> None:
         for kind in kinds:
             self.agents.append(agent := Agent(kind, self.may_finish))
-            runner = web.ServerRunner(web.Server(agent.serve, handler_cancellation=True, access_log=None))
-            await runner.setup()
-            self._stack.push_async_callback(runner.cleanup)
-            await web.TCPSite(runner, "127.0.0.1", 0).start()
-            name, url = f"agent-{len(self.agents)}", f"http://127.0.0.1:{runner.addresses[0][1]}"
+            name, url = f"agent-{len(self.agents)}", await serve(self._stack, agent.serve)
             await self._gateway.router.registry.register_local(name, name, url, ["upper"])
 
     def submit(self, count: int) -> list[str]:
@@ -122,32 +228,21 @@ class Ledger:
         caller = self.callers[text]
         if caller.cancelled():
             return "cancelled"
-        if isinstance(error := caller.exception(), HTTPException) and error.status_code == 502:
+        if isinstance(caller.exception(), ClientError):
             return "error"
         if "queued" in (reply := caller.result()):
-            return (await self._gateway.queued_job(reply["queued"]))["status"]
+            job = await self._gateway.queued_job(reply["queued"], text)
+            assert job.get("result") == ({"text": text.upper()} if job["status"] == "delivered" else None)
+            return job["status"]
         assert reply == {"text": text.upper()}
         return "reply"
 
 
-def _load_gateway() -> ModuleType:
-    """Import a new copy of the gateway, whose registry does not gossip."""
-    spec = importlib.util.spec_from_file_location("gateway", EXAMPLES / "dispatcher/gateway.py")
-    gateway = importlib.util.module_from_spec(spec)
-    sys.modules["cluster"] = SimpleNamespace(joined_registry=lambda: nullcontext(DistributedRegistry("gateway")))
-    try:
-        spec.loader.exec_module(gateway)
-    finally:
-        del sys.modules["cluster"]
-    return gateway
-
-
 @asynccontextmanager
-async def running_gateway() -> AsyncIterator[Ledger]:
-    """Run the gateway, with its queue in the working directory. A job is queued after waiting for a second."""
-    gateway = _load_gateway()
+async def running_ledger(gateway: ModuleType) -> AsyncIterator[Ledger]:
+    """Run the gateway without a server. A job is queued after waiting for a second."""
     gateway.router.peer_service = HttpPeerService(
-        gateway.pool, path="/run", busy_statuses=[503], max_connections=MAX_CONNECTIONS, connect_timeout=1
+        gateway.pool, busy_statuses=[503], max_connections=MAX_CONNECTIONS, connect_timeout=1
     )
     async with AsyncExitStack() as agents, gateway.lifespan(gateway.app):
         ledger = Ledger(gateway, agents)

@@ -1,26 +1,38 @@
 """docs/examples/dispatcher with two gateways and three agents, which are stopped and killed under a steady load.
 
-The last tests run one gateway in this process, with agents that are full, refuse jobs or are broken.
+The later tests run gateways in this process, with agents that stream, are full, refuse jobs or are broken.
 """
 
 import asyncio
+import gc
+import json
+import os
 import re
-import runpy
 import signal
 import subprocess
 import sys
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
+from pathlib import Path
 
 import httpx
 import pytest
+from aiohttp import web
 from deployments import EXAMPLES, Deployment
-from dispatcher_ledger import FAILURES, FULL, REFUSALS, running_gateway
+from dispatcher_ledger import FAILURES, FULL, REFUSALS, Gateway, Model, configure, running_ledger, serve
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
 from waiting import SAFETY_S, until
 
-from benchmarks.servers import free_port
+from peercore import Identity
+from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
 GATEWAYS, AGENTS = ["east", "west"], ["ann", "ben", "cat"]
 CLIENTS = 6
+JOB = {"kind": "upper", "text": "hello"}
+CHAT = {"messages": [{"role": "user", "content": "hello"}], "stream": True}
+CHAT_PATH = "/v1/chat/completions"
 
 
 class Cluster(Deployment):
@@ -28,16 +40,21 @@ class Cluster(Deployment):
 
     def __init__(self, folder):
         super().__init__("dispatcher", folder)
-        configure = runpy.run_path(str(EXAMPLES / "dispatcher/run.py"))["configure"]
-        self.settings = configure(folder, GATEWAYS, AGENTS, [free_port() for _ in range(10)])
+        self.settings = configure(folder, GATEWAYS, AGENTS)
         self.client = self.enter_context(httpx.Client(timeout=SAFETY_S, trust_env=False))
         self.programs, self.ledger, self.replies = {}, {}, []
 
-    def launch(self, *names, **environment):
+    def launch(self, *names):
         for name in names:
-            uvicorn = ["-m", "uvicorn", "gateway:app" if name in GATEWAYS else "upper_agent:app", "--no-access-log"]
-            settings = self.settings[name] | environment
-            self.programs[name] = self.start(name, *uvicorn, ready="Uvicorn running on", **settings)
+            if name in GATEWAYS:
+                uvicorn = ["-m", "uvicorn", "gateway:app"]
+                self.programs[name] = self.start(name, *uvicorn, ready="Uvicorn running on", **self.settings[name])
+            else:
+                self.launch_agent(name, "uvicorn upper_agent:app", ready="Uvicorn running on")
+
+    def launch_agent(self, name, server, ready, **environment):
+        command = ["as_agent.py", sys.executable, "-m", *server.split()]
+        self.programs[name] = self.start(name, *command, ready=ready, **self.settings[name] | environment)
 
     def submit(self, text, gateway):
         job, headers = {"kind": "upper", "text": text}, {"X-Tenant": text, "Connection": "close"}
@@ -71,7 +88,16 @@ class Cluster(Deployment):
             return told
         gateway, message_id = told
         url = f"{self.settings[gateway]['URL']}/jobs/{message_id}"
-        return self.client.get(url, headers={"Connection": "close"}).json()["status"]
+        job = self.client.get(url, headers={"X-Tenant": text, "Connection": "close"}).json()
+        assert job["status"] != "delivered" or job["result"]["text"] == text.upper()
+        return job["status"]
+
+    def chat(self, words, gateway):
+        """Return the number of words in the streamed answer, by the agent that has sent them."""
+        chat = {"messages": [{"role": "user", "content": "word " * words}]}
+        response = self.client.post(self.settings[gateway]["URL"] + CHAT_PATH, json=chat, headers={"X-Tenant": "chat"})
+        assert response.raise_for_status().text.endswith("data: [DONE]\n\n")
+        return Counter(re.findall(r'"model": "(\w+)"', response.text))
 
     def until_all_serve(self):
         """Wait until each gateway has got a new reply from each agent."""
@@ -88,31 +114,34 @@ class Cluster(Deployment):
         assert "Traceback" not in self.logs
         return outcomes
 
-    def end(self, name, number):
-        if number == signal.SIGKILL:
-            self.programs[name].kill()
-        else:
-            self.stop(self.programs[name], number)
+    def end(self, names, number):
+        programs = [self.programs[name] for name in names]
+        for program in programs:
+            if number == signal.SIGKILL:
+                program.kill()
+            else:
+                os.kill(program.process_id, number)
+        if number != signal.SIGKILL:
+            for program in programs:
+                self.until_stopped(program)
 
     def restart_each(self, number):
         for name, program in self.programs.items():
-            self.end(name, number)
+            self.end([name], number)
             self.until_grown(self.replies, by=10)
             program.start()
             self.until_all_serve()
 
     def restart_during_a_backlog(self, number):
         """End all agents until a backlog has built up, and then both gateways while they deliver it."""
-        for name in AGENTS:
-            self.end(name, number)
+        self.end(AGENTS, number)
         backlog = len(self.queued()) + 100
         self.until(lambda: len(self.queued()) >= backlog)
         for name in AGENTS:
             self.programs[name].start()
             if name == AGENTS[0]:
                 self.until(lambda: not self.runs().keys().isdisjoint(self.queued()[backlog - 100 :]))
-                for gateway in GATEWAYS:
-                    self.end(gateway, number)
+                self.end(GATEWAYS, number)
         for gateway in GATEWAYS:
             self.programs[gateway].start()
         self.until_all_serve()
@@ -167,26 +196,324 @@ def test_kills_lose_no_job_and_repeat_only_queued_ones(cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("lacks", ["the network key", "a trusted key"])
-def test_a_stranger_gets_no_jobs(cluster, lacks):
-    ann_key, *other_keys = cluster.settings["ann"]["TRUSTED_KEYS"].split()
-    if lacks == "the network key":
-        cluster.launch("east")
-        cluster.launch("ann", NETWORK_KEY="00" * 32)
-    else:
-        cluster.launch("east", TRUSTED_KEYS=" ".join(other_keys))
-        cluster.launch("ann", TRUSTED_KEYS=ann_key)
-    cluster.launch("ben")
-    with cluster.repeating(lambda number: cluster.submit(f"job {number}", "east")):
-        cluster.until_grown(cluster.replies, by=8)
-    assert set(cluster.replies) == {("east", "ben")}
+def test_an_agent_finishes_its_jobs_and_streams_before_it_stops(cluster):
+    def gunicorn(name, arguments, **environment):
+        server = f"gunicorn --no-control-socket -b 127.0.0.1:{cluster.settings[name]['UVICORN_PORT']} {arguments}"
+        cluster.launch_agent(name, server, ready="Booting worker", **environment)
+
+    def chats_begun():
+        metrics = cluster.client.get(f"{cluster.settings['east']['URL']}/metrics").text
+        return sum(map(int, re.findall(r'peercore_router_(?:running_calls|calls_total){.*"chat".*} (\d+)', metrics)))
+
+    cluster.launch(*GATEWAYS, "ann")
+    gunicorn("ben", "-k uvicorn_worker.UvicornWorker upper_agent:app")
+    gunicorn("cat", "-k sync one_job_agent:app", KINDS="chat", PYTHONPATH=str(Path(__file__).parent))
+    cluster.until(lambda: all(f"PUT /agents/{name}" in cluster.programs["east"].log for name in AGENTS))
+    with cluster.under_load(), ThreadPoolExecutor(24) as threads:
+        cluster.until(lambda: len(set(cluster.replies)) == 4)  # from both gateways, at ann and ben
+        streams = [threads.submit(cluster.chat, 100, "east") for _ in range(24)]  # about 5 s of work for each agent
+        cluster.until(lambda: chats_begun() == 24)
+        cluster.end(AGENTS, signal.SIGTERM)
+    answers = [stream.result() for stream in streams]
+    assert [answer.total() for answer in answers] == [100] * 24
+    assert {name for answer in answers for name in answer} == set(AGENTS)
+    assert "error" not in cluster.ledger.values()
+    assert cluster.runs() == {text: 1 for text, told in cluster.ledger.items() if told == "reply"}
+    assert all(f"DELETE /agents/{name}" in cluster.programs["east"].log for name in AGENTS)
+    assert "Traceback" not in cluster.logs
+
+
+@pytest.mark.integration
+def test_an_agent_whose_server_exits_fails(tmp_path):
+    environment = os.environ | configure(tmp_path, [], ["ann"])["ann"]
+    command = [sys.executable, EXAMPLES / "dispatcher/as_agent.py", sys.executable, "-c", "exit(3)"]
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=SAFETY_S, check=False)
+    assert (result.returncode, result.stderr) == (1, "the server has exited with status 3\n")
 
 
 @pytest.fixture
-async def ledger(tmp_path, monkeypatch):
+def settings(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    async with running_gateway() as ledger:
+    return configure(tmp_path, GATEWAYS, [])
+
+
+@pytest.fixture
+async def stack():
+    async with AsyncExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+async def gateway(settings, stack):
+    return await stack.enter_async_context(Gateway(settings["east"]).serving())
+
+
+@pytest.fixture
+async def ledger(settings):
+    async with running_ledger(Gateway(settings["east"]).module) as ledger:
         yield ledger
+
+
+@pytest.fixture
+def without_collector():
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def replying(reply, status=200):
+    async def handle(request):
+        return web.json_response(reply, status=status)
+
+    return handle
+
+
+async def echo(request):
+    return web.json_response({"body": await request.json(), "traceparent": request.headers.get("traceparent")})
+
+
+async def open_chat(gateway, stack):
+    """Send a chat on a connection that reads only when the test does."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", gateway.port)
+    stack.callback(writer.transport.abort)
+    body = json.dumps(CHAT)
+    headers = f"Host: gateway\r\nX-Tenant: acme\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
+    writer.write(f"POST {CHAT_PATH} HTTP/1.1\r\n{headers}\r\n\r\n{body}".encode())
+    return reader, writer
+
+
+async def until_ended(gateway, job_id):
+    async with asyncio.timeout(SAFETY_S):
+        while (job := (await gateway.client.get(f"/jobs/{job_id}")).json())["status"] == "pending":
+            await asyncio.sleep(0.02)
+    return job
+
+
+@pytest.mark.integration
+@pytest.mark.usefixtures("without_collector")
+@pytest.mark.parametrize("sends", ["nothing", "headers", "a token", "a flood"])
+async def test_a_client_that_leaves_stops_the_agents_work(gateway, stack, sends, caplog):
+    model = Model(sends)
+    await gateway.register("model", await serve(stack, model.serve), ["chat"])
+    reader, writer = await open_chat(gateway, stack)
+    await until(lambda: model.running)
+    if sends != "nothing":
+        assert b"content-type: text/event-stream" in await reader.readuntil(b"\r\n\r\n")
+    if sends == "a token":
+        await reader.readuntil(b"data: token")
+    await model.until_blocked()
+    writer.transport.abort()
+    await until(lambda: not model.running)
+    await gateway.until_metric("peercore_router_calls_total", 1, "chat", "cancelled")
+    assert [record for record in caplog.records if record.exc_info] == []
+
+
+@pytest.mark.integration
+@pytest.mark.usefixtures("without_collector")
+async def test_a_chat_whose_client_leaves_the_line_reaches_no_agent(gateway, stack):
+    model = Model("a token")
+    await gateway.register("model", await serve(stack, model.serve), ["chat"])
+    running = [await open_chat(gateway, stack) for _ in range(10)]
+    await until(lambda: model.running == 10)
+    _, waiting = await open_chat(gateway, stack)
+    await gateway.until_metric("peercore_router_waiting_calls", 1, "chat")
+    waiting.close()
+    await gateway.until_metric("peercore_router_calls_total", 1, "chat", "cancelled")
+    for _, writer in running:
+        writer.close()
+    await gateway.until_metric("peercore_router_calls_total", 11, "chat", "cancelled")
+    await until(lambda: not model.running)
+    assert model.started == 10
+
+
+@pytest.mark.integration
+async def test_a_stream_that_breaks_does_not_look_complete(gateway, stack):
+    async def crash(request):
+        await (response := web.StreamResponse()).prepare(request)
+        await has_begun.wait()
+        request.transport.abort()
+        return response
+
+    has_begun = asyncio.Event()
+    await gateway.register("model", await serve(stack, crash), ["chat"])
+    async with gateway.client.stream("POST", CHAT_PATH, json=CHAT) as response:
+        has_begun.set()
+        with pytest.raises(httpx.RemoteProtocolError):
+            await response.aread()
+    await gateway.until_metric("peercore_router_calls_total", 1, "chat", "failed")
+
+
+@pytest.mark.integration
+async def test_a_conversation_stays_at_one_agent_from_both_gateways(gateway, settings, stack):
+    west = await stack.enter_async_context(Gateway(settings["west"]).serving())
+    for name in AGENTS:
+        await gateway.register(name, await serve(stack, replying(name)), ["chat"])
+    await until(lambda: len(west.module.registry.find_by_capability("chat")) == len(AGENTS))
+
+    async def agents_of(key):
+        chat = CHAT | {"prompt_cache_key": key}
+        return {(await each.client.post(CHAT_PATH, json=chat)).json() for each in (gateway, west) * 2}
+
+    chosen = [await agents_of(f"conversation {number}") for number in range(12)]
+    assert [len(agents) for agents in chosen] == [1] * 12
+    assert set.union(*chosen) == set(AGENTS)
+
+
+@pytest.mark.integration
+async def test_a_chat_arrives_unchanged_and_passes_an_agent_that_is_loading(gateway, stack):
+    await gateway.register("loading", await serve(stack, replying("Loading model", 503)), ["chat"])
+    await gateway.register("ready", await serve(stack, echo), ["chat"])
+    chat = CHAT | {"model": "tiny", "stop": None}
+    for _ in range(2):  # idle agents take turns
+        assert (await gateway.client.post(CHAT_PATH, json=chat)).json()["body"] == chat
+
+
+@pytest.mark.integration
+async def test_failures_get_a_status_and_show_in_the_health_check(gateway, stack):
+    assert (await gateway.client.get("/health")).json() == {"status": "healthy"}
+    assert (await gateway.client.post(CHAT_PATH, json=CHAT)).status_code == 503
+    assert (await gateway.client.get("/health")).json() == {"status": "degraded"}
+
+    await gateway.register("model", await serve(stack, replying({"error": "too long"}, 400)), ["chat"])
+    response = await gateway.client.post(CHAT_PATH, json=CHAT)
+    assert (response.status_code, response.json()) == (400, {"error": "too long"})
+    assert response.headers["Content-Type"].startswith("application/json")
+
+    await gateway.register("model", await serve(stack, replying("a secret", 500)), ["chat", "upper"])
+    for response in await gateway.client.post(CHAT_PATH, json=CHAT), await gateway.client.post("/jobs", json=JOB):
+        assert response.status_code == 502
+        assert "secret" not in response.text
+
+
+async def queue_jobs(gateway, tenant, count):
+    """Queue jobs at a gateway that does not run yet, and return their ids."""
+    job = gateway.module.Job(kind="upper", text=tenant)
+    return [(await gateway.module.submit(job, tenant))["queued"] for _ in range(count)]
+
+
+@pytest.mark.integration
+async def test_only_its_tenant_sees_a_jobs_result_which_survives_a_restart(settings, stack):
+    first = Gateway(settings["east"])
+    [job_id] = await queue_jobs(first, "acme", 1)
+    await first.module.registry.register_local("ann", "ann", await serve(stack, replying("HELLO")), ["upper"])
+    async with first.serving():
+        await until_ended(first, job_id)
+    async with Gateway(settings["east"]).serving() as second:
+        assert await until_ended(second, job_id) == {"status": "delivered", "result": "HELLO"}
+        foreign = await second.client.get(f"/jobs/{job_id}", headers={"X-Tenant": "other"})
+        unknown = await second.client.get("/jobs/unknown")
+        assert (foreign.status_code, foreign.text) == (404, unknown.text)
+
+
+@pytest.mark.integration
+async def test_new_results_replace_the_oldest(settings, stack, monkeypatch):
+    def smaller(path, **options):  # by a factor of 1,024
+        return PersistentOfflineQueue(path, **{k: v >> 10 if k == "max_bytes" else v for k, v in options.items()})
+
+    monkeypatch.setattr("peercore.services.persistent_offline_queue.PersistentOfflineQueue", smaller)
+    gateway = Gateway(settings["east"])
+    ids = await queue_jobs(gateway, "acme", 10)
+    await gateway.module.registry.register_local("ann", "ann", await serve(stack, replying("x" * 300_000)), ["upper"])
+    async with gateway.serving():
+        jobs = [await until_ended(gateway, job_id) for job_id in ids]
+        assert {job["status"] for job in jobs} == {"delivered"}
+        assert (await gateway.module.results.get_stats()).total_messages == 3
+
+
+@pytest.mark.integration
+async def test_a_job_that_runs_again_keeps_its_first_result(gateway, stack):
+    job_id = (await gateway.client.post("/jobs", json=JOB)).json()["queued"]
+    for reply in "first", "second":
+        await gateway.register("ann", await serve(stack, replying(reply)), ["upper"])
+        assert await gateway.module.run_queued(await gateway.module.queue.find(job_id))
+    assert (await gateway.client.get(f"/jobs/{job_id}")).json()["result"] == "first"
+
+
+@pytest.mark.integration
+async def test_a_trace_continues_through_the_queue_and_a_restart(settings, stack, monkeypatch):
+    monkeypatch.setattr(trace, "_TRACER_PROVIDER", TracerProvider(shutdown_on_exit=False))
+    trace_id = "0af7651916cd43dd8448eb211c80319c"
+    async with Gateway(settings["east"]).serving() as first:
+        headers = {"traceparent": f"00-{trace_id}-b7ad6b7169203331-01"}
+        job_id = (await first.client.post("/jobs", json=JOB, headers=headers)).json()["queued"]
+    async with Gateway(settings["east"]).serving() as second:
+        await second.register("ann", await serve(stack, echo), ["upper"])
+        await second.module.queue.mark_peer_online("upper/acme")  # ends the postponement
+        seen = (await until_ended(second, job_id))["result"]
+    assert seen["body"] == JOB
+    assert seen["traceparent"].split("-")[1] == trace_id
+
+
+@pytest.mark.integration
+async def test_a_tenant_does_not_wait_behind_anothers_backlog(settings, stack):
+    gateway, started = Gateway(settings["east"]), []
+
+    async def work(request):
+        started.append((await request.json())["text"])
+        await asyncio.sleep(0.05)
+        return web.json_response("done")
+
+    await queue_jobs(gateway, "large", 49)
+    await queue_jobs(gateway, "small", 1)
+    await gateway.module.registry.register_local("ann", "ann", await serve(stack, work), ["upper"])
+    async with gateway.serving():
+        await until(lambda: "small" in started)
+    assert started.index("small") < 32
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("authorization", [None, "Bearer", "Bearer wrong", "Bearer é".encode("latin-1")])
+async def test_only_the_token_lets_an_agent_register_or_leave(gateway, authorization):
+    await gateway.register("ann", "http://127.0.0.1:1/run", ["upper"])
+    headers = {"Authorization": authorization} if authorization else {}
+    entry = {"url": "http://127.0.0.1:2/run", "kinds": ["upper"]}
+    assert (await gateway.client.put("/agents/ann", json=entry, headers=headers)).status_code == 401
+    assert (await gateway.client.delete("/agents/ann", headers=headers)).status_code == 401
+    assert gateway.module.registry.get_entry("ann").endpoint == "http://127.0.0.1:1/run"
+
+
+@pytest.mark.integration
+async def test_an_agent_registers_beats_and_leaves_at_any_gateway(gateway, settings, stack):
+    east, west = gateway, await stack.enter_async_context(Gateway(settings["west"]).serving())
+    registries = [each.module.registry for each in (east, west)]
+
+    async def until_both_list(*names):
+        await until(lambda: all(providers(registry) == set(names) for registry in registries))
+
+    def providers(registry):
+        return {entry.entity_id for entry in registry.find_by_capability("upper")}
+
+    await east.register("ann", "http://127.0.0.1:1/run", ["upper"])
+    await until_both_list("ann")
+    registered_at = registries[0].get_entry("ann").last_heartbeat
+    await west.register("ann", "http://127.0.0.1:1/run", ["upper"])
+    await until(lambda: all(registry.get_entry("ann").last_heartbeat > registered_at for registry in registries))
+    assert (await east.client.delete("/agents/ann", headers=east.as_agent)).status_code == 204
+    await until_both_list()
+    await west.register("ann", "http://127.0.0.1:2/run", ["upper"])
+    await until_both_list("ann")
+
+    # An agent can also leave at a gateway that has not heard of its last heartbeat yet, or of the agent.
+    for name in "ann", "ben", "cat":
+        await west.register(name, "http://127.0.0.1:2/run", ["upper"])
+    for name in "ann", "ben":
+        await east.client.delete(f"/agents/{name}", headers=east.as_agent)
+    await until_both_list("cat")
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("lacks", ["the network key", "the registry key"])
+async def test_a_strangers_gateway_cannot_register_an_agent(gateway, settings, stack, lacks, tmp_path):
+    Identity.create().save(tmp_path / "other.pem")
+    wrong = {"NETWORK_KEY": "00" * 32} if lacks == "the network key" else {"REGISTRY_KEY_FILE": "other.pem"}
+    stranger = await stack.enter_async_context(Gateway(settings["west"] | wrong).serving())
+    await stranger.register("eve", "http://127.0.0.1:1/run", ["upper"])
+    if lacks == "the network key":
+        with pytest.raises(ConnectionError):
+            await stranger.module.node.dial(settings["east"]["GOSSIP_ADDRESS"], gateway.module.node.peer_id)
+    else:
+        await until(lambda: any(gateway.module.registry.get_stats()["rejected"].values()))
+    assert gateway.module.registry.get_all_entries() == []
 
 
 @pytest.mark.integration

@@ -1,0 +1,78 @@
+"""Runs any HTTP server as an agent: ``python as_agent.py uvicorn upper_agent:app``.
+
+It keeps the server registered. On SIGTERM or Ctrl-C, it stops the server only once no job can be lost.
+"""
+
+import logging
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import Any
+
+import httpx
+
+NAME, URL, KINDS = os.environ["NAME"], os.environ["JOB_URL"], os.environ["KINDS"].split()
+GATEWAYS, TOKEN = os.environ["GATEWAY_URLS"].split(), os.environ["AGENT_TOKEN"]
+HEARTBEAT_S = 5
+GOSSIP_S = 2  # the time in which a removal reaches all gateways
+
+logger = logging.getLogger(__name__)
+client = httpx.Client(headers={"Connection": "close"}, trust_env=False)
+stop_signals: SimpleQueue[int] = SimpleQueue()  # unlike an Event, it is safe in a signal handler
+
+
+def tell_a_gateway(method: str, body: Any = None) -> None:
+    for gateway in GATEWAYS:
+        try:
+            url, headers = f"{gateway}/agents/{NAME}", {"Authorization": f"Bearer {TOKEN}"}
+            client.request(method, url, json=body, headers=headers).raise_for_status()
+            return
+        except httpx.HTTPError as error:
+            logger.warning("%s to the gateway %s failed: %r", method, gateway, error)
+
+
+def server_responds() -> bool:
+    try:
+        client.get(URL, timeout=None)  # any status will do
+    except httpx.NetworkError, httpx.RemoteProtocolError:
+        return False
+    return True
+
+
+def stay_registered(server: subprocess.Popen[bytes]) -> None:
+    """Send heartbeats once the server is up, until it exits or a signal arrives."""
+    is_up = False
+    while server.poll() is None:
+        if is_up := is_up or server_responds():
+            tell_a_gateway("PUT", {"url": URL, "kinds": KINDS})
+        with suppress(Empty):
+            stop_signals.get(timeout=HEARTBEAT_S if is_up else 0.1)
+            return
+
+
+def wait_for_the_last_job() -> None:
+    """Wait until the server has accepted all its jobs. When it stops, it finishes those, but resets any others."""
+    time.sleep(GOSSIP_S)
+    server_responds()  # it accepts connections in order, so no job is left in its backlog now
+
+
+def main() -> None:
+    for number in signal.SIGINT, signal.SIGTERM:
+        signal.signal(number, lambda number, _: stop_signals.put(number))
+    with subprocess.Popen(sys.argv[1:], process_group=0) as server:  # in its own group, Ctrl-C does not reach it
+        try:
+            stay_registered(server)
+            tell_a_gateway("DELETE")
+            if server.poll() is not None:
+                sys.exit(f"the server has exited with status {server.returncode}")
+            wait_for_the_last_job()
+        finally:
+            server.terminate()
+
+
+if __name__ == "__main__":
+    main()
