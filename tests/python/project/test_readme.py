@@ -79,10 +79,10 @@ async def call(job, capability):
 
 async def serve(stop):
     direct = asyncio.create_task(handle("acme", {"kind": "direct"}))
-    await asyncio.gather(*(queue.enqueue("acme", "slow", "job", {}) for _ in range(40)))
+    await asyncio.gather(*(queue.enqueue("acme", "slow/acme", "slow", {}) for _ in range(40)))
     while running.count("slow") < 16:
         await asyncio.sleep(0.01)
-    await queue.enqueue("acme", "quick", "job", {})
+    await queue.enqueue("acme", "quick/acme", "quick", {})
     await stop.wait()
     assert await direct == "done"
 
