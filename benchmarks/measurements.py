@@ -55,12 +55,11 @@ with its defaults. The receiver is nginx on loopback. The backlog's rows exclude
 
 - The hand-written outbox has one `sqlite3` writer thread with group commit, batched reads, and one aiohttp request at a
   time for each recipient. It does less than peercore: it has no leases, no retries and no bound on duplicates.
-- In the rows *on uvloop*, both sides run on uvloop, and that outbox uses orjson and pyreqwest. Spans are not exported.
 - v1.2 has no worker, so the baseline has a task for each recipient that fetches, posts and marks its messages. It
   commits each write separately, so both sides of those rows send a tenth of the messages.
 - *The plain live stream* is peercore's own, to 100 recipients.
 - For plain HTTP, nginx also plays the proxy. *The manual's recipe* tunnels through Squid, whose CPU time is excluded,
-  and has the options and hooks of the example service, whose customers are all in its cache.
+  and has `order="none"` and an `on_response` hook.
 - With one webhook every 4.5 s, each recipient first gets an untimed one, and nginx sends no `Keep-Alive` header."""
 
 _REGISTRY = """`on_gossip` benefits from batching. A message with a single new entry takes about as long as in the

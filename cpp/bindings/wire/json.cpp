@@ -37,10 +37,10 @@ PyObject* read_body(PyObject*, PyObject* body) {
   return view.ok() ? read_json_body(view.bytes()) : nullptr;
 }
 
-template <JsonEncoding kEncoding>
+template <JsonEncoding OutputEncoding>
 PyObject* body(PyObject*, PyObject* value) {
   std::string text;
-  return append_json(text, value, kEncoding)
+  return append_json(text, value, OutputEncoding)
              ? PyBytes_FromStringAndSize(text.data(), static_cast<Py_ssize_t>(text.size()))
              : nullptr;
 }

@@ -196,7 +196,7 @@ Result<bool> SqliteQueueStore::insert(const queue::NewMessage& message, std::str
   }
   const auto is_padded = prepare_padding(message.payload);
   if (!is_padded) {
-    return is_padded;
+    return is_padded.error();
   }
   const char* const sql =
       is_padded.value()

@@ -33,8 +33,8 @@ AsciiForms ascii_forms(Encoding encoding) noexcept {
   return forms;
 }
 
-template <Encoding kEncoding>
-const AsciiForms kAsciiForms = ascii_forms(kEncoding);
+template <Encoding OutputEncoding>
+const AsciiForms kAsciiForms = ascii_forms(OutputEncoding);
 
 char* put_utf8(char* at, std::uint32_t c) noexcept {
   const auto put = [&](std::uint32_t byte) { *at++ = static_cast<char>(byte); };
@@ -53,15 +53,15 @@ char* put_utf8(char* at, std::uint32_t c) noexcept {
   return at;
 }
 
-template <Encoding kEncoding>
+template <Encoding OutputEncoding>
 [[gnu::always_inline]] inline char* put_character(char* at, std::uint32_t c) noexcept {
   if (c < 0x80) {
-    const Form& form = kAsciiForms<kEncoding>[c];
+    const Form& form = kAsciiForms<OutputEncoding>[c];
     std::memcpy(at, &form, sizeof form);
     return at + form.size;
   }
   const bool is_surrogate = c >= 0xD800 && c < 0xE000;
-  if (kEncoding == Encoding::utf8 && !is_surrogate) {
+  if (OutputEncoding == Encoding::utf8 && !is_surrogate) {
     return put_utf8(at, c);
   }
   if (c > 0xFFFF) {
@@ -87,18 +87,18 @@ void put_run(const Char*& at, const Char* end, Encoding encoding, char*& out) no
   }
 }
 
-template <Encoding kEncoding, class Char>
+template <Encoding OutputEncoding, class Char>
 char* put_text(const Char* at, const Char* end, char* out) noexcept {
   // Line breaks come in pairs, and the escaped letters of other scripts in long runs. So each stop is followed by a
   // few characters one at a time, and by as many again while the last of them is still such a letter.
   constexpr std::ptrdiff_t kAfterStop = 4;
   while (at != end) {
-    put_run(at, end, kEncoding, out);
+    put_run(at, end, OutputEncoding, out);
     do {
       for (const Char* const stop = at + std::min(kAfterStop, end - at); at != stop; ++at) {
-        out = put_character<kEncoding>(out, *at);
+        out = put_character<OutputEncoding>(out, *at);
       }
-    } while (kEncoding == Encoding::ascii && at != end && (at[-1] | at[0]) >= 0x80);
+    } while (OutputEncoding == Encoding::ascii && at != end && (at[-1] | at[0]) >= 0x80);
   }
   return out;
 }

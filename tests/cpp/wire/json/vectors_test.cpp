@@ -55,7 +55,7 @@ TEST_F(Vectors, DecodeEscapesUpToAnotherKindOfCharacter) {
 
 TEST_F(Vectors, EncodeUpToAnEscape) {
   for (const char32_t stop : std::u32string{'"', '\\', '\n', 0xD800, 0x1F600}) {
-    const std::u32string text = kText + stop + kText;
+    const std::u32string text = std::u32string(kText).append(1, stop).append(kText);
     const std::vector<std::uint32_t> characters(text.begin(), text.end());
     std::vector<char> room(escape_room(text.size()));
     const auto reached =

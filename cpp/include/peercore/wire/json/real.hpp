@@ -75,7 +75,7 @@ struct Decimal {
   const int places = (binary_places * 1233 + 4095) >> 12;  // times log10(2), rounded up
   const int shift = binary_places - places + 1;
   const std::uint64_t half_gap = kPowersOfFive[static_cast<std::size_t>(places)];  // all these are times 2^shift
-  const Wide scaled = Wide{2 * (kLeadingBit | fraction)} * half_gap;
+  const Wide scaled = Wide{(kLeadingBit | fraction) << 1U} * half_gap;
   // Both limits are odd, so no integer lies exactly on one.
   const auto below = static_cast<std::uint64_t>((scaled - half_gap) >> shift);
   const auto highest = static_cast<std::uint64_t>((scaled + half_gap) >> shift);
