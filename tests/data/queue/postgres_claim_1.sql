@@ -14,13 +14,16 @@ CREATE FUNCTION peercore_claim_1(
     _per_recipient bigint,
     _max_bytes bigint,
     _due_names text[],
-    _due_by timestamptz[]
+    _due_by timestamptz[],
+    _resumed text[],
+    _last_ids bigint[],
+    _newest_id bigint
 ) RETURNS TABLE (
     -- The rows after the first are the leased messages.
     message_id text, sender_id text, recipient_id text, message_type text, payload text, priority float8,
     created_at timestamptz, expires_at timestamptz, retry_count bigint, max_retries float8, next_retry_at timestamptz,
     originals text, id bigint, position_in_claim bigint,
-    -- The first row has these. only_recorded is NULL if all deliveries were recorded.
+    -- The first row has these, and the newest id if none was given. only_recorded is NULL if all were recorded.
     server_time timestamptz, only_recorded text[], is_plain boolean, next_due timestamptz, scan_end text
 ) LANGUAGE plpgsql SECURITY INVOKER AS $function$
 #variable_conflict use_column
@@ -43,6 +46,9 @@ BEGIN
             RETURNING message_id)
         SELECT CASE WHEN count(*) < cardinality(_ids) THEN coalesce(array_agg(message_id), '{}') END
         FROM recorded INTO only_recorded;
+        IF only_recorded IS NOT NULL THEN
+            _resumed := '{}';
+        END IF;
     END IF;
 
     SELECT (SELECT due_at FROM peercore_scheduled ORDER BY due_at LIMIT 1), (
@@ -95,50 +101,93 @@ BEGIN
     END IF;
     next_due := least(next_due, _first_scheduled, CASE WHEN _is_contended THEN _now + interval '0.05 s' END);
 
+    IF _names IS NOT NULL AND _newest_id IS NULL THEN
+        id := (SELECT id FROM peercore_messages ORDER BY id DESC LIMIT 1);
+    END IF;
+
     -- Each statement has a new snapshot, so these see the leases of whoever had the recipients before.
     IF _names IS NOT NULL AND _in_order THEN
         SELECT array_agg(ctid ORDER BY place, rank), bool_and(may_go IS TRUE AND lease_owner IS NULL) IS NOT FALSE
         FROM unnest(_names) WITH ORDINALITY wanted(name, place)
-        CROSS JOIN LATERAL (SELECT ARRAY(SELECT id FROM (
-            SELECT * FROM (
-                SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
-                    SELECT id, ctid AS spot, lease_owner, octet_length(payload) AS size,
-                        (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
-                    FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
-                    AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
-                    AND (_in_order OR next_retry_at IS NULL OR name = ANY(_just_online)
-                        OR next_retry_at <= least(_now, _due_by[array_position(_due_names, name)]))
-                    ORDER BY priority, priority_tie, created_at NULLS FIRST, id LIMIT _per_recipient
-                ) first WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)
-            ) summed WHERE bytes_before < _max_bytes AND all_may_go) batch)
+        CROSS JOIN LATERAL (SELECT coalesce((
+                SELECT (SELECT CASE WHEN count(*) = _per_recipient AND max(id) <= _newest_id
+                    THEN array_agg(id) END FROM (
+                    SELECT * FROM (
+                        SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
+                            SELECT id, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                                (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
+                            FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
+                            AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
+                            AND priority = last.priority AND priority_tie = '' AND (created_at, id) > (last.created_at, last.id)
+                            AND (_in_order OR next_retry_at IS NULL OR name = ANY(_just_online)
+                                OR next_retry_at <= least(_now, _due_by[array_position(_due_names, name)]))
+                            ORDER BY priority, priority_tie, created_at NULLS FIRST, id LIMIT _per_recipient
+                        ) first WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)
+                    ) summed WHERE bytes_before < _max_bytes AND all_may_go) batch)
+                FROM peercore_messages last WHERE id = _last_ids[array_position(_resumed, name)] AND priority_tie = ''
+                AND (SELECT true FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
+                    AND priority < last.priority ORDER BY priority LIMIT 1) IS NULL
+            ), ARRAY(SELECT id FROM (
+                SELECT * FROM (
+                    SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
+                        SELECT id, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                            (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
+                        FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
+                        AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
+                        AND (_in_order OR next_retry_at IS NULL OR name = ANY(_just_online)
+                            OR next_retry_at <= least(_now, _due_by[array_position(_due_names, name)]))
+                        ORDER BY priority, priority_tie, created_at NULLS FIRST, id LIMIT _per_recipient
+                    ) first WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)
+                ) summed WHERE bytes_before < _max_bytes AND all_may_go) batch))
             WHERE ((SELECT true FROM peercore_peers WHERE peer_id = name AND status = 'offline') IS NULL
                 OR name = ANY(_just_online))
             AND (NOT _in_order OR (SELECT true FROM peercore_messages
-                WHERE recipient_id = name AND lease_until > _now LIMIT 1) IS NULL)) chosen(row_ids)
-        CROSS JOIN unnest(row_ids) WITH ORDINALITY each(row_id, rank)
+                WHERE recipient_id = name AND lease_until > _now LIMIT 1) IS NULL)) chosen(items)
+        CROSS JOIN unnest(items) WITH ORDINALITY each(item, rank)
         LEFT JOIN LATERAL (
             SELECT ctid, lease_owner, (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
-            FROM peercore_messages WHERE id = row_id AND status || '' = 'pending'
+            FROM peercore_messages WHERE id = item AND status || '' = 'pending'
             AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
             FOR UPDATE SKIP LOCKED) locked ON true
         INTO _spots, is_plain;
     ELSIF _names IS NOT NULL THEN
-        SELECT array_agg(spot), bool_and(lease_owner IS NULL) IS NOT FALSE FROM unnest(_names) name, LATERAL (
-            SELECT * FROM (
-                SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
-                    SELECT id, ctid AS spot, lease_owner, octet_length(payload) AS size,
-                        (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
-                    FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
-                    AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
-                    AND (_in_order OR next_retry_at IS NULL OR name = ANY(_just_online)
-                        OR next_retry_at <= least(_now, _due_by[array_position(_due_names, name)]))
-                    ORDER BY priority, priority_tie, created_at NULLS FIRST, id LIMIT _per_recipient FOR UPDATE SKIP LOCKED
-                ) first WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)
-            ) summed WHERE bytes_before < _max_bytes AND all_may_go
-            AND ((SELECT true FROM peercore_peers WHERE peer_id = name AND status = 'offline') IS NULL
+        SELECT array_agg(item ORDER BY place, rank), count(item) = count(*)
+        FROM unnest(_names) WITH ORDINALITY wanted(name, place)
+        CROSS JOIN LATERAL (SELECT coalesce((
+                SELECT (SELECT CASE WHEN count(*) = _per_recipient AND max(id) <= _newest_id
+                    THEN array_agg(CASE WHEN lease_owner IS NULL THEN spot END) END FROM (
+                    SELECT * FROM (
+                        SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
+                            SELECT id, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                                (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
+                            FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
+                            AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
+                            AND priority = last.priority AND priority_tie = '' AND (created_at, id) > (last.created_at, last.id)
+                            AND (_in_order OR next_retry_at IS NULL OR name = ANY(_just_online)
+                                OR next_retry_at <= least(_now, _due_by[array_position(_due_names, name)]))
+                            ORDER BY priority, priority_tie, created_at NULLS FIRST, id LIMIT _per_recipient FOR UPDATE SKIP LOCKED
+                        ) first WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)
+                    ) summed WHERE bytes_before < _max_bytes AND all_may_go) batch)
+                FROM peercore_messages last WHERE id = _last_ids[array_position(_resumed, name)] AND priority_tie = ''
+                AND (SELECT true FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
+                    AND priority < last.priority ORDER BY priority LIMIT 1) IS NULL
+            ), ARRAY(SELECT CASE WHEN lease_owner IS NULL THEN spot END FROM (
+                SELECT * FROM (
+                    SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
+                        SELECT id, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                            (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
+                        FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
+                        AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
+                        AND (_in_order OR next_retry_at IS NULL OR name = ANY(_just_online)
+                            OR next_retry_at <= least(_now, _due_by[array_position(_due_names, name)]))
+                        ORDER BY priority, priority_tie, created_at NULLS FIRST, id LIMIT _per_recipient FOR UPDATE SKIP LOCKED
+                    ) first WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)
+                ) summed WHERE bytes_before < _max_bytes AND all_may_go) batch))
+            WHERE ((SELECT true FROM peercore_peers WHERE peer_id = name AND status = 'offline') IS NULL
                 OR name = ANY(_just_online))
             AND (NOT _in_order OR (SELECT true FROM peercore_messages
-                WHERE recipient_id = name AND lease_until > _now LIMIT 1) IS NULL)) batch
+                WHERE recipient_id = name AND lease_until > _now LIMIT 1) IS NULL)) chosen(items)
+        CROSS JOIN unnest(items) WITH ORDINALITY each(item, rank)
         INTO _spots, is_plain;
     END IF;
 

@@ -40,6 +40,9 @@ _ARGUMENTS = {
     "max_bytes": "bigint",
     "due_names": "text[]",  # the keys of `ClaimRequest.due_by`
     "due_by": "timestamptz[]",
+    "resumed": "text[]",  # the recipients whose batch may follow their last one, as `positions` explains
+    "last_ids": "bigint[]",  # for each, the row id of that one's last message
+    "newest_id": "bigint",
 }
 _TYPES = _ARGUMENTS | {
     "now": "timestamptz",
@@ -135,7 +138,7 @@ _IS_WANTED = f"""({_IS_ONLINE}
 AND {_IS_FREE}"""
 
 
-def _batch(locking: str = "") -> str:
+def _batch(locking: str, condition: str = "") -> str:
     """Return the query for the messages that a recipient gets.
 
     It stops at a message that is not due, and after `$max_bytes` of payload. Finding a length does not read a payload.
@@ -144,7 +147,7 @@ def _batch(locking: str = "") -> str:
     SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
         SELECT id, ctid AS spot, lease_owner, octet_length(payload) AS size,
             {_MAY_GO} AS may_go
-        {_nested(_WAITING, 2)}
+        {_nested(_WAITING + condition, 2)}
         AND ($in_order OR next_retry_at IS NULL OR name = ANY($just_online)
             OR next_retry_at <= least($now, $due_by[array_position($due_names, name)]))
         ORDER BY {ORDER} LIMIT $per_recipient{locking}
@@ -152,25 +155,50 @@ def _batch(locking: str = "") -> str:
 ) summed WHERE bytes_before < $max_bytes AND all_may_go"""
 
 
-def _locked_messages(columns: str, batch: str) -> str:
-    """Return the FROM clause that locks each recipient's batch.
+def _at_head(item: str, locking: str = "") -> str:
+    """Return an array with an `item` for each message of the batch at a recipient's head."""
+    return f"""ARRAY(SELECT {item} FROM (
+    {_nested(_batch(locking))}) batch)"""
 
-    Run it once the recipients are locked, so that it sees the leases of whoever had them before. A row that another
-    transaction is changing comes as NULLs: it is not waited for, and not overtaken either.
+
+def _resumed_or_at_head(item: str, locking: str = "") -> str:
+    """Like `_at_head`, but for the batch behind the last one if `positions` allows that."""
+    is_behind = "\nAND priority = last.priority AND priority_tie = '' AND (created_at, id) > (last.created_at, last.id)"
+    return f"""coalesce((
+    SELECT (SELECT CASE WHEN count(*) = $per_recipient AND max(id) <= $newest_id
+        THEN array_agg({item}) END FROM (
+        {_nested(_batch(locking, is_behind), 2)}) batch)
+    FROM peercore_messages last WHERE id = $last_ids[array_position($resumed, name)] AND priority_tie = ''
+    AND (SELECT true FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
+        AND priority < last.priority ORDER BY priority LIMIT 1) IS NULL
+), {_at_head(item, locking)})"""
+
+
+def _items(array: str) -> str:
+    """Return a FROM clause with each `item` in each recipient's array, to be sorted by `place` and `rank`.
+
+    Run it once the recipients are locked, so that it sees the leases of whoever had them before.
     """
     return f"""FROM unnest($names) WITH ORDINALITY wanted(name, place)
-CROSS JOIN LATERAL (SELECT ARRAY(SELECT id FROM (
-    {_nested(batch)}) batch)
-    WHERE {_nested(_IS_WANTED)}) chosen(row_ids)
-CROSS JOIN unnest(row_ids) WITH ORDINALITY each(row_id, rank)
+CROSS JOIN LATERAL (SELECT {_nested(array)}
+    WHERE {_nested(_IS_WANTED)}) chosen(items)
+CROSS JOIN unnest(items) WITH ORDINALITY each(item, rank)"""
+
+
+def _locked_messages(columns: str, row_ids: str) -> str:
+    """Like `_items`, with these columns of each message, which it locks.
+
+    A row that another transaction is changing comes as NULLs: it is not waited for, and not overtaken either.
+    """
+    return f"""{_items(row_ids)}
 LEFT JOIN LATERAL (
     SELECT {columns}, {_MAY_GO} AS may_go
-    FROM peercore_messages WHERE id = row_id AND {STILL_PENDING}
+    FROM peercore_messages WHERE id = item AND {STILL_PENDING}
     AND {_IS_AVAILABLE}
     FOR UPDATE SKIP LOCKED) locked ON true"""
 
 
-FIRST_MESSAGES = Statement(f"SELECT name, locked.* {_locked_messages('*', _batch())} ORDER BY place, rank")
+FIRST_MESSAGES = Statement(f"SELECT name, locked.* {_locked_messages('*', _at_head('id'))} ORDER BY place, rank")
 
 
 def _first_retry_after(time: str) -> str:
@@ -186,6 +214,7 @@ DISTANT_RETRY = Statement(_DISTANT_RETRY)
 
 # -- the function
 
+_SKIP_LOCKED = " FOR UPDATE SKIP LOCKED"
 _BODY = f"""
 #variable_conflict use_column
 DECLARE
@@ -202,6 +231,9 @@ BEGIN
             {_nested(_COMPLETE, 3)})
         SELECT CASE WHEN count(*) < cardinality($ids) THEN coalesce(array_agg(message_id), '{{}}') END
         FROM recorded INTO only_recorded;
+        IF only_recorded IS NOT NULL THEN
+            $resumed := '{{}}';
+        END IF;
     END IF;
 
     SELECT (SELECT due_at FROM peercore_scheduled ORDER BY due_at LIMIT 1), (
@@ -226,15 +258,18 @@ BEGIN
     END IF;
     next_due := least(next_due, _first_scheduled, CASE WHEN _is_contended THEN $now + interval '{CONTENDED_S} s' END);
 
+    IF $names IS NOT NULL AND $newest_id IS NULL THEN
+        id := (SELECT id FROM peercore_messages ORDER BY id DESC LIMIT 1);
+    END IF;
+
     -- Each statement has a new snapshot, so these see the leases of whoever had the recipients before.
     IF $names IS NOT NULL AND $in_order THEN
         SELECT array_agg(ctid ORDER BY place, rank), bool_and(may_go IS TRUE AND lease_owner IS NULL) IS NOT FALSE
-        {_nested(_locked_messages("ctid, lease_owner", _batch()), 2)}
+        {_nested(_locked_messages("ctid, lease_owner", _resumed_or_at_head("id")), 2)}
         INTO _spots, is_plain;
     ELSIF $names IS NOT NULL THEN
-        SELECT array_agg(spot), bool_and(lease_owner IS NULL) IS NOT FALSE FROM unnest($names) name, LATERAL (
-            {_nested(_batch(" FOR UPDATE SKIP LOCKED"), 3)}
-            AND {_nested(_IS_WANTED, 3)}) batch
+        SELECT array_agg(item ORDER BY place, rank), count(item) = count(*)
+        {_nested(_items(_resumed_or_at_head("CASE WHEN lease_owner IS NULL THEN spot END", _SKIP_LOCKED)), 2)}
         INTO _spots, is_plain;
     END IF;
 
@@ -259,7 +294,7 @@ FUNCTION = f"""CREATE FUNCTION {FUNCTION_NAME}(
     message_id text, sender_id text, recipient_id text, message_type text, payload text, priority float8,
     created_at timestamptz, expires_at timestamptz, retry_count bigint, max_retries float8, next_retry_at timestamptz,
     originals text, id bigint, position_in_claim bigint,
-    -- The first row has these. only_recorded is NULL if all deliveries were recorded.
+    -- The first row has these, and the newest id if none was given. only_recorded is NULL if all were recorded.
     server_time timestamptz, only_recorded text[], is_plain boolean, next_due timestamptz, scan_end text
 ) LANGUAGE plpgsql SECURITY INVOKER AS $function${BODY}$function$;
 """

@@ -218,5 +218,6 @@ def report_values(reports: list[Report], at: int | None) -> dict[str, Any]:
 def count_deliveries(db: QueueSession, reports: list[Report], recorded: Collection[str]) -> list[list[str]]:
     """Count the deliveries that were `recorded`, given as keys. Return the other ids of each report."""
     db.counted["delivered"] += len(recorded)
+    db.positions.note_deliveries(recorded)
     keys = set(recorded)
     return [[each for each in owners if each not in keys and rows.key(each) not in keys] for owners, _ in reports]

@@ -52,6 +52,7 @@ async def complete_and_claim(db: QueueSession, batch: list[Any]) -> list[Any]:
     if not suits(db, claim):  # the session has reconnected since the call was made
         return [*(await leases.complete(db, reports) if reports else ()), DECLINED]
     values = leases.claim_values(db, claim.owner, claim.request) | leases.report_values(reports, claim.at)
+    values |= db.positions.values(values["names"], claim.request.in_order, values["ids"])
     asked = time.monotonic()
     try:
         summary, *found = await claim_sql.CALL.fetch(db.connection, values)
@@ -68,6 +69,8 @@ async def complete_and_claim(db: QueueSession, batch: list[Any]) -> list[Any]:
     if len(messages) < len(found):  # `leases.claim` makes dead letters of the unreadable ones
         await leases.release(db, [(claim.owner, [rows.text_of(row, "message_id") for row in found])])
         return [*results, DECLINED]
+    if claim.at is None:  # a period is measured in real time, which a queue's `clock` need not follow
+        db.positions.note_claim(found, claim.request.in_order, claim.request.per_recipient, summary["id"])
     next_due = summary["next_due"]
     return [*results, Claim(messages, leases.cursor_after(summary["scan_end"]), next_due and next_due.timestamp())]
 

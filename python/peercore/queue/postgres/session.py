@@ -17,6 +17,7 @@ from peercore.postgres.session import Session, logger
 from peercore.queue.messages import QueuedMessage
 from peercore.queue.options import QueueOptions
 from peercore.queue.postgres import claim_sql, extras, rows, schema
+from peercore.queue.postgres.positions import Positions
 
 _MAX_NOTIFY_BYTES = 7900  # PostgreSQL's limit is 8000
 _MAX_UNREADABLE = 10_000
@@ -55,6 +56,7 @@ class QueueSession(Session):
         self.created_at_unit = "microseconds" if options.precise_created_at else "second"  # for date_trunc
         self.has_scheduled_table = False  # whether this user could use it at the last check
         self.has_claim_function = False  # whether this user could use it when the connection was opened
+        self.positions = Positions()
         self._may_use_scheduled = extras.may_use_table(options.read_only)
         self.counted: Counter[str] = Counter()  # the current operation's events, which the engine adds up
         self.expired: list[str] = []  # the ids that the engine reports to the `ExpiryWatch` after the current operation
@@ -84,6 +86,7 @@ class QueueSession(Session):
         defaults = {"default_toast_compression": "lz4"} if has_lz4 else {}
         await self._configure(defaults | self.url.parameters.settings | {"search_path": path})
         self.last_free_id = 0
+        self.positions = Positions()  # a failover may have lost commits
         if self._writes and not self.options.read_only:
             subscriber = self._refuse_subscriber("peercore_messages", "Use the publisher or read_only=True")
             await self._run_optional(subscriber, "tell whether a subscription fills its tables")

@@ -1,0 +1,75 @@
+"""Lets a claim go on behind the previous one, instead of at its recipient's head.
+
+Until a vacuum, a recipient's part of the index `peercore_pending` begins with the entries of delivered messages, and a
+claim at the head walks over them all. But a message can appear before the previous claim's *position*: if it commits
+late, is replayed or imported, or is more urgent. So a claim goes on from a position only if:
+
+- no more urgent message waits;
+- with order, all messages of the previous claim are delivered, and this call records the last of them;
+- the position comes from the current *period*, which lasts a second and begins without any position;
+- it finds a whole batch, with no row id above the newest at the period's beginning.
+
+The last rule keeps the order. Each message of such a batch was enqueued before the period began. Whatever was committed
+before that was therefore visible to the period's claim at the head, and has not been skipped. The SQL function checks
+the first and the last rule. A message that is skipped waits until the period ends, or until a batch is not whole.
+"""
+
+from __future__ import annotations
+
+import itertools
+import operator
+import time
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+_PERIOD_S = 1.0
+
+
+@dataclass(eq=False, slots=True)
+class _Position:
+    last_id: int  # the row id of the claim's last message
+    undelivered: int  # how many of its messages are not recorded as delivered
+
+
+class Positions:
+    """The positions of one connection's claims. Recipients and messages are given as keys."""
+
+    def __init__(self) -> None:
+        self._period_end = 0.0
+        self._newest_id: int | None = None
+        self._by_recipient: dict[tuple[str, bool], _Position] = {}  # a claim without order may have skipped messages
+        self._by_message: dict[str, _Position] = {}
+
+    def values(self, names: list[str], in_order: bool, delivered: list[str]) -> dict[str, Any]:
+        """Return the values of `claim_sql` for a claim whose call also records the messages `delivered`."""
+        if (now := time.monotonic()) >= self._period_end:
+            self._period_end = now + _PERIOD_S
+            self._newest_id = None
+            self._by_recipient.clear()
+            self._by_message.clear()
+        recording = Counter(map(self._by_message.get, delivered))
+        last_ids = {
+            name: position.last_id
+            for name in names
+            if (position := self._by_recipient.get((name, in_order)))
+            and (not in_order or 0 < position.undelivered == recording[position])
+        }
+        return {"resumed": list(last_ids), "last_ids": list(last_ids.values()), "newest_id": self._newest_id}
+
+    def note_deliveries(self, recorded: Iterable[str]) -> None:
+        """Take in the messages that were recorded as delivered."""
+        for key in recorded:
+            if position := self._by_message.pop(key, None):
+                position.undelivered -= 1
+
+    def note_claim(self, found: list[Any], in_order: bool, per_recipient: int, newest_id: int | None) -> None:
+        """Take in the rows that the function has leased. It reads `newest_id` only if `values` had none."""
+        self._newest_id = self._newest_id or newest_id
+        for name, group in itertools.groupby(found, operator.itemgetter("recipient_id")):
+            batch = list(group)
+            self._by_recipient.pop((name, in_order), None)
+            if len(batch) == per_recipient and batch[-1]["id"] < (self._newest_id or 0):
+                position = self._by_recipient[name, in_order] = _Position(batch[-1]["id"], len(batch))
+                self._by_message.update((row["message_id"], position) for row in batch)
