@@ -55,6 +55,7 @@ _OUTCOMES = {
 }
 _MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
 _RECHECK_S = 0.5  # between checks of the messages that wait although a slot is free, as behind a suspect
+_MAX_POLL_SPACING_S = 10.0  # slow scans stretch the interval between polls up to this
 _FAST_SEND_S = 0.01
 """While sends take less than this, claims may prefetch, and the recipients of a batch wait for each other."""
 _MAX_PREFETCH_WAIT_S = 0.25
@@ -91,6 +92,7 @@ class Outbox:
         self._owner_prefix = f"{settings.name}:{os.getpid()}:{randomness.token(16).hex()}/"
         self._claims = 0
         self._scan_s = 0.0  # how long the last scan took
+        self._fruitless_s = 0.0  # how much of that it spent passing over recipients that had nothing due
         self._tasks: set[GuardedTask] = set()  # the tasks that a shutdown waits for
         self._sends: dict[Lease, GuardedTask] = {}
         self._batch_due: asyncio.Future[None] | None = None  # set while a task waits to record the schedule's batch
@@ -363,13 +365,20 @@ class Outbox:
             self.schedule.claim_failed()
             return False
         if not request.named:
-            self._scan_s = self.loop.time() - began + (self._scan_s if request.after else 0.0)
+            self._note_scan(request, claim, self.loop.time() - began)
         if self._claiming_early:
             await self._let_enqueues_return(owner, claim)
         self._counters["claimed"] += self.schedule.claimed(claim, owner, now + settings.lease_s, now)
         self._counters["corrupt"] += len(claim.corrupt)
         self._limit_prefetch_wait()
         return True
+
+    def _note_scan(self, request: ClaimRequest, claim: Claim, took_s: float) -> None:
+        if not request.after:
+            self._scan_s = self._fruitless_s = 0.0
+        self._scan_s += took_s
+        if claim.cursor and not claim.messages:
+            self._fruitless_s += took_s
 
     async def _let_enqueues_return(self, owner: str, claim: Claim) -> None:
         """After a claim that has shared their commit, wait until the callers of the enqueues have their ids.
@@ -405,6 +414,9 @@ class Outbox:
     async def _keep_polling(self, interval: float) -> None:
         while True:
             await asyncio.sleep(interval)
+            # A scan visits every recipient that is offline or postponed. Let that take a tenth of the time at most.
+            if (extra_s := min(10 * self._fruitless_s, _MAX_POLL_SPACING_S) - interval) > 0:
+                await asyncio.sleep(extra_s)
             self.schedule.poll()
             if not self.is_stopping:
                 self.expire_soon()

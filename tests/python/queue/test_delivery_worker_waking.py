@@ -10,6 +10,7 @@ from delivery_waiting import Gate
 from fake_delivery_queue import FakeDeliveryQueue
 from waiting import until
 
+from peercore.outbox.store import Claim
 from peercore.queue.delivery import DeliveryWorker
 
 
@@ -35,6 +36,22 @@ async def test_what_others_store_is_found_by_looking(queue):
         await worker.idle()
         key = queue.put("a", quiet=True)
         await until(lambda: queue.statuses()[key] == "delivered")
+
+
+async def test_polls_are_spaced_by_the_time_that_a_scan_spends_on_waiting_recipients(queue, monkeypatch):
+    scans = []
+
+    async def claim(owner, request):
+        if request.after:
+            return Claim([], "", None)
+        scans.append(time.monotonic())
+        await asyncio.sleep(0.03)
+        return Claim([], ">a thousand postponed recipients", None)
+
+    monkeypatch.setattr(queue, "claim", claim)
+    async with DeliveryWorker(queue, accept, poll_interval=0.1):
+        await until(lambda: len(scans) >= 4)
+    assert scans[3] - scans[0] > 0.5
 
 
 async def test_a_retry_is_sent_when_it_is_due():
