@@ -56,8 +56,16 @@ std::optional<ClaimPlan> Schedule::next_plan(Count max_named) const {
     return std::nullopt;
   }
   const Count free_leases = config_.concurrency * config_.per_recipient - leases_.size();
+  // The store ends these sends' leases before it makes the claim, so the two can share a commit.
+  const auto acknowledging = [this] {
+    Count count = 0;
+    for (const auto& each : recipients_) {
+      count += each.second.acknowledging;
+    }
+    return count;
+  };
   const Count free_slots = config_.in_order ? config_.concurrency - recipients_.size() + std::ssize(skipped_)
-                           : ready_.empty() ? config_.concurrency - in_flight_
+                           : ready_.empty() ? config_.concurrency - in_flight_ + acknowledging()
                                             : 0;
   Count room = std::min(free_slots, free_leases);
   if (room <= 0) {

@@ -27,6 +27,23 @@ TEST(Claiming, AClaimMayDirectlyFollowTheRecordOfARecipientsLastLeases) {
   }
 }
 
+TEST(Claiming, WithoutOrderAClaimMayFollowTheRecordThatFreesAllSlots) {
+  ScheduleRig rig(/*in_order=*/false);
+  rig.begin_claim();
+  rig.claimed({1, 2, 3, 4});
+  EXPECT_EQ(rig.deliver(), 4U);
+  rig.schedule.changed(1);
+  EXPECT_FALSE(rig.schedule.wants_claim());
+  const Leases batch = rig.schedule.take_batch();
+  EXPECT_THAT(rig.begin_claim(), ElementsAre(1));
+  rig.claimed({1});
+  EXPECT_EQ(rig.deliver(), 0U);
+  rig.schedule.changed(2);
+  EXPECT_FALSE(rig.schedule.wants_claim()) << "the record may be failing";
+  rig.finish(batch);
+  EXPECT_EQ(rig.deliver(), 1U);
+}
+
 TEST(Claiming, ARecipientThatSuchAClaimHasSkippedIsNamedAgainOnceItIsRecorded) {
   ScheduleRig rig;
   deliver_full_claim(rig);
