@@ -19,6 +19,7 @@ NAME, URL, KINDS = os.environ["NAME"], os.environ["JOB_URL"], os.environ["KINDS"
 GATEWAYS, TOKEN = os.environ["GATEWAY_URLS"].split(), os.environ["AGENT_TOKEN"]
 HEARTBEAT_S = 5
 GOSSIP_S = 2  # the time in which a removal reaches all gateways
+DRAIN_S = 120  # the gateway waits no longer for a job
 
 logger = logging.getLogger(__name__)
 client = httpx.Client(headers={"Connection": "close"}, trust_env=False)
@@ -35,10 +36,10 @@ def tell_a_gateway(method: str, body: Any = None) -> None:
             logger.warning("%s to the gateway %s failed: %r", method, gateway, error)
 
 
-def server_responds() -> bool:
+def server_responds(timeout: float) -> bool:
     try:
-        client.get(URL, timeout=None)  # any status will do
-    except httpx.NetworkError, httpx.RemoteProtocolError:
+        client.get(URL, timeout=timeout)  # any status will do
+    except httpx.TransportError:
         return False
     return True
 
@@ -47,7 +48,7 @@ def stay_registered(server: subprocess.Popen[bytes]) -> None:
     """Send heartbeats once the server is up, until it exits or a signal arrives."""
     is_up = False
     while server.poll() is None:
-        if is_up := is_up or server_responds():
+        if is_up := is_up or server_responds(timeout=2):
             tell_a_gateway("PUT", {"url": URL, "kinds": KINDS})
         with suppress(Empty):
             stop_signals.get(timeout=HEARTBEAT_S if is_up else 0.1)
@@ -57,11 +58,11 @@ def stay_registered(server: subprocess.Popen[bytes]) -> None:
 def wait_for_the_last_job() -> None:
     """Wait until the server has accepted all its jobs. When it stops, it finishes those, but resets any others."""
     time.sleep(GOSSIP_S)
-    server_responds()  # it accepts connections in order, so no job is left in its backlog now
+    server_responds(timeout=DRAIN_S)  # it accepts connections in order, so no job is left in its backlog now
 
 
 def main() -> None:
-    for number in signal.SIGINT, signal.SIGTERM:
+    for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
         signal.signal(number, lambda number, _: stop_signals.put(number))
     with subprocess.Popen(sys.argv[1:], process_group=0) as server:  # in its own group, Ctrl-C does not reach it
         try:

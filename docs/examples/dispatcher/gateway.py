@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
+from json import JSONDecodeError
 from typing import Annotated, Any, Literal
 
 from fastapi import FastAPI, Header, HTTPException, Request
@@ -26,8 +27,10 @@ queue = PersistentOfflineQueue("data/jobs.db", max_bytes_per_recipient=2**26)
 # A queue without a worker is a durable store. This one keeps the newest gigabyte of results.
 results = PersistentOfflineQueue("data/results.db", max_bytes=2**30, on_full="drop_oldest")
 pool = PooledConnectionManager()
-# llama.cpp refuses jobs with a 503 while it loads its model.
-router = MessageRouter(HttpPeerService(pool, busy_statuses=[503], max_connections=10, total_timeout=120))
+# llama.cpp refuses jobs with a 503 while it loads its model. It responds to some bad chats with a 500, so a few of
+# those must not open an agent's circuit breaker.
+agents = HttpPeerService(pool, busy_statuses=[503], max_connections=10, total_timeout=120, failure_threshold=50)
+router = MessageRouter(agents)
 router.registry = registry
 
 
@@ -57,7 +60,8 @@ async def chat(body: Chat, tenant: Tenant, request: Request) -> StreamingRespons
     message = body.model_dump(exclude_unset=True)
     call = router.call(message, capability="chat", key=body.prompt_cache_key, read_response=False)
     response = await while_connected(request, call)
-    return StreamingResponse(response.iter_chunks(), media_type=response.headers.get("Content-Type"))
+    headers = {"X-Accel-Buffering": "no"}  # or nginx would hold the tokens back
+    return StreamingResponse(response.iter_chunks(), media_type=response.headers.get("Content-Type"), headers=headers)
 
 
 async def while_connected[T](request: Request, call: Coroutine[Any, Any, T]) -> T:
@@ -121,8 +125,10 @@ async def no_agent(request: Request, error: Exception) -> Response:
 
 @app.exception_handler(ClientError)
 @app.exception_handler(TimeoutError)
+@app.exception_handler(JSONDecodeError)
 async def agent_failed(request: Request, error: Exception) -> Response:
-    if isinstance(error, StatusError) and error.status == 400:  # the client's own mistake, such as too long a prompt
-        return Response(error.body, 400, media_type=error.headers.get("Content-Type"))
-    logger.warning("%s failed: %r", request.url.path, error)
-    return JSONResponse({"detail": "the agent failed, and may have done the work"}, 502)
+    if isinstance(error, StatusError) and error.status in (400, 413, 422):  # such as too long a prompt
+        return Response(error.body, error.status, media_type=error.headers.get("Content-Type"))
+    logger.warning("%s failed: %r %.300r", request.url.path, error, getattr(error, "body", b""))
+    # Without this header, OpenAI's clients would send the chat twice more.
+    return JSONResponse({"detail": "the agent failed, and may have done the work"}, 502, {"X-Should-Retry": "false"})

@@ -32,28 +32,33 @@ class CallCounts:
     waited: int = 0  # the calls that have been in line
     waited_s: float = 0.0
     failures_in_a_row: int = 0
-    replied_at: float = -math.inf
+    responded_at: float = -math.inf
     failed_at: float = -math.inf
+
+    def note_response(self) -> None:
+        """Record that an agent works, which ends a series of failures."""
+        self.failures_in_a_row = 0
+        self.responded_at = clock.monotonic()
 
     def end_replied(self) -> None:
         """End a call that has had its whole reply."""
         self.active -= 1
         self.replied += 1
-        self.failures_in_a_row = 0
-        self.replied_at = clock.monotonic()
+        self.note_response()
 
-    def end_failed(self, *, found_agent: bool) -> None:
+    def end_failed(self, *, found_agent: bool = True, is_callers_fault: bool = False) -> None:
         """End a call with an error."""
         self.active -= 1
         if found_agent:
             self.failed += 1
         else:
             self.no_agent += 1
-        self.failures_in_a_row += 1
-        self.failed_at = clock.monotonic()
+        if not is_callers_fault:
+            self.failures_in_a_row += 1
+            self.failed_at = clock.monotonic()
 
     def end_cancelled(self) -> None:
-        """End a call that its caller has given up, which says nothing about the agents."""
+        """End a call that its caller has given up."""
         self.active -= 1
         self.cancelled += 1
 
@@ -63,7 +68,8 @@ class CallCounts:
         since = clock.monotonic() - RECENT_S
         if not self.failures_in_a_row or self.failed_at < since:
             return False
-        return self.failures_in_a_row >= _FAILURES_IN_A_ROW or self.replied_at < since
+        is_idle = self.active == self.waiting  # a running call may yet succeed
+        return self.failures_in_a_row >= _FAILURES_IN_A_ROW or (is_idle and self.responded_at < since)
 
 
 class CallTable(dict[str, CallCounts]):

@@ -44,7 +44,7 @@ class Ejections:
     def record(self, capability: str, send: Send, outcome: Outcome) -> None:
         """Record how a send has ended that the agent may have taken."""
         agent, endpoint, number = send
-        if outcome is True or _rejects_only_this_job(outcome):
+        if outcome is True or rejects_only_this_job(outcome):
             streak = self.streaks.get(capability, {}).get(agent)
             if streak and streak.is_ended_by(number):
                 self._forget(capability, agent)
@@ -114,6 +114,7 @@ class Ejections:
             )
 
 
-def _rejects_only_this_job(outcome: Outcome) -> bool:
+def rejects_only_this_job(outcome: Outcome) -> bool:
+    """Return whether an error is a healthy agent's response to a bad job."""
     status = getattr(outcome, "status", None)
     return isinstance(status, int) and 400 <= status < 500 and status not in _BROKEN_4XX

@@ -13,7 +13,7 @@ import json
 import math
 from collections.abc import Awaitable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Unpack
 
@@ -204,7 +204,7 @@ class HttpPeerService:
 
     def _schedule_sweep(self) -> None:
         self._sweeping_loop = asyncio.get_running_loop()
-        self._sweeping_loop.call_later(SWEEP_INTERVAL_S, self._sweep)
+        self._sweeping_loop.call_later(SWEEP_INTERVAL_S, self._sweep, context=Context())  # not that of a call
 
     def _sweep(self) -> None:
         """Remove the agents at which no request has begun since the last sweep, and none is running."""
@@ -256,7 +256,7 @@ def pending_call(agent_id: str, options: RequestOptions | None) -> Iterator[Pend
     try:
         yield call
     finally:
-        call.agent_id = None
+        call.agent_id = call.reply = None  # a copy of the context must not keep an open response from being dropped
         _pending_call.reset(token)
 
 

@@ -52,6 +52,7 @@ from peercore.routing.delivery import (
     summarize_anycast,
     summarize_direct,
 )
+from peercore.routing.ejections import rejects_only_this_job
 from peercore.routing.errors import NoAgentAvailable, name_agent
 from peercore.routing.fan_out import OnWait, fan_out
 from peercore.routing.fleets import Fleets
@@ -372,7 +373,8 @@ class MessageRouter(_core.MessageRouter):
         try:
             return await self._send_to_one(message, capability, rule, choice, counts, options)
         except Exception as error:
-            counts.end_failed(found_agent=not isinstance(error, NoAgentAvailable))
+            is_callers_fault = rejects_only_this_job(error) or _is_bad_option(error, options)
+            counts.end_failed(found_agent=not isinstance(error, NoAgentAvailable), is_callers_fault=is_callers_fault)
             raise
         except BaseException:
             counts.end_cancelled()
@@ -441,7 +443,7 @@ class MessageRouter(_core.MessageRouter):
                         self._balancer.end_send(peer, outcome is True)
                 raises = not may_go_on if outcomes is None else self._options.raise_transport_errors
                 if raises and isinstance(outcome, Exception):
-                    if outcomes is None:
+                    if outcomes is None and not _is_bad_option(outcome, options):
                         name_agent(outcome, peer, is_own=unsent.is_marked(outcome))
                     raise outcome
                 if not may_go_on or rule.max_agents == 1:
@@ -479,10 +481,12 @@ class MessageRouter(_core.MessageRouter):
         with pending_call(next_hop, options) as call:
             sent = service.send_message(next_hop, message.get("msg_type", "message"), message, **keywords)
             result = await sent if inspect.isawaitable(sent) else sent
+            if result is True:
+                return call.reply
         if not result:
             error = ConnectionError(f"sending to {peer!r} failed: send_message returned {result!r}")
             raise unsent.mark(error, unsent.reported_reason(service.send_message))
-        return call.reply if result is True else result
+        return result
 
     # -- local agents
 
@@ -794,6 +798,11 @@ class MessageRouter(_core.MessageRouter):
         if next_hop in self._added_peers.departed:
             self._added_peers.add_if_listed(self._peer_service, self.registry, next_hop)
         return next_hop
+
+
+def _is_bad_option(error: Exception, options: RequestOptions | None) -> bool:
+    """Return whether the pool has rejected a call's arguments, so that the error is no agent's."""
+    return options is not None and type(error) in (TypeError, ValueError)
 
 
 def _rule_with(rule: Rule, wait: object, key: object) -> Rule:

@@ -25,16 +25,18 @@ class RunningStream:
         """Record the outcome, and then free the agent's slot."""
         ejections = self.fleets.ejections
         try:
-            if end is StreamEnd.RELEASED:
-                self.counts.end_cancelled()
-            elif end is StreamEnd.COMPLETE:
-                self.counts.end_replied()
-                if ejections.streaks:
-                    ejections.record(self.capability, self.send, True)
-            else:
-                self.counts.end_failed(found_agent=True)
+            if end is StreamEnd.BROKEN:
+                self.counts.end_failed()
                 if self.may_eject:
                     ejections.record(self.capability, self.send, ConnectionError("its stream broke or timed out"))
+                return
+            if end is StreamEnd.COMPLETE:
+                self.counts.end_replied()
+            else:  # OpenAI's clients leave at the last event, so this also shows a working agent
+                self.counts.end_cancelled()
+                self.counts.note_response()
+            if ejections.streaks:
+                ejections.record(self.capability, self.send, True)
         finally:
             self.fleets.balancer.end_send(self.send[0], end is not StreamEnd.BROKEN)
 

@@ -381,7 +381,7 @@ async def test_failures_get_a_status_and_show_in_the_health_check(gateway, stack
 
     await gateway.register("model", await serve(stack, replying("a secret", 500)), ["chat", "upper"])
     for response in await gateway.client.post(CHAT_PATH, json=CHAT), await gateway.client.post("/jobs", json=JOB):
-        assert response.status_code == 502
+        assert (response.status_code, response.headers["X-Should-Retry"]) == (502, "false")
         assert "secret" not in response.text
 
 

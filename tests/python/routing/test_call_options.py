@@ -148,9 +148,10 @@ async def test_a_released_stream_frees_its_slot_at_once_and_stops_the_agent(mode
     assert ended(router) == {"replied": 1, "cancelled": 1}
 
 
+@pytest.mark.parametrize("service", [HttpPeerService, Wrapped])
 @pytest.mark.parametrize("how", ["response", "iterator", "begun iterator"])
-async def test_a_dropped_stream_is_released_without_the_collector(models, how):
-    router = models.router("ann", max_connections=1)
+async def test_a_dropped_stream_is_released_without_the_collector(models, how, service):
+    router = models.router("ann", service=service, max_connections=1)
     gc.disable()
     try:
         held = await stream(router)
@@ -163,6 +164,29 @@ async def test_a_dropped_stream_is_released_without_the_collector(models, how):
         await until(lambda: not models.streams)
     finally:
         gc.enable()
+
+
+async def test_a_stream_is_closed_if_the_wrapper_fails_afterwards(models):
+    class Failing(HttpPeerService):
+        async def send_message(self, *arguments, **keywords):
+            await super().send_message(*arguments, **keywords)
+            raise OSError("the audit log is full")
+
+    with pytest.raises(OSError, match="audit log") as kept:
+        await stream(models.router("ann", service=Failing))
+    await until(lambda: not models.streams)
+    assert kept.value.__notes__ == ["at agent 'ann'"]
+
+
+async def test_clients_that_leave_at_the_last_event_show_a_working_agent(models):
+    router = models.router("ann", "ben")
+    key = next(key for key in map(str, range(99)) if key_order(key, ["ann", "ben"])[0] == "ann")
+    for _ in range(6):
+        with pytest.raises(aiohttp.ClientConnectionError):
+            await call(router, {"reset": True}, key=key)
+        (await stream(router, key=key)).release()
+    figures = router._call_figures()
+    assert (figures["ejected_agents"], figures["failing"]) == ({"cap": 0}, {})
 
 
 async def test_a_stream_that_has_ended_frees_its_slot_before_it_is_read(models):
@@ -276,9 +300,10 @@ async def test_an_idempotency_key_causes_no_second_request(models):
 async def test_a_bad_argument_blames_no_agent(models, options):
     router = models.router("ann", "ben")
     for _ in range(12):
-        with pytest.raises((TypeError, ValueError), match=r"header|timeout"):
+        with pytest.raises((TypeError, ValueError), match=r"header|timeout") as raised:
             await call(router, **options)
-    assert (models.requests, router._fleets.ejections.streaks) == ([], {})
+    assert "agent" not in f"{raised.value} {vars(raised.value)}"
+    assert (models.requests, router._fleets.ejections.streaks, router._call_figures()["failing"]) == ([], {}, {})
     assert {await call(router), await call(router)} == {"ann", "ben"}
 
 
@@ -431,6 +456,16 @@ async def test_a_router_is_degraded_while_recent_calls_fail_and_recovers_by_itse
     assert await reasons_after(0)
     router_time.now += 61
     assert await reasons_after() == []
+
+
+async def test_a_rejected_job_and_a_full_fleet_of_running_streams_degrade_nothing(models):
+    rejecting, full = models.router("400"), models.router("ann", max_connections=1)
+    with pytest.raises(StatusError):
+        await call(rejecting)
+    async with await stream(full):
+        with pytest.raises(NoAgentAvailable):
+            await call(full, wait=0)
+        assert metrics.Monitor(rejecting=rejecting, full=full).health()["reasons"] == []
 
 
 async def test_a_dead_letter_names_the_agent(models, tmp_path):
