@@ -224,7 +224,7 @@ class HttpSender final : private Exchange::Listener {
 
   // Whether the row alone describes the request.
   [[nodiscard]] bool is_plain(const BoundLease& lease) const {
-    return !route_.pool.is_none() && lease.row && is_plain_id(lease.message_id) &&
+    return !route_.pool.is_none() && lease.row && lease.object->message == nullptr && is_plain_id(lease.message_id) &&
            !queue::has_non_finite(lease.row->payload);
   }
 

@@ -154,10 +154,11 @@ py::object new_lease(py::handle owner, queue::Message row, py::handle recipient_
 
 py::object message_of(const BoundLease& lease) {
   LeaseObject& object = *lease.object;
-  if (object.message == nullptr && lease.row) {
-    py::object made = message_to_python(*lease.row, py::reinterpret_borrow<py::object>(object.factory));
+  if (std::optional<queue::Message>& row = object.lease->row; object.message == nullptr && row) {
+    py::object made = message_to_python(*row, py::reinterpret_borrow<py::object>(object.factory));
     if (object.message == nullptr) {  // another thread may have come first
       object.message = made.release().ptr();
+      std::string().swap(row->payload);  // a backlog of failing messages would hold each payload twice
     }
   }
   return py::reinterpret_borrow<py::object>(object.message);

@@ -14,7 +14,7 @@ struct LeaseObject;
 /// The C++ part of a LeaseObject.
 struct BoundLease : outbox::Lease {
   LeaseObject* object = nullptr;        ///< its owner
-  std::optional<queue::Message> row{};  ///< for a message from a file
+  std::optional<queue::Message> row{};  ///< for a message from a file; its payload moves to the Python message
 };
 
 /// peercore._core.Lease: a claimed message. A send in a task reads many of its fields, so it is no pybind11 class.

@@ -1,4 +1,5 @@
 // peercore._core.HttpPool: the fast path, for a request whose first attempt succeeds. Python does everything else.
+#include <algorithm>
 #include <cstddef>
 
 #include "base/errors.hpp"
@@ -6,6 +7,7 @@
 #include "base/native_method.hpp"
 #include "base/override_guard.hpp"
 #include "base/registration.hpp"
+#include "peercore/wire/http/field.hpp"
 #include "pool/circuit_breaker.hpp"
 #include "pool/http_exchange.hpp"
 #include "pool/http_request.hpp"
@@ -109,11 +111,20 @@ bool read_body(const RequestCall& call, RequestArguments& arguments, std::string
 // Whether the call goes to one of the peer's `post_targets`.
 bool has_whole_target(CallKind kind) noexcept { return kind == CallKind::single_post || kind == CallKind::json_post; }
 
+// Python lets a span's context replace such a default header.
+bool has_default_trace_field(const HttpPeer& peer) noexcept {
+  return std::ranges::any_of(peer.defaults().headers, [](const auto& field) {
+    return wire::http::equals_ignoring_case(field.first, "traceparent") ||
+           wire::http::equals_ignoring_case(field.first, "tracestate");
+  });
+}
+
 // Whether the peer's present state lets this call go out without Python. It may leave a Python error set.
 bool can_skip_python(const PublishedPeer& published, const pool::CircuitBreaker* breaker, CallKind kind) {
   // A probe can change the breaker's state, which Python's path logs.
   const bool closed = breaker != nullptr && breaker->state() == pool::CircuitBreaker::State::closed;
-  return closed && !(*published.http)->has_cookies &&
+  const HttpPeer& peer = **published.http;
+  return closed && !peer.has_cookies && !(has_tracer_provider() && has_default_trace_field(peer)) &&
          (has_whole_target(kind) || (!published.has_query && allows_an_attempt(published)));
 }
 

@@ -149,8 +149,11 @@ std::vector<queue::Delivery> deliveries_of(const py::list& leases) {
   deliveries.reserve(leases.size());
   for (const py::handle each : leases) {
     const BoundLease& lease = bound_lease(each);
-    deliveries.push_back({lease.message_id, py::cast<std::string>(lease.object->owner),
-                          lease.row ? std::optional(queue::to_state(*lease.row)) : std::nullopt});
+    std::optional<queue::MessageState> state = lease.row.transform(queue::to_state);
+    if (state) {
+      state->payload_bytes = static_cast<std::size_t>(lease.bytes);  // the row may have given its payload away
+    }
+    deliveries.push_back({lease.message_id, py::cast<std::string>(lease.object->owner), std::move(state)});
   }
   return deliveries;
 }

@@ -94,9 +94,10 @@ std::optional<ClaimPlan> Schedule::next_plan(Count max_named) const {
 }
 
 // With the minimum, small messages are still claimed in batches while others' large ones have taken all the bytes.
+// A recipient gets half of its share, because the last message that the store takes may be as large again.
 Count Schedule::bytes_for_each(Count recipients) const noexcept {
   const Count minimum = kLeasedBytes / 4 / config_.concurrency;
-  return std::max({Count{1}, minimum, free_bytes() / recipients});
+  return std::max({Count{1}, minimum, free_bytes() / recipients / 2});
 }
 
 // The parked recipients for which there are slots, and then the changed ones.

@@ -158,7 +158,7 @@ Result<void> add_failed_at(Database& database) {
 }
 
 Result<void> add_padding(Database& database) {
-  return database.execute("ALTER TABLE messages ADD COLUMN peercore_padding BLOB");
+  return database.execute("ALTER TABLE messages ADD COLUMN peercore_padding TEXT");
 }
 
 Result<void> add_leases(Database& database) {

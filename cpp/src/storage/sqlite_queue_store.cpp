@@ -201,7 +201,7 @@ Result<bool> SqliteQueueStore::insert(const queue::NewMessage& message, std::str
   const char* const sql =
       is_padded.value()
           ? "INSERT INTO messages (message_id, sender_id, recipient_id, message_type, payload, priority, created_at, "
-            "expires_at, max_retries, peercore_padding) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, zeroblob(34)) "
+            "expires_at, max_retries, peercore_padding) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, hex(zeroblob(17))) "
             "ON CONFLICT (message_id) DO NOTHING"
           : "INSERT INTO messages (message_id, sender_id, recipient_id, message_type, payload, priority, created_at, "
             "expires_at, max_retries) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (message_id) DO NOTHING";

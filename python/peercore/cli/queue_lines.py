@@ -117,13 +117,23 @@ async def _stage(
         other = known.setdefault(record["message_id"], record)
         if other is record:
             new.append(record)
-        elif column := next((column for column in _CONTENT if other[column] != record[column]), None):
+        elif column := next((column for column in _CONTENT if _differs(column, other[column], record[column])), None):
             raise QueueFileError(
                 f"{name}, line {line}: message_id {record['message_id']!r} is taken by a message with another "
                 f"{column}, {reprlib.repr(other[column])}; nothing was imported"
             )
     staged.add(new)
     return len(new)
+
+
+def _differs(column: str, stored: Any, given: Any) -> bool:
+    """Compare a column's values. A payload may be stored with escapes or without."""
+    if stored == given:
+        return False
+    are_payloads = column == "payload" and isinstance(stored, str) and isinstance(given, str)
+    return not (
+        are_payloads and _core.equal_payloads(*(each.encode(errors="surrogatepass") for each in (stored, given)))
+    )
 
 
 async def _copy(staged: _Staging, target: PersistentOfflineQueue) -> int:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import inspect
 import random
 import sqlite3
 from collections.abc import Callable, Coroutine
@@ -56,10 +57,11 @@ _MAX_PROMOTED_SINGLY = 100  # each takes a commit, for which the caller waits
 def _with_v1_2_retry_defaults[Method: Callable[..., Coroutine[Any, Any, Any]]](method: Method) -> Method:
     """Do for `get_messages_for_retry` what `v1_2_defaults` does for the constructor."""
 
+    @inspect.markcoroutinefunction
     @functools.wraps(method)
-    async def call_with_defaults(self: PersistentOfflineQueue, **given: Any) -> Any:
+    def call_with_defaults(self: PersistentOfflineQueue, **given: Any) -> Any:
         defaults = {"limit": None, "include_offline": True} if self._options.v1_2 else {}
-        return await method(self, **defaults | given)
+        return method(self, **defaults | given)
 
     return cast(Method, call_with_defaults)
 

@@ -79,11 +79,11 @@ TEST(Claiming, ARecipientWithASuspectIsForgottenBeforeItsNextClaim) {
 
 TEST(Claiming, RecipientsShareTheFreeBytesAndEachKeepsAMinimum) {
   ScheduleRig rig;
-  EXPECT_EQ(rig.schedule.begin_claim()->bytes_per_recipient, Schedule::kLeasedBytes / 4);
+  EXPECT_EQ(rig.schedule.begin_claim()->bytes_per_recipient, Schedule::kLeasedBytes / 8);
   rig.message_bytes = Schedule::kLeasedBytes / 2;
   rig.claimed({1});
   rig.schedule.changed(2);
-  EXPECT_EQ(rig.schedule.begin_claim()->bytes_per_recipient, Schedule::kLeasedBytes / 2);
+  EXPECT_EQ(rig.schedule.begin_claim()->bytes_per_recipient, Schedule::kLeasedBytes / 4);
   rig.claimed({2});
   rig.schedule.changed(3);
   EXPECT_EQ(rig.schedule.begin_claim()->bytes_per_recipient, Schedule::kLeasedBytes / 16);
@@ -94,7 +94,7 @@ TEST(Claiming, RecipientsShareTheFreeBytesAndEachKeepsAMinimum) {
   const ClaimPlan* const plan = rig.schedule.begin_claim();
   ASSERT_NE(plan, nullptr) << "the bytes have ended both claims, so more messages may follow";
   EXPECT_EQ(plan->named.size(), 2);
-  EXPECT_EQ(plan->bytes_per_recipient, Schedule::kLeasedBytes / 2);
+  EXPECT_EQ(plan->bytes_per_recipient, Schedule::kLeasedBytes / 4);
 }
 
 TEST(Claiming, WithoutOrderAndFreeBytesOnlyARecipientWithoutASendIsClaimed) {

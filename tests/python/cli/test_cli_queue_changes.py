@@ -427,6 +427,14 @@ def test_import_refuses_utf_16(capsys, tmp_path, encoding):
     assert "save the file as UTF-8" in error
 
 
+def test_a_payload_with_other_escapes_is_the_same_message(capsys, tmp_path):
+    path = make_file(tmp_path / "queue.db")
+    for ensure_ascii, added in ((True, 1), (False, 0)):
+        record = {**TYPED, "payload": json.dumps({"text": "привет"}, ensure_ascii=ensure_ascii)}
+        (tmp_path / "lines").write_text(json.dumps([record]))
+        assert answer(capsys, "import", path, tmp_path / "lines")["added"] == added
+
+
 def test_an_import_that_is_cut_short_says_so_and_can_be_run_again(capsys, tmp_path):
     path = make_file(tmp_path / "queue.db")
     (tmp_path / "lines").write_text(json.dumps([{**TYPED, "message_id": f"m{number}"} for number in range(10)]))

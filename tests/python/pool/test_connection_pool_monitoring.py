@@ -235,6 +235,13 @@ async def test_a_samplers_error_reaches_the_caller_and_frees_the_permit(spans: l
             assert (server.requests, manager._circuit_breakers[PEER]._in_flight) == ([], 0)
 
 
+async def test_a_spans_context_replaces_a_default_header(spans: list[Any]) -> None:
+    with ScriptedServer(FLAWLESS) as server:
+        async with manager_for(server.url, headers={"TraceParent": PARENT}) as manager:
+            await manager.get(PEER, "/")
+    assert server.requests[0].headers["traceparent"].split("-")[2] == f"{spans[0].context.span_id:016x}"
+
+
 async def test_without_a_provider_a_request_stays_on_the_fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr("peercore.pool.manager.read_call")
     with ScriptedServer(FLAWLESS) as server:

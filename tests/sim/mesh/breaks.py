@@ -123,7 +123,7 @@ BREAKS = {
         "groups/handling.py", "if self._store is not None:", "if False:", ("groups", "kill", "stop")
     ),
     "a-failed-group-message-is-handled": Break(
-        "groups/protocol.py", "if isinstance(ungrouped(error), DoNotRetry):", "if True:", ("groups",)
+        "groups/protocol.py", "if isinstance(advice, DoNotRetry):", "if True:", ("groups",)
     ),
     "groups-reverse-a-batch": Break(
         "groups/handling.py", " in messages:\n", " in messages[::-1]:\n", ("groups", "cut")
