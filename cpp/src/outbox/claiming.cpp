@@ -56,7 +56,9 @@ std::optional<ClaimPlan> Schedule::next_plan(Count max_named) const {
     return std::nullopt;
   }
   const Count free_leases = config_.concurrency * config_.per_recipient - leases_.size();
-  // The store ends these sends' leases before it makes the claim, so the two can share a commit.
+  const bool is_named_next = has_named && !(last_was_named_ && scans_left_ > 0);
+  // The store ends these sends' leases before it makes the claim, so the two can share a commit. A scan waits instead:
+  // it would divide fewer free leases, and after its smaller batch the slots would no longer come free together.
   const auto acknowledging = [this] {
     Count count = 0;
     for (const auto& each : recipients_) {
@@ -65,7 +67,7 @@ std::optional<ClaimPlan> Schedule::next_plan(Count max_named) const {
     return count;
   };
   const Count free_slots = config_.in_order ? config_.concurrency - recipients_.size() + std::ssize(skipped_)
-                           : ready_.empty() ? config_.concurrency - in_flight_ + acknowledging()
+                           : ready_.empty() ? config_.concurrency - in_flight_ + (is_named_next ? acknowledging() : 0)
                                             : 0;
   Count room = std::min(free_slots, free_leases);
   if (room <= 0) {
@@ -80,8 +82,7 @@ std::optional<ClaimPlan> Schedule::next_plan(Count max_named) const {
     plan.bytes_per_recipient = bytes_for_each(recipients);
     return plan;
   };
-  const bool is_scan_next = last_was_named_ && scans_left_ > 0;
-  if (has_named && !is_scan_next) {
+  if (is_named_next) {
     auto named = claimable(std::min(room, max_named));
     if (const Count count = named.size(); count > 0) {
       return shared_by(count, {.named = std::move(named)});

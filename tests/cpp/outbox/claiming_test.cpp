@@ -44,6 +44,18 @@ TEST(Claiming, WithoutOrderAClaimMayFollowTheRecordThatFreesAllSlots) {
   EXPECT_EQ(rig.deliver(), 1U);
 }
 
+TEST(Claiming, WithoutOrderAScanWaitsForTheRecordThatFreesAllSlots) {
+  ScheduleRig rig(/*in_order=*/false);
+  rig.begin_claim();
+  rig.claimed({1, 2, 3, 4});
+  EXPECT_EQ(rig.deliver(), 4U);
+  rig.schedule.poll();
+  const Leases batch = rig.schedule.take_batch();
+  EXPECT_FALSE(rig.schedule.wants_claim());
+  rig.finish(batch);
+  EXPECT_TRUE(rig.schedule.wants_claim());
+}
+
 TEST(Claiming, ARecipientThatSuchAClaimHasSkippedIsNamedAgainOnceItIsRecorded) {
   ScheduleRig rig;
   deliver_full_claim(rig);
