@@ -201,7 +201,7 @@ class HttpSender final : private Exchange::Listener {
     try {
       const BoundLease& lease = bound_lease(attempt.lease);
       if (is_plain(lease)) {
-        attempt.request = post(*lease.row, lease.object->recipient_id);
+        attempt.request = post(*lease.row, lease.object->recipient_id, payload_of(lease));
       } else {
         attempt.context = steal_or_raise(PyContext_Copy(outbox_.context.ptr()));
         attempt.request = attempt.context.attr("run")(route_.begin, message_of(lease));
@@ -224,13 +224,12 @@ class HttpSender final : private Exchange::Listener {
 
   // Whether the row alone describes the request.
   [[nodiscard]] bool is_plain(const BoundLease& lease) const {
-    return !route_.pool.is_none() && lease.row && lease.object->message == nullptr && is_plain_id(lease.message_id) &&
-           !queue::has_non_finite(lease.row->payload);
+    return !route_.pool.is_none() && lease.row && is_plain_id(lease.message_id) &&
+           !queue::has_non_finite(std::string_view(payload_of(lease)));
   }
 
   // What `HttpDeliveryWorker._begin` does without a `headers` function.
-  [[nodiscard]] py::object post(const queue::Message& row, PyObject* recipient_id) const {
-    const py::bytes body(row.payload);
+  [[nodiscard]] py::object post(const queue::Message& row, PyObject* recipient_id, const py::bytes& body) const {
     const py::dict headers;
     headers[idempotency_key_] = py::str(row.message_id);
     const queue::Scalar limit = row.max_retries.value_or(queue::kDefaultMaxRetries);

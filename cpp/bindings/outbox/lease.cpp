@@ -152,13 +152,23 @@ py::object new_lease(py::handle owner, queue::Message row, py::handle recipient_
   return object;
 }
 
+const py::bytes& payload_of(const BoundLease& lease) {
+  BoundLease& own = *lease.object->lease;
+  if (own.row && !own.row->payload.empty()) {
+    own.payload = py::bytes(own.row->payload);
+    std::string().swap(own.row->payload);
+  }
+  return own.payload;
+}
+
 py::object message_of(const BoundLease& lease) {
   LeaseObject& object = *lease.object;
-  if (std::optional<queue::Message>& row = object.lease->row; object.message == nullptr && row) {
-    py::object made = message_to_python(*row, py::reinterpret_borrow<py::object>(object.factory));
+  if (object.message == nullptr && lease.row) {
+    const py::bytes& payload = payload_of(lease);
+    py::object made = message_to_python(*lease.row, py::reinterpret_borrow<py::object>(object.factory));
+    made.attr(stored_payload_) = payload;
     if (object.message == nullptr) {  // another thread may have come first
       object.message = made.release().ptr();
-      std::string().swap(row->payload);  // a backlog of failing messages would hold each payload twice
     }
   }
   return py::reinterpret_borrow<py::object>(object.message);

@@ -14,7 +14,8 @@ struct LeaseObject;
 /// The C++ part of a LeaseObject.
 struct BoundLease : outbox::Lease {
   LeaseObject* object = nullptr;        ///< its owner
-  std::optional<queue::Message> row{};  ///< for a message from a file; its payload moves to the Python message
+  std::optional<queue::Message> row{};  ///< for a message from a file
+  pybind11::bytes payload{};            ///< see `payload_of`
 };
 
 /// peercore._core.Lease: a claimed message. A send in a task reads many of its fields, so it is no pybind11 class.
@@ -49,6 +50,10 @@ struct LeaseObject {
   // NOLINTNEXTLINE(cppcoreguidelines-pro-type-static-cast-downcast)
   return reinterpret_cast<PyObject*>(static_cast<const BoundLease&>(lease).object);
 }
+
+/// The stored text of a lease that has a row. It moves out of the row, so that the request and the Python message share
+/// one copy.
+[[nodiscard]] const pybind11::bytes& payload_of(const BoundLease& lease);
 
 /// The lease's Python message. Converting a row runs Python code.
 [[nodiscard]] pybind11::object message_of(const BoundLease& lease);

@@ -1,6 +1,7 @@
 // peercore._core.HttpPool: the fast path, for a request whose first attempt succeeds. Python does everything else.
 #include <algorithm>
 #include <cstddef>
+#include <utility>
 
 #include "base/errors.hpp"
 #include "base/loop_future.hpp"
@@ -160,6 +161,16 @@ void limit_stream(Exchange& exchange, double total_s) {
   exchange.call->cut_after_s = deadlines.head_suffices ? 0.0 : total_s;
 }
 
+// Copying a small body behind the head is cheaper than sending two buffers.
+void attach_json(Exchange& exchange, std::string json) {
+  constexpr std::size_t kMaxCopiedBytes = 2048;
+  net::HttpRequest& request = exchange.http().request;
+  request.body = exchange.json = std::move(json);
+  if (request.body.size() <= kMaxCopiedBytes) {
+    request.bytes.append(std::exchange(request.body, {}));
+  }
+}
+
 Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   Ref found = Ref::share(PyDict_GetItemWithError(as_pool(pool)->natives, call.peer_id));
   if (!found && PyErr_Occurred() == nullptr) [[unlikely]] {  // perhaps the peer's first request
@@ -219,9 +230,6 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   Exchange& exchange = exchange_of(made.get());
   exchange.call = std::move(state);
   exchange.body = Ref::share(options.data);
-  if (options.json != nullptr) {
-    exchange.http().request.body = exchange.json = std::move(json);
-  }
   exchange.http().deadlines.read_timeout = peer->defaults().read_timeout;
   if (!options.read_response && options.timeout == nullptr) {
     limit_stream(exchange, timeouts->total_s);
@@ -229,6 +237,9 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   // Last, because it runs the application's code, and because Python would start a span of its own.
   if (has_tracer_provider() && !start_span(*exchange.call, exchange.http().request.bytes)) {
     return Step::raised;
+  }
+  if (options.json != nullptr) {
+    attach_json(exchange, std::move(json));
   }
   *result = made.release();
   return Step::await;
