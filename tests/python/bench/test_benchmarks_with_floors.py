@@ -41,6 +41,8 @@ def test_a_quick_run_of_the_router_beside_itself_prints_the_rows(capsys):
     ("words", "rows"), [([], real_payloads.WORKLOADS), (["--sizes", ", 10 kB"], real_payloads.SIZES[1::5])]
 )
 def test_a_quick_run_of_real_payloads_prints_the_rows(words, rows, capsys):
+    for peer in ("orjson", "pyreqwest"):  # orjson has no wheel, and the tests must not need Rust
+        pytest.importorskip(peer, reason="it is in the `bench` extra")
     assert real_payloads.main([*words, "--quick"]) is None
     printed = capsys.readouterr().out
     assert all(f"| {row.name} |" in printed for row in rows)
