@@ -21,7 +21,7 @@ import functools
 import logging
 import math
 import os
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any
 
@@ -56,7 +56,6 @@ _OUTCOMES = {
 _MAX_SENDS_PER_TASK = 32  # bounds how long sends that never wait block the loop
 _RECHECK_S = 0.5  # between checks of the messages that wait although a slot is free, as behind a suspect
 _MAX_POLL_SPACING_S = 10.0  # slow scans stretch the interval between polls up to this
-_MAX_LEASING_S = 0.001  # the time of a claim that one of its messages can account for
 _FAST_SEND_S = 0.01
 """While sends take less than this, claims may prefetch, and the recipients of a batch wait for each other."""
 _MAX_PREFETCH_WAIT_S = 0.25
@@ -93,7 +92,7 @@ class Outbox:
         self._owner_prefix = f"{settings.name}:{os.getpid()}:{randomness.token(16).hex()}/"
         self._claims = 0
         self._scan_s = 0.0  # how long the last scan took
-        self._search_s = deque([0.0, 0.0], maxlen=2)  # the last two scans' times, less what their messages account for
+        self._fruitless_s = 0.0  # how much of that it spent passing over recipients that had nothing due
         self._tasks: set[GuardedTask] = set()  # the tasks that a shutdown waits for
         self._sends: dict[Lease, GuardedTask] = {}
         self._batch_due: asyncio.Future[None] | None = None  # set while a task waits to record the schedule's batch
@@ -376,10 +375,10 @@ class Outbox:
 
     def _note_scan(self, request: ClaimRequest, claim: Claim, took_s: float) -> None:
         if not request.after:
-            self._scan_s = 0.0
-            self._search_s.append(0.0)
+            self._scan_s = self._fruitless_s = 0.0
         self._scan_s += took_s
-        self._search_s[-1] += max(0.0, took_s - _MAX_LEASING_S * len(claim.messages))
+        if claim.cursor and not claim.messages:
+            self._fruitless_s += took_s
 
     async def _let_enqueues_return(self, owner: str, claim: Claim) -> None:
         """After a claim that has shared their commit, wait until the callers of the enqueues have their ids.
@@ -415,9 +414,8 @@ class Outbox:
     async def _keep_polling(self, interval: float) -> None:
         while True:
             await asyncio.sleep(interval)
-            # A scan passes over whatever is postponed or offline. Let that take about a tenth of the time. One slow
-            # scan proves nothing, since it may have waited for a lock.
-            if (extra_s := min(10 * min(self._search_s), _MAX_POLL_SPACING_S) - interval) > 0:
+            # A scan visits every recipient that is offline or postponed. Let that take a tenth of the time at most.
+            if (extra_s := min(10 * self._fruitless_s, _MAX_POLL_SPACING_S) - interval) > 0:
                 await asyncio.sleep(extra_s)
             self.schedule.poll()
             if not self.is_stopping:

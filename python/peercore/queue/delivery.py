@@ -101,8 +101,8 @@ class DeliveryWorker:
     poll_interval
         The seconds between scans for messages that other queue objects and processes have stored. A change that is made
         through `queue` wakes the worker at once. On PostgreSQL, every new message does. A retry is sent when it is due,
-        or up to a second later if thousands of recipients are waiting. If passing over postponed messages and offline
-        recipients takes more than a tenth of the interval, the worker scans less often, but still about every 10 s.
+        or up to a second later if thousands of recipients are waiting. If passing over so many takes more than a tenth
+        of the interval, the worker scans less often, but still about every 10 s.
     send_timeout
         The seconds after which a send is cancelled and counts as a failed attempt. None sets no limit.
     drain_timeout

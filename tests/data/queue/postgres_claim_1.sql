@@ -1,4 +1,4 @@
-CREATE FUNCTION peercore_claim_1(
+CREATE OR REPLACE FUNCTION peercore_claim_1(
     _at timestamptz,
     _ids text[],
     _owners jsonb,

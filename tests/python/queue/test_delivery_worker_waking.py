@@ -50,8 +50,8 @@ async def test_polls_are_spaced_by_the_time_that_a_scan_spends_on_waiting_recipi
 
     monkeypatch.setattr(queue, "claim", claim)
     async with DeliveryWorker(queue, accept, poll_interval=0.1):
-        await until(lambda: len(scans) >= 5)
-    assert scans[4] - scans[2] > 0.4
+        await until(lambda: len(scans) >= 4)
+    assert scans[3] - scans[0] > 0.5
 
 
 async def test_a_retry_is_sent_when_it_is_due():

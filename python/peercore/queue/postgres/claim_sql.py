@@ -287,7 +287,7 @@ END
 BODY = Template(_BODY).substitute({name: f"_{name}" for name in _TYPES})
 ARGUMENT_TYPES = list(_ARGUMENTS.values())
 _SIGNATURE = ",\n".join(f"    _{name} {kind}" for name, kind in _ARGUMENTS.items())
-FUNCTION = f"""CREATE FUNCTION {FUNCTION_NAME}(
+FUNCTION = f"""CREATE OR REPLACE FUNCTION {FUNCTION_NAME}(
 {_SIGNATURE}
 ) RETURNS TABLE (
     -- The rows after the first are the leased messages.

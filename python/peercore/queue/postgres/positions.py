@@ -58,6 +58,10 @@ class Positions:
         }
         return {"resumed": list(last_ids), "last_ids": list(last_ids.values()), "newest_id": self._newest_id}
 
+    def end_period(self, within_s: float = 0.0) -> None:
+        """End the period early, because a message before a position will be due by then."""
+        self._period_end = min(self._period_end, time.monotonic() + within_s)
+
     def note_deliveries(self, recorded: Iterable[str]) -> None:
         """Take in the messages that were recorded as delivered."""
         for key in recorded:

@@ -28,8 +28,9 @@ _WRITER_SETTINGS = {
     "plan_cache_mode": "force_generic_plan",
     **dict.fromkeys(("enable_seqscan", "enable_bitmapscan", "enable_hashjoin", "enable_mergejoin"), "off"),
 }
-# It compresses large payloads several times as fast as the default. A server may be built without it.
-_HAS_LZ4 = "SELECT 'lz4' = ANY(enumvals) FROM pg_settings WHERE name = 'default_toast_compression'"
+# It compresses large payloads several times as fast as the default. A server may lack it, or have its own setting.
+_HAS_LZ4 = """SELECT 'lz4' = ANY(enumvals) FROM pg_settings
+    WHERE name = 'default_toast_compression' AND source = 'default'"""
 _FIRST_EXPIRED = """SELECT expires_at FROM peercore_messages WHERE status = 'pending' AND expires_at <= now()
     ORDER BY expires_at LIMIT 1"""
 _FIRST_SCHEDULED = "SELECT min(due_at) FROM peercore_scheduled"

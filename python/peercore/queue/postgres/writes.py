@@ -252,6 +252,7 @@ async def replay(db: QueueSession, filter_: Filter, expires_us: int, at: int | N
         expires_at = CASE WHEN expires_at < {expiry} THEN {expiry} ELSE expires_at END
         WHERE {condition} AND status <> 'pending'"""
     db.last_free_id = 0  # messages become pending without new row ids, so `admission` has to check the limits again
+    db.positions.end_period()
     async with db.transaction():
         await db.announce(None)
         return changed(await db.connection.execute(sql, *values, await db.now(at), rows.instant(expires_us)))

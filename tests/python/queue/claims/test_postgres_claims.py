@@ -99,7 +99,8 @@ async def test_the_manuals_command_adds_the_function(postgres_server, open_queue
     (code,) = re.findall(r'^python -c "(.*)"$', MANUAL.read_text(encoding="utf-8"), re.MULTILINE)
     printed = await asyncio.to_thread(subprocess.check_output, [sys.executable, "-c", code], text=True)
     sql(database, f"DROP FUNCTION {FUNCTION_NAME}")
-    sql(database, printed)
+    for _ in range(2):  # the queue may have created it before the migration runs
+        sql(database, printed)
     _, url = new_role(database, ALL_RIGHTS)
     assert await shares_a_commit(open_queue(url), url)
 
@@ -107,7 +108,7 @@ async def test_the_manuals_command_adds_the_function(postgres_server, open_queue
 @pytest.mark.parametrize(
     "change",
     [
-        claim_sql.FUNCTION.replace("CREATE", "CREATE OR REPLACE").replace("BEGIN", "BEGIN -- modified"),
+        claim_sql.FUNCTION.replace("BEGIN", "BEGIN -- modified"),
         f"ALTER FUNCTION {FUNCTION_NAME} SECURITY DEFINER",
         f"ALTER FUNCTION {FUNCTION_NAME} SET search_path = public",
         f"ALTER FUNCTION {FUNCTION_NAME} OWNER TO pg_monitor",
@@ -207,6 +208,23 @@ async def test_a_skipped_message_is_sent_when_no_whole_batch_is_left(queue, queu
 async def test_a_skipped_message_is_sent_when_the_period_ends(queue, queue_url, monkeypatch):
     claimer = await resuming(queue, queue_url)
     monkeypatch.setattr(positions, "time", SimpleNamespace(monotonic=lambda: math.inf))
+    assert await claimer.next_batch() == [0, 5]
+
+
+@pytest.mark.usefixtures("endless_period")
+async def test_without_order_a_retry_is_not_skipped_once_it_is_due(queue, queue_url):
+    claimer = await resuming(queue, queue_url, in_order=False)
+    sql(queue_url, "UPDATE peercore_messages SET next_retry_at = now() + interval '0.5 s' WHERE payload = '0'")
+    assert await claimer.next_batch() == [5, 6]
+    await asyncio.sleep(0.6)
+    assert await claimer.next_batch() == [0, 7]
+
+
+@pytest.mark.usefixtures("endless_period")
+async def test_a_replayed_message_is_not_skipped(queue, queue_url):
+    claimer = await resuming(queue, queue_url)
+    sql(queue_url, "UPDATE peercore_messages SET status = 'failed' WHERE payload = '0'")
+    assert await queue.replay() == 1
     assert await claimer.next_batch() == [0, 5]
 
 
