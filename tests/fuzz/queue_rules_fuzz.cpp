@@ -27,7 +27,8 @@ using queue::OnFull;
 using queue::Queue;
 
 constexpr std::array<const char*, 4> kPeople{"bob", "carol", "", "d\xC3\xB6rte"};
-constexpr std::array<const char*, 4> kPayloads{"{}", R"({"a": [1, 2]})", R"({"a":[1,2]})", "{broken"};
+constexpr const char* kBroken = "{broken";
+constexpr std::array<const char*, 4> kPayloads{"{}", R"({"a": [1, 2]})", R"({"a":[1,2]})", kBroken};
 constexpr std::array<std::chrono::seconds, 8> kSteps{0s, 0s, 1s, 2s, 61s, 3600s, 90000s, 300s};
 constexpr std::array<std::chrono::hours, 4> kLives{1h, 72h, 0h, 1000h};
 
@@ -124,6 +125,7 @@ class SqliteSide {
   }
 
   Queue& queue() { return queue_; }
+  void foreign_change() { store_.foreign_change(); }
 
  private:
   storage::Database database_;
@@ -237,6 +239,10 @@ class Run {
     message.max_retries = numbers / 8 % 8 == 7 ? std::nullopt : std::optional<std::int64_t>(numbers / 8 % 8);
     message.expires_at = now_ + kLives[numbers / 64];
     both([message, now = now_](Queue& q) { return q.enqueue(message, now); });
+    // `enqueue` takes only JSON, so a broken payload stands for a row that another program has written.
+    if (message.payload == kBroken) {
+      sqlite_.foreign_change();
+    }
   }
 
   void fail() {
