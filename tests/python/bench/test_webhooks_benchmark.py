@@ -8,17 +8,22 @@ from benchmarks import last_release
 from benchmarks.webhooks import release
 from benchmarks.webhooks.__main__ import TARGETS, main, measure, verdict
 from benchmarks.webhooks.parts import HANDWRITTEN, PARTS
-from benchmarks.webhooks.workloads import BACKLOG, FEW, LIVE, PAYLOAD, WEBHOOKS, WORKLOADS
+from benchmarks.webhooks.workloads import BACKLOG, FEW, LIVE, ON_UVLOOP, PAYLOAD, WEBHOOKS, WORKLOADS
 from peercore.bench.report import compared
 from peercore.bench.scale import QUICK
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("nginx_server")
-def test_a_quick_run_measures_every_webhook_and_every_target():
-    measured = {(row.name, row.opponent) for row in measure(PARTS, QUICK) if row.ratio}
-    assert measured >= TARGETS.keys()
-    assert {name for name, _ in measured} >= WEBHOOKS.keys()
+@pytest.mark.parametrize("on_uvloop", [False, True])
+def test_a_quick_run_measures_every_webhook_and_every_target(on_uvloop):
+    for peer in ("orjson", "pyreqwest") if on_uvloop else ():
+        pytest.importorskip(peer, reason="it is in the `bench` extra")
+    parts = {name: part for name, part in PARTS.items() if (name in ON_UVLOOP) == on_uvloop}
+    others = PARTS.keys() - parts.keys()
+    measured = {(row.name, row.opponent) for row in measure(parts, QUICK) if row.ratio}
+    assert measured >= {(name, opponent) for name, opponent in TARGETS if name not in others}
+    assert {name for name, _ in measured} >= WEBHOOKS.keys() - others
 
 
 @pytest.mark.released
