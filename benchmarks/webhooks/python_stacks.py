@@ -46,7 +46,8 @@ class FastestOutbox(HandwrittenOutbox):
         super().__init__(path, urls)
 
     def _encode(self, payload: Any) -> bytes:
-        return orjson.dumps(payload)
+        body: bytes = orjson.dumps(payload)
+        return body
 
     async def _post(self, recipient: str, url: str, body: bytes, headers: dict[str, str]) -> None:
         await self._request(url, body, headers)
@@ -54,7 +55,8 @@ class FastestOutbox(HandwrittenOutbox):
     def _request(self, url: str, body: bytes, headers: dict[str, str]) -> Awaitable[Any]:
         if self._sign is not None:
             headers |= self._sign(body)
-        return self._client.post(url).headers(headers).body_bytes(body).build().send()  # reads the whole response
+        sending: Awaitable[Any] = self._client.post(url).headers(headers).body_bytes(body).build().send()
+        return sending  # reads the whole response
 
     async def _close_client(self) -> None:
         await self._client.close()
