@@ -38,6 +38,11 @@ async def get(pool: PooledConnectionManager, token: str) -> Any:
     return await pool.get(PEER, f"/{token}")
 
 
+async def get_in_python(pool: PooledConnectionManager, token: str) -> Any:
+    """The option keeps it off the fast path, which hides from `waiting_in` where a retry waits."""
+    return await pool.get(PEER, f"/{token}", max_redirects=5)
+
+
 async def submit(pool: PooledConnectionManager, token: str) -> Any:
     return await pool.submit(PEER, "GET", f"/{token}")
 
@@ -64,7 +69,7 @@ async def upload(pool: PooledConnectionManager, token: str) -> Any:
     return await pool.post(PEER, f"/{token}", data=source())
 
 
-WAYS = (get, get, submit, submit, post, post, whole, stream, upload)
+WAYS = (get, get, get_in_python, submit, submit, post, post, whole, stream, upload)
 
 
 class Interrupted(Coroutine[Any, Any, None]):

@@ -13,7 +13,7 @@ from aiohttp import http_exceptions
 from aiohttp.base_protocol import BaseProtocol
 from aiohttp.client_exceptions import ClientError, ClientPayloadError
 
-from peercore.pool import attempts
+from peercore.pool import result
 from peercore.services.connection_pool import PooledConnectionManager
 
 NO_LIMIT = 2**20
@@ -41,7 +41,7 @@ def read_ours(data: bytes, head: bool) -> tuple[Answer, int]:
     with (
         closing(asyncio.new_event_loop()) as loop,
         TemporaryDirectory() as folder,
-        mock.patch.object(attempts, "SERVER_ERROR", 1000),
+        mock.patch.object(result, "SERVER_ERROR", 1000),
     ):
 
         def read(sent: bytes, closes: bool = True) -> Answer | None:
