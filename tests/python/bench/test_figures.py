@@ -83,7 +83,7 @@ def test_a_measured_whole_job_leads_the_readme_and_is_required(
 
     measured = components.run({component: SUBJECTS[component].parts}, None, None, QUICK, print)
     # orjson and pyreqwest are only in the `bench` extra.
-    installed = [replace(each, rows=[row for row in each.rows if not row.absent]) for each in measured.sections]
+    installed = [replace(each, results=[row for row in each.rows if not row.absent]) for each in measured.sections]
     measured = replace(measured, sections=installed)
     source.write_text(replace(recorded, sections=[*others, *measured.sections]).as_json())
     update(copy, source)
