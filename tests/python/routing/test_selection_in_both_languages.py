@@ -30,6 +30,7 @@ async def test_both_choose_the_same_recipients(strategy: RoutingStrategy, option
     for in_python in (False, True):
         with python_deliveries() as called:
             await outcomes(strategy, ("a", "b"), in_python, **options)
-        assert bool(called) == in_python
+        # After a millisecond, the core leaves the remaining sends of its own choice to Python.
+        assert bool(set(called) - {"_continue_multicast"}) == in_python
     for listed in LISTED:
         assert await outcomes(strategy, listed, False, **options) == await outcomes(strategy, listed, True, **options)
