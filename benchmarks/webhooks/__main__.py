@@ -36,7 +36,7 @@ TARGETS = {
     (workloads.FEW, HANDWRITTEN): Target(2.5, 3.4),
     (workloads.BACKLOG, HANDWRITTEN): Target(3.7, 5),
     (workloads.SIGNED, PLAIN): Target(0.8),
-    (workloads.SMALL, FASTEST): Target(1.3, 3),  # what 0.13.0 reaches
+    (workloads.SMALL, FASTEST): Target(1.9, 3),
     (workloads.TRACED, FASTEST): Target(1.2, 2),
     (workloads.ENGLISH, FASTEST): Target(0.85, 2),
     (workloads.RUSSIAN, FASTEST): Target(0.7, 2),
