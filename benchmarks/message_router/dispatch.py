@@ -19,15 +19,12 @@ from typing import Any
 import aiohttp
 
 from benchmarks.floors import run_with_floors
+from benchmarks.message_router.readme_dispatcher import BURST, PER_MINUTE, Agent, limiter_and_router
 from peercore.bench import nginx
 from peercore.bench.harness import PEERCORE
 from peercore.bench.report import Row, compared
 from peercore.bench.rounds import ResultsDiffer, Side, divided, interleave
 from peercore.bench.scale import Scale
-from peercore.services.connection_pool import PooledConnectionManager
-from peercore.services.distributed_registry import DistributedRegistry
-from peercore.services.message_router import HttpPeerService, MessageRouter
-from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
 
 CONCURRENT, SINGLE = (f"a whole dispatch, 1,000 agents, {how}" for how in ("50 in flight", "one at a time"))
 FLOORS = {CONCURRENT: 4.5, SINGLE: 3.5}
@@ -35,25 +32,17 @@ _IN_FLIGHT = {CONCURRENT: 50, SINGLE: 1}
 CAREFUL = "careful Python"
 
 _AGENTS, _CAPABILITIES, _TENANTS = 1000, 100, 100
-_PER_MINUTE = _BURST = 10**8  # no tenant has to wait
 _REPLY = {"done": True}
 _LOCATION = """location /agents/ { default_type application/json; return 200 '{"done": true}'; }"""
 
 Job = dict[str, Any]
-Agent = tuple[str, str, str]
-"""An agent's id, endpoint and capability."""
 Handle = Callable[[str, Job], Awaitable[Any]]
 Dispatcher = Callable[[list[Agent]], AbstractAsyncContextManager[Handle]]
 
 
 @asynccontextmanager
 async def _peercore(agents: list[Agent]) -> AsyncIterator[Handle]:
-    limiter = TokenBucketRateLimiter(RateLimitConfig(requests_per_minute=_PER_MINUTE, burst_size=_BURST))
-    async with PooledConnectionManager() as pool:
-        router = MessageRouter(HttpPeerService(pool, path="/run"))
-        router.registry = DistributedRegistry("gateway")
-        for name, endpoint, capability in agents:
-            await router.registry.register_local(name, name, endpoint, [capability])
+    async with limiter_and_router(agents) as (limiter, router):
 
         async def handle(tenant: str, job: Job) -> Any:
             await limiter.acquire(tenant)
@@ -73,11 +62,11 @@ async def _careful_python(agents: list[Agent]) -> AsyncIterator[Handle]:
 
         async def handle(tenant: str, job: Job) -> Any:
             now = time.monotonic()
-            tokens, counted_at = buckets.get(tenant, (_BURST, now))
-            tokens = min(_BURST, tokens + (now - counted_at) * _PER_MINUTE / 60) - 1
+            tokens, counted_at = buckets.get(tenant, (BURST, now))
+            tokens = min(BURST, tokens + (now - counted_at) * PER_MINUTE / 60) - 1
             buckets[tenant] = tokens, now
             if tokens < 0:
-                await asyncio.sleep(-tokens * 60 / _PER_MINUTE)
+                await asyncio.sleep(-tokens * 60 / PER_MINUTE)
             url = min(urls[job["kind"]], key=running.__getitem__)
             running[url] += 1
             try:

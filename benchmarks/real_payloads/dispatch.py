@@ -16,19 +16,18 @@ import json
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, AsyncExitStack, closing, contextmanager, nullcontext
+from contextlib import AsyncExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
-from unittest import mock
 
 lazy import uvloop
-lazy from opentelemetry.sdk.trace import TracerProvider, sampling
 
 from benchmarks.real_payloads import payloads
 from benchmarks.real_payloads.gateways import Gateway, Handle, with_fastest_python, with_peercore
 from benchmarks.run_scale import run_scale
+from benchmarks.traces import traced
 from peercore.bench import nginx
 from peercore.bench.harness import PEERCORE, require
 from peercore.bench.report import Row, compared
@@ -85,7 +84,7 @@ REALISTIC = Workload(
 )
 WORKLOADS = (
     REALISTIC,
-    Workload("a small job", 1.7),  # 0.9 of the ratio of 0.13.0
+    Workload("a small job", 1.7),
     Workload("a small job, 1 % traced", 1.4, sampled=0.01),
     Workload("a small job, all traced", 1.1, sampled=1.0),
     Workload("50 kB of Russian back", 0.85, reply=Body("Russian")),
@@ -119,13 +118,6 @@ def _agents(workload: Workload) -> Iterator[str]:
         """
         with nginx.running(folder, locations=locations) as server:
             yield f"{server.url}/agents"
-
-
-def _tracing(sampled: float | None) -> AbstractContextManager[object]:
-    if sampled is None:
-        return nullcontext()
-    provider = TracerProvider(sampling.ParentBasedTraceIdRatio(sampled), shutdown_on_exit=False)
-    return mock.patch("opentelemetry.trace._TRACER_PROVIDER", provider)  # the public function works only once
 
 
 async def _check_request(gateway: Gateway, job: Any, is_traced: bool) -> None:
@@ -174,7 +166,7 @@ def measure(workload: Workload, scale: Scale, rounds: int | None = None) -> Row:
     # Few jobs use few capabilities, so that the warm-up opens the connections that the samples use.
     capabilities = max(min(_AGENTS, count // 2) // workload.eligible, 1)
     gateways = AsyncExitStack()
-    with _agents(workload) as url, _tracing(workload.sampled), closing(uvloop.new_event_loop()) as loop:
+    with _agents(workload) as url, traced(workload.sampled), closing(uvloop.new_event_loop()) as loop:
         agents = [(f"agent-{n}", f"{url}/{n}", f"skill-{n // workload.eligible}") for n in range(_AGENTS)]
 
         def side(name: str, gateway: Gateway) -> Side:

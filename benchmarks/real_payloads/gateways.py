@@ -19,16 +19,9 @@ lazy import orjson
 lazy from opentelemetry import propagate, trace
 lazy from pyreqwest.client import ClientBuilder
 
+from benchmarks.message_router.readme_dispatcher import BURST, PER_MINUTE, Agent, limiter_and_router
 from peercore.base import tracing
-from peercore.services.connection_pool import PooledConnectionManager
-from peercore.services.distributed_registry import DistributedRegistry
-from peercore.services.message_router import HttpPeerService, MessageRouter
-from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
 
-_PER_MINUTE = _BURST = 10**8  # no tenant has to wait
-
-Agent = tuple[str, str, str]
-"""An agent's id, endpoint and capability."""
 Handle = Callable[[str, str, Any], Awaitable[Any]]
 """Takes a tenant, a capability and a job, and returns the reply."""
 Gateway = Callable[[list[Agent]], AbstractAsyncContextManager[Handle]]
@@ -37,12 +30,7 @@ Gateway = Callable[[list[Agent]], AbstractAsyncContextManager[Handle]]
 @asynccontextmanager
 async def with_peercore(agents: list[Agent]) -> AsyncIterator[Handle]:
     """Dispatch as the README does."""
-    limiter = TokenBucketRateLimiter(RateLimitConfig(requests_per_minute=_PER_MINUTE, burst_size=_BURST))
-    async with PooledConnectionManager() as pool:
-        router = MessageRouter(HttpPeerService(pool, path="/run"))
-        router.registry = DistributedRegistry("gateway")
-        for name, endpoint, capability in agents:
-            await router.registry.register_local(name, name, endpoint, [capability])
+    async with limiter_and_router(agents) as (limiter, router):
 
         async def handle(tenant: str, capability: str, job: Any) -> Any:
             await limiter.acquire(tenant)
@@ -81,11 +69,11 @@ async def with_fastest_python(agents: list[Agent]) -> AsyncIterator[Handle]:
 
         async def handle(tenant: str, capability: str, job: Any) -> Any:
             now = time.monotonic()
-            tokens, counted_at = buckets.get(tenant, (_BURST, now))
-            tokens = min(_BURST, tokens + (now - counted_at) * _PER_MINUTE / 60) - 1
+            tokens, counted_at = buckets.get(tenant, (BURST, now))
+            tokens = min(BURST, tokens + (now - counted_at) * PER_MINUTE / 60) - 1
             buckets[tenant] = tokens, now
             if tokens < 0:
-                await asyncio.sleep(-tokens * 60 / _PER_MINUTE)
+                await asyncio.sleep(-tokens * 60 / PER_MINUTE)
             one, other = choose(targets[capability]), choose(targets[capability])
             target = one if one.running <= other.running else other
             request = client.post(target.url).body_bytes(orjson.dumps(job))

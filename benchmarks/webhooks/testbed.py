@@ -16,15 +16,13 @@ import shutil
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from functools import cached_property
 from pathlib import Path
 from typing import Any
-from unittest import mock
-
-lazy from opentelemetry.sdk.trace import TracerProvider, sampling
 
 from benchmarks import servers
+from benchmarks.traces import traced
 from benchmarks.webhooks import outboxes
 from benchmarks.webhooks.outboxes import BaselineOutbox, MemoryOutbox, Outbox, PeercoreOutbox
 from benchmarks.webhooks.python_stacks import AiohttpOutbox, FastestOutbox, TracedFastestOutbox
@@ -68,7 +66,7 @@ class Testbed:
     async def time_each(self, open_outbox: Open, workload: Workload) -> float:
         """Run a workload on a new outbox, and return the nanoseconds of CPU time for each message."""
         try:
-            with _tracing(workload.sampled):
+            with traced(workload.sampled):
                 return await self._time_each(open_outbox, workload)
         finally:
             shutil.rmtree(self._sample_folder)  # large payloads would fill the disk
@@ -181,14 +179,6 @@ class Testbed:
         await connection.execute(f"CREATE SCHEMA {schema}")
         await connection.close()
         return f"{self._postgres.url}?search_path={schema}"
-
-
-def _tracing(sampled: float | None) -> AbstractContextManager[object]:
-    """Set a tracer provider for one sample. It exports nothing, because that would cost both sides the same."""
-    if sampled is None:
-        return nullcontext()
-    provider = TracerProvider(sampling.ParentBasedTraceIdRatio(sampled), shutdown_on_exit=False)
-    return mock.patch("opentelemetry.trace._TRACER_PROVIDER", provider)  # the public function works only once
 
 
 async def _enqueue(outbox: Outbox, messages: Iterable[tuple[str, Any]], interval_s: float) -> None:
