@@ -81,9 +81,12 @@ class Announcements:
 
     def forward(self, from_node: str, merged: list[RegistryEntry]) -> None:
         """Put entries into the next batch that a node asked to have forwarded, and that have changed the table."""
+        if not issubclass(type(from_node), str):
+            return
+        sender = str.__str__(from_node)  # a subclass's own __eq__ could raise
         for entry in merged:
             # Only the owner may ask, so no request can make an entry travel a third hop.
-            if entry.node_id == from_node and len(self._to_forward) < MAX_FORWARDED:
+            if entry.node_id == sender and len(self._to_forward) < MAX_FORWARDED:
                 self._collect(self._to_forward, entry.entity_id)
 
     def mark_early_copy(self, node_id: str, message: dict[str, Any]) -> None:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from registry_hostile import FIELDS, MESSAGES, SENDERS, VALUES, Misbehaves, OddZone, entries
 from registry_nodes import NOW_MS, Recorder, check, entry, gossip, make, rejected
 
-from peercore.services.distributed_registry import RegistryEntry
+from peercore.services.distributed_registry import DistributedRegistry, RegistryEntry
 
 ROUNDS = settings(max_examples=40, suppress_health_check=list(HealthCheck))
 
@@ -108,6 +108,21 @@ def test_values_that_raise_when_they_are_looked_at(messages):
         for sender, message in messages:
             assert registry.on_gossip(sender, message) is None
     expect_answers(registry)
+
+
+@pytest.mark.parametrize("base", [str, list])
+async def test_a_sender_that_cannot_be_compared_may_ask_to_forward(base):
+    class Sender(base):
+        __hash__ = None
+
+        def __eq__(self, other):
+            fail()
+
+    owner, registry = DistributedRegistry("there"), DistributedRegistry("here")
+    await owner.register_local("x", "X", "http://x", ["cap"])
+    message = {"type": "gossip_entries", "entries": [owner.get_entry("x").to_dict()], "forward": True}
+    registry.on_gossip(Sender("there"), message)
+    assert registry.get_entry("x").endpoint == "http://x"
 
 
 @pytest.mark.integration
