@@ -24,7 +24,7 @@ from peercore import Identity, Mesh, Node
 from peercore.bench.certificates import Authority
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.distributed_registry import DistributedRegistry
-from peercore.services.message_router import MessageRouter, RoutingStrategy
+from peercore.services.message_router import HttpPeerService, MessageRouter, RoutingStrategy
 from peercore.services.persistent_offline_queue import DeliveryWorker
 from peercore.services.rate_limiter import RateLimitConfig, TokenBucketRateLimiter
 from peercore.services.registry import ServiceRegistry
@@ -111,6 +111,7 @@ async def service_names(tmp_path, queue):
             "asyncio": asyncio,
             "DeliveryWorker": DeliveryWorker,
             "DistributedRegistry": DistributedRegistry,
+            "HttpPeerService": HttpPeerService,
             "Identity": Identity,
             "MessageRouter": MessageRouter,
             "RateLimitConfig": RateLimitConfig,

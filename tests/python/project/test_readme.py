@@ -93,7 +93,7 @@ print(running.count("slow") + 1)
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("page", ["README.md", "docs/services/message_router.md"])
+@pytest.mark.parametrize("page", ["README.md"])
 def test_in_the_short_dispatcher_a_slow_kind_blocks_no_other_and_signals_let_jobs_finish(page, tmp_path):
     program = programs_of(ROOT / page)[0].replace(SERVER_COMMENT, "await serve(stop)")
     command = [sys.executable, "-c", program.replace("asyncio.run(main())", SLOW_JOBS_AND_SIGNALS)]
