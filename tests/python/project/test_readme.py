@@ -152,7 +152,7 @@ def test_the_recipes_for_frameworks_are_excerpts_of_the_tested_applications() ->
 
 
 def test_documented_names_are_there_after_a_plain_import(tmp_path: Path) -> None:
-    left_out = ("changelog.md", "upgrading_older.md", "api.md")  # `make docs` imports what api.md lists
+    left_out = ("changelog.md", "api.md")  # `make docs` imports what api.md lists
     text = "".join(page.read_text() for page in PAGES if page.name not in left_out and page.parent.name != "formats")
     names = set(re.findall(r"(?<!from )\bpeercore(?:\.[A-Za-z]\w*)+", text)) | {"peercore.services.rate_limiter"}
     names -= {"peercore.json", "peercore.posix", "peercore.service"}  # files
