@@ -772,8 +772,6 @@ class HttpPeer:
         /,
         *,
         raise_for_status: bool | None,
-        step_directly: bool,
-        receive_spin: float,
         max_connections: int,
         max_keepalive: int,
         keepalive_timeout: float,

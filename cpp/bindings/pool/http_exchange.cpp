@@ -61,9 +61,6 @@ bool Exchange::start() {
   driver_->count_in_flight(1);
   Py_INCREF(self_);
   origin_->submit(http_, now);  // may finish at once, and then has released the reference
-  if (call != nullptr && peer_->receive_spin > Seconds{} && http_.pending() && driver_->in_flight() == 1) {
-    driver_->spin([this] { return http_.pending(); }, peer_->receive_spin);
-  }
   return true;
 }
 
@@ -176,7 +173,7 @@ PyObject* Exchange::wait_in(Ref& waiter, bool at_once) {
   // The next iteration of the loop lets the Tasks of several responses send together. A lone one gains nothing by it,
   // and nor does the reader of a stream.
   const bool is_stream = http_.request.streaming && http_.head_arrived();
-  const bool direct = is_stream || (call != nullptr && (peer_->step_directly || driver_->in_flight() == 1));
+  const bool direct = is_stream || (call != nullptr && driver_->in_flight() == 1);
   Ref made = Ref::steal(driver_->new_future(direct));
   if (!made) {
     return nullptr;
@@ -192,7 +189,7 @@ PyObject* Exchange::submit(PyObject* callback) {
   if (!start()) {
     return nullptr;
   }
-  Ref outcome = Ref::steal(driver_->new_future(call != nullptr && peer_->step_directly));
+  Ref outcome = Ref::steal(driver_->new_future());
   submission = {Ref::share(callback), Ref::steal(PyContext_CopyCurrent()), Ref::share(outcome.get())};
   if (!outcome || !submission.context) {
     submission = {};

@@ -107,8 +107,6 @@ class HttpPeer {
   std::optional<bool> raise_for_status;
   bool ignores_cookies = false;  ///< Python need not see responses that set one
   bool has_cookies = false;      ///< Python has to see every request
-  bool step_directly = false;    ///< resume the awaiting Task in the loop iteration that read the response
-  Seconds receive_spin{0.0};     ///< how long to busy-poll for the response to the only request in flight
 
  private:
   struct Origins {

@@ -94,8 +94,6 @@ std::shared_ptr<HttpPeer> make_peer(const std::string& text, const py::dict& opt
   auto peer = std::make_shared<HttpPeer>(std::move(url), std::move(settings),
                                          options["fields"].cast<std::vector<std::pair<std::string, std::string>>>());
   peer->raise_for_status = options["raise_for_status"].cast<std::optional<bool>>();
-  peer->step_directly = options["step_directly"].cast<bool>();
-  peer->receive_spin = Seconds{options["receive_spin"].cast<double>()};
   return peer;
 }
 

@@ -57,9 +57,9 @@ Open = Callable[[Target], Awaitable[Client | None]]
 """Opens a client; None where its package is not installed."""
 
 
-async def native(module: ModuleType, target: Target, **options: Any) -> Client:
-    """Open the native manager. options: of its constructor."""
-    manager = module.PooledConnectionManager(**options)
+async def native(module: ModuleType, target: Target) -> Client:
+    """Open the native manager."""
+    manager = module.PooledConnectionManager()
     tls = {} if target.ca_file is None else {"ca_file": str(target.ca_file)}
     manager.register_peer(_PEER, target.url, max_connections=IN_FLIGHT, **tls)
 
@@ -135,7 +135,7 @@ class Task:
     - `method` names the operation of `Client`. It is called with `arguments`, and must return `expected`.
     - `counts` has the requests per sample in a full run and in a quick run.
     - `in_flight` is the concurrency. With 1, a sample is the median latency instead of the mean time per request.
-    - `server` defaults to the fastest one, and `options` go to the constructor of peercore's pool.
+    - `server` defaults to the fastest one.
     """
 
     name: str
@@ -145,7 +145,6 @@ class Task:
     counts: tuple[int, int] = (3_000, 200)
     in_flight: int = IN_FLIGHT
     server: str = ""
-    options: Mapping[str, Any] = field(default_factory=dict)
 
 
 _POSTED = {"text": "x" * 900, "tags": ["report", "weekly"], "number": 17, "urgent": False, "cost": 0.25}
@@ -155,9 +154,7 @@ SINGLE_NGINX = replace(SINGLE, name="GET small JSON, one at a time, p50", server
 LARGER = Task(f"GET 2.3 KB JSON, {IN_FLIGHT} in flight", arguments=("/medium",), expected=MEDIUM)
 TASKS = (
     CONCURRENT,
-    replace(CONCURRENT, name=f"{CONCURRENT.name}, step_directly", options={"step_directly": True}),
     SINGLE,
-    replace(SINGLE, name=f"{SINGLE.name}, receive_spin", options={"receive_spin": 60e-6}),
     SINGLE_NGINX,
     LARGER,
     Task(f"POST 1 KB JSON, {IN_FLIGHT} in flight", "post", (SINK, _POSTED), json.loads(POSTED_JSON)),
@@ -216,7 +213,7 @@ def opened(bench: PoolBench, task: Task, target: Target, rivals: Mapping[str, Op
     """Open our client, the other side's and the rivals'; yield those that are installed and can do `task`."""
     run = bench.loop.run_until_complete
     both: dict[str, Open] = {
-        PEERCORE: partial(native, bench.native, **task.options),
+        PEERCORE: partial(native, bench.native),
         bench.services.name: partial(v1_2, bench.opponent),
     }
     clients: dict[str, Client] = {}

@@ -108,12 +108,6 @@ class PooledConnectionManager(_core.HttpPool):
         Let `register_peer` ignore unknown keywords instead of raising `TypeError`. The default is False.
     max_answer_bytes
         The size limit for a response that is read as a whole. It applies both before and after decoding.
-    step_directly
-        Resume the waiting task as soon as its response is read, which is one loop iteration earlier than asyncio would.
-        Without this option, the pool does so only for a request that was the only one in flight.
-    receive_spin
-        The seconds for which the pool busy-polls for a response if only one request is in flight. The limit is 0.01,
-        and 0.00006 is a good value to try.
     trust_env
         Use the proxy in ``HTTP_PROXY`` or ``HTTPS_PROXY`` for each peer that has no ``proxy`` of its own, unless
         ``NO_PROXY`` names its host. The environment variables are read when the peer is registered.
@@ -156,8 +150,6 @@ class PooledConnectionManager(_core.HttpPool):
         breaker_per_attempt: bool | None = None,
         ignore_unknown_options: bool | None = None,
         max_answer_bytes: int = DEFAULT_MAX_ANSWER_BYTES,
-        step_directly: bool = False,
-        receive_spin: float = 0.0,
         trust_env: bool = False,
         compat: str | None = None,
     ) -> None:
@@ -175,8 +167,6 @@ class PooledConnectionManager(_core.HttpPool):
             breaker_per_attempt=breaker_per_attempt,
             ignore_unknown_options=ignore_unknown_options,
             max_answer_bytes=max_answer_bytes,
-            step_directly=step_directly,
-            receive_spin=receive_spin,
             trust_env=trust_env,
             compat=compat,
         ).resolved()

@@ -15,9 +15,6 @@ from peercore.compat import V1_2, check_compat, side
 DEFAULT_MAX_ANSWER_BYTES = 64 << 20
 """A response is held in memory. A larger one has to be read as a stream."""
 
-MAX_SPIN_S = 0.01
-"""The largest `receive_spin`. Busy-polling for a response blocks the event loop."""
-
 
 class PeerKeywords(TypedDict, total=False):
     """The keyword arguments of `PooledConnectionManager.register_peer`, for type checkers."""
@@ -56,8 +53,6 @@ class HttpPoolOptions(NamedTuple):
     breaker_per_attempt: bool | None = None
     ignore_unknown_options: bool | None = None
     max_answer_bytes: int = DEFAULT_MAX_ANSWER_BYTES
-    step_directly: bool = False
-    receive_spin: float = 0.0
     trust_env: bool = False
     compat: str | None = None
 
@@ -74,8 +69,6 @@ class HttpPoolOptions(NamedTuple):
             raise ValueError(f"retry_jitter must be from 0 to 1, got {self.retry_jitter!r}")
         if self.max_answer_bytes < 1:
             raise ValueError(f"max_answer_bytes must be at least 1, got {self.max_answer_bytes!r}")
-        if not 0 <= self.receive_spin <= MAX_SPIN_S:
-            raise ValueError(f"receive_spin must be from 0 to {MAX_SPIN_S} seconds, got {self.receive_spin!r}")
         return self._replace(
             raise_for_status=_choice(self.raise_for_status, False) if v1_2 else self.raise_for_status,
             retry_timeouts=_choice(self.retry_timeouts, not v1_2),

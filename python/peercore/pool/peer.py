@@ -123,8 +123,6 @@ class Peer:
             return _core.HttpPeer(
                 ascii_url(url),
                 raise_for_status=None if options.raise_for_status is None else bool(options.raise_for_status),
-                step_directly=options.step_directly,
-                receive_spin=options.receive_spin,
                 max_connections=config.max_connections,
                 max_keepalive=self._max_keepalive(config),
                 keepalive_timeout=config.keepalive_timeout,

@@ -23,8 +23,8 @@ def blocking(work):
     return asyncio.run(asyncio.wait_for(work, 20))
 
 
-async def http_pool(url, **options):
-    pool = PooledConnectionManager(**options)
+async def http_pool(url):
+    pool = PooledConnectionManager()
     pool.register_peer("p", url)
     expected = await pool.get("p", "/json")
     assert blocking(pool.get("p", "/json")) == expected
@@ -107,8 +107,7 @@ async def limiter():
 async def main(url, ws_url, folder):
     complaints = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: complaints.append(context))
-    for options in ({}, {"step_directly": True}, {"receive_spin": 0.001}):
-        await http_pool(url, **options)
+    await http_pool(url)
     await tasks_woken_together(url)
     await nodes()
     await nodes(spin_us=50)

@@ -168,11 +168,9 @@ def sockets() -> int:
     return found
 
 
-async def weather(
-    url: str, directly: bool, seed: int, rounds: int, requests: int, after: Callable[[], Any]
-) -> Counter[str]:
+async def weather(url: str, seed: int, rounds: int, requests: int, after: Callable[[], Any]) -> Counter[str]:
     """Storm after storm; between them no slot is taken and no Task is left, and `after` is called."""
-    pool = PooledConnectionManager(step_directly=directly)
+    pool = PooledConnectionManager()
     options = {"total_timeout": 0.3, "connect_timeout": 0.1, "max_retries": 2, "failure_threshold": 1 << 30}
     pool.register_peer(PEER, url, max_connections=MAX_CONNECTIONS, **options)
     before = sockets()
@@ -205,12 +203,11 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("make_loop", LOOPS, ids=["asyncio", "uvloop"])
-@pytest.mark.parametrize("directly", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_storms(make_loop: Callable[[], asyncio.AbstractEventLoop], directly: bool) -> None:
+def test_storms(make_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
     loop = make_loop()
     try:
         with chaos.running(1, 0.3) as url:
-            seen = loop.run_until_complete(weather(url, directly, 1, 1, 1000, lambda: None))
+            seen = loop.run_until_complete(weather(url, 1, 1, 1000, lambda: None))
     finally:
         loop.close()
     assert min(seen["answered"], seen["failed"], seen["cancelled"]) > 20
@@ -233,11 +230,10 @@ async def test_settings_that_change_under_waiting_requests_leave_no_connections(
 @pytest.mark.soak
 @pytest.mark.rss
 @pytest.mark.parametrize("make_loop", LOOPS, ids=["asyncio", "uvloop"])
-@pytest.mark.parametrize("directly", [False, True])
-def test_a_million_requests(make_loop: Callable[[], asyncio.AbstractEventLoop], directly: bool) -> None:
+def test_a_million_requests(make_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
     """Resident memory may not grow once the first tenth is over."""
     rounds = 20
-    each = SOAK_REQUESTS // 4 // rounds
+    each = SOAK_REQUESTS // 2 // rounds
     memory: list[int] = []
 
     def measure() -> None:
@@ -246,7 +242,7 @@ def test_a_million_requests(make_loop: Callable[[], asyncio.AbstractEventLoop], 
     loop = make_loop()
     try:
         with chaos.running(3, 0.05) as url:
-            seen = loop.run_until_complete(weather(url, directly, 3, rounds, each, measure))
+            seen = loop.run_until_complete(weather(url, 3, rounds, each, measure))
     finally:
         loop.close()
     assert sum(seen.values()) == rounds * each

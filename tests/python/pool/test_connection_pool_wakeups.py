@@ -1,11 +1,10 @@
-"""How those who await an answer are woken: together, directly, or without having slept at all; and large bodies."""
+"""How those who await an answer are woken: together or directly; and large bodies."""
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
 import json
-import time
 from contextlib import closing
 from typing import Any
 from unittest import mock
@@ -18,11 +17,10 @@ from tests.servers.misbehaviour import FLAWLESS, WHOLE
 from tests.servers.scripted import ScriptedServer, answer, forever, hang, request, send
 
 VARIABLE: contextvars.ContextVar[int] = contextvars.ContextVar("VARIABLE")
-AT_ONCE = 30
 
 
-@pytest.mark.parametrize("options", [{}, {"step_directly": True}, {"receive_spin": 0.001}])
-async def test_every_task_goes_on_in_its_own_context(options: dict[str, Any]) -> None:
+@pytest.mark.parametrize("at_once", [1, 30])
+async def test_every_task_goes_on_in_its_own_context(at_once: int) -> None:
     async def ask(manager: PooledConnectionManager, number: int) -> tuple[Any, int, bool]:
         VARIABLE.set(number)
         mine = asyncio.current_task()
@@ -30,23 +28,23 @@ async def test_every_task_goes_on_in_its_own_context(options: dict[str, Any]) ->
         return answered, VARIABLE.get(), asyncio.current_task() is mine
 
     with ScriptedServer(*[FLAWLESS] * 10) as server:
-        async with manager_for(server.url, options) as manager:
-            found = await asyncio.gather(*(ask(manager, number) for number in range(AT_ONCE)))
-    assert found == [([OK] * 5, number, True) for number in range(AT_ONCE)]
+        async with manager_for(server.url) as manager:
+            found = await asyncio.gather(*(ask(manager, number) for number in range(at_once)))
+    assert found == [([OK] * 5, number, True) for number in range(at_once)]
 
 
 def test_an_interrupt_in_a_directly_stepped_task_leaves_the_others_their_answers() -> None:
     async def ask(manager: PooledConnectionManager, number: int) -> Any:
-        answered = await manager.get(PEER, "/")
+        response = await manager.get(PEER, "/", read_response=False)  # the reader of a stream is stepped directly
         if number == 0:
             raise KeyboardInterrupt
-        return answered
+        return await response.json()
 
     async def begin(manager: PooledConnectionManager) -> list[asyncio.Task[Any]]:
         return [asyncio.create_task(ask(manager, number)) for number in range(5)]
 
     with ScriptedServer(*[FLAWLESS] * 5) as server, closing(asyncio.new_event_loop()) as loop:
-        manager = PooledConnectionManager(step_directly=True)
+        manager = PooledConnectionManager()
         manager.register_peer(PEER, server.url)
         tasks = loop.run_until_complete(begin(manager))
         with pytest.raises(KeyboardInterrupt):
@@ -54,25 +52,6 @@ def test_an_interrupt_in_a_directly_stepped_task_leaves_the_others_their_answers
         assert loop.run_until_complete(asyncio.gather(*tasks[1:])) == [OK] * 4
         assert isinstance(tasks[0].exception(), KeyboardInterrupt)
         loop.run_until_complete(manager.stop())
-
-
-@pytest.mark.slow
-async def test_the_spin_holds_the_loop_no_longer_than_it_was_told_to() -> None:
-    with ScriptedServer([request(), send(WHOLE), request(), hang()]) as server:
-        async with manager_for(server.url, {"receive_spin": 0.01}, total_timeout=0.5) as manager:
-            assert await manager.get(PEER, "/") == OK
-            asking = asyncio.create_task(manager.get(PEER, "/"))
-            start = time.monotonic()
-            await asyncio.sleep(0)
-            assert time.monotonic() - start < 0.3
-            with pytest.raises(asyncio.TimeoutError):
-                await asking
-
-
-@pytest.mark.parametrize("spin", [-1, 1, float("nan")])
-def test_spins_out_of_range_are_refused(spin: float) -> None:
-    with pytest.raises(ValueError, match="receive_spin"):
-        PooledConnectionManager(receive_spin=spin)
 
 
 LARGE = {"text": "x" * 300_000, "numbers": list(range(1000))}
