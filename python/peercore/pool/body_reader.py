@@ -11,8 +11,13 @@ import io
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 
+from peercore import _core
+
 MAX_LINE_BYTES = 64 << 20
 """A line is held in memory, and the peer decides where it ends."""
+
+# Below this range a growing buffer costs little. The upper limit bounds the address space that a false length takes.
+_MIN_ROOM_BYTES, _MAX_ROOM_BYTES = 1 << 20, 64 << 20
 
 
 class BodyReader:
@@ -91,6 +96,22 @@ class BodyReader:
         """Yield what `readchunk` returns."""
         async for part in self.iter_any():
             yield part, False
+
+    async def _read_expecting(self, size: int) -> bytes:
+        """Like ``read()``, for a body that probably has `size` bytes.
+
+        A large one is collected in memory with large pages, because page faults would take most of the time.
+        """
+        if size < _MIN_ROOM_BYTES:
+            return await self.read()
+        whole = io.BytesIO(_core.room_for_body(min(size, _MAX_ROOM_BYTES)))
+        try:
+            while part := await self.readany():
+                whole.write(part)
+        finally:  # a read that is cancelled loses nothing
+            whole.truncate()
+            self._append(whole.getvalue())
+        return self._take_buffered()
 
     def _take_buffered(self) -> bytes:
         """Remove and return what is buffered, without waiting."""

@@ -81,6 +81,31 @@ async def test_a_truncated_stream_yields_exactly_what_arrived() -> None:
             assert await response.content.readany() == BODY[:-1_000_000]
 
 
+@pytest.mark.parametrize("already_read", [0, 10, 2_500_000])
+@pytest.mark.parametrize("is_gzipped", [False, True])
+async def test_read_returns_the_rest_of_a_large_body_whatever_its_declared_length(already_read, is_gzipped):
+    body = BODY + bytes(2_000_000)
+    sent = answer(gzip.compress(body, 1), headers={"Content-Encoding": "gzip"}) if is_gzipped else answer(body)
+    with ScriptedServer([request(), send(sent)]) as server:
+        async with manager_for(server.url) as manager:
+            response = await manager.get(PEER, "/", read_response=False)
+            assert await response.content.readexactly(already_read) + await response.read() == body
+            assert response.content.at_eof()
+
+
+async def test_a_cancelled_read_of_a_large_body_loses_nothing():
+    parts = asyncio.Queue()
+    reader = BodyReader(parts.get)
+    parts.put_nowait(BODY[:100])
+    reading = asyncio.create_task(reader._read_expecting(len(BODY)))
+    await asyncio.sleep(0)
+    reading.cancel()
+    await asyncio.wait([reading])
+    parts.put_nowait(BODY[100:])
+    parts.put_nowait(b"")
+    assert await reader._read_expecting(len(BODY)) == BODY
+
+
 def reader_of(body: bytes, part_size: int) -> BodyReader:
     source = io.BytesIO(body)
 
@@ -91,10 +116,11 @@ def reader_of(body: bytes, part_size: int) -> BodyReader:
 
 
 @pytest.mark.rss
-async def test_reading_a_whole_body_does_not_copy_it() -> None:
+@pytest.mark.parametrize("declared", [0, len(BODY)])
+async def test_reading_a_whole_body_does_not_copy_it(declared: int) -> None:
     tracemalloc.start()
     try:
-        assert await reader_of(BODY, 1 << 16).read() == BODY
+        assert await reader_of(BODY, 1 << 16)._read_expecting(declared) == BODY
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
