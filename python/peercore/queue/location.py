@@ -52,8 +52,9 @@ def server_url(db_path: Any) -> ServerUrl | None:
         if configured and _is_default_file(path):
             raise ValueError(
                 f"{URL_VARIABLE} replaces only the exact path {DEFAULT_PATH!r}, and {path!r} is the same file; "
-                f"unset the variable to use the file. To use PostgreSQL, move the file's messages with `python -m "
-                f"peercore queue export {DEFAULT_PATH} | python -m peercore queue import -`, and pass {DEFAULT_PATH!r}"
+                f"unset the variable to use the file. To use PostgreSQL, set the variable in your shell too, move the "
+                f"file's messages with `python -m peercore queue export {DEFAULT_PATH} | python -m peercore queue "
+                f"import -`, and pass {DEFAULT_PATH!r}"
             )
         return None
     return parse_url(text)
