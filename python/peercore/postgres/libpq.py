@@ -50,6 +50,16 @@ _CHOICES = {
     **dict.fromkeys(("require_auth", "requirepeer", "sslcrldir", "scram_client_key", "scram_server_key"), ()),
     **dict.fromkeys(("oauth_issuer", "oauth_client_id", "oauth_client_secret"), ()),
 }
+# asyncpg reads libpq's other environment variables for the address, credentials and TLS, but not these.
+_VARIABLES = {
+    "target_session_attrs": "PGTARGETSESSIONATTRS",
+    "channel_binding": "PGCHANNELBINDING",
+    "gssencmode": "PGGSSENCMODE",
+    "require_auth": "PGREQUIREAUTH",
+    "requirepeer": "PGREQUIREPEER",
+    "sslcertmode": "PGSSLCERTMODE",
+    "sslcrldir": "PGSSLCRLDIR",
+}
 _AT_STARTUP = ("application_name", "default_transaction_read_only", "log_connections", "log_disconnections")
 
 
@@ -113,7 +123,8 @@ def read_url(rest: str) -> Parameters:
     has_host = "host" in given or os.environ.get("PGHOST")
     if service := given.get("service", "" if has_host else os.environ.get("PGSERVICE")):
         given = _service(service) | given
-    given.setdefault("target_session_attrs", os.environ.get("PGTARGETSESSIONATTRS") or "any")
+    given = {name: value for name, variable in _VARIABLES.items() if (value := os.environ.get(variable))} | given
+    given.setdefault("target_session_attrs", "any")
     _translate_tls(given)
     hosts = _hosts(given)
     if all(host.name and not host.name.startswith("/") for host in hosts):
@@ -121,7 +132,8 @@ def read_url(rest: str) -> Parameters:
     for name, choices in _CHOICES.items():
         if name in given and given[name] not in choices:
             allowed = f"; it may be {' or '.join(choices)}" if choices else ""
-            raise ValueError(f"a queue cannot honour the URL's {name}{allowed}")
+            variable = f" or {_VARIABLES[name]}" if os.environ.get(_VARIABLES.get(name, "")) else ""
+            raise ValueError(f"a queue cannot honour the URL's {name}{variable}{allowed}")
     if bad := [name for name in _NUMBERS if not re.fullmatch(r"\s*[+-]?\d{1,9}\s*", given.get(name, "0"))]:
         raise ValueError(f"{bad[0]} in a queue's URL must be an integer")
     if "fallback_application_name" in given:

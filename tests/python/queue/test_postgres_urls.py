@@ -63,6 +63,19 @@ def test_what_cannot_be_honoured_is_refused_by_name(query, cause):
         server_url(f"postgresql://127.0.0.1:1/db?{query}")
 
 
+def test_channel_binding_in_the_environment_verifies_the_server_unless_the_url_says_otherwise(monkeypatch):
+    monkeypatch.setenv("PGCHANNELBINDING", "require")
+    assert read_url("db/db?sslmode=require").for_asyncpg["sslmode"] == "verify-full"
+    assert read_url("db/db?sslmode=require&channel_binding=prefer").for_asyncpg["sslmode"] == "require"
+
+
+@pytest.mark.parametrize("variable", ["PGGSSENCMODE", "PGREQUIREAUTH", "PGREQUIREPEER", "PGSSLCERTMODE", "PGSSLCRLDIR"])
+def test_a_security_requirement_in_the_environment_is_not_ignored(monkeypatch, variable):
+    monkeypatch.setenv(variable, "require")
+    with pytest.raises(ValueError, match=variable):
+        server_url("postgresql:///db")
+
+
 async def test_a_mistyped_parameter_is_named(queue_url, open_queue):
     with pytest.raises(sqlite3.OperationalError, match="conect_timeout"):
         await put(open_queue(f"{queue_url}&conect_timeout=5"))
