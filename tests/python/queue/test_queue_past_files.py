@@ -24,6 +24,10 @@ def name(number: int | str) -> str:
     return number if isinstance(number, str) else f"00000000-0000-4000-8000-{number:012d}"
 
 
+def padded_payload(message_id: str) -> dict[str, str]:
+    return {"id": message_id, "text": "grün 🌲 " * (1 if message_id == "small" else 800)}
+
+
 def copy_of(file: str, folder: Path) -> Path:
     return Path(shutil.copy(FILES / file, folder))
 
@@ -84,3 +88,29 @@ async def test_v1_2_reads_and_changes_our_file(tmp_path: Path) -> None:
         ]
         assert (await queue.get_stats()).delivered == 2
     assert json.loads(rows_of(path, "SELECT payload FROM messages ORDER BY id DESC LIMIT 1")[0][0]) == {"by": "v1.2"}
+
+
+async def test_padded_rows_are_whole_in_every_state_and_can_be_delivered(tmp_path: Path) -> None:
+    states = {"small": "pending", "pending": "pending", "delivered": "delivered", "failed": "failed"}
+    async with PersistentOfflineQueue(copy_of("padded.db", tmp_path)) as queue:
+        found = {each["message_id"]: (each["status"], json.loads(each["payload"])) for each in await queue.records()}
+        assert found == {message_id: (status, padded_payload(message_id)) for message_id, status in states.items()}
+        assert [attempt["error_message"] for attempt in await queue.attempts("failed")] == ["timeout"]
+
+        assert await queue.replay() == 1
+        pending = await queue.mark_peer_online("bob")
+        assert [message.payload for message in pending] == list(map(padded_payload, ["small", "pending", "failed"]))
+        for message in pending:
+            await queue.mark_delivered(message.message_id)
+        assert (await queue.get_stats()).delivered == 4
+
+
+async def test_v1_2_reads_and_changes_a_padded_file(tmp_path: Path) -> None:
+    path = copy_of("padded.db", tmp_path)
+    old = V1_2.PersistentOfflineQueue(str(path))
+    pending = await old.mark_peer_online("bob")
+    assert [message.payload for message in pending] == list(map(padded_payload, ["small", "pending"]))
+    await old.mark_delivered("pending")
+    added = await old.enqueue("alice", "bob", "note", padded_payload("by v1.2"))
+    async with PersistentOfflineQueue(path) as queue:
+        assert [message.message_id for message in await queue.mark_peer_online("bob")] == ["small", added]
