@@ -27,3 +27,17 @@ async def test_a_rollback_finishes_a_scheduled_job_and_an_upgrade_resumes_the_sc
     await member.ask(DECLARE)
     await member.until("mesh.tasks.get_stats()['done'] >= 2")
     await worker.until("bool(mesh._overview.read()['jobs'])")
+
+
+async def test_an_upgrade_does_not_replace_the_waiting_job_of_an_unchanged_schedule(team):
+    member = await team.start(LAST, "member", create=True)
+    await member.ask(DECLARE)
+    await member.until("mesh.tasks.get_stats()['waiting']", 1)
+    [job_id] = await member.ask("list(mesh.tasks._submitter.jobs)")
+    await member.stop()
+
+    member = await team.start(NEW, "member")
+    await member.ask(DECLARE)
+    await member.until("mesh.tasks.get_stats()['schedules_skipping']", 1)
+    await team.join(NEW, "worker", member)
+    assert await member.ask(f"await (await mesh.tasks.get({job_id!r})).result()") == 8

@@ -8,6 +8,15 @@ pytestmark = pytest.mark.released
 
 AMOUNT = "__import__('decimal').Decimal"
 TYPED_CLASS = f"type('Double', (Double,), {{'__module__': '__main__', '__annotations__': {{'number': {AMOUNT}}}}})"
+TYPED_RESULT = """
+from decimal import Decimal
+
+class Price(peercore.tasks.Task):
+    __module__ = "__main__"
+
+    async def process(self) -> Decimal:
+        return Decimal("1.5")
+"""
 RESULT = "await (await mesh.tasks.get({!r})).result()"
 HELD = "sorted(mesh.tasks._submitter.jobs)"
 
@@ -31,6 +40,16 @@ async def test_either_release_runs_a_typed_job_of_the_other_and_streams_its_outp
     await worker.ask(f"mesh.tasks.serve(type('Double', ({TYPED_CLASS},), {body}))")
     await submitter.ask(f"mesh.tasks.submit({TYPED_CLASS}({AMOUNT}('1.5')), id='a', where='worker')")
     assert await submitter.ask("[each.item async for each in (await mesh.tasks.get('a')).events()]") == ["3.0"]
+
+
+@pytest.mark.parametrize(("submitting", "working"), MIXED)
+async def test_a_result_keeps_its_type_between_the_releases(team, submitting, working):
+    submitter = await team.start(submitting, "submitter", create=True)
+    worker = await team.join(working, "worker", submitter)
+    for member in (submitter, worker):
+        await member.ask(f"exec({TYPED_RESULT!r})")
+    await worker.ask("mesh.tasks.serve(Price)")
+    assert await submitter.ask("repr(await (await mesh.tasks.submit(Price())).result())") == "Decimal('1.5')"
 
 
 @pytest.mark.parametrize(("author", "successor"), MIXED)
