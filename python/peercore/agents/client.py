@@ -150,7 +150,7 @@ class Client(Protocol):
                 callee = await self._await_hello(node_id, by_capability)
 
             number = next(self._numbers)
-            # Without the True, a server of 0.12.0 leaves the long strings of its response inside the JSON.
+            # Nobody reads the True, but 0.13.0 expects the trace context and the depth in the places after it.
             payload = [callee.token, number, name, method, body, True]
             if trace or current_caller.get():
                 payload += trace or None, next_depth(), by_capability

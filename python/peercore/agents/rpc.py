@@ -36,8 +36,6 @@ ITEM = "agents.item"
 
 RESULT, ERROR, REFUSED, STALE, STOPPING = range(5)
 """The status of a response. REFUSED: the call did not run. STALE: its token is of an earlier process or link."""
-TOKEN_SUFFIX = "+texts+streams"
-"""Ends a node's token. Without it, a caller of 0.12.0 opens no stream, and sends no trace context or depth."""
 
 PARSE_ERROR = -32700
 INVALID_REQUEST = -32600

@@ -57,7 +57,7 @@ class Caller:
     """Limits the caller's sessions, and its calls at depth 0."""
     nonce: bytes = b""
     sender: FrameSender | None = None
-    token: str = field(default_factory=lambda: randomness.token(8).hex() + rpc.TOKEN_SUFFIX)
+    token: str = field(default_factory=lambda: randomness.token(8).hex())
     calls: dict[int, asyncio.Task[Any]] = field(default_factory=dict)
     streams: dict[int, Stream] = field(default_factory=dict)  # the open sessions, by number
     writers: dict[int, Writer] = field(default_factory=dict)  # for the running calls to generators, by number
@@ -65,7 +65,7 @@ class Caller:
     seen: set[int] = field(default_factory=set)
     seen_before: set[int] = field(default_factory=set)
     encode: Callable[[Any], bytes] = field(default_factory=lambda: rpc.BodyEncoder().encode)
-    """Encodes results for a caller that accepts long strings outside the JSON."""
+    """Encodes this caller's results, with their long strings outside the JSON."""
     deadline: Timer | None = None
     """The timer that drops this caller. It is set only while the link is down."""
 

@@ -48,7 +48,7 @@ def epoch_of(generation: bytes, heads: list[bytes], members: Iterable[str]) -> b
 
 
 def epoch_excludes(epoch: bytes, peer: str) -> bool:
-    """Whether an epoch lists its members, and this peer is not among them. Releases before 0.10.0 list none."""
+    """Whether an epoch lists its members, and not this peer. Batches that were stored before 0.10.0 list none."""
     fingerprints = epoch[_HASH_BYTES:]
     return bool(fingerprints) and _fingerprint(epoch[:_HASH_BYTES], peer) not in fingerprints
 

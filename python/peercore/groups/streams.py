@@ -12,7 +12,7 @@ import struct
 from peercore.base import randomness
 
 _STREAM_ID = struct.Struct(">QI4s")  # the last number before the run, its start in Unix seconds, random bytes
-_PREFIX = bytes(3)  # the number's high bytes; they tell these ids from the random ones of releases before 0.10.0
+_PREFIX = bytes(3)  # the number's high bytes; they tell these ids from the random ones stored before 0.10.0
 
 
 def new_stream_id(last: int, started_at: float) -> bytes:

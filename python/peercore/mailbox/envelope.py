@@ -15,7 +15,6 @@ from peercore.identity import Identity, peer_id_of
 from peercore.sealing import seal, unseal
 
 REQUEST_TYPE = "peercore.mailbox.1"
-DELIVERY_VERSION = 2  # the response to `register`; without it, a client of 0.12.0 gives failed messages up
 MAX_SEALED_BYTES = 10 << 20  # in base64 it fits a queue's default limit
 LEAVE_TIMEOUT_S = 1.0  # how long leaving waits for a delivery in progress
 _CONTEXT = b"peercore mailbox 1"  # prefixed to the signed bytes for domain separation

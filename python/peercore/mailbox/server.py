@@ -28,7 +28,7 @@ from peercore.base.waiting import is_set_within
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
 from peercore.mailbox.backlog import Mail
 from peercore.mailbox.box import Box, End
-from peercore.mailbox.envelope import DELIVERY_VERSION, LEAVE_TIMEOUT_S, MAX_SEALED_BYTES, REQUEST_TYPE, delivery_type
+from peercore.mailbox.envelope import LEAVE_TIMEOUT_S, MAX_SEALED_BYTES, REQUEST_TYPE, delivery_type
 from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull, NotAllowed, UnknownRecipient
 from peercore.node.errors import MessageTooLarge, NodeError
 from peercore.node.protocol import Protocol
@@ -252,7 +252,6 @@ class Mailbox(Protocol):
         match request:
             case ["register", bytes(key)] if len(key) == PUBLIC_KEY_BYTES and peer_id_of(key) == sender:
                 await self._register(sender, key)
-                return [DELIVERY_VERSION]
             case ["leave"]:
                 await self._leave(client)
             case ["key", str(recipient)]:

@@ -51,7 +51,7 @@ class Member:
     is_removed
         Whether the member was removed, or its admission has become void.
     version
-        The release of peercore that the member runs, or ran last. It is None for 0.7.0, which does not state it.
+        The release of peercore that the member runs, or ran last. It is None if that is unknown.
     """
 
     name: str

@@ -54,8 +54,6 @@ _SPREAD_NAME_S = 2.0  # the same for a note that reserves a name
 _FLEET_DIAL_S = 1.0  # short, because ephemeral members are often gone for good
 _FLEET_EXCHANGE_S = 2.0
 _FEW_MEMBERS = 16  # among more, the first search may end before it gets to the ephemeral ones
-_UNDERSTOOD = "notes", "mail batches", "web relay", "traces", "tasks 2", "space trees", "output"
-"""A member of 0.12.0 uses each of these features only with a peer whose record lists it."""
 _UNLIMITED = 2**62  # caps a ticket's uses and expiry, so that they fit a 64-bit integer
 
 
@@ -249,7 +247,7 @@ class Participant:
         self._roster.mesh_id = proof[0].id
         await self._sync.load(proof)
         self._knocker.credentials = [records, self._delegation]
-        about = {"credentials": self._knocker.credentials, "version": __version__, "understands": _UNDERSTOOD}
+        about = {"credentials": self._knocker.credentials, "version": __version__}
         self._membership.set_section(SECTION, self._section | about)
         self._membership.announce()
         self.members.set_own(proof)

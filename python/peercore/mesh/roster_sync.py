@@ -35,8 +35,6 @@ from peercore.node.node import Node
 from peercore.node.protocol import Protocol
 from peercore.signed import FromLaterRelease, fields, id_of
 
-_COMPARE_ALL = "peercore.mesh.1.compare"
-"""Release 0.12.0 sends this on a new link, until the peer's record arrives. It asks for all ids but those of notes."""
 _COMPARE_BUCKETS = "peercore.mesh.2.compare"
 _EXCHANGE = "peercore.mesh.1.exchange"
 _BATCH = 128  # statements; checking them holds up the loop for about 40 ms
@@ -68,7 +66,6 @@ class RosterSync(Protocol):
         self.has_been_in_step = False
         self._throttle = LogThrottle(1, 60.0)
         roster.watchers.append(self._on_change)
-        self.claim(_COMPARE_ALL, lambda _: list(roster.shared))
         self.claim(_COMPARE_BUCKETS, self._on_compare_buckets)
         self.claim(_EXCHANGE, self._on_exchange)
 

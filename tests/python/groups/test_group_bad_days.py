@@ -1,4 +1,4 @@
-"""Groups with absent members, full disks, old tokens and copies, strangers, and peers of an older release."""
+"""Groups with absent members, full disks, old tokens and copies, and strangers."""
 
 import asyncio
 import os

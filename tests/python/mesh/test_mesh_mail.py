@@ -10,7 +10,7 @@ from waiting import until
 from benchmarks.servers import reusable_address
 from peercore.errors import MailboxFull
 from peercore.mesh.mail import route
-from peercore.mesh.mail.letter import REQUEST_TYPE
+from peercore.mesh.mail.letter import BATCH_TYPE, REQUEST_TYPE
 
 pytestmark = pytest.mark.integration
 
@@ -149,8 +149,9 @@ async def test_malformed_requests_get_a_response_and_reach_no_handler(meshes, as
     ben_id = ann.members["ben"].peer_id
     values = [None, 1, "ben", ben_id, b"", bytes(16), [], [1], [bytes(16)], {}]
     requests = [[word, *chance.choices(values, k=chance.randrange(4))] for word in ["offer", "put", "check"] * 60]
-    for request in [*values, *requests, ["put", ben_id, bytes(16), b"no letter"]]:
-        assert type(await ann.node.request(hub.node.peer_id, REQUEST_TYPE, request)) is list
+    for request in [*values, *requests, ["put", ben_id, [[bytes(16), b"no letter"]]]]:
+        for message_type in (REQUEST_TYPE, BATCH_TYPE):
+            assert type(await ann.node.request(hub.node.peer_id, message_type, request)) is list
     await ann.send("ben", "note", 1)
     got = collect(ben := await meshes.start("ben"))
     await until(lambda: not count(hub))

@@ -107,8 +107,7 @@ def test_a_job_of_format_1_is_read_and_written():
 
 
 def test_a_run_request_keeps_its_order_on_the_wire():
-    required = [["b", 7, 3], "A.process", {"gpu": 1}, False, 1.5, b"\xa0", [b"\x01"]]
-    extra = [[b"r", []], "t", "m"]
+    values = [["b", 7, 3], "A.process", {"gpu": 1}, False, 1.5, b"\xa0", [b"\x01"], [b"r", []], "t", "m"]
     request = RunRequest(
         key=("b", 7, 3),
         route="A.process",
@@ -121,8 +120,7 @@ def test_a_run_request_keeps_its_order_on_the_wire():
         trace="t",
         origin="m",
     )
-    assert cbor.encode(request) == cbor.encode(required + extra)
-    assert RunRequest.from_wire([*required, *extra, "from a later release"]) == request
-    assert RunRequest.from_wire(required) == request._replace(signature=None, trace=None, origin=None)
+    assert cbor.encode(request) == cbor.encode(values)
+    assert RunRequest.from_wire([*values, "from a later release"]) == request
     with pytest.raises(ValueError, match="malformed item"):
-        RunRequest.from_wire(required[:-1])
+        RunRequest.from_wire(values[:-1])

@@ -106,7 +106,8 @@ async def test_damaged_items_raise_only_value_error(team):
     worker = (await team.worker()).tasks._worker
     await team.run("before")
     dispatcher, key, rng = team.tasks._submitter.dispatcher, ["id", 1, 1], random.Random(0)
-    items = [["run", key, "Step.process", {"gpu": 0}, False, 1.0, b"\xa0", [b"\0"]], ["drop", key], ["watch", key]]
+    items = [["run", key, "Step.process", {"gpu": 0}, False, 1.0, b"\xa0", [b"\0"], None, None, "m"]]
+    items += [["drop", key], ["watch", key]]
     items += [["pass", True, ["gpu"]], ["report", key, "failed", 0.5, b"\x80"], ["held", key, True], ["ready"]]
     items += [["offer", {"Step.process": 1}, {"gpu": 1}, True]]
     odd = [None, -1, 10**5000, float("nan"), "", b"", [], [[]], {1: 2}, {"gpu": 10**5000}, {"gpu": []}, ["", [], 1]]

@@ -145,7 +145,7 @@ class Catalog:
             )
             for member, agents in self.agents.details().items()
             for name, details in agents.items()
-            if details.kind in ("mcp", "")  # an older member does not say, so its agents are asked
+            if details.kind == "mcp"
         }
 
     def _begin_fetch(self, key: tuple[str, str], listing: Listing, fetch: _Fetch) -> None:

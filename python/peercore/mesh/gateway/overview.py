@@ -207,7 +207,7 @@ def _parse_report(response: Any, member: str) -> _Report:
         table: [row | {"member": member} for row in _parse_rows(rows, columns)]
         for (table, columns), rows in zip(_COLUMNS.items(), fields(response, list, list, list), strict=True)
     }
-    summary, is_failing = [*response[len(tables) :], None, None][:2]  # earlier releases send fewer elements
+    summary, is_failing = [*response[len(tables) :], None, None][:2]  # 0.13.0 does not send `is_failing`
     if summary is None:
         return _Report(tables, None, is_failing is True)
     store_id, total, failed, failures = fields(summary, str, int, int, list)

@@ -97,7 +97,7 @@ class Channel:
     async def ask_for_handlers(self, receiver: str, skipped_in: bytes | None) -> Any:
         """Make an empty offer. The response is "rewind" if the receiver's epoch has changed, and "skip" if not."""
         if receiver == self._node.peer_id:
-            return await self._inbox.receive_one(receiver, skipped_in, None)
+            return self._inbox.on_empty_offer(skipped_in)
         return await self.request(receiver, "offer", skipped_in, None)
 
     async def put(self, hub: str, receiver: str, items: list[list[bytes]]) -> list[Any]:

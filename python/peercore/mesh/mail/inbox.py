@@ -138,23 +138,9 @@ class Inbox:
             if not (batch.has_begun or self._protocol.has_outlived_its_loop):
                 work.cancel()  # or abandoned offers would pile up behind a message that is retried for hours
 
-    async def receive_one(self, holder: str, skipped_in: bytes | None, sealed: bytes | None) -> Any:
-        """Respond to an empty offer, which asks if the epoch has changed, or to an offer of a single letter.
-
-        Release 0.12.0 offers single letters to a member whose record it lacks.
-        """
-        if sealed is None:
-            return ["skip" if skipped_in in (None, self.epoch) else "rewind", self.epoch]
-        try:
-            sender, letter = open_letter(self._protocol.node.identity, sealed)
-        except ValueError as error:
-            return self._refuse(holder, error)
-        _, verdicts, ending = await self.receive(holder, skipped_in, sender, [letter], lambda *_: None)
-        if not verdicts:
-            return ending
-        if verdicts[0] is True:
-            return ["handled", self.epoch]
-        return verdicts[0]
+    def on_empty_offer(self, skipped_in: bytes | None) -> list[Any]:
+        """Tell a holder whether the epoch has changed since it skipped letters."""
+        return ["skip" if skipped_in in (None, self.epoch) else "rewind", self.epoch]
 
     async def _process_batch(self, batch: _Batch, items: list[Any]) -> list[Any] | None:
         """Add a verdict on each letter to the batch. Return the response that ends the batch early, if any."""
@@ -243,10 +229,8 @@ class Inbox:
     def _open(self, batch: _Batch, item: Any) -> Letter | None:
         """Return the letter in an item of an offer, or None for a duplicate. Raises ValueError."""
         match item:
-            case _ if type(item) is Letter:  # class patterns are slow, and every letter passes here
-                letter = item
             # An unsealed letter is accepted only from its sender, whom the link has authenticated.
-            case [serial, message_type, payload, *_] if (
+            case [serial, message_type, payload, *_] if (  # class patterns are slow, and every letter passes here
                 type(message_type) is str and type(payload) is bytes and batch.holder == batch.sender
             ):
                 letter = Letter(Serial.read(serial), message_type, payload, [])

@@ -15,7 +15,7 @@ from peercore.node.errors import MessageTooLarge
 from peercore.sealing import seal, unseal
 from peercore.signed import Format
 
-REQUEST_TYPE = "peercore.mesh.mail.1"  # the requests that all releases understand
+REQUEST_TYPE = "peercore.mesh.mail.1"  # the requests that carry no letters
 BATCH_TYPE = "peercore.mesh.mail.2"
 PROGRESS_TYPE = "peercore.mesh.mail.2.progress"  # verdicts that are sent ahead of a batch's response
 MAX_BATCH = 500  # letters

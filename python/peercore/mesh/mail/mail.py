@@ -488,15 +488,13 @@ class Mail(Protocol):
     async def _respond(self, peer_id: str, request: Any) -> Any:
         """Serve a request of the type `REQUEST_TYPE`. Extra fields are ignored, since later releases may add some."""
         match request:
-            case ["offer", bytes() | None as skipped_in, bytes() | None as sealed, *_]:
-                return await self.inbox.receive_one(peer_id, skipped_in, sealed)
+            case ["offer", bytes() | None as skipped_in, None, *_]:
+                return self.inbox.on_empty_offer(skipped_in)
             case ["check", str(receiver), list(serials), *_] if len(serials) <= MAX_CHECKED:
                 return [[self._letter_status(peer_id, receiver, Serial.read(each))] for each in serials]
-            case ["put", str(receiver), serial, bytes(sealed), *_]:  # 0.12.0 sends it to a hub whose record it lacks
-                return (await self._put(peer_id, receiver, [[serial, sealed]]))[0]
             case ["held", *_] if (member := self.members.acting(peer_id)) and member.is_admin:
                 return ["held", self._count_by_receiver()]
-        return _reject_unknown(request, "offer", "check", "put")
+        return _reject_unknown(request, "offer", "check")
 
     async def _respond_to_batch(self, peer_id: str, request: Any) -> Any:
         unreported: list[Any] = []

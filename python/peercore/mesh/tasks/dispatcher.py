@@ -319,9 +319,7 @@ class Dispatcher:
         worker.verdicts = Verdicts()
         worker.last_success = {}
 
-        scope = self._submitter.store.secret_for(peer_id)
-        # Without the True, a worker of 0.12.0 sends no typed results, retry advice or output.
-        worker.send("hello", run, scope, True)
+        worker.send("hello", run, self._submitter.store.secret_for(peer_id))
         return worker
 
     def _update_worker(self, worker: RemoteWorker, member: Member, routes: list[str]) -> None:

@@ -59,7 +59,7 @@ class Spec(NamedTuple):
     has_hooks: bool = False
     signature: list[Any] | None = None  # see authors.py
     trace: str | None = None  # the tracing context of the submission
-    has_worker_list: bool | None = None  # `where` was given; without it, 0.12.0 lets a function replace `allowed`
+    has_worker_list: bool | None = None  # `where` was given; a schedule's stored digest includes it
     origin: str | None = None  # the module of its class
     retry_delay: float | None = None  # None stands for the default
     key: str | None = None  # see keys.py

@@ -1,7 +1,7 @@
 """Carries `RetryLater` and `DoNotRetry` from a task to the owner of its job.
 
 The task raises them on a worker, but the owner schedules the retries, and it receives an exception only as strings.
-The worker therefore adds a field to its report. An older owner skips that field, and sees an ordinary failure.
+The worker therefore adds a field to its report.
 """
 
 from __future__ import annotations

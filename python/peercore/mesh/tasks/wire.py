@@ -60,7 +60,7 @@ Emitted = tuple[int, int | None]
 class RunRequest(NamedTuple):
     """The "run" item, with which a submitter starts an attempt on a worker.
 
-    The fields are in wire order. Append a new one with a default, because older submitters do not send it.
+    The fields are in wire order. A new one goes last, and must be optional while the previous release does not send it.
     """
 
     key: Key
@@ -70,16 +70,16 @@ class RunRequest(NamedTuple):
     timeout: float | None
     fields: bytes  # the task's serialized fields
     inputs: list[bytes]  # the serialized results of the jobs in `after`
-    signature: list[Any] | None = None  # None for the sender's own job, and empty if the author is unknown
-    trace: object = None  # the tracing context, not validated here
-    origin: object = None  # the module of the task's class, not validated here
+    signature: list[Any] | None  # None for the sender's own job, and empty if the author is unknown
+    trace: object  # the tracing context, not validated here
+    origin: object  # the module of the task's class, not validated here
 
     @classmethod
     def from_wire(cls, values: Sequence[Any]) -> RunRequest:
         """Validate the values that follow the item's name, and skip those of a later release. Raises ValueError."""
-        if len(values) < _REQUIRED_RUN_FIELDS:
+        if len(values) < _RUN_FIELDS:
             raise ValueError("malformed item")
-        run = cls(read_key(values[0]), *values[1:_KNOWN_RUN_FIELDS])
+        run = cls(read_key(values[0]), *values[1:_RUN_FIELDS])
         types = (type(run.route), type(run.needs), type(run.is_alone), type(run.fields), type(run.inputs))
         if types != _RUN_FIELD_TYPES:
             raise ValueError("malformed item")
@@ -94,8 +94,7 @@ class RunRequest(NamedTuple):
         return Demand(self.route, read_needs(self.needs) if self.needs else (), self.is_alone)
 
 
-_KNOWN_RUN_FIELDS = len(RunRequest._fields)
-_REQUIRED_RUN_FIELDS = RunRequest._fields.index("signature")
+_RUN_FIELDS = len(RunRequest._fields)
 
 
 class Wire(Protocol):

@@ -43,7 +43,7 @@ function row(member, ownName) {
   const facts = [
     member.region,
     member.transport && linkText(member),
-    (member.version || member.addresses.length || member.last_seen) && `version ${member.version ?? "0.7.0"}`,
+    member.version && `version ${member.version}`,
     member.status === "alive" ? "seen just now" : seen,
     member.dead_letters > 0 && statusOf("failed", `dead letters: ${member.dead_letters}`),
   ];
