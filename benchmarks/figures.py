@@ -15,13 +15,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
+from typing import NamedTuple
 
 from benchmarks.connection_pool import epoll_server
 from benchmarks.measurements import SUBJECTS, page
 from benchmarks.message_router import dispatch
+from benchmarks.real_payloads import dispatch as real_payloads
 from benchmarks.run_scale import run_scale
-from benchmarks.webhooks.parts import HANDWRITTEN
-from benchmarks.webhooks.workloads import LIVE
+from benchmarks.webhooks import parts as webhooks
+from benchmarks.webhooks.workloads import ENGLISH, LIVE, SMALL
 from peercore.bench import components, plot
 from peercore.bench.baseline import OURS
 from peercore.bench.harness import installed
@@ -42,17 +44,46 @@ def _bar(label: str, new_label: str) -> Headline:
     return next(bar for bar in BARS if bar.label == label)._replace(label=new_label)
 
 
-_DISPATCH = Headline(
-    "**Whole dispatch**: limit, choose among ten of 1,000 agents, and call; 50 concurrent",
+class Job(NamedTuple):
+    """A line of the README's table of whole jobs. Each comparison is a row's name and its opponent."""
+
+    label: str
+    component: str
+    fastest: tuple[str, str]
+    aiohttp: tuple[str, str] | None = None
+    baseline: tuple[str, str] | None = None
+
+    def row(self, report: Report, comparison: tuple[str, str]) -> Row:
+        """Return a comparison's row. Raises ValueError if the report lacks it."""
+        (row,) = _rows(report, [Headline(self.label, self.component, *comparison)])
+        return row
+
+
+_REALISTIC_DISPATCH = Job(
+    "**Dispatch a 50 kB chat** to one of 1,000 agents, with 1 % of traces sampled",
     "dispatch",
-    dispatch.CONCURRENT,
-    dispatch.CAREFUL,
+    (real_payloads.REALISTIC.name, real_payloads.FASTEST),
 )
-_WEBHOOK = Headline("**Whole webhook**: from a durable `enqueue` to its stored delivery", "webhooks", LIVE, HANDWRITTEN)
+_SMALL_WEBHOOK = Job(
+    "**Deliver a 200-byte webhook**, from a durable `enqueue` to its stored delivery",
+    "webhooks",
+    (SMALL, webhooks.FASTEST),
+    (LIVE, webhooks.HANDWRITTEN),
+    (LIVE, OURS),
+)
+JOBS = (
+    _REALISTIC_DISPATCH,
+    Job(
+        "Dispatch a small job to one of ten agents",
+        "dispatch",
+        (real_payloads.SMALL_JOB.name, real_payloads.FASTEST),
+        (dispatch.CONCURRENT, dispatch.CAREFUL),
+    ),
+    _SMALL_WEBHOOK,
+    Job("Deliver a webhook with a 50 kB chat", "webhooks", (ENGLISH, webhooks.FASTEST)),
+)
 _CHECK = _bar("check_rate_limit", "Rate limiter: `check_rate_limit`")
-HEADLINES = (
-    _DISPATCH,
-    _WEBHOOK,
+CALLS = (
     _bar("a whole FastAPI server", "Whole FastAPI server: a rate-limited registry lookup"),
     _bar("find_by_capability among 10,000", "Registry: `find_by_capability`, 10,000 agents"),
     _bar("route_message to a peer", "Router: `route_message` to a peer"),
@@ -61,14 +92,14 @@ HEADLINES = (
     _bar("durable enqueue, 100 at once", "Queue: durable `enqueue`, 100 concurrent"),
 )
 OTHER_CALLS = {_CHECK: ("allow, warm cache", ", for `allow`")}
-"""For a headline whose alternatives lack its call: the row of the call that they have, and a remark that says so."""
+"""For a call whose alternatives lack it: the row of the call that they have, and a remark that says so."""
 
 
 def record() -> Report:
     """Measure `SUBJECTS`. Raises ValueError when something that they need is missing."""
     if os.geteuid() != 0:
         raise ValueError("many rows use network namespaces, which need root")
-    if epoll_server.find() is None or not all(map(installed, ("zenoh", "celery"))):
+    if epoll_server.find() is None or not all(map(installed, ("zenoh", "celery", "orjson", "pyreqwest"))):
         raise ValueError("the benchmarks' programs or packages are missing: `make figures` installs them")
     wanted = {component: subject.parts for component, subject in SUBJECTS.items()}
     return components.run(wanted, None, None, run_scale(is_quick=False), lambda part: print(part, file=sys.stderr))
@@ -113,27 +144,32 @@ def _over_fastest(report: Report, headline: Headline) -> str:
     return f"{times(_speedup(fastest))}× ({fastest.opponent}{remark})"
 
 
-def _over_baseline(report: Report, headline: Headline) -> str:
-    if headline == _DISPATCH:  # v1.2's router does not return replies
-        return "no equivalent"
-    (row,) = _rows(report, [headline._replace(opponent=OURS)])
-    return f"{times(_speedup(row))}×"
+def _jobs_table(report: Report) -> str:
+    def line(job: Job) -> tuple[str, ...]:
+        fastest = job.row(report, job.fastest)
+        comparisons = (job.fastest, job.aiohttp, job.baseline)
+        speedups = (f"{times(_speedup(job.row(report, each)))}×" if each else "–" for each in comparisons)
+        return (job.label, figure(fastest.ours, fastest.unit), *speedups)
+
+    headings = ("Whole job", "Time per job", "Speedup over uvloop, orjson and pyreqwest", "Over aiohttp", "Over v1.2")
+    return markdown_table(headings, map(line, JOBS))
 
 
-def _table(report: Report) -> str:
+def _calls_table(report: Report) -> str:
     lines = [
-        (row.name, figure(row.ours, row.unit), _over_fastest(report, headline), _over_baseline(report, headline))
-        for headline, row in zip(HEADLINES, _rows(report, HEADLINES), strict=True)
+        (row.name, figure(row.ours, row.unit), _over_fastest(report, headline), f"{times(_speedup(row))}×")
+        for headline, row in zip(CALLS, _rows(report, CALLS), strict=True)
     ]
-    headings = ("Work", "Time per call", "Speedup over the fastest alternative measured", "Over the v1.2 baseline")
+    headings = ("Call", "Time per call", "Speedup over the fastest alternative measured", "Over v1.2")
     return markdown_table(headings, lines)
 
 
 def _summary(report: Report) -> str:
-    dispatches, webhooks = (times(_speedup(row)) for row in _rows(report, (_DISPATCH, _WEBHOOK)))
+    chats, hooks = (times(_speedup(job.row(report, job.fastest))) for job in (_REALISTIC_DISPATCH, _SMALL_WEBHOOK))
     return (
-        "Compared with [hand-written Python on aiohttp](#speed), and in the same CPU time, peercore dispatches\n"
-        f"**{dispatches}×** as many jobs to agents, or delivers **{webhooks}×** as many durable webhooks."
+        "Compared with [hand-written Python on uvloop, orjson and pyreqwest](#speed), and in the same CPU time,\n"
+        f"peercore dispatches **{chats}×** as many 50 kB chats to agents, or delivers **{hooks}×** as many small,\n"
+        "durable webhooks."
     )
 
 
@@ -170,7 +206,8 @@ def update(root: Path, source: Path | None = None) -> Report:
     _rows(report, BARS)
     readme = (root / README).read_text(encoding="utf-8")
     readme = _fill(readme, "summary", _summary(report))
-    readme = _fill(readme, "figures", _table(report))
+    readme = _fill(readme, "jobs", _jobs_table(report))
+    readme = _fill(readme, "calls", _calls_table(report))
     for path, text in {FIGURES: report.as_json(), README: readme, MEASUREMENTS: page(report)}.items():
         (root / path).write_text(text, encoding="utf-8")
     return report

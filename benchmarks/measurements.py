@@ -37,16 +37,20 @@ The ratio is their result divided by peercore's, so above 1 peercore is faster o
 alternate for several rounds, and each row shows the round with the median ratio. The machine's speed varies between
 rounds, so two rows can show different times for the same call. Compare times only within a row.
 
-The rows use peercore's defaults. In a separate run on 0.13.0, each call in the README's table alternated with and
-without `--compat v1.2`, and the median times differed by less than 10%."""
+The rows use peercore's defaults."""
 
 _DISPATCH = """Each row shows the dispatching process's CPU time for one job: checking the tenant's rate limit, choosing
-the least busy agent with a capability, sending it a POST, and decoding the reply. nginx on loopback plays 1,000 agents,
-of which ten have each capability. Connections are already open, and no job is queued, because every agent is up.
+an agent with a capability, sending it a POST, and decoding the reply. nginx on loopback plays 1,000 agents. Unless a
+row says otherwise, ten of them have each capability, and 50 jobs are in flight. Connections are already open, and no
+job is queued, because every agent is up. There is no baseline, because v1.2's router does not return replies.
 
-The *careful Python* has a dict of token buckets, a dict from capability to agents, `min` over their running calls, and
-aiohttp. It does less than peercore: it has no expiry, failover or circuit breaker. There is no baseline, because v1.2's
-router does not return replies."""
+- Both hand-written sides have a dict of token buckets and a dict from capability to agents. They do less than peercore:
+  they have no expiry, failover or circuit breaker.
+- The *careful Python* takes the least busy agent, and uses aiohttp. Both sides of its rows run on asyncio's own loop.
+- The Python with *uvloop, orjson and pyreqwest* takes the less busy of two random agents, and makes the same spans as
+  peercore. Both sides run on uvloop. Spans are not exported.
+- The last four rows have no rate limit, and run on uvloop. A Python process plays ten models, which send an event of
+  about 170 bytes for each token. The alternatives post to the models in turn, without a router."""
 
 _WEBHOOKS = """Each row shows the sending process's CPU time for one message, from its durable `enqueue` until its
 delivery is stored. The PostgreSQL rows add the database server's CPU time. Unless a row says otherwise, 100 concurrent
@@ -55,11 +59,12 @@ with its defaults. The receiver is nginx on loopback. The backlog's rows exclude
 
 - The hand-written outbox has one `sqlite3` writer thread with group commit, batched reads, and one aiohttp request at a
   time for each recipient. It does less than peercore: it has no leases, no retries and no bound on duplicates.
+- In the rows *on uvloop*, both sides run on uvloop, and that outbox uses orjson and pyreqwest. Spans are not exported.
 - v1.2 has no worker, so the baseline has a task for each recipient that fetches, posts and marks its messages. It
   commits each write separately, so both sides of those rows send a tenth of the messages.
 - *The plain live stream* is peercore's own, to 100 recipients.
 - For plain HTTP, nginx also plays the proxy. *The manual's recipe* tunnels through Squid, whose CPU time is excluded,
-  and has `order="none"` and an `on_response` hook.
+  and has the options and hooks of the example service, whose customers are all in its cache.
 - With one webhook every 4.5 s, each recipient first gets an untimed one, and nginx sends no `Keep-Alive` header."""
 
 _REGISTRY = """`on_gossip` benefits from batching. A message with a single new entry takes about as long as in the

@@ -1,12 +1,12 @@
-"""The rows of a whole dispatch: small jobs beside aiohttp, and real payloads beside the fastest Python."""
+"""The rows of a whole dispatch: small jobs beside aiohttp, and real payloads and streams beside the fastest Python."""
 
 from __future__ import annotations
 
 from functools import partial
 
-from benchmarks.message_router import dispatch
+from benchmarks.message_router import dispatch, streams
 from benchmarks.real_payloads import dispatch as real_payloads
-from peercore.bench.harness import Bench, Parts
+from peercore.bench.harness import Bench, Parts, require
 from peercore.bench.report import Row
 
 
@@ -23,8 +23,14 @@ def _beside_fastest(workload: real_payloads.Workload, bench: DispatchBench) -> l
     return [real_payloads.measure(workload, bench.scale)]
 
 
+def _streams(bench: DispatchBench) -> list[Row]:
+    require("uvloop", "orjson", "pyreqwest")
+    return streams.measure(bench.scale, bench.loop)
+
+
 BENCH = DispatchBench
 PARTS: Parts = {
     "a whole dispatch": lambda bench: dispatch.measure(bench.scale, bench.loop),
     **{workload.name: partial(_beside_fastest, workload) for workload in real_payloads.WORKLOADS},
+    "streams": _streams,
 }

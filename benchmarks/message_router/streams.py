@@ -21,9 +21,9 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 import aiohttp
-import orjson
-import uvloop
-from pyreqwest.client import ClientBuilder
+lazy import orjson
+lazy import uvloop
+lazy from pyreqwest.client import ClientBuilder
 
 from benchmarks.floors import run_with_floors
 from peercore.bench.certificates import Authority, Certificate

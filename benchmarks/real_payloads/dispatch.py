@@ -82,9 +82,10 @@ REALISTIC = Workload(
     sampled=0.01,
     eligible=_AGENTS,
 )
+SMALL_JOB = Workload("a small job", 1.7)
 WORKLOADS = (
     REALISTIC,
-    Workload("a small job", 1.7),
+    SMALL_JOB,
     Workload("a small job, 1 % traced", 1.4, sampled=0.01),
     Workload("a small job, all traced", 1.1, sampled=1.0),
     Workload("50 kB of Russian back", 0.85, reply=Body("Russian")),

@@ -5,17 +5,18 @@ from __future__ import annotations
 import importlib
 import json
 import shutil
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from benchmarks.figures import FIGURES, MEASUREMENTS, PLOT, README, caption, load, update
+from benchmarks.figures import FIGURES, JOBS, MEASUREMENTS, PLOT, README, caption, load, update
 from benchmarks.measurements import SUBJECTS
+from benchmarks.real_payloads.dispatch import FASTEST, REALISTIC
+from benchmarks.webhooks.parts import FASTEST as FASTEST_OUTBOX
+from benchmarks.webhooks.workloads import SMALL
 from peercore.bench import components
 from peercore.bench.scale import QUICK
-from peercore.bench.table import times
 
 ROOT = Path(__file__).parents[3]
 DOCUMENTS = (FIGURES, README, MEASUREMENTS)
@@ -66,36 +67,39 @@ def test_the_readme_names_the_fastest_alternative(copy: Path, opponent: str) -> 
     assert f" | 0.50× ({opponent}) |" in texts(copy)[1]
 
 
+@pytest.mark.parametrize(
+    ("name", "opponent", "line"),
+    [
+        (REALISTIC.name, FASTEST, "**Dispatch a 50 kB chat**"),
+        (SMALL, FASTEST_OUTBOX, "**Deliver a 200-byte webhook**"),
+    ],
+)
+def test_a_whole_job_beside_the_fastest_python_leads_the_readme_and_is_required(copy, name, opponent, line):
+    rows = json.loads(texts(ROOT)[0])["rows"]
+    (row,) = [row for row in rows if (row["name"], row["opponent"]) == (name, opponent)]
+    with pytest.raises(ValueError, match="no figure for"):
+        update(copy, report(copy, rows=[other for other in rows if other is not row]))
+
+    row |= {"theirs": 77.0, "ours": 10.0, "ratio": {"median": 7.7, "low": 7.6, "high": 7.8}}
+    update(copy, report(copy, rows=rows))
+    readme = texts(copy)[1].splitlines()
+    assert "**7.7×**" in "".join(readme[:FIRST_SCREEN])
+    (shown,) = [each for each in readme if each.startswith(f"| {line}")]
+    assert " | 10.0 µs CPU | 7.7× | " in shown
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("nginx_server")
-@pytest.mark.parametrize(
-    ("component", "line", "opponent"), [("dispatch", 3, "careful Python"), ("webhooks", 4, "hand-written outbox")]
-)
-def test_a_measured_whole_job_leads_the_readme_and_is_required(
-    copy: Path, component: str, line: int, opponent: str
-) -> None:
-    recorded = load(ROOT / FIGURES)
-    others = [section for section in recorded.sections if section.component != component]
-    source = copy / "report.json"
-    source.write_text(replace(recorded, sections=others).as_json())
-    with pytest.raises(ValueError, match=f"no figure for .*{component}"):
-        update(copy, source)
-
+@pytest.mark.parametrize("component", ["dispatch", "webhooks"])
+def test_the_whole_jobs_are_measured_under_their_recorded_names(component):
     measured = components.run({component: SUBJECTS[component].parts}, None, None, QUICK, print)
     # orjson and pyreqwest are only in the `bench` extra.
-    installed = [replace(each, results=[row for row in each.rows if not row.absent]) for each in measured.sections]
-    measured = replace(measured, sections=installed)
-    source.write_text(replace(recorded, sections=[*others, *measured.sections]).as_json())
-    update(copy, source)
-
-    _, readme, measurements = texts(copy)
-    speedup = next(times(row.ratio.median) for row in measured.rows if row.ratio and row.opponent == opponent)
-    assert f"**{speedup}×**" in "".join(readme.splitlines()[:FIRST_SCREEN])
-    assert f" | {speedup}× ({opponent}) | " in readme.partition("<!-- figures -->")[2].splitlines()[line]
-    assert all(f"| {row.name} | {row.opponent} |" in measurements for row in measured.rows)
+    names = {(row.name, row.opponent) for row in measured.rows if not row.absent}
+    assert names <= {(row.name, row.opponent) for row in load(ROOT / FIGURES).rows}
+    assert {job.aiohttp for job in JOBS if job.component == component and job.aiohttp} <= names
 
 
-@pytest.mark.parametrize("marker", ["<!-- summary -->", "<!-- figures -->"])
+@pytest.mark.parametrize("marker", ["<!-- summary -->", "<!-- jobs -->", "<!-- calls -->"])
 def test_a_readme_without_a_marker_is_refused(copy: Path, marker: str) -> None:
     (copy / README).write_text(texts(ROOT)[1].replace(marker, ""), encoding="utf-8")
     with pytest.raises(ValueError, match=f"must have {marker}"):

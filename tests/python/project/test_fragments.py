@@ -34,7 +34,7 @@ from peercore.tasks import Task
 def find_fragments():
     """Return each fragment's source by its location, such as `docs/mesh/calls.md:40`."""
     fragments = {}
-    for page in PAGES:
+    for page in PAGES[1:]:  # test_readme.py runs the README's, inside its dispatcher
         text = page.read_text()
         for match in re.finditer(r"```py\n(.*?)```", text, re.S):
             line = text.count("\n", 0, match.start()) + 1

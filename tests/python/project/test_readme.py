@@ -8,6 +8,7 @@ import re
 import sqlite3
 import subprocess
 import sys
+import textwrap
 from contextlib import ExitStack, closing
 from itertools import pairwise
 from pathlib import Path
@@ -61,42 +62,46 @@ def test_a_readme_example_prints_what_its_comments_say(block: str, tmp_path: Pat
     assert result.stdout.splitlines() == expected
 
 
-SERVER_COMMENT = "# A server would now `await stop.wait()`, and then its running calls of `handle`."
-SLOW_JOBS_AND_SIGNALS = """
-running, signalled = [], asyncio.Event()
+def dispatcher_ending_with(lines):
+    """Return the README's dispatcher, with more lines at the end of its `main`."""
+    return programs_of(ROOT / "README.md")[0].replace("# queued\n", "# queued\n" + textwrap.indent(lines, " " * 8))
+
+
+@pytest.mark.integration
+def test_the_readmes_fragment_streams_in_its_dispatcher(tmp_path):
+    (fragment,) = re.findall(r"```py\n(.*?)```", README, re.S)
+    test_a_readme_example_prints_what_its_comments_say(dispatcher_ending_with(fragment), tmp_path)
+
+
+SLOW_JOBS = """
+running, quick_ran = [], asyncio.Event()
 
 async def call(job, capability):
     if capability == "quick":
-        for number in signal.SIGTERM, signal.SIGINT, signal.SIGTERM:
-            signal.raise_signal(number)
-            await asyncio.sleep(0.02)
-        signalled.set()
-    elif capability in ("slow", "direct"):
+        quick_ran.set()
+    elif capability == "slow":
         running.append(capability)
-        await signalled.wait()
-        await asyncio.sleep(0.3 if capability == "slow" else 0)
+        await quick_ran.wait()
+        await asyncio.sleep(0.3)
     return "done"
 
-async def serve(stop):
-    direct = asyncio.create_task(handle("acme", {"kind": "direct"}))
+async def serve():
     await asyncio.gather(*(queue.enqueue("acme", "slow/acme", "slow", {}) for _ in range(40)))
-    while running.count("slow") < 16:
+    while len(running) < 16:
         await asyncio.sleep(0.01)
     await queue.enqueue("acme", "quick/acme", "quick", {})
-    await stop.wait()
-    assert await direct == "done"
+    await quick_ran.wait()
 
 router = type("Router", (), {"call": call})
 asyncio.run(main())
-print(running.count("slow") + 1)
+print(len(running) + 1)
 """
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("page", ["README.md"])
-def test_in_the_short_dispatcher_a_slow_kind_blocks_no_other_and_signals_let_jobs_finish(page, tmp_path):
-    program = programs_of(ROOT / page)[0].replace(SERVER_COMMENT, "await serve(stop)")
-    command = [sys.executable, "-c", program.replace("asyncio.run(main())", SLOW_JOBS_AND_SIGNALS)]
+def test_in_the_short_dispatcher_a_slow_kind_blocks_no_other_and_a_stop_lets_jobs_finish(tmp_path):
+    program = dispatcher_ending_with("await serve()\n")
+    command = [sys.executable, "-c", program.replace("asyncio.run(main())", SLOW_JOBS)]
     result = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=60, check=True)
     [path] = tmp_path.rglob("jobs.db")
     with closing(sqlite3.connect(path)) as database:
