@@ -39,7 +39,7 @@ struct Conditions {
   unsigned doubled_percent = 5;
   /// Nodes that speak only v1.2's messages.
   unsigned plain_percent = 10;
-  /// Nodes that know sketches but no heartbeat lists, as release 0.12.0 does.
+  /// Nodes that know sketches but no heartbeat lists, like those with v1.2's merge policy.
   unsigned listless_percent = 0;
   /// Nodes that take heartbeats only in whole entries.
   unsigned checking_percent = 0;

@@ -45,7 +45,7 @@ class GossipNode {
   [[nodiscard]] Gossip& gossip() noexcept { return gossip_; }
   [[nodiscard]] const std::string& id() const noexcept { return registry_.config().node_id; }
 
-  /// Makes it a node of release 0.12.0, which neither offers nor sends heartbeat lists.
+  /// Makes it a node that neither offers nor sends heartbeat lists, like one with v1.2's merge policy.
   void ignore_heartbeat_lists() noexcept { knows_heartbeat_lists_ = false; }
   /// Makes it a node whose application checks every entry, so that it takes no heartbeat from a list.
   void insist_on_entries() noexcept { insists_on_entries_ = true; }
