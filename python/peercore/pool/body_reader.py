@@ -16,8 +16,9 @@ from peercore import _core
 MAX_LINE_BYTES = 64 << 20
 """A line is held in memory, and the peer decides where it ends."""
 
-# Below this range a growing buffer costs little. The upper limit bounds the address space that a false length takes.
-_MIN_ROOM_BYTES, _MAX_ROOM_BYTES = 1 << 20, 64 << 20
+# Smaller room would get no large pages, and would take its memory before the body arrives. The upper limit bounds the
+# address space that a false length takes.
+_MIN_ROOM_BYTES, _MAX_ROOM_BYTES = 4 << 20, 64 << 20
 
 
 class BodyReader:

@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 import pytest
 from pool_managers import OK, PEER, manager_for
+from resident_memory import resident_bytes
 
 from peercore.pool.body import body_of
 from peercore.pool.body_reader import BodyReader
@@ -20,6 +21,7 @@ from peercore.pool.upload import UPLOAD_BUFFER
 from tests.servers.scripted import ScriptedServer, answer, chunked, half_close, json_answer, request, send
 
 BODY = random.Random(0).randbytes(3_000_000)
+LARGER_BODY = BODY * 2  # `read()` reserves room for it
 CHUNKED_HEAD = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
@@ -81,10 +83,10 @@ async def test_a_truncated_stream_yields_exactly_what_arrived() -> None:
             assert await response.content.readany() == BODY[:-1_000_000]
 
 
-@pytest.mark.parametrize("already_read", [0, 10, 2_500_000])
+@pytest.mark.parametrize("already_read", [0, 10, 5_500_000])
 @pytest.mark.parametrize("is_gzipped", [False, True])
 async def test_read_returns_the_rest_of_a_large_body_whatever_its_declared_length(already_read, is_gzipped):
-    body = BODY + bytes(2_000_000)
+    body = LARGER_BODY + bytes(2_000_000)
     sent = answer(gzip.compress(body, 1), headers={"Content-Encoding": "gzip"}) if is_gzipped else answer(body)
     with ScriptedServer([request(), send(sent)]) as server:
         async with manager_for(server.url) as manager:
@@ -96,14 +98,27 @@ async def test_read_returns_the_rest_of_a_large_body_whatever_its_declared_lengt
 async def test_a_cancelled_read_of_a_large_body_loses_nothing():
     parts = asyncio.Queue()
     reader = BodyReader(parts.get)
-    parts.put_nowait(BODY[:100])
-    reading = asyncio.create_task(reader._read_expecting(len(BODY)))
+    parts.put_nowait(LARGER_BODY[:100])
+    reading = asyncio.create_task(reader._read_expecting(len(LARGER_BODY)))
     await asyncio.sleep(0)
     reading.cancel()
     await asyncio.wait([reading])
-    parts.put_nowait(BODY[100:])
+    parts.put_nowait(LARGER_BODY[100:])
     parts.put_nowait(b"")
-    assert await reader._read_expecting(len(BODY)) == BODY
+    assert await reader._read_expecting(len(LARGER_BODY)) == LARGER_BODY
+
+
+@pytest.mark.rss
+@pytest.mark.parametrize("declared", [1 << 20, (4 << 20) - 1, 4 << 20, 1 << 60])
+async def test_a_declared_length_takes_no_memory_before_the_body_arrives(declared):
+    before = resident_bytes()
+    reads = [asyncio.create_task(BodyReader(asyncio.Queue().get)._read_expecting(declared)) for _ in range(50)]
+    await asyncio.sleep(0)
+    grown = resident_bytes() - before
+    for read in reads:
+        read.cancel()
+    await asyncio.wait(reads)
+    assert grown < 25 << 20
 
 
 def reader_of(body: bytes, part_size: int) -> BodyReader:
@@ -116,15 +131,15 @@ def reader_of(body: bytes, part_size: int) -> BodyReader:
 
 
 @pytest.mark.rss
-@pytest.mark.parametrize("declared", [0, len(BODY)])
+@pytest.mark.parametrize("declared", [0, len(LARGER_BODY)])
 async def test_reading_a_whole_body_does_not_copy_it(declared: int) -> None:
     tracemalloc.start()
     try:
-        assert await reader_of(BODY, 1 << 16)._read_expecting(declared) == BODY
+        assert await reader_of(LARGER_BODY, 1 << 16)._read_expecting(declared) == LARGER_BODY
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak < 1.5 * len(BODY)
+    assert peak < 1.5 * len(LARGER_BODY)
 
 
 async def test_the_buffer_of_a_long_line_is_not_trimmed_after_each_part() -> None:
