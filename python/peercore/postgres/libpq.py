@@ -50,7 +50,8 @@ _CHOICES = {
     **dict.fromkeys(("require_auth", "requirepeer", "sslcrldir", "scram_client_key", "scram_server_key"), ()),
     **dict.fromkeys(("oauth_issuer", "oauth_client_id", "oauth_client_secret"), ()),
 }
-# asyncpg reads libpq's other environment variables for the address, credentials and TLS, but not these.
+# asyncpg reads libpq's other environment variables for the address, credentials and TLS. It ignores these, except for
+# PGSSLROOTCERT, whose value "system" it does not know.
 _VARIABLES = {
     "target_session_attrs": "PGTARGETSESSIONATTRS",
     "channel_binding": "PGCHANNELBINDING",
@@ -59,6 +60,7 @@ _VARIABLES = {
     "requirepeer": "PGREQUIREPEER",
     "sslcertmode": "PGSSLCERTMODE",
     "sslcrldir": "PGSSLCRLDIR",
+    "sslrootcert": "PGSSLROOTCERT",
 }
 _AT_STARTUP = ("application_name", "default_transaction_read_only", "log_connections", "log_disconnections")
 
@@ -205,7 +207,8 @@ def _service(name: str) -> dict[str, str]:
 
 def _translate_tls(given: dict[str, str]) -> None:
     """Rewrite, in place, the TLS parameters that asyncpg does not understand."""
-    if given.pop("requiressl", "0") == "1":
+    by_default = None if os.environ.get("PGSSLMODE") else os.environ.get("PGREQUIRESSL")
+    if given.pop("requiressl", by_default) == "1":
         given.setdefault("sslmode", "require")
     if given.get("ssl") == "true":
         del given["ssl"]
@@ -213,7 +216,7 @@ def _translate_tls(given: dict[str, str]) -> None:
     if given.get("channel_binding") == "require":
         # asyncpg has no channel binding. Its purpose is to authenticate the server, which a certificate does too.
         given["sslmode"] = "verify-full"
-        if not os.environ.get("PGSSLROOTCERT") and not os.path.exists(os.path.expanduser("~/.postgresql/root.crt")):
+        if not os.path.exists(os.path.expanduser("~/.postgresql/root.crt")):
             given.setdefault("sslrootcert", "system")
     if given.get("sslrootcert") == "system":
         if given.setdefault("sslmode", "verify-full") != "verify-full":

@@ -258,7 +258,8 @@ class Server:
                 if name in ("sslcert", "sslkey", "sslrootcert", "sslcrl") and not os.path.exists(path):
                     return f"no such file for {name}: {path}"
         if isinstance(error, ssl.SSLCertVerificationError):
-            return f"{error}; sslmode=verify-full and channel_binding=require need the server's CA in sslrootcert"
+            needs = "the server's CA in sslrootcert, and a host name that its certificate lists"
+            return f"{error}; sslmode=verify-full and channel_binding=require need {needs}"
         if isinstance(error, TimeoutError) and self.timeout:
             return f"no response within {self.timeout:g} s"
         return str(error) or type(error).__name__

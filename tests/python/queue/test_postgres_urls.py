@@ -69,6 +69,22 @@ def test_channel_binding_in_the_environment_verifies_the_server_unless_the_url_s
     assert read_url("db/db?sslmode=require&channel_binding=prefer").for_asyncpg["sslmode"] == "require"
 
 
+@pytest.mark.parametrize(
+    ("variables", "mode"),
+    [
+        ({"PGREQUIRESSL": "1"}, "require"),
+        ({"PGREQUIRESSL": "1", "PGSSLMODE": "verify-ca"}, None),  # asyncpg reads the latter
+        ({"PGSSLROOTCERT": "system"}, "verify-full"),
+    ],
+)
+def test_the_environment_can_require_tls(monkeypatch, variables, mode):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    options = read_url("db/db").for_asyncpg
+    assert options.get("sslmode") == mode
+    assert options.get("sslrootcert") != "system"
+
+
 @pytest.mark.parametrize("variable", ["PGGSSENCMODE", "PGREQUIREAUTH", "PGREQUIREPEER", "PGSSLCERTMODE", "PGSSLCRLDIR"])
 def test_a_security_requirement_in_the_environment_is_not_ignored(monkeypatch, variable):
     monkeypatch.setenv(variable, "require")
