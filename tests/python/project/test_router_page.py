@@ -114,6 +114,7 @@ async def test_a_job_is_queued_until_the_agent_is_up_and_refused_jobs_wait(proce
     await until(lambda: processes.statuses() == ["delivered"])
     replies = await asyncio.gather(*(processes.submit({"kind": "sum", "numbers": [1, n]}) for n in range(4)))
     assert replies == [{"sum": 1 + n} for n in range(4)]
+    assert await processes.submit({"kind": "sum", "numbers": [1] * 100_000}) == {"sum": 100_000}
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=lambda number: number.name)
