@@ -168,8 +168,8 @@ def _summary(report: Report) -> str:
     chats, hooks = (times(_speedup(job.row(report, job.fastest))) for job in (_REALISTIC_DISPATCH, _SMALL_WEBHOOK))
     return (
         "Compared with [hand-written Python on uvloop, orjson and pyreqwest](#speed), and in the same CPU time,\n"
-        f"peercore dispatches **{chats}×** as many 50 kB chats to agents, or delivers **{hooks}×** as many small,\n"
-        "durable webhooks."
+        f"peercore dispatches **{chats}×** as many 50 kB chats to agents, with sampled tracing. It delivers\n"
+        f"**{hooks}×** as many small, durable webhooks."
     )
 
 

@@ -80,12 +80,12 @@ def test_a_whole_job_beside_the_fastest_python_leads_the_readme_and_is_required(
     with pytest.raises(ValueError, match="no figure for"):
         update(copy, report(copy, rows=[other for other in rows if other is not row]))
 
-    row |= {"theirs": 77.0, "ours": 10.0, "ratio": {"median": 7.7, "low": 7.6, "high": 7.8}}
+    row |= {"theirs": 96.25, "ours": 12.5, "ratio": {"median": 7.7, "low": 7.6, "high": 7.8}}
     update(copy, report(copy, rows=rows))
     readme = texts(copy)[1].splitlines()
     assert "**7.7×**" in "".join(readme[:FIRST_SCREEN])
     (shown,) = [each for each in readme if each.startswith(f"| {line}")]
-    assert " | 10.0 µs CPU | 7.7× | " in shown
+    assert " | 12.5 µs CPU | 7.7× | " in shown
 
 
 @pytest.mark.slow
