@@ -46,10 +46,13 @@ test-platforms: deps-build  ## other distributions and servers, and the manylinu
 test-platforms: $(if $(filter wheel wheel-speed,$(PLATFORMS)),dist-manylinux)
 test-platforms: $(if $(filter wheel wheel-speed servers,$(PLATFORMS)),optimized-test-package deps)
 
-test-long: test-package deps released  ## the long versions of Python tests
+# Some benchmarks need libraries that only the `bench` extra has.
+LONG_BENCH_TESTS := tests/python/bench/test_bench.py
+LONG_PYTEST = -m pytest -n $$(($(JOBS) + 1)) --dist worksteal -o faulthandler_timeout=1800 -m soak $(PYTEST_ARGS)
+test-long: prepare-bench  ## the long versions of Python tests
 	$(call step,Long Python tests)
-	$(VENV_PYTHON) -m pytest -n $$(($(JOBS) + 1)) --dist worksteal -o faulthandler_timeout=1800 $(call marked,soak) \
-	  -m soak $(PYTEST_ARGS)
+	$(VENV_PYTHON) $(LONG_PYTEST) $(filter-out $(LONG_BENCH_TESTS),$(call marked,soak))
+	build/bench/venv/bin/python $(LONG_PYTEST) $(LONG_BENCH_TESTS)
 
 soak: optimized-test-package deps released  ## the services and a whole mesh under load and faults, for SOAK_S seconds
 	$(call step,The services and a whole mesh under load and faults for $(SOAK_S) s)

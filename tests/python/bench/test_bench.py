@@ -288,8 +288,7 @@ def test_every_part_runs_in_a_checkout(component: str) -> None:
     assert any(row["ratio"] for row in report["rows"])
     assert all(len(curve["points"]) >= 2 for curve in report["curves"])
     skipped_parts = [row for row in report["rows"] if row["absent"] == "not installed" and not row["unit"]]
-    # Only the `bench` extra has these two. `make figures` fails without their rows.
-    assert [row for row in skipped_parts if not re.match("needs (orjson|pyreqwest):", row["note"])] == []
+    assert not skipped_parts
     alternatives = [each._replace(row=row) for each, (row, _) in OTHER_CALLS.items()]
     headlines = {stem(each.row) for each in (*BARS, *CALLS, *alternatives) if each.component == component}
     headlines |= {stem(job.fastest[0]) for job in JOBS if job.component == component}
