@@ -16,8 +16,8 @@ from peercore import _core
 MAX_LINE_BYTES = 64 << 20
 """A line is held in memory, and the peer decides where it ends."""
 
-# Smaller room would get no large pages, and would take its memory before the body arrives. The upper limit bounds the
-# address space that a false length takes.
+# The sizes of a preallocated buffer. A smaller one would get no huge pages, and would be resident before the body
+# arrives. The upper limit bounds the address space that a false Content-Length takes.
 _MIN_ROOM_BYTES, _MAX_ROOM_BYTES = 4 << 20, 64 << 20
 
 
@@ -101,7 +101,7 @@ class BodyReader:
     async def _read_expecting(self, size: int) -> bytes:
         """Like ``read()``, for a body that probably has `size` bytes.
 
-        A large one is collected in memory with large pages, because page faults would take most of the time.
+        A large one goes into a buffer with huge pages, because page faults would otherwise take most of the time.
         """
         if size < _MIN_ROOM_BYTES:
             return await self.read()

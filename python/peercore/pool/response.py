@@ -286,7 +286,8 @@ class PooledResponse(_ResponseHead):
     async def read(self) -> bytes:
         """Return the whole decoded body. A repeated call returns the same bytes."""
         if self._body is None:
-            self._body = await self.content._read_expecting(0 if self.closed else self.content_length or 0)
+            expected_size = 0 if self.closed else self.content_length  # a closed response receives nothing more
+            self._body = await self.content._read_expecting(expected_size or 0)
         return self._body
 
     def get_encoding(self) -> str:

@@ -50,8 +50,8 @@ _CHOICES = {
     **dict.fromkeys(("require_auth", "requirepeer", "sslcrldir", "scram_client_key", "scram_server_key"), ()),
     **dict.fromkeys(("oauth_issuer", "oauth_client_id", "oauth_client_secret"), ()),
 }
-# asyncpg reads libpq's other environment variables for the address, credentials and TLS. It ignores these, except for
-# PGSSLROOTCERT, whose value "system" it does not know.
+# The environment variables that give these parameters their defaults. asyncpg reads the others for the credentials and
+# TLS itself. It also reads PGSSLROOTCERT, but does not know the value "system".
 _VARIABLES = {
     "target_session_attrs": "PGTARGETSESSIONATTRS",
     "channel_binding": "PGCHANNELBINDING",
@@ -125,7 +125,8 @@ def read_url(rest: str) -> Parameters:
     has_host = "host" in given or os.environ.get("PGHOST")
     if service := given.get("service", "" if has_host else os.environ.get("PGSERVICE")):
         given = _service(service) | given
-    given = {name: value for name, variable in _VARIABLES.items() if (value := os.environ.get(variable))} | given
+    from_environment = {name: value for name, variable in _VARIABLES.items() if (value := os.environ.get(variable))}
+    given = from_environment | given
     given.setdefault("target_session_attrs", "any")
     _translate_tls(given)
     hosts = _hosts(given)
@@ -134,7 +135,7 @@ def read_url(rest: str) -> Parameters:
     for name, choices in _CHOICES.items():
         if name in given and given[name] not in choices:
             allowed = f"; it may be {' or '.join(choices)}" if choices else ""
-            variable = f" or {_VARIABLES[name]}" if os.environ.get(_VARIABLES.get(name, "")) else ""
+            variable = f" or {_VARIABLES[name]}" if name in from_environment else ""
             raise ValueError(f"a queue cannot honour the URL's {name}{variable}{allowed}")
     if bad := [name for name in _NUMBERS if not re.fullmatch(r"\s*[+-]?\d{1,9}\s*", given.get(name, "0"))]:
         raise ValueError(f"{bad[0]} in a queue's URL must be an integer")
@@ -207,6 +208,7 @@ def _service(name: str) -> dict[str, str]:
 
 def _translate_tls(given: dict[str, str]) -> None:
     """Rewrite, in place, the TLS parameters that asyncpg does not understand."""
+    # As in libpq, PGSSLMODE wins over the deprecated PGREQUIRESSL.
     by_default = None if os.environ.get("PGSSLMODE") else os.environ.get("PGREQUIRESSL")
     if given.pop("requiressl", by_default) == "1":
         given.setdefault("sslmode", "require")
