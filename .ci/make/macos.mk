@@ -26,14 +26,14 @@ posix-demo: posix-package $(STAMPS)/extra-test $(STAMPS)/extra-demo,mcp
 posix-sanitize-thread:
 	@$(MAKE) sanitize-thread TSAN_BUILD=build/posix/tsan TSAN_POSIX=ON
 
-# This installation has a copy of the Python sources. libsodium is shared, as on macOS, so that its own calls of Linux
-# do not count as ours.
+# This installation has a copy of the Python sources. libsodium and the C++ library are shared, as on macOS, so that
+# their own calls of Linux do not count as ours.
 $(STAMPS)/posix-package: $(NATIVE_SOURCES) $(STAMPS)/native-files $(STAMPS)/venv $(shell find python -name '*.py')
 	$(call step,Building the extension without Linux-only calls)
 	@touch $@.begun
 	@.ci/venv-on-top build/posix/venv
 	@.ci/install-package build/posix/venv build/posix/wheel cmake.build-type=Development cmake.define.PEERCORE_POSIX=ON \
-	  cmake.define.sodium_LIBRARY="$$(c++ -print-file-name=libsodium.so)"
+	  cmake.define.sodium_LIBRARY="$$(c++ -print-file-name=libsodium.so)" cmake.define.PEERCORE_HAS_STATIC_LIBSTDCXX=OFF
 	@$(POSIX_PYTHON) -c 'from peercore import _core; assert _core.POSIX, _core.__file__'
 	@mv $@.begun $@
 
