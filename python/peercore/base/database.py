@@ -20,6 +20,8 @@ from pathlib import Path
 from typing import Any
 
 from peercore import _core
+from peercore.base import clock
+from peercore.base.attempts import Attempts
 from peercore.base.fork import reset_after_fork
 from peercore.base.log_mark import RENEW_COMMITS, check_log, mark_log, renew_mark, unmark_log
 from peercore.base.owners import make_file_for_owner
@@ -30,6 +32,8 @@ _Work = Callable[[sqlite3.Connection], Any]
 _Outcome = tuple[Any, Exception | None]
 
 _BUSY_TIMEOUT_S = 30.0
+_FIRST_RETRY_S = 0.002
+_MAX_RETRY_S = 0.1
 _MAX_LOCK_ATTEMPTS = 100
 _LOG_PAGES = 64  # SQLite's 1,000 would make the log many times larger than a small database
 _LOG_BYTES = 2 * _LOG_PAGES * 4096
@@ -105,7 +109,7 @@ class Database:
         self._connect(is_exclusive, _BUSY_TIMEOUT_S)
         self._thread = SerialThread("peercore-database")
         try:
-            await self.transact(self._prepare)
+            await self._prepare_when_unlocked()
         except BaseException:
             self.close()
             raise
@@ -274,6 +278,19 @@ class Database:
             if self.path and Path(f"{self.path}-wal").stat().st_size > 2 * _LOG_BYTES:
                 self._db.rollback()
                 self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+
+    async def _prepare_when_unlocked(self) -> None:
+        """Run `_prepare`, and repeat it for up to the busy timeout while another connection has the file locked.
+
+        SQLite ignores that timeout when it switches a file to WAL mode, because it then upgrades a read lock.
+        """
+        deadline = clock.monotonic() + _BUSY_TIMEOUT_S
+        async for _ in Attempts(_FIRST_RETRY_S, _MAX_RETRY_S):
+            try:
+                return await self.transact(self._prepare)
+            except OSError as error:
+                if error.errno != errno.EBUSY or clock.monotonic() >= deadline:
+                    raise
 
     def _prepare(self, db: sqlite3.Connection) -> None:
         """Check the schema version, create the tables of a new file, and set up the log."""

@@ -2,7 +2,9 @@
 
 import asyncio
 import errno
+import sqlite3
 import threading
+from contextlib import closing
 
 import pytest
 
@@ -17,6 +19,14 @@ async def database(tmp_path):
     await made.open()
     yield made
     made.close()
+
+
+@pytest.fixture
+def other_writer(tmp_path):
+    """A connection that holds the write lock of `a.db`, which has its tables but no log yet."""
+    with closing(sqlite3.connect(tmp_path / "a.db")) as db:
+        db.executescript(f"CREATE TABLE {TABLES[0]}; PRAGMA user_version = 1; BEGIN IMMEDIATE")
+        yield db
 
 
 def insert(database, *values):
@@ -97,3 +107,17 @@ async def test_several_make_one_file_at_once(tmp_path):
     assert await asyncio.gather(*map(insert, databases, range(4), strict=False)) == [1] * 4
     for each in databases:
         each.close()
+
+
+async def test_the_switch_to_a_log_waits_for_another_writer(tmp_path, other_writer):
+    asyncio.get_running_loop().call_later(0.2, other_writer.commit)
+    with closing(Database(tmp_path / "a.db", 1, TABLES)) as database:
+        await database.open()
+        assert await database.read("PRAGMA journal_mode") == [("wal",)]
+
+
+async def test_the_switch_to_a_log_gives_up_on_a_writer_that_never_ends(tmp_path, other_writer, monkeypatch):
+    monkeypatch.setattr("peercore.base.database._BUSY_TIMEOUT_S", 0.05)
+    with pytest.raises(OSError, match="database is locked") as locked:
+        await Database(tmp_path / "a.db", 1, TABLES).open()
+    assert locked.value.errno == errno.EBUSY
