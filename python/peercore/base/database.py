@@ -32,6 +32,7 @@ _Work = Callable[[sqlite3.Connection], Any]
 _Outcome = tuple[Any, Exception | None]
 
 _BUSY_TIMEOUT_S = 30.0
+_BLOCKING_BUSY_TIMEOUT_S = 1.0  # enough for a backup to finish its read, and short because the event loop waits too
 _FIRST_RETRY_S = 0.002
 _MAX_RETRY_S = 0.1
 _MAX_LOCK_ATTEMPTS = 100
@@ -118,9 +119,9 @@ class Database:
         """Open the file for this process alone, for a caller that cannot await. Raises OSError, or as `prepare` does.
 
         `prepare` takes the place of `version`, `tables` and `has_log`. It chooses the settings, and makes or upgrades
-        the tables. A file that is in use is refused at once.
+        the tables. A file that stays locked for a second is refused.
         """
-        self._connect(is_exclusive=True, timeout=0.0)
+        self._connect(is_exclusive=True, timeout=_BLOCKING_BUSY_TIMEOUT_S)
         try:
             prepare(self._db)
             self._protect(self._db)
@@ -280,7 +281,7 @@ class Database:
                 self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
     async def _prepare_when_unlocked(self) -> None:
-        """Run `_prepare`, and repeat it for up to the busy timeout while another connection has the file locked.
+        """Run `_prepare`, and repeat it while another connection has the file locked, until the busy timeout passes.
 
         SQLite ignores that timeout when it switches a file to WAL mode, because it then upgrades a read lock.
         """

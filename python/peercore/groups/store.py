@@ -270,7 +270,10 @@ class Store:
     def _unusable(self, error: OSError) -> GroupError:
         cause = str(error.__cause__ or error)
         if error.errno == errno.EBUSY:
-            return GroupError(f"{self._path} is in use by another Groups: give each node its own directory")
+            return GroupError(
+                f"{self._path} is in use: close any program that reads it, such as a backup, "
+                "and give each node its own directory"
+            )
         if error.errno in DISK_FULL:
             return GroupError(f"{self._path} cannot be opened ({cause}): make room on its disk")
         return GroupError(f"{self._path} cannot be used ({cause}): restore its whole directory, or choose another one")

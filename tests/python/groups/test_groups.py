@@ -7,6 +7,7 @@ import os
 import sqlite3
 import stat
 import sys
+import threading
 import time
 from pathlib import Path
 
@@ -220,6 +221,16 @@ async def test_a_message_that_cannot_be_stored_is_not_sent(start, tmp_path):
         await team.send(bytes(2_000_000))
     assert await delivered(await team.send("small")) == {ben.id}
     assert ben.got == ["small"]
+
+
+async def test_a_start_waits_for_a_backup_that_reads_the_directory(start, tmp_path, monkeypatch):
+    monkeypatch.setattr("peercore.base.database._BLOCKING_BUSY_TIMEOUT_S", 30)  # a busy machine may delay the timer
+    ann = await start(1, tmp_path)
+    await ann.stop()
+    backup = sqlite3.connect(tmp_path / "groups.db", check_same_thread=False)
+    assert backup.execute("SELECT peer_id FROM node").fetchall() == [(ann.id,)]
+    threading.Timer(0.2, backup.close).start()
+    assert (await start(1, tmp_path)).id == ann.id
 
 
 async def test_a_directory_that_cannot_be_used_is_named_and_left_alone(start, tmp_path):
