@@ -18,6 +18,8 @@ pytestmark = pytest.mark.slow
 
 PLANNER = Path(__file__).with_name("slow_planner.py")
 READY = "Application startup complete"
+# If uvicorn pings a worker that is exiting, it waits this long before it replaces it. The test must wait longer.
+HEALTH_CHECK_S = SAFETY_S // 2
 
 
 class Trips(Deployment):
@@ -60,7 +62,7 @@ def check_plan(response, count):
 def test_no_accepted_stream_is_cut_short_while_everything_restarts(tmp_path):
     with servers.redis() as redis, Trips(redis, tmp_path) as trips:
         hub, old_planner = trips.start_hub(), trips.start("old planner", PLANNER)
-        uvicorn = f"-m uvicorn web:app --workers 2 --port {trips.port} --timeout-worker-healthcheck {SAFETY_S}"
+        uvicorn = f"-m uvicorn web:app --workers 2 --port {trips.port} --timeout-worker-healthcheck {HEALTH_CHECK_S}"
         web = trips.start("web", *uvicorn.split(), "--no-access-log", ready=READY, count=2)
 
         with trips.repeating(*[trips.plan] * 4, trips.leave_early, trips.measure):
