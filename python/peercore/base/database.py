@@ -32,7 +32,7 @@ _Work = Callable[[sqlite3.Connection], Any]
 _Outcome = tuple[Any, Exception | None]
 
 _BUSY_TIMEOUT_S = 30.0
-_BLOCKING_BUSY_TIMEOUT_S = 1.0  # enough for a backup to finish its read, and short because the event loop waits too
+_BLOCKING_BUSY_TIMEOUT_S = 1.0  # lets a brief reader finish, and is short because the event loop waits too
 _FIRST_RETRY_S = 0.002
 _MAX_RETRY_S = 0.1
 _MAX_LOCK_ATTEMPTS = 100
@@ -281,7 +281,7 @@ class Database:
                 self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
     async def _prepare_when_unlocked(self) -> None:
-        """Run `_prepare`, and repeat it while another connection has the file locked, until the busy timeout passes.
+        """Run `_prepare`, and retry it if the file is locked. No retry follows a failure after the busy timeout.
 
         SQLite ignores that timeout when it switches a file to WAL mode, because it then upgrades a read lock.
         """
