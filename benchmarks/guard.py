@@ -1,6 +1,6 @@
 """``python -m benchmarks.guard RELEASE`` compares the main rows with a release, and fails if one has fallen below 0.8.
 
-RELEASE is a folder with the package, such as build/released/0.13.0. Each side is a process that runs the same code on
+RELEASE is a folder with the package, such as build/released/0.14.0. Each side is a process that runs the same code on
 its own peercore: ``python -m benchmarks.guard`` responds to each name of a row with the nanoseconds of one sample.
 """
 

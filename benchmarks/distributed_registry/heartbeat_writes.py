@@ -1,6 +1,6 @@
 """``python -m benchmarks.distributed_registry.heartbeat_writes RELEASE [--quick]``: bytes written for heartbeats.
 
-RELEASE is a folder with the package, such as build/released/0.13.0. Each side is a process with a `ServiceRegistry` of
+RELEASE is a folder with the package, such as build/released/0.14.0. Each side is a process with a `ServiceRegistry` of
 1,000 agents, each of which sends a heartbeat every 30 s. The sides run at the same time, for five minutes. The run
 fails if this checkout writes so much more that the ratio is below `FLOOR`.
 """

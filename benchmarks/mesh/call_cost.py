@@ -1,6 +1,6 @@
 """``python -m benchmarks.mesh.call_cost RELEASE [--quick]``: the CPU time of calls, beside that of a release.
 
-RELEASE is a folder with the package, such as build/released/0.13.0. Each side has a caller and a callee in processes of
+RELEASE is a folder with the package, such as build/released/0.14.0. Each side has a caller and a callee in processes of
 their own, which talk over TCP on loopback. A figure is the CPU time of both. The run fails if a row is below the floor.
 """
 

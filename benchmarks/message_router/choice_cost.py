@@ -1,6 +1,6 @@
 """``python -m benchmarks.message_router.choice_cost RELEASE [--quick]``: the CPU time of sending to one agent.
 
-RELEASE is a directory with the package, such as build/released/0.13.0. The rows are those of `dispatch`, and the
+RELEASE is a directory with the package, such as build/released/0.14.0. The rows are those of `dispatch`, and the
 anycasts among ten agents of `peercore.bench.message_router`. The run fails if a row's median is below the floor.
 """
 

@@ -1,6 +1,6 @@
 """``python -m benchmarks.persistent_offline_queue.recovery RELEASE [--quick]``: delivering a backlog after a kill.
 
-RELEASE is a directory with the package, such as build/released/0.13.0. In each sample, a worker is killed halfway
+RELEASE is a directory with the package, such as build/released/0.14.0. In each sample, a worker is killed halfway
 through a backlog. A second worker of the same release then delivers the rest, with a clock by which the leases have
 expired. Its wall time is the result. The run fails if a row's median is below the floor.
 """

@@ -23,8 +23,8 @@ from pathlib import Path
 import asyncpg
 
 import peercore
-from benchmarks import servers
-from benchmarks.beside_release import ROOT, member_process
+from benchmarks import last_release, servers
+from benchmarks.beside_release import member_process
 from benchmarks.postgres_queue import files
 from benchmarks.postgres_queue.workloads import WORKLOADS
 from peercore.bench.report import Row, compared
@@ -33,20 +33,15 @@ from peercore.bench.rounds import Side, interleave
 from peercore.bench.table import figure, ratio
 
 PGQUEUER = "pgqueuer"
-RELEASE = "0.13.0"
-FLOORS = {
-    "drain": {PGQUEUER: 1.5, RELEASE: 1.5},
-    "unordered": {RELEASE: 1.5},
+RELEASE = last_release.VERSION
+_PGQUEUER_FLOORS = {
+    "drain": {PGQUEUER: 1.5},
     "batches": {PGQUEUER: 1.15},
-    "recipients": {PGQUEUER: 1.0, RELEASE: 1.0},
-    "live": {PGQUEUER: 1.0, RELEASE: 1.0},
-    "enqueue": {PGQUEUER: 0.0, RELEASE: 1.0},
-    "analyzed": {RELEASE: 2.5},
-    "large": {RELEASE: 1.4},
-    "drain-trips": {RELEASE: 3.5},
-    "lone-trips": {RELEASE: 2.0},
-    "files": {files.PLAIN: 0.45},
+    "recipients": {PGQUEUER: 1.0},
+    "live": {PGQUEUER: 1.0},
+    "enqueue": {PGQUEUER: 0.0},
 }
+FLOORS = {key: _PGQUEUER_FLOORS.get(key, {}) | {RELEASE: 0.9} for key in WORKLOADS} | {"files": {files.PLAIN: 0.45}}
 """For each workload, the lowest ratio of another side's cost to ours. A row with 0 is only shown."""
 _QUICK_SHARE = 20
 
@@ -76,8 +71,8 @@ def measure(keys: list[str], rounds: int, is_quick: bool) -> list[tuple[Row, flo
     packages = {"peercore": here}
     if importlib.util.find_spec(PGQUEUER):
         packages[PGQUEUER] = here
-    if (release := ROOT / "build/released" / RELEASE).exists():
-        packages[RELEASE] = release.resolve()
+    if last_release.FOLDER.exists():
+        packages[RELEASE] = last_release.FOLDER.resolve()
     share = _QUICK_SHARE if is_quick else 1
     rows = []
     with ExitStack() as stack:

@@ -1,6 +1,6 @@
 """``python -m benchmarks.tasks.task_cost RELEASE [--quick]``: the CPU time of tasks, beside that of a release.
 
-RELEASE is a folder with the package, such as build/released/0.13.0. Each side has a submitter with a folder on disk and
+RELEASE is a folder with the package, such as build/released/0.14.0. Each side has a submitter with a folder on disk and
 a worker, in processes of their own that talk over TCP on loopback. A figure is the CPU time of both. The run fails if a
 row is below the floor.
 """

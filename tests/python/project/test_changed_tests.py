@@ -26,7 +26,7 @@ def choose():
         ("tests/support/agents.py", ["registry/test_registry_file"], "tasks/"),
         ("tests/python/registry/test_journal.py", ["registry/test_journal"], "registry/test_registry_file"),
         ("tests/data/release_0_6_0/mailbox.db", ["release/test_release"], "tasks/"),
-        ("tests/data/release_0_13_0/surface.lines", ["release/test_release"], "tasks/"),
+        ("tests/data/release_0_14_0/surface.lines", ["release/test_release"], "tasks/"),
         ("cpp/src/bandwidth/pacer.cpp", ["bandwidth/test_slow_line"], "test_cbor"),
         ("python/peercore/__main__.py", ["cli/test_cli_usage"], "tasks/"),
         ("docs/services/registry.md", ["project/test_readme"], "registry/"),

@@ -164,7 +164,7 @@ def test_nothing_is_skipped_where_git_lists_no_sources(clone, spoil):
 
 
 def test_a_clone_without_a_release_s_commit_is_told_how_to_get_it(clone):
-    done = clone.run(".ci/build-release", "0.13.0")
+    done = clone.run(".ci/build-release", "0.14.0")
     assert (done.returncode, "git fetch --unshallow" in done.stdout) == (1, True)
 
 

@@ -20,10 +20,7 @@ from tests.python.release import surface
 DATA = Path(__file__).parents[2] / "data"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 # The breaks since the last release. Each has an upgrade step in the changelog.
-INTENDED_BREAKS = {
-    "peercore.services.connection_pool:PooledConnectionManager: receive_spin is gone",
-    "peercore.services.connection_pool:PooledConnectionManager: step_directly is gone",
-}
+INTENDED_BREAKS = set()
 
 
 def breaks(released, present):

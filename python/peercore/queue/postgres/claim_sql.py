@@ -18,7 +18,7 @@ from peercore.outbox.store import ALONE, SUSPECT
 from peercore.queue.postgres.schema import AVAILABLE, DELIVERED, ORDER, STILL_PENDING
 from peercore.queue.postponement import MAX_DELAY_S
 
-FUNCTION_NAME = "peercore_claim_1"
+FUNCTION_NAME = "peercore_claim_2"
 MAX_LOOKED_AT = 1024  # the most recipients that one claim examines
 CONTENDED_S = 0.05  # the delay before the next claim, if this one skipped a locked recipient or row
 DISTANT_S = 2 * MAX_DELAY_S  # no backoff is that long
@@ -42,7 +42,7 @@ _ARGUMENTS = {
     "due_by": "timestamptz[]",
     "resumed": "text[]",  # the recipients whose batch may follow their last one, as `positions` explains
     "last_ids": "bigint[]",  # for each, the row id of that one's last message
-    "newest_id": "bigint",
+    "horizon": "xid",  # every transaction before this one had ended when the period began
 }
 _TYPES = _ARGUMENTS | {
     "now": "timestamptz",
@@ -145,7 +145,7 @@ def _batch(locking: str, condition: str = "") -> str:
     """
     return f"""SELECT * FROM (
     SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
-        SELECT id, ctid AS spot, lease_owner, octet_length(payload) AS size,
+        SELECT id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
             {_MAY_GO} AS may_go
         {_nested(_WAITING + condition, 2)}
         AND ($in_order OR next_retry_at IS NULL OR name = ANY($just_online)
@@ -165,7 +165,7 @@ def _resumed_or_at_head(item: str, locking: str = "") -> str:
     """Like `_at_head`, but for the batch behind the last one if `positions` allows that."""
     is_behind = "\nAND priority = last.priority AND priority_tie = '' AND (created_at, id) > (last.created_at, last.id)"
     return f"""coalesce((
-    SELECT (SELECT CASE WHEN count(*) = $per_recipient AND max(id) <= $newest_id
+    SELECT (SELECT CASE WHEN count(*) = $per_recipient AND min(age(writer)) > age($horizon)
         THEN array_agg({item}) END FROM (
         {_nested(_batch(locking, is_behind), 2)}) batch)
     FROM peercore_messages last WHERE id = $last_ids[array_position($resumed, name)] AND priority_tie = ''
@@ -258,8 +258,8 @@ BEGIN
     END IF;
     next_due := least(next_due, _first_scheduled, CASE WHEN _is_contended THEN $now + interval '{CONTENDED_S} s' END);
 
-    IF $names IS NOT NULL AND $newest_id IS NULL THEN
-        id := (SELECT id FROM peercore_messages ORDER BY id DESC LIMIT 1);
+    IF $names IS NOT NULL AND $horizon IS NULL THEN
+        horizon := pg_snapshot_xmin(pg_current_snapshot())::xid;
     END IF;
 
     -- Each statement has a new snapshot, so these see the leases of whoever had the recipients before.
@@ -280,7 +280,7 @@ BEGIN
         FROM unnest(_spots) WITH ORDINALITY each(spot, rank) WHERE ctid = spot
         RETURNING message_id COLLATE "default", sender_id, recipient_id COLLATE "default", message_type, payload,
             priority, created_at, expires_at, retry_count, max_retries, next_retry_at, originals, id, rank,
-            NULL::timestamptz, NULL::text[], NULL::boolean, NULL::timestamptz, NULL::text;
+            NULL::timestamptz, NULL::text[], NULL::boolean, NULL::timestamptz, NULL::text, NULL::xid;
     END IF;
 END
 """
@@ -294,8 +294,8 @@ FUNCTION = f"""CREATE OR REPLACE FUNCTION {FUNCTION_NAME}(
     message_id text, sender_id text, recipient_id text, message_type text, payload text, priority float8,
     created_at timestamptz, expires_at timestamptz, retry_count bigint, max_retries float8, next_retry_at timestamptz,
     originals text, id bigint, position_in_claim bigint,
-    -- The first row has these, and the newest id if none was given. only_recorded is NULL if all were recorded.
-    server_time timestamptz, only_recorded text[], is_plain boolean, next_due timestamptz, scan_end text
+    -- The first row has these. only_recorded is NULL if all were recorded, and horizon is NULL if one was given.
+    server_time timestamptz, only_recorded text[], is_plain boolean, next_due timestamptz, scan_end text, horizon xid
 ) LANGUAGE plpgsql SECURITY INVOKER AS $function${BODY}$function$;
 """
 CALL = Statement(f"SELECT * FROM {FUNCTION_NAME}({', '.join(f'${name}' for name in _ARGUMENTS)})")

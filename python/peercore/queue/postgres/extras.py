@@ -25,7 +25,10 @@ REMEDY = (
 )
 
 # The SHA-256 of each released body of the function, except the current one.
-_EARLIER_BODIES = ["bc381d30b93f03ba9889425f608290bff028bf05dac1481db29f33d6a1986b49"]  # 0.11.0
+_EARLIER_BODIES = [
+    "bc381d30b93f03ba9889425f608290bff028bf05dac1481db29f33d6a1986b49",  # 0.11.0
+    "48b27353b872120ff6d956715680fbe4eccd6cb99642724914f6f1d5a9dfeaf4",  # 0.12.0 to 0.14.0
+]
 _ARGUMENTS = (
     "sender_id text, recipient_id text, message_type text, payload json, priority double precision DEFAULT 5, "
     "ttl_hours double precision DEFAULT 72, max_retries double precision DEFAULT 5, "

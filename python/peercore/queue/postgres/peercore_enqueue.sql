@@ -9,7 +9,8 @@ SET enable_seqscan = off AS $function$
 DECLARE
     string_pattern CONSTANT text := $$"(?:[^"\\]|\\.)*"$$;
     token_pattern CONSTANT text := string_pattern || $$|[-+.\w]+|\S$$;
-    called_at CONSTANT timestamptz := statement_timestamp();
+    -- Not the statement's start: a trigger may have waited for a transaction whose messages must go first.
+    called_at CONSTANT timestamptz := clock_timestamp();
     body CONSTANT text := payload;
     new_id text := message_id;
     new_row bigint;

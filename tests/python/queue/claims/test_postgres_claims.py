@@ -1,31 +1,24 @@
 """Claims on PostgreSQL: the SQL function that makes most of them, and what they cost the server."""
 
 import asyncio
-import math
 import re
 import sqlite3
 import subprocess
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import asyncpg
 import pytest
+from postgres_claimer import Claimer, filled
 from queue_files import put
 from queue_servers import new_database, new_role, sql
 
-from peercore._core import Lease
-from peercore.outbox.store import ClaimRequest
-from peercore.queue.internals import QueueInternals
-from peercore.queue.postgres import claim_sql, positions
+from peercore.queue.postgres import claim_sql
 from peercore.queue.postgres.claim_sql import FUNCTION_NAME
 
 ROOT = Path(__file__).parents[4]
 MANUAL = ROOT / "docs/internals/formats/queue_postgres.md"
 ALL_RIGHTS = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO {0}"
-FILL = """INSERT INTO peercore_messages (message_id, sender_id, recipient_id, message_type, payload, priority,
-    priority_tie, max_retries, created_at)
-    SELECT n, 'alice', $1, 'note', n, 5, '', 5, '2026-01-01' FROM generate_series($2::int, $3::int) n"""
 
 
 @pytest.fixture
@@ -44,29 +37,6 @@ async def app(queue_url):
     connection = await asyncpg.connect(queue_url)
     yield connection
     await connection.close()
-
-
-class Claimer:
-    """Makes the calls of a worker, one batch at a time."""
-
-    def __init__(self, queue, in_order=True, size=2, recipients=("bob",)):
-        self.engine = QueueInternals(queue).engine
-        self.request = ClaimRequest(30, 10, size, "", dict.fromkeys(recipients, False), in_order)
-        self.held = []
-
-    async def next_batch(self, lost=()):
-        """Record the held messages as delivered and claim again, in one iteration of the loop. Return the payloads."""
-        calls = [self.engine.complete([Lease("me", each) for each in self.held], None)[0]] if self.held else []
-        *results, claim = await asyncio.gather(*calls, self.engine.claim("me", self.request, None)[0])
-        assert [each for result in results for each in result] == list(lost)
-        self.held = list(claim.messages)
-        return [message.payload for message in self.held]
-
-
-async def filled(queue, url, count, recipient="bob"):
-    await queue.initialize()
-    sql(url, FILL, recipient, 1, count)
-    return queue
 
 
 async def shares_a_commit(queue, url):
@@ -92,6 +62,17 @@ async def test_a_user_who_may_not_create_the_function_works_without_it(postgres_
     _, url = new_role(database, ALL_RIGHTS)
     assert not await shares_a_commit(open_queue(url), url)
     assert caplog.messages == []
+
+
+@pytest.mark.parametrize("obstacle", ["DROP FUNCTION {}", "REVOKE EXECUTE ON FUNCTION {} FROM PUBLIC"])
+async def test_the_function_of_0_14_0_is_left_to_its_workers(postgres_server, open_queue, obstacle):
+    await open_queue(database := new_database(postgres_server)).initialize()
+    sql(database, (ROOT / "tests/data/queue/postgres_claim_1.sql").read_text())
+    await open_queue(database).initialize()
+    sql(database, obstacle.format(FUNCTION_NAME))
+    _, url = new_role(database, ALL_RIGHTS)
+    assert not await shares_a_commit(open_queue(url), url)
+    assert sql(url, "SELECT has_function_privilege('peercore_claim_1'::regproc, 'EXECUTE')") == [(True,)]
 
 
 async def test_the_manuals_command_adds_the_function(postgres_server, open_queue):
@@ -163,99 +144,6 @@ async def test_releases_share_a_commit(queue, queue_url):
 async def test_large_payloads_are_compressed_as_the_url_asks(open_queue, queue_url, parameter, method):
     await put(open_queue(queue_url + parameter), payload="text " * 4000)
     assert sql(queue_url, "SELECT pg_column_compression(payload) FROM peercore_messages") == [(method,)]
-
-
-@pytest.fixture
-def endless_period(monkeypatch):
-    """Claims may go on behind each other for as long as a test takes."""
-    monkeypatch.setattr(positions, "_PERIOD_S", math.inf)
-
-
-async def resuming(queue, url, **options):
-    """Return a claimer that has had two batches of the messages 1 to 8. Message 0 has appeared at the head between."""
-    await queue.initialize()
-    late = await asyncpg.connect(url)
-    async with late.transaction():
-        await late.execute(FILL, "bob", 0, 0)
-        claimer = Claimer(await filled(queue, url, 8), **options)
-        assert await claimer.next_batch() == [1, 2]
-    await late.close()
-    assert await claimer.next_batch() == [3, 4]
-    return claimer
-
-
-@pytest.mark.usefixtures("endless_period")
-@pytest.mark.parametrize("in_order", [True, False])
-@pytest.mark.parametrize("size", [2, 3, 10])
-async def test_no_message_overtakes_one_that_was_committed_before_its_enqueue(queue, queue_url, in_order, size):
-    claimer = await resuming(queue, queue_url, in_order=in_order)
-    claimer.request = claimer.request._replace(per_recipient=size)
-    sql(queue_url, FILL, "bob", 9, 30)
-    sent = []
-    while batch := await claimer.next_batch():
-        sent += batch
-    assert sorted(sent) == [0, *range(5, 31)]
-    assert sent.index(0) < sent.index(9)
-
-
-@pytest.mark.usefixtures("endless_period")
-async def test_a_skipped_message_is_sent_when_no_whole_batch_is_left(queue, queue_url):
-    claimer = await resuming(queue, queue_url)
-    assert [await claimer.next_batch() for _ in range(3)] == [[5, 6], [7, 8], [0]]
-
-
-@pytest.mark.usefixtures("endless_period")
-async def test_a_skipped_message_is_sent_when_the_period_ends(queue, queue_url, monkeypatch):
-    claimer = await resuming(queue, queue_url)
-    monkeypatch.setattr(positions, "time", SimpleNamespace(monotonic=lambda: math.inf))
-    assert await claimer.next_batch() == [0, 5]
-
-
-@pytest.mark.usefixtures("endless_period")
-async def test_without_order_a_retry_is_not_skipped_once_it_is_due(queue, queue_url):
-    claimer = await resuming(queue, queue_url, in_order=False)
-    sql(queue_url, "UPDATE peercore_messages SET next_retry_at = now() + interval '0.5 s' WHERE payload = '0'")
-    assert await claimer.next_batch() == [5, 6]
-    await asyncio.sleep(0.6)
-    assert await claimer.next_batch() == [0, 7]
-
-
-@pytest.mark.usefixtures("endless_period")
-async def test_a_replayed_message_is_not_skipped(queue, queue_url):
-    claimer = await resuming(queue, queue_url)
-    sql(queue_url, "UPDATE peercore_messages SET status = 'failed' WHERE payload = '0'")
-    assert await queue.replay() == 1
-    assert await claimer.next_batch() == [0, 5]
-
-
-@pytest.mark.usefixtures("endless_period")
-async def test_an_urgent_message_is_not_skipped(queue, queue_url):
-    claimer = await resuming(queue, queue_url)
-    await put(queue, payload="urgent", priority=1)
-    assert await claimer.next_batch() == ["urgent", 0]
-
-
-@pytest.mark.usefixtures("endless_period")
-@pytest.mark.parametrize("cause", ["released", "lost"])
-async def test_with_order_an_undelivered_message_of_the_last_batch_is_not_skipped(queue, queue_url, cause):
-    claimer = Claimer(await filled(queue, queue_url, 8))
-    assert await claimer.next_batch() == [1, 2]
-    if cause == "released":
-        await claimer.engine.release("me", [claimer.held.pop(0).message_id])[0]
-    else:
-        sql(queue_url, "UPDATE peercore_messages SET lease_owner = NULL, lease_until = NULL WHERE payload = '1'")
-    assert await claimer.next_batch(lost=["1"] if cause == "lost" else []) == [1, 3]
-
-
-@pytest.mark.usefixtures("endless_period")
-async def test_each_recipient_has_a_position_of_its_own(queue, queue_url):
-    claimer = Claimer(await filled(queue, queue_url, 6), recipients=("carol", "bob"))
-    sql(queue_url, FILL, "carol", 11, 20)
-    assert await claimer.next_batch() == [11, 12, 1, 2]
-    assert await claimer.next_batch() == [13, 14, 3, 4]
-    sql(queue_url, "UPDATE peercore_messages SET status = 'pending' WHERE payload IN ('1', '11')")
-    assert await claimer.next_batch() == [15, 16, 5, 6]
-    assert await claimer.next_batch() == [17, 18, 1]
 
 
 async def index_entries_read(queue, app):

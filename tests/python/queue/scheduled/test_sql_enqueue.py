@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 import uuid
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import asyncpg
@@ -134,6 +134,19 @@ async def test_a_late_commit_is_delivered_and_blocks_nobody(open_queue, app):
         await until(lambda: sent == ["second", "first"])
 
 
+async def test_a_statement_that_has_waited_for_a_transaction_does_not_overtake_its_messages(queue, app, connect):
+    await app.execute("CREATE TABLE orders AS SELECT 'new' AS state")
+    change = """WITH changed AS (UPDATE orders SET state = $1 RETURNING state)
+        SELECT peercore_enqueue('shop', 'bob', 'order', to_json(state)) FROM changed"""
+    async with app.transaction():
+        await app.execute("SELECT FROM orders FOR UPDATE")
+        waiting = asyncio.ensure_future((await connect()).execute(change, "shipped"))
+        await asyncio.sleep(1.1)  # `created_at` has whole seconds
+        await app.execute(change, "paid")
+    await waiting
+    assert [each.payload for each in await queue.mark_peer_online("bob")] == ["paid", "shipped"]
+
+
 @pytest.mark.parametrize("mode", ["session", "transaction"])
 async def test_a_worker_behind_a_pooler_sends_delayed_messages(postgres_server, queue_url, open_queue, app, mode):
     sent = []
@@ -146,14 +159,16 @@ async def test_a_worker_behind_a_pooler_sends_delayed_messages(postgres_server, 
 
 
 @pytest.mark.parametrize("options", [{}, {"priority": 1.5, "ttl_hours": 0.5, "max_retries": math.inf, "delay": 60}])
-async def test_the_row_is_that_of_enqueue_at_the_time_of_the_statement(open_queue, app, options):
+async def test_the_row_is_that_of_enqueue_at_the_time_of_the_call(open_queue, app, options):
     named = "".join(f", {name} => '{value}'" for name, value in options.items())
     async with app.transaction():
         await app.execute("SET LOCAL timezone = 'Asia/Kathmandu'; CREATE TEMP TABLE peercore_messages ()")
-        call = (
-            f"""SELECT peercore_enqueue('alice', 'bob', 'note', '{{"z": 1, "a": 2}}'{named}), statement_timestamp()"""
-        )
-        message_id, called_at = await app.fetchrow(call)
+        call = f"""peercore_enqueue('alice', 'bob', 'note', '{{"z": 1, "a": 2}}'{named})"""
+        before, message_id, after = await app.fetchrow(f"SELECT clock_timestamp(), {call}, clock_timestamp()")
+    (record,) = await open_queue().records()
+    lifetime = timedelta(hours=options.get("ttl_hours", 72), seconds=options.get("delay", 0))
+    called_at = datetime.fromisoformat(record["expires_at"]) - lifetime
+    assert before <= called_at <= after
     queue = open_queue(clock=called_at.timestamp)
     assert message_id < await put(queue, payload={"z": 1, "a": 2}, **options)
     assert uuid.UUID(message_id).version == 4
