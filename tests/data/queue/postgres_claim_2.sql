@@ -17,14 +17,15 @@ CREATE OR REPLACE FUNCTION peercore_claim_2(
     _due_by timestamptz[],
     _resumed text[],
     _last_ids bigint[],
-    _horizon xid
+    _period_snapshot pg_snapshot
 ) RETURNS TABLE (
     -- The rows after the first are the leased messages.
     message_id text, sender_id text, recipient_id text, message_type text, payload text, priority float8,
     created_at timestamptz, expires_at timestamptz, retry_count bigint, max_retries float8, next_retry_at timestamptz,
     originals text, id bigint, position_in_claim bigint,
-    -- The first row has these. only_recorded is NULL if all were recorded, and horizon is NULL if one was given.
-    server_time timestamptz, only_recorded text[], is_plain boolean, next_due timestamptz, scan_end text, horizon xid
+    -- The first row has these. only_recorded is NULL if all were recorded, and snapshot is NULL if one was given.
+    server_time timestamptz, only_recorded text[], is_plain boolean, next_due timestamptz, scan_end text,
+    snapshot pg_snapshot
 ) LANGUAGE plpgsql SECURITY INVOKER AS $function$
 #variable_conflict use_column
 DECLARE
@@ -101,8 +102,8 @@ BEGIN
     END IF;
     next_due := least(next_due, _first_scheduled, CASE WHEN _is_contended THEN _now + interval '0.05 s' END);
 
-    IF _names IS NOT NULL AND _horizon IS NULL THEN
-        horizon := pg_snapshot_xmin(pg_current_snapshot())::xid;
+    IF _names IS NOT NULL AND _period_snapshot IS NULL THEN
+        snapshot := pg_current_snapshot();
     END IF;
 
     -- Each statement has a new snapshot, so these see the leases of whoever had the recipients before.
@@ -110,7 +111,9 @@ BEGIN
         SELECT array_agg(ctid ORDER BY place, rank), bool_and(may_go IS TRUE AND lease_owner IS NULL) IS NOT FALSE
         FROM unnest(_names) WITH ORDINALITY wanted(name, place)
         CROSS JOIN LATERAL (SELECT coalesce((
-                SELECT (SELECT CASE WHEN count(*) = _per_recipient AND min(age(writer)) > age(_horizon)
+                SELECT (SELECT CASE WHEN count(*) = _per_recipient AND min(age(writer)) > age(coalesce((SELECT running FROM pg_snapshot_xip(_period_snapshot) running
+                        WHERE pg_visible_in_snapshot(running, pg_current_snapshot()) ORDER BY running LIMIT 1
+                    ), pg_snapshot_xmax(_period_snapshot))::xid)
                     THEN array_agg(id) END FROM (
                     SELECT * FROM (
                         SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
@@ -154,7 +157,9 @@ BEGIN
         SELECT array_agg(item ORDER BY place, rank), count(item) = count(*)
         FROM unnest(_names) WITH ORDINALITY wanted(name, place)
         CROSS JOIN LATERAL (SELECT coalesce((
-                SELECT (SELECT CASE WHEN count(*) = _per_recipient AND min(age(writer)) > age(_horizon)
+                SELECT (SELECT CASE WHEN count(*) = _per_recipient AND min(age(writer)) > age(coalesce((SELECT running FROM pg_snapshot_xip(_period_snapshot) running
+                        WHERE pg_visible_in_snapshot(running, pg_current_snapshot()) ORDER BY running LIMIT 1
+                    ), pg_snapshot_xmax(_period_snapshot))::xid)
                     THEN array_agg(CASE WHEN lease_owner IS NULL THEN spot END) END FROM (
                     SELECT * FROM (
                         SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
@@ -198,7 +203,7 @@ BEGIN
         FROM unnest(_spots) WITH ORDINALITY each(spot, rank) WHERE ctid = spot
         RETURNING message_id COLLATE "default", sender_id, recipient_id COLLATE "default", message_type, payload,
             priority, created_at, expires_at, retry_count, max_retries, next_retry_at, originals, id, rank,
-            NULL::timestamptz, NULL::text[], NULL::boolean, NULL::timestamptz, NULL::text, NULL::xid;
+            NULL::timestamptz, NULL::text[], NULL::boolean, NULL::timestamptz, NULL::text, NULL::pg_snapshot;
     END IF;
 END
 $function$;

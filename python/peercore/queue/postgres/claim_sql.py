@@ -42,7 +42,7 @@ _ARGUMENTS = {
     "due_by": "timestamptz[]",
     "resumed": "text[]",  # the recipients whose batch may follow their last one, as `positions` explains
     "last_ids": "bigint[]",  # for each, the row id of that one's last message
-    "horizon": "xid",  # every transaction before this one had ended when the period began
+    "period_snapshot": "pg_snapshot",  # which transactions had ended when the period began
 }
 _TYPES = _ARGUMENTS | {
     "now": "timestamptz",
@@ -161,11 +161,17 @@ def _at_head(item: str, locking: str = "") -> str:
     {_nested(_batch(locking))}) batch)"""
 
 
+# The oldest transaction that has ended since the period began, or a lower bound of it. `positions` explains its use.
+_HORIZON = """coalesce((SELECT running FROM pg_snapshot_xip($period_snapshot) running
+    WHERE pg_visible_in_snapshot(running, pg_current_snapshot()) ORDER BY running LIMIT 1
+), pg_snapshot_xmax($period_snapshot))::xid"""
+
+
 def _resumed_or_at_head(item: str, locking: str = "") -> str:
     """Like `_at_head`, but for the batch behind the last one if `positions` allows that."""
     is_behind = "\nAND priority = last.priority AND priority_tie = '' AND (created_at, id) > (last.created_at, last.id)"
     return f"""coalesce((
-    SELECT (SELECT CASE WHEN count(*) = $per_recipient AND min(age(writer)) > age($horizon)
+    SELECT (SELECT CASE WHEN count(*) = $per_recipient AND min(age(writer)) > age({_nested(_HORIZON, 2)})
         THEN array_agg({item}) END FROM (
         {_nested(_batch(locking, is_behind), 2)}) batch)
     FROM peercore_messages last WHERE id = $last_ids[array_position($resumed, name)] AND priority_tie = ''
@@ -258,8 +264,8 @@ BEGIN
     END IF;
     next_due := least(next_due, _first_scheduled, CASE WHEN _is_contended THEN $now + interval '{CONTENDED_S} s' END);
 
-    IF $names IS NOT NULL AND $horizon IS NULL THEN
-        horizon := pg_snapshot_xmin(pg_current_snapshot())::xid;
+    IF $names IS NOT NULL AND $period_snapshot IS NULL THEN
+        snapshot := pg_current_snapshot();
     END IF;
 
     -- Each statement has a new snapshot, so these see the leases of whoever had the recipients before.
@@ -280,7 +286,7 @@ BEGIN
         FROM unnest(_spots) WITH ORDINALITY each(spot, rank) WHERE ctid = spot
         RETURNING message_id COLLATE "default", sender_id, recipient_id COLLATE "default", message_type, payload,
             priority, created_at, expires_at, retry_count, max_retries, next_retry_at, originals, id, rank,
-            NULL::timestamptz, NULL::text[], NULL::boolean, NULL::timestamptz, NULL::text, NULL::xid;
+            NULL::timestamptz, NULL::text[], NULL::boolean, NULL::timestamptz, NULL::text, NULL::pg_snapshot;
     END IF;
 END
 """
@@ -294,8 +300,9 @@ FUNCTION = f"""CREATE OR REPLACE FUNCTION {FUNCTION_NAME}(
     message_id text, sender_id text, recipient_id text, message_type text, payload text, priority float8,
     created_at timestamptz, expires_at timestamptz, retry_count bigint, max_retries float8, next_retry_at timestamptz,
     originals text, id bigint, position_in_claim bigint,
-    -- The first row has these. only_recorded is NULL if all were recorded, and horizon is NULL if one was given.
-    server_time timestamptz, only_recorded text[], is_plain boolean, next_due timestamptz, scan_end text, horizon xid
+    -- The first row has these. only_recorded is NULL if all were recorded, and snapshot is NULL if one was given.
+    server_time timestamptz, only_recorded text[], is_plain boolean, next_due timestamptz, scan_end text,
+    snapshot pg_snapshot
 ) LANGUAGE plpgsql SECURITY INVOKER AS $function${BODY}$function$;
 """
 CALL = Statement(f"SELECT * FROM {FUNCTION_NAME}({', '.join(f'${name}' for name in _ARGUMENTS)})")

@@ -70,7 +70,7 @@ async def complete_and_claim(db: QueueSession, batch: list[Any]) -> list[Any]:
         await leases.release(db, [(claim.owner, [rows.text_of(row, "message_id") for row in found])])
         return [*results, DECLINED]
     if claim.at is None:  # a period is measured in real time, which a queue's `clock` need not follow
-        db.positions.note_claim(found, claim.request.in_order, claim.request.per_recipient, summary["horizon"])
+        db.positions.note_claim(found, claim.request.in_order, claim.request.per_recipient, summary["snapshot"])
     if (next_due := summary["next_due"]) and not claim.request.in_order:  # with order, a retry holds the others back
         db.positions.end_period((next_due - summary["server_time"]).total_seconds())
     return [*results, Claim(messages, leases.cursor_after(summary["scan_end"]), next_due and next_due.timestamp())]

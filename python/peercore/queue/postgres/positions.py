@@ -7,17 +7,18 @@ late, is replayed or imported, or is more urgent. So a claim goes on from a posi
 - no more urgent message waits;
 - with order, all messages of the previous claim are delivered, and this call records the last of them;
 - the position comes from the current *period*, which lasts a second and begins without any position;
-- it finds a whole batch, whose rows were written before the period's *horizon*. That is the oldest transaction that was
-  still running when the period began.
+- it finds a whole batch, written by transactions that had ended when the period began.
 
 The last rule keeps the order. Each message of such a batch was committed before the period began. So were the earlier
 messages of its transaction, and those that were committed before its enqueue. The period's claim at the head therefore
 saw them all, and none has been skipped. The SQL function checks the first and the last rule. A message that is skipped
 waits until the period ends, or until a batch is not whole.
 
-A savepoint's transaction id is later than its parent's, so it cannot be before the horizon while the parent runs. The
-snapshot's list of running transactions would not do, because it omits savepoints. Ids are compared by `age`, which
-allows for wraparound. A frozen row keeps its id and may seem new again, which only costs a claim at the head.
+The period's snapshot cannot be asked about a row's transaction id, because it omits the ids of savepoints. But those
+are always later than their transaction's. So a row must be older than the *horizon*: the oldest transaction that has
+ended since the period began. One that is still open has no visible rows, and does not hold the horizon back. Ids are
+compared by `age`, which allows for wraparound. A frozen row keeps its id and may seem new again, which only costs a
+claim at the head.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Positions:
 
     def __init__(self) -> None:
         self._period_end = 0.0
-        self._horizon: int | None = None
+        self._snapshot: Any = None  # asyncpg's form of the `pg_snapshot` from the period's beginning
         self._by_recipient: dict[tuple[str, bool], _Position] = {}  # a claim without order may have skipped messages
         self._by_message: dict[str, _Position] = {}
 
@@ -52,7 +53,7 @@ class Positions:
         """Return the values of `claim_sql` for a claim whose call also records the messages `delivered`."""
         if (now := time.monotonic()) >= self._period_end:
             self._period_end = now + _PERIOD_S
-            self._horizon = None
+            self._snapshot = None
             self._by_recipient.clear()
             self._by_message.clear()
         recording = Counter(map(self._by_message.get, delivered))
@@ -62,7 +63,7 @@ class Positions:
             if (position := self._by_recipient.get((name, in_order)))
             and (not in_order or 0 < position.undelivered == recording[position])
         }
-        return {"resumed": list(last_ids), "last_ids": list(last_ids.values()), "horizon": self._horizon}
+        return {"resumed": list(last_ids), "last_ids": list(last_ids.values()), "period_snapshot": self._snapshot}
 
     def end_period(self, within_s: float = 0.0) -> None:
         """End the period early, because a message before a position will be due by then."""
@@ -74,9 +75,9 @@ class Positions:
             if position := self._by_message.pop(key, None):
                 position.undelivered -= 1
 
-    def note_claim(self, found: list[Any], in_order: bool, per_recipient: int, horizon: int | None) -> None:
-        """Take in the rows that the function has leased. It reads `horizon` only if `values` had none."""
-        self._horizon = self._horizon or horizon
+    def note_claim(self, found: list[Any], in_order: bool, per_recipient: int, snapshot: Any) -> None:
+        """Take in the rows that the function has leased. It returns a `snapshot` only if `values` had none."""
+        self._snapshot = self._snapshot or snapshot
         for name, group in itertools.groupby(found, operator.itemgetter("recipient_id")):
             batch = list(group)
             self._by_recipient.pop((name, in_order), None)

@@ -99,6 +99,13 @@ async def test_a_transaction_that_commits_late_keeps_its_order(queue, queue_url,
     assert [each for each in await claimer.drain() if each > 100] == [101, 102, 103, 104, 105]
 
 
+async def test_an_open_transaction_does_not_send_claims_back_to_the_head(queue, queue_url):
+    async with connected(queue_url) as other, other.transaction():
+        await other.execute("SELECT pg_current_xact_id()")
+        claimer = await resuming(queue, queue_url)
+        assert await claimer.next_batch() == [5, 6]
+
+
 def skip_to_transaction(server, next_id):
     """Restart a server as if it had run so many transactions. Its rows are frozen, and keep their transactions' ids."""
     sql(server.url, "VACUUM FREEZE")
