@@ -89,7 +89,7 @@ target_link_libraries(peercore_dht PUBLIC peercore_crypto peercore_net PRIVATE p
 # What nearly every source includes is parsed once.
 target_precompile_headers(
   peercore_base PRIVATE <algorithm> <array> <chrono> <cstdint> <functional> <memory> <optional> <span> <string>
-                        <string_view> <unordered_map> <utility> <vector>)
+                        <string_view> <unordered_map> <utility> <vector> <peercore/base/prebuilt_format.hpp>)
 if(NOT CMAKE_DISABLE_PRECOMPILE_HEADERS)  # CMake would warn for each source
   foreach(component crypto crdt registry ratelimit queue outbox pool routing storage wire bandwidth link members spaces
                     onion net node dht)

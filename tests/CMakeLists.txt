@@ -1,5 +1,17 @@
 # One test program per component: every .cpp under tests/cpp/<component>, linked to peercore_<component>. A new test
 # file needs no entry here. Fuzzers and simulations live beside them; fuzzers run their regressions as tests.
+
+# share_headers(<first> <target> <header>…): these and the common headers are precompiled for the first target, and the
+# others reuse them. That needs the same flags in all.
+function(share_headers first target)
+  if(target STREQUAL first)
+    target_precompile_headers(${target} PRIVATE <algorithm> <chrono> <functional> <map> <memory> <optional> <random>
+                              <string> <thread> <utility> <vector> ${ARGN} <peercore/base/prebuilt_format.hpp>)
+  elseif(NOT CMAKE_DISABLE_PRECOMPILE_HEADERS)
+    target_precompile_headers(${target} REUSE_FROM ${first})
+  endif()
+endfunction()
+
 if(PEERCORE_TESTS)
   include(GoogleTest)
 
@@ -8,6 +20,7 @@ if(PEERCORE_TESTS)
   # halves the time: a name must not mean two things in the tests of a component.
   add_library(peercore_test_flags INTERFACE)
   target_compile_options(peercore_test_flags INTERFACE -O0)
+  target_compile_definitions(peercore_test_flags INTERFACE _GLIBCXX_NO_INLINE_PRINT)  # no test calls std::print
   if(PEERCORE_SANITIZE AND CMAKE_CXX_COMPILER_ID MATCHES "Clang")
     target_compile_options(peercore_test_flags INTERFACE -fno-sanitize=fuzzer-no-link)  # no fuzzer links this code
   endif()
@@ -29,13 +42,7 @@ if(PEERCORE_TESTS)
     target_link_libraries(
       ${component}_tests PRIVATE peercore_${component} peercore_flags peercore_test_flags GTest::gmock
                                  GTest::gtest_main)
-    if(component STREQUAL base)
-      target_precompile_headers(
-        base_tests PRIVATE <gmock/gmock.h> <gtest/gtest.h> <algorithm> <functional> <map> <memory> <optional> <random>
-                           <string> <thread> <utility> <vector>)
-    elseif(NOT CMAKE_DISABLE_PRECOMPILE_HEADERS)
-      target_precompile_headers(${component}_tests REUSE_FROM base_tests)
-    endif()
+    share_headers(base_tests ${component}_tests <gmock/gmock.h> <gtest/gtest.h>)
     gtest_discover_tests(${component}_tests TEST_PREFIX "${component}." NO_PRETTY_VALUES DISCOVERY_TIMEOUT 60)
   endforeach()
 

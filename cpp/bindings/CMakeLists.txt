@@ -22,7 +22,8 @@ target_link_libraries(
                         peercore_members peercore_spaces peercore_outbox peercore_flags OpenSSL::SSL pybind11::module)
 target_precompile_headers(
   c_api_bindings PUBLIC <Python.h> <algorithm> <array> <chrono> <deque> <functional> <map> <memory> <mutex> <optional>
-                        <span> <string> <string_view> <unordered_map> <utility> <variant> <vector>)
+                        <span> <string> <string_view> <unordered_map> <utility> <variant> <vector>
+                        <peercore/base/prebuilt_format.hpp>)
 
 pybind11_add_module(_core ${pybind11_sources})
 target_link_libraries(_core PRIVATE c_api_bindings)
