@@ -19,12 +19,12 @@ docs: test-package $(STAMPS)/extra-docs  ## the manual as a site in build/docs/;
 	$(call step,Manual)
 	$(VENV_PYTHON) docs/site/build.py build/docs
 
-# pip and pytest leave cores idle, so the C++ tests are built meanwhile.
+# pip and pytest leave cores idle, so the C++ tests are built meanwhile. A spare worker would only collect all tests again.
 test:  ## the quick tests of every component, which need no server and no root
-	@$(MAKE) -s -j 2 test-python unit-tests-in-background
+	@$(MAKE) -s -j 2 SPARE_WORKERS=0 test-python unit-tests-in-background
 	@$(MAKE) -s test-cpp
 	$(call step,All quick tests have passed. Other targets run what they leave out)
-	@$(HELP) | grep -E '^(test-(integration|releases|lowest|outside|long)|sanitize) '
+	@$(HELP) | grep -E '^(test-(integration|extended|releases|lowest|outside|long)|sanitize) '
 
 test-changed: test-package $(STAMPS)/extra-examples,typecheck deps  ## the tests of what differs from origin/main, and of its users
 	@$(VENV_PYTHON) .ci/changed_tests.py $(BASE) -- $(WORKERS) $(PYTEST_ARGS)

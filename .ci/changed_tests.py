@@ -1,7 +1,7 @@
 """`changed_tests.py [BASE] -- PYTEST_ARGUMENT…` runs the tests of what differs from BASE, and of its users.
 
 BASE is `origin/main` by default, or `main` in a clone without a remote. The choice is a guess that saves time: it
-follows imports for one step, where following them to the end would choose nearly every test. CI runs all.
+follows imports for one step, where following them to the end would choose nearly every test. CI makes no choice.
 """
 
 from __future__ import annotations

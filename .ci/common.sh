@@ -9,11 +9,17 @@ RECORDS=${PEERCORE_CI_RECORDS:-$CACHE/passed}
 
 step() { printf '\n==> %s\n' "$*"; }
 
+# changed_since_release PATHSPEC…: prints those of these files that differ from the last release, or are new.
+changed_since_release() {
+  git diff --name-only "$(tail -n 1 .ci/releases | cut -d ' ' -f 2)" -- "$@" \
+    && git ls-files --others --exclude-standard -- "$@"
+}
+
 # same_as_released PATHSPEC…: whether these files are as in the last release, which has passed every check. The parent
 # commit would prove nothing, since it may never have been checked.
 same_as_released() {
-  [ -z "${PEERCORE_CI_ALL:-}" ] && git diff --quiet "$(tail -n 1 .ci/releases | cut -d ' ' -f 2)" -- "$@" 2>/dev/null \
-    && [ -z "$(git ls-files --others --exclude-standard -- "$@")" ]
+  local changed
+  [ -z "${PEERCORE_CI_ALL:-}" ] && changed=$(changed_since_release "$@" 2>/dev/null) && [ -z "$changed" ]
 }
 
 # hash_sources PATHSPEC…: prints the hash and name of each of these files that Git does not ignore.

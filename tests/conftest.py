@@ -54,6 +54,7 @@ if TYPE_CHECKING:
 def pytest_configure(config: pytest.Config) -> None:
     from peercore.base.platform import POSIX
 
+    config.pluginmanager.import_plugin("tests.plugins.sampled")
     if POSIX:
         config.pluginmanager.import_plugin("tests.plugins.posix_build")
     # Let Ctrl-C reach the programs that tests start: those of a shell's background job would ignore it.

@@ -81,11 +81,13 @@ SLOW_CTESTS := '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
 INTEGRATION_CTESTS := '^(sim|fuzz)\.|QueueCrash|QueueFault|ThatRaces|_NOT_BUILT'
 # A worker more than cores, because tests wait for a quarter of their time. Files go in the order of their names: by the
 # number of their tests, the slowest would come last. A worker that was restarted would hang in the same test again.
-WORKERS = -n $$(($(JOBS) + 1)) --dist loadfile --no-loadscope-reorder --max-worker-restart 0
+SPARE_WORKERS = 1
+WORKERS = -n $$(($(JOBS) + $(SPARE_WORKERS))) --dist loadfile --no-loadscope-reorder --max-worker-restart 0
 SIM_ARGS = $(SEED) $(SIM_S:%=--seconds %) --jobs $(JOBS)
 # The files that have tests with a marker. Collecting the others takes longer than some of these run.
 marked = $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
-export ON_EVERY_CHANGE := not (released or outside or soak)
-export QUICK := not (integration or slow) and $(ON_EVERY_CHANGE)
+# The tests that need no target of their own.
+export ORDINARY := not (released or outside or soak)
+export QUICK := not (integration or slow) and $(ORDINARY)
 QUICK_PYTEST_ARGS = $(WORKERS) -p tests.plugins.brief_progress -p tests.plugins.quick_files -m "$(QUICK)" $(PYTEST_ARGS)
 HELP = grep -hE '^[a-z-]+:.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*\#\# */\1\t/' | expand -t 18

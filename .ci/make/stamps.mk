@@ -15,7 +15,7 @@ deps-check: deps  ## those of bench, lint, sanitize and fuzz as well
 
 # What the stages of CI share. pip mostly waits or uses one core, so it works beside the compiler.
 prepare-ci: deps-check
-	@$(MAKE) -j 3 $(STAMPS)/extra-test,examples,typecheck,lint,docs,dist package unit-tests build/mcp-proxy/bin/mcp-proxy
+	@$(MAKE) -j 3 $(STAMPS)/extra-test,examples,typecheck,lint,docs,dist package build/mcp-proxy/bin/mcp-proxy
 	@touch $(addprefix $(STAMPS)/extra-,test examples,typecheck lint docs dist demo,mcp)
 
 $(STAMPS)/tools: FORCE

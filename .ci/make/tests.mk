@@ -17,12 +17,20 @@ test-python: test-package  ## the Python half of test
 
 test-integration-cpp: cpp-tests
 	$(call step,C++ simulations and fuzz regressions)
-	.ci/ctest build/unit -R $(INTEGRATION_CTESTS)
+	.ci/ctest build/unit -R $(INTEGRATION_CTESTS) -E $(SLOW_CTESTS)
 
-test-integration-python: test-package $(STAMPS)/extra-examples,typecheck deps build/mcp-proxy/bin/mcp-proxy
+test-integration-python test-extended: test-package $(STAMPS)/extra-examples,typecheck deps build/mcp-proxy/bin/mcp-proxy
+
+test-integration-python:
 	$(call step,Python integration tests)
 	$(VENV_PYTHON) -m pytest $(WORKERS) -p tests.plugins.slowest_files \
-	  -m "(integration or slow) and $(ON_EVERY_CHANGE)" $(PYTEST_ARGS)
+	  -m "(integration or slow) and not extended and $(ORDINARY)" $(PYTEST_ARGS)
+
+test-extended: cpp-tests  ## the integration tests that only the release check runs
+	$(call step,The other seeds of the C++ simulations)
+	.ci/ctest build/unit -R $(SLOW_CTESTS)
+	$(call step,Extended Python tests)
+	$(VENV_PYTHON) -m pytest $(WORKERS) -p tests.plugins.slowest_files -m "extended and $(ORDINARY)" $(PYTEST_ARGS)
 
 test-releases: test-package deps released  ## the tests beside the last release, which it builds
 	$(call step,Tests beside the last release)

@@ -37,7 +37,7 @@ jobs:
           key: test-${{ runner.arch }}-${{ github.sha }}
           restore-keys: test-${{ runner.arch }}-
       - run: make package test
-      - run: make test-integration-python PYTEST_ARGS="-m 'integration and not (slow or released or outside or soak)'"
+      - run: make test-integration-python PYTEST_ARGS="-m 'integration and not (slow or extended or released or outside or soak)'"
 
   check:
     name: ${{ matrix.what }}
@@ -48,8 +48,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        what: [lint, docs, package test-integration, demo DEMO_ACTS=, fuzz, sanitize-address, sanitize-thread,
-          sanitize-python, test-posix, dist-arm]
+        what: [lint, docs, package test-integration, package test-extended, demo DEMO_ACTS=, fuzz, sanitize-address,
+          sanitize-thread, sanitize-python, test-posix, dist-arm]
     steps:
       - uses: actions/checkout@v7
         with:

@@ -22,7 +22,7 @@ from unittest import mock
 
 import pytest
 from service_catalog import SERVICES, each_class, each_method, v1_2_signature
-from service_forms import IMPLEMENTATIONS, NATIVE, Class, Dataclass, Method, SelfCall, Service, native_module
+from service_forms import BASELINE, NATIVE, Class, Dataclass, Method, SelfCall, Service, native_module
 
 
 @pytest.fixture(autouse=True)
@@ -32,9 +32,7 @@ def working_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 # The baseline only shows that the tests describe plain Python correctly.
-@pytest.fixture(
-    params=[pytest.param(each, marks=pytest.mark.slow) if each == "baseline" else each for each in IMPLEMENTATIONS]
-)
+@pytest.fixture(params=[pytest.param(BASELINE, marks=[pytest.mark.slow, pytest.mark.extended]), NATIVE])
 def implementation(request: pytest.FixtureRequest) -> str:
     return request.param
 

@@ -21,7 +21,7 @@ import anyio
 import pytest
 import uvloop
 from service_catalog import SERVICES, each_method
-from service_forms import IMPLEMENTATIONS, Class, Method, Service
+from service_forms import BASELINE, NATIVE, Class, Method, Service
 
 Make = Callable[[], Coroutine[Any, Any, Any]]
 METHODS = list(each_method(is_async=True))
@@ -63,9 +63,7 @@ def working_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 # The baseline only shows that the tests describe plain Python correctly.
-@pytest.fixture(
-    params=[pytest.param(each, marks=pytest.mark.slow) if each == "baseline" else each for each in IMPLEMENTATIONS]
-)
+@pytest.fixture(params=[pytest.param(BASELINE, marks=[pytest.mark.slow, pytest.mark.extended]), NATIVE])
 def implementation(request: pytest.FixtureRequest) -> str:
     return request.param
 

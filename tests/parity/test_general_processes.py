@@ -100,6 +100,7 @@ def code(*parts: str) -> str:
     return "\n".join(textwrap.dedent(part).strip("\n") for part in parts)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "how", [how if how == "installed, both" else pytest.param(how, marks=pytest.mark.slow) for how in IMPORTS]
 )
@@ -132,6 +133,7 @@ def test_both_names_give_the_same_in_either_order(service: Service, path: list[s
         assert printed == f"{not service.home} True peercore.services.{service.name}\n"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "method", ["fork", *(pytest.param(each, marks=pytest.mark.slow) for each in ("spawn", "forkserver"))]
 )

@@ -125,6 +125,7 @@ async def stack(
         yield Stack(hosts, clock)
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("steps", "signs"), [(IN_STEP, True), (ONE_AHEAD, False)], ids=["in step, signed", "one ahead"]
 )

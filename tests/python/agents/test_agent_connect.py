@@ -47,6 +47,7 @@ async def bridge_to(node, target):
         await asyncio.wait([running])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("mode", ["legacy", "auto"])
 @pytest.mark.parametrize("is_stdio", [False, True], ids=["in process", "stdio"])
 async def test_a_restart_fails_only_the_running_call(start_node, mode, is_stdio):

@@ -228,6 +228,7 @@ def test_the_parts_after_a_missing_server_are_measured(tmp_path: Path, monkeypat
     assert measured.ratio
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_without_another_side_the_times_are_peercore_s_own(tmp_path: Path) -> None:
     shutil.copytree(Path(peercore.__file__).parent, tmp_path / "peercore")
@@ -240,6 +241,7 @@ def test_without_another_side_the_times_are_peercore_s_own(tmp_path: Path) -> No
     assert "--against" in done.stdout.splitlines()[-1]
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_short_shows_the_rows_of_the_plot_on_one_screen(tmp_path: Path) -> None:
     done = bench("--short", "--json", tmp_path / "r.json")

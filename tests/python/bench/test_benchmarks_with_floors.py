@@ -16,6 +16,7 @@ from peercore.bench.report import compared
 from peercore.bench.scale import QUICK
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.usefixtures("nginx_server")
 @pytest.mark.parametrize(
@@ -27,6 +28,7 @@ def test_a_quick_run_prints_the_rows(module):
     assert all(name in printed for name in module.FLOORS)
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.usefixtures("nginx_server")
 def test_a_quick_run_of_the_router_beside_itself_prints_the_rows(capsys):
@@ -35,6 +37,7 @@ def test_a_quick_run_of_the_router_beside_itself_prints_the_rows(capsys):
     assert all(name in printed for name in choice_cost.ROWS)
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.usefixtures("nginx_server")
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 from benchmarks.rate_limiter.fastapi_requests import FLOORS, GUARDED, guarded_sides, main
 from benchmarks.run_scale import run_scale
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.extended]
 
 
 def test_a_quick_run_prints_the_rows(capsys):

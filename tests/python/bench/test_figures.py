@@ -88,6 +88,7 @@ def test_a_whole_job_beside_the_fastest_python_leads_the_readme_and_is_required(
     assert " | 12.5 µs CPU | 7.7× | " in shown
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 @pytest.mark.usefixtures("nginx_server")
 @pytest.mark.parametrize("component", ["dispatch", "webhooks"])

@@ -5,6 +5,7 @@ import pytest
 from benchmarks.mesh.fleet import ROWS, main
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_a_quick_run_prints_every_row(capsys):
     assert main(["--quick"]) is None

@@ -6,6 +6,8 @@ from benchmarks.distributed_registry import gossip
 from peercore.bench.rounds import ResultsDiffer
 
 
+@pytest.mark.extended
+@pytest.mark.integration
 def test_a_quick_run_prints_the_rows(capsys):
     assert gossip.main(["--quick"]) is None
     printed = capsys.readouterr().out

@@ -11,7 +11,7 @@ import pytest
 from benchmarks.mesh.past import OPTIONS, add_past, found_pair
 from peercore import Mesh
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.extended]
 
 SIZES = {"statements": "record", "notes": "record", "promised_names": "name", "records": "has_left", "uses": "ticket"}
 

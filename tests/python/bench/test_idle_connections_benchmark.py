@@ -9,6 +9,7 @@ import pytest
 from benchmarks.connection_pool import idle_connections
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.usefixtures("nginx_server")
 def test_a_quick_run_prints_the_row():

@@ -5,6 +5,7 @@ import pytest
 from benchmarks.connection_pool.large_posts import FLOORS, main
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.usefixtures("nginx_server")
 def test_a_quick_run_prints_the_rows(capsys):

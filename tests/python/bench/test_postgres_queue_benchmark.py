@@ -7,6 +7,7 @@ from benchmarks.postgres_queue.files import EXPORT, IMPORT
 from benchmarks.postgres_queue.workloads import WORKLOADS
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 def test_a_quick_run_has_every_row(capsys):
     assert main(["--quick"]) is None

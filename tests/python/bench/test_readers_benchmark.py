@@ -5,6 +5,7 @@ import pytest
 from benchmarks.spaces.readers import main
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 def test_a_quick_run_prints_the_row(capsys):
     assert main(["--quick"]) is None

@@ -13,6 +13,7 @@ from peercore.bench.report import compared
 from peercore.bench.scale import QUICK
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 @pytest.mark.usefixtures("nginx_server")
 @pytest.mark.parametrize("on_uvloop", [False, True])

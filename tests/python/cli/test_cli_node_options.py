@@ -39,6 +39,7 @@ def serving(line):
             process.terminate()
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("server", "client"),

@@ -39,6 +39,7 @@ def playing(act: str, folder: Path) -> subprocess.Popen[str]:
     return subprocess.Popen([sys.executable, "-uc", code, str(folder)], stdout=subprocess.PIPE, text=True)
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGKILL])
 def test_demo_leaves_no_process_behind(how):
@@ -143,6 +144,7 @@ def test_a_server_that_dies_is_noticed(tmp_path):
         until(server.check, "the end of the server")
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 def test_side_by_side(monkeypatch, tmp_path):
     monkeypatch.setattr(versus, "_ROUNDS", 1)

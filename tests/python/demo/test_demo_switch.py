@@ -35,6 +35,7 @@ def descendants(pid: int) -> list[int]:
     return [each for child in children(pid) for each in (child, *descendants(child))]
 
 
+@pytest.mark.extended
 def test_the_stack_is_switched_whatever_the_user_has_set(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PEERCORE_LIMITER_STORE", "nonsense")
     said: list[str] = []
@@ -50,6 +51,7 @@ def test_the_stack_is_switched_whatever_the_user_has_set(tmp_path: Path, monkeyp
     assert files_of_the_store("".join(said)) == []
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 def test_without_a_checkout_the_second_half_plays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(baseline, "checkout", lambda: None)
@@ -59,6 +61,7 @@ def test_without_a_checkout_the_second_half_plays(tmp_path: Path, monkeypatch: p
     assert "requires a source checkout" in said[1]
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 @pytest.mark.parametrize(("how", "sight"), [(signal.SIGINT, "shm://"), (signal.SIGKILL, "--workers")])
 def test_no_worker_outlives_the_demonstration(how: signal.Signals, sight: str) -> None:

@@ -29,6 +29,7 @@ SPACE = dict.fromkeys(("ann", "ben", "cleo"), PAGES)
 FINE = team.Team({"ben": 5, "cleo": 5}, "cleo", {"cleo": 10}, HEARD, MISSED, TASK, SPACE)
 
 
+@pytest.mark.extended
 def test_the_team_outlives_a_worker_and_the_founder(tmp_path: Path) -> None:
     result = team.play(Stage(tmp_path, print))
     assert result.problems() == []
@@ -45,6 +46,7 @@ def test_the_team_outlives_a_worker_and_the_founder(tmp_path: Path) -> None:
     assert printed.keys() >= {"killed", "before", "by_sdk", "after", "heard", "caught_up", "problems"}  # as in 0.6.0
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 def test_without_mcp_the_tool_is_a_function(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['mcp'] = None")

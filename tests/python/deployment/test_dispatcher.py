@@ -162,6 +162,7 @@ def test_one_command_runs_it_and_prints_what_the_readme_shows(tmp_path):
     assert [line for line in result.stderr.splitlines() if "postponed by 5.0 s: NoAgentAvailable" not in line] == []
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 def test_the_load_is_even_and_graceful_restarts_run_no_job_twice(cluster):
     cluster.launch(*GATEWAYS, *AGENTS)

@@ -56,6 +56,7 @@ async def test_a_partition_heals_with_its_removals_and_its_mail(line, meshes):
     assert await server.call("echo", "m", [1]) == [1]
 
 
+@pytest.mark.extended
 async def test_all_works_with_a_round_trip_of_1_4_seconds(line, meshes):
     server, seen, got = await meshes.found(**(await line(0.7))[1]), [], []
     server.register_agent("echo", echo)

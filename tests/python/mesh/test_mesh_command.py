@@ -64,6 +64,7 @@ async def test_connect_outlives_a_restart_of_the_server():
                 assert "+09:00" in (await client.call_tool(**TOKYO)).content[0].text
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("count", [2, pytest.param(8, marks=pytest.mark.slow)])
 async def test_commands_work_at_once_on_one_folder_with_and_without_up(meshes, monkeypatch, count):
     server, arrived = await meshes.found(), []

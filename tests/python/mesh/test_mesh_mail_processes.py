@@ -97,6 +97,7 @@ async def test_an_exit_at_a_signal_is_no_crash_of_the_running_handler(child):
     assert not crashes.counts
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", ["exit", "exit in a task"])
 async def test_a_message_whose_handler_exits_is_skipped_after_five_runs(child, kind):
     await child.start("receiver")

@@ -213,6 +213,7 @@ class Ending(Task):
         raise asyncio.CancelledError
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.linux_only("processes=True"))])
 async def test_a_failed_attempt_has_its_cause_in_its_span_and_in_the_log(meshes, spans, caplog, processes):
     (boss := await meshes.found()).tasks.serve(Ending, processes=processes)

@@ -27,6 +27,7 @@ async def outcomes(method: Any, calls: list[tuple[Any, ...]], keywords: dict[str
     async with pair() as (left, right):
         right.on("echo", echo)
         right.on("fail", lambda _: 1 / 0)
+        right._handlers.end_grace_period()  # in which a request without a handler would wait for one
         await left.dial(right.addresses[0])
         for peer_id in (right.peer_id, "not a peer id"):
             for call in calls:

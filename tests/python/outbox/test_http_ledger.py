@@ -111,6 +111,7 @@ async def wait_until_empty(queue):
         await asyncio.sleep(0.2)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("scale", "order"),
     [

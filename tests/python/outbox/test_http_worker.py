@@ -528,6 +528,7 @@ async def test_by_default_twenty_stalled_recipients_do_not_stop_a_healthy_one(qu
         await until(lambda: bob.accepted)
 
 
+@pytest.mark.integration
 @both_engines
 @both_orders
 async def test_recipients_that_timed_out_take_turns_in_half_of_the_slots(queue, pool, bob, wall_clock, order):

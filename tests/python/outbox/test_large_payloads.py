@@ -79,6 +79,7 @@ async def test_a_claim_stops_at_each_recipients_bytes_but_takes_its_first(queue,
     assert sum(record["lease_owner"] == "me" for record in await queue.records()) == 3
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("order", ["recipient", "none"])
 async def test_a_worker_holds_a_part_of_a_large_backlog_and_delivers_all_without_a_poll(open_queue, order):
     async def send(message):

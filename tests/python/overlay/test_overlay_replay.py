@@ -98,6 +98,7 @@ def outcome(step, scope):
     return repr([result, *(list(scope[name]._nonce_timestamps.items()) for name in ("it", "other"))])
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.integration
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(10))

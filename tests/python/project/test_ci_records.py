@@ -114,7 +114,7 @@ def test_the_quick_tests_run_first(clone, arguments):
 
 
 def test_only_the_release_check_sanitizes_fuzzes_and_checks_the_port(clone):
-    slow = {"sanitize-address", "sanitize-python", "fuzz", "test-posix", "check-macos"}
+    slow = {"test-extended", "sanitize-address", "sanitize-python", "fuzz", "test-posix", "check-macos"}
     assert slow.isdisjoint(run_ci(clone)[1])
     assert slow <= set(run_ci(clone, "--release")[1])
 
@@ -128,9 +128,9 @@ def test_a_release_check_resumes_at_the_stage_that_failed(clone):
 
 
 def test_a_release_check_starts_again_after_any_change(clone):
-    run_ci(clone, "--release", failing="test-integration-cpp")
+    run_ci(clone, "--release", failing="dist")
     clone.write("docs/index.md", "changed")
-    assert "sim" in run_ci(clone, "--release", failing="test-integration-cpp")[1]
+    assert "sim" in run_ci(clone, "--release", failing="dist")[1]
 
 
 def test_without_a_record_only_the_release_check_repeats_what_was_released(clone):
@@ -161,6 +161,41 @@ def test_nothing_is_skipped_where_git_lists_no_sources(clone, spoil):
     clone.run("sh", "-c", spoil)
     assert [clone.check().returncode for _ in range(2)] == [0, 0]
     assert clone.runs() == 2
+
+
+TIDIED = {
+    "cpp/src/base/clock.cpp": '#include "clock.hpp"\n#include "units.hpp"\n',
+    "cpp/src/base/timer.cpp": '#include "clock.hpp"\n#include "units.hpp"\n',
+    "tests/cpp/clock_test.cpp": '#include "clock.hpp"\n',
+}
+
+
+@pytest.mark.parametrize(
+    ("changed", "expected"),
+    [
+        ("README.md", []),
+        ("cpp/src/base/timer.cpp", ["timer.cpp"]),
+        ("cpp/include/clock.hpp", ["clock.cpp", "clock_test.cpp"]),
+        ("cpp/include/units.hpp", ["clock.cpp"]),
+        (".clang-tidy", ["clock.cpp", "clock_test.cpp", "timer.cpp"]),
+    ],
+)
+def test_clang_tidy_reads_all_code_that_differs_from_the_release(clone, changed, expected):
+    for name, text in TIDIED.items():
+        (clone.root / name).write_text(text)
+    for name in ("cpp/include/units.hpp", ".clang-tidy", "tests/lint/module.modulemap", "tests/lint/core.hpp"):
+        clone.write(name, f"// {name}\n")
+    for name in ("benchmarks/README.md", "build/tidy/compile_commands.json", "build/tidy/posix/compile_commands.json"):
+        clone.write(name, "")
+    clone.tool("python", "")
+    clone.tool("clang-tidy", "")
+    (clone.folder / "bin").symlink_to("tools")
+    clone.environment |= {"VENV": "..", "CLANG": "22", "JOBS": "1", "DEBIAN_BUILD": ""}
+    clone.release()
+    clone.write(changed, "// changed\n")
+    done = clone.run(".ci/tidy", *TIDIED)
+    assert done.returncode == 0, done.stderr
+    assert sorted(Path(each).name for each in done.stdout.split() if each in TIDIED) == expected
 
 
 def test_a_clone_without_a_release_s_commit_is_told_how_to_get_it(clone):

@@ -168,10 +168,12 @@ def listed(table):
     return {(file, name) for files, names, _reason in table for file in files.split() for name in names.split()}
 
 
+@pytest.mark.integration
 def test_the_package_uses_the_listed_names_and_no_others():
     assert {(file, name) for file in modules() for name in foreign_in_python(file)} == listed(IN_PYTHON)
 
 
+@pytest.mark.integration
 def test_the_bindings_use_the_listed_names_and_no_others():
     own = set().union(*(defined for defined, _, _ in modules().values()))
     found = {

@@ -33,6 +33,7 @@ def zstd_header(major, minor, release):
     return "\n".join(f"#define ZSTD_VERSION_{name}    {number}" for name, number in parts.items())
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_one_error_lists_all_that_is_missing_or_too_old(tmp_path):
     headers = {
@@ -63,6 +64,7 @@ def test_without_a_compiler_the_error_names_the_packages_of_the_dockerfile(tmp_p
     assert " ".join(sorted(packages)) in (ROOT / "docs/services/install.md").read_text()
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_an_old_compiler_gets_one_message_that_suggests_no_package(tmp_path):
     result = configure(tmp_path, CXX="g++", CXXFLAGS="-U__GNUC__ -D__GNUC__=14")
@@ -110,6 +112,7 @@ def configure_for_macos(root, *options, version=14, **environment):
     return configure(root / "build", *defines, *options, HOMEBREW_PREFIX="", **environment)
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_on_macos_the_error_names_the_brew_command_after_which_the_build_is_configured(tmp_path):
     refused = configure_for_macos(tmp_path)
@@ -127,6 +130,7 @@ def test_on_macos_the_error_names_the_brew_command_after_which_the_build_is_conf
     assert cached(tmp_path / "build", "sodium_LIBRARY") == tmp_path / "brew/lib/libsodium.dylib"
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_on_macos_the_users_prefix_comes_before_homebrew(tmp_path):
     write_files(tmp_path, {**HOMEBREW, "own/include/sqlite3.h": "", "own/lib/libsqlite3.dylib": ""})
@@ -136,6 +140,7 @@ def test_on_macos_the_users_prefix_comes_before_homebrew(tmp_path):
     assert cached(tmp_path / "build", "SQLite3_LIBRARY") == tmp_path / "own/lib/libsqlite3.dylib"
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_an_old_macos_and_a_macos_wheel_are_refused(tmp_path):
     write_files(tmp_path, HOMEBREW)
@@ -144,6 +149,7 @@ def test_an_old_macos_and_a_macos_wheel_are_refused(tmp_path):
     assert "there is no macOS wheel" in configure_for_macos(tmp_path, "-DPEERCORE_PORTABLE=ON").stderr
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_pip_makes_the_posix_build_only_while_it_is_asked_for(tmp_path):
     def is_posix(*settings, **environment):
@@ -168,6 +174,7 @@ def test_uv_watches_every_source_of_the_package():
         assert source in watched or "__pycache__" in source.parts
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_zstd_is_found_under_a_prefix_without_cmake_files(tmp_path):
     write_files(tmp_path, {"include/zstd.h": zstd_header(1, 4, 8), "lib/libzstd.so": ""})
@@ -178,6 +185,7 @@ def test_zstd_is_found_under_a_prefix_without_cmake_files(tmp_path):
     assert cached(tmp_path / "build", "zstd_LIBRARY") == tmp_path / "lib/libzstd.so"
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.parametrize(("flag", "chosen"), [("-fPIC", "libsodium.a"), ("-fno-pic", "libsodium.so")])
 def test_libsodium_is_static_if_its_archive_can_be_part_of_a_module(tmp_path, flag, chosen):
@@ -221,6 +229,7 @@ def test_compiler_jobs_are_limited_by_memory(tmp_path, cgroup, limits, jobs):
     assert f"pool memory\n  depth = {jobs}\n" in (tmp_path / "CMakeFiles/rules.ninja").read_text()
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 def test_every_compiler_runs_in_the_limited_pool(tmp_path):
     configure(tmp_path).check_returncode()
@@ -231,6 +240,7 @@ def test_every_compiler_runs_in_the_limited_pool(tmp_path):
     assert all("pool = memory" in statement for statement in compilations)
 
 
+@pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.skipif(os.cpu_count() == 1, reason="one core needs no limit")
 def test_link_time_optimization_is_limited_by_memory(tmp_path):

@@ -12,7 +12,7 @@ import pytest
 from privileges import run_privileged
 
 from peercore import _core
-from tests.plugins import quick_files
+from tests.plugins import quick_files, sampled
 
 ROOT = Path(__file__).parents[3]
 TESTS = [path for path in (ROOT / "tests").rglob("*.py") if not path.is_relative_to(ROOT / "tests/data")]
@@ -39,12 +39,14 @@ def is_chosen(words, file, markers):
 
 
 def test_a_python_test_runs_with_any_markers_that_its_file_uses(commands, pytestconfig):
-    known = {line.partition(":")[0] for line in pytestconfig.getini("markers")}
+    known = {re.match(r"\w+", line)[0] for line in pytestconfig.getini("markers")}
     runs = [words for words in commands if "pytest" in words]
     for path in (each for each in TESTS if each.name.startswith("test_")):
         text, file = path.read_text(encoding="utf-8"), str(path.relative_to(ROOT))
         of_all = set(re.findall(r"mark\.(\w+)", "".join(re.findall(r"^pytestmark = .*", text, re.MULTILINE)[-1:])))
         of_some = known.intersection(re.findall(r"mark\.(\w+)", text)) | {"integration"}
+        if "sampled" in of_some:
+            of_some.add("extended")
         for count in range(len(of_some) + 1):
             for markers in itertools.combinations(of_some, count):
                 assert any(is_chosen(words, file, {*of_all, *markers}) for words in runs), (file, markers)
@@ -56,9 +58,20 @@ def test_no_test_or_marker_is_in_a_file_that_the_targets_do_not_search():
     assert [path for path in helpers if hidden.search(path.read_text(encoding="utf-8"))] == []
 
 
-def test_the_integration_target_runs_the_cpp_tests_that_the_quick_one_leaves_out(commands):
-    quick, integration = (words for words in commands if ".ci/ctest" in words)
+def test_each_target_runs_the_cpp_tests_that_the_one_before_leaves_out(commands):
+    quick, integration, extended = (words for words in commands if ".ci/ctest" in words)
     assert last_value(quick, "-E") == last_value(integration, "-R")
+    assert last_value(integration, "-E") == last_value(extended, "-R")
+
+
+def test_a_sample_has_every_value_of_every_parameter_or_the_given_size():
+    cases = [{"a": a, "b": b, "c": c} for a, b, c in itertools.product("wxyz", ([], [1]), range(3))]
+    chosen = [cases[index] for index in sampled.sample(cases)]
+    assert len(chosen) == 4
+    assert all(value in [each[name] for each in chosen] for case in cases for name, value in case.items())
+    first, second = (cases[index] for index in sampled.sample(cases, 2))
+    assert all(first[name] != second[name] for name in "abc")
+    assert sampled.sample(cases[:1], 2) == [0]
 
 
 def test_the_cpp_tests_print_a_failure_but_no_line_for_a_pass(tmp_path):

@@ -176,7 +176,7 @@ def pyright(directory: Path) -> list[Diagnostic]:
     ]
 
 
-@pytest.fixture(scope="module", params=[mypy, pyright])
+@pytest.fixture(scope="module", params=[pytest.param(mypy, marks=pytest.mark.extended), pyright])
 def errors(request: pytest.FixtureRequest, programs: Path) -> list[Diagnostic]:
     return request.param(programs)
 

@@ -34,6 +34,7 @@ def test_rss_is_flat_through_messages(shared):
     assert slope(lambda number: asyncio.run(work(number)), rounds=3) < 3 << 20
 
 
+@pytest.mark.extended
 @pytest.mark.rss
 @pytest.mark.slow
 def test_rss_is_flat_through_lists(shared, queue_path):
@@ -120,6 +121,7 @@ def test_iterating_over_a_long_backlog_keeps_a_batch_and_the_order_only(shared, 
     assert asyncio.run(most_while_iterating()) - before < 20 << 20
 
 
+@pytest.mark.extended
 @pytest.mark.rss
 @pytest.mark.slow
 def test_import_and_compact_need_less_memory_than_the_file_has(queue_path, tmp_path):
@@ -145,6 +147,7 @@ def test_import_and_compact_need_less_memory_than_the_file_has(queue_path, tmp_p
     assert int(run_code(code).split()[-1]) < queue_path.stat().st_size
 
 
+@pytest.mark.extended
 @pytest.mark.rss
 @pytest.mark.slow
 @pytest.mark.parametrize("journal_mode", ["delete", "wal"])

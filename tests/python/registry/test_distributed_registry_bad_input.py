@@ -256,6 +256,7 @@ def test_unknown_keys_are_ignored():
     assert (ids(registry.get_all_entries()), rejected(registry)) == (["x"], {})
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("depth", [2, 100_000])
 async def test_a_nested_value_gets_the_same_error_at_any_depth(tmp_path, depth):
     nested = []

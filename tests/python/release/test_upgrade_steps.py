@@ -45,6 +45,7 @@ async def statuses(app, paths, **scope) -> list[int]:
 # -- 0.13.0
 
 
+@pytest.mark.integration
 async def test_a_sender_that_catches_status_error_records_only_what_has_arrived(tmp_path):
     receiver, attempts, arrived, rejected = FastAPI(), [], [], []
 
@@ -207,6 +208,7 @@ async def test_an_async_endpoint_below_an_async_decorator_can_use_an_async_key_f
     assert await statuses(app, ["/report"] * 2) == [200, 429]
 
 
+@pytest.mark.integration
 async def test_the_worker_of_the_production_guide_records_only_what_a_handler_has_taken(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     service = {}

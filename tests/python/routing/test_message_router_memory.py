@@ -37,6 +37,7 @@ WAYS: dict[str, tuple[Any, Send]] = {
 }
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.rss
 @pytest.mark.parametrize("way", WAYS)

@@ -45,6 +45,7 @@ def test_messages_cross_nodes_of_both_kinds_both_ways(nodes: dict[str, HopNode],
         assert sorted(nodes[receiver].wait_for(numbers)["received"]) == numbers
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "killed", "other"), [("line", "b", "h"), ("line", "c", "e"), ("ring", "b", "d"), ("grid", "c", "d")]

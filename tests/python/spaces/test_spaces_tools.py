@@ -83,6 +83,7 @@ def test_wrong_usage_exits_with_2(line, tmp_path):
     assert raised.value.code == 2
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["running", "dialling", "stopped"])
 async def test_commands_work_at_once_without_forks(meshes, how):

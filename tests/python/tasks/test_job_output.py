@@ -25,6 +25,7 @@ async def items_of(job):
     return [each.item async for each in job.events()]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.linux_only("processes=True"))])
 @pytest.mark.parametrize(("cls", "result"), [(Emit, "all"), (Yield, "all"), (AsyncYield, None)])
 async def test_each_kind_of_process_emits(team, cls, result, processes):

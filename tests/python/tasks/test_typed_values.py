@@ -248,6 +248,7 @@ async def test_a_value_that_no_worker_knows_holds_up_no_other_job(team):
     assert blue.status in ("waiting", "running")
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 def test_a_type_checker_knows_the_result(tmp_path):
     program = """

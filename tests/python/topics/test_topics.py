@@ -235,6 +235,7 @@ async def test_a_will_is_published_for_a_killed_node_and_not_for_one_that_stops(
         assert [(each.sender, each.payload) for each in got] == [(peer_id, "for good")]
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 async def test_the_will_of_a_frozen_node_comes_long_after_it_is_called_dead():
     async with member() as watcher, member_process(watcher) as (frozen, _):

@@ -148,6 +148,7 @@ IN_ONE_ORDER = {"topic", "task"}
 """A publisher's messages keep their order over all topics, and so do a submitter's jobs for one worker."""
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("burst", BURSTS)
 @simulated
 async def test_small_work_does_not_wait_for_a_burst(team, burst):

@@ -191,6 +191,7 @@ async def test_bad_requests_in_a_batch_leave_no_provider_ejected(team):
 # -- rolling deployments
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("caller", ["program", "agent", "stream"])
 @pytest.mark.parametrize("old_count", [1, 2])
 @simulated

@@ -57,6 +57,7 @@ def stored_times(team, who):
         return db.execute("SELECT stored_at FROM event_batches").fetchall()
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("story", STORIES)
 @simulated
 async def test_events_are_kept_for_their_true_time(team, story):
@@ -143,6 +144,7 @@ async def test_stored_times_return_to_a_corrected_clock_so_that_the_last_release
     assert [time - stored_at for (time,) in times] == pytest.approx([YEAR] * 3, abs=MARGIN)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("story", STORIES)
 @simulated
 async def test_results_are_kept_for_their_true_time(team, story):
@@ -171,6 +173,7 @@ async def test_mail_outlasts_a_run_with_a_clock_that_was_ahead(team):
     await until(lambda: ann.mail.get_stats()["expired"], within=KEEP / 2 + MARGIN)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("story", STORIES)
 @simulated
 async def test_mail_for_a_member_without_a_folder_waits_for_its_true_time(team, story):

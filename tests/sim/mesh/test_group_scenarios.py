@@ -246,6 +246,7 @@ async def overrule(team, everybody, how, *, checkpoints, is_heard_by_owner):
     return receipt
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("how", ["revoked", "demoted", "removed"])
 @pytest.mark.parametrize("checkpoints", [0, 1, 2])
 @pytest.mark.parametrize("is_heard_by_owner", [True, False])

@@ -134,6 +134,7 @@ async def test_a_handler_that_stops_its_member_is_neither_waited_for_nor_cancell
     assert story.ann.members["bob"].status == "left"
 
 
+@pytest.mark.sampled
 @pytest.mark.integration
 @pytest.mark.parametrize("ending", ["refused", "cancelled"])
 @pytest.mark.parametrize("kind", LASTING)
@@ -153,6 +154,7 @@ async def test_work_that_a_stop_has_spoilt_comes_again(team, kind, ending):
     assert story.steps == ["begun", "begun", "done"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", LASTING)
 @simulated
 async def test_work_that_fails_while_a_stop_waits_for_a_task_comes_again(team, kind):

@@ -10,6 +10,8 @@ from peercore.mesh.mail import route
 from tests.sim.mesh.scenario import simulated, until
 from tests.sim.mesh.test_mail_scenarios import collect, count, hub_and_absent_bob, pair, sees, send_all
 
+pytestmark = pytest.mark.integration
+
 
 def lines(team, who, words):
     return [line for line in team.logged(who) if words in line]
@@ -24,6 +26,7 @@ async def start_bob(team, runs, **seconds):
     return bob
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("slow_s", "loses_power"), [(10, False), (10, True), (200, False)])
 @simulated
 async def test_a_deadly_message_becomes_a_dead_letter(team, slow_s, loses_power):

@@ -259,6 +259,7 @@ async def test_a_replay_runs_once_although_its_result_cannot_be_saved(team):
     expect_failures(team, 1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("limit", ["MAX_COUNT", "MAX_BYTES", "disk"])
 @pytest.mark.parametrize("options", [{}, {"retries": 0}], ids=["default", "retries"])
 @simulated

@@ -431,6 +431,7 @@ async def test_a_used_ticket_stays_used_from_the_first_moment_after_a_restore(te
         await starting
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("first", [{}, {"folder": None}], ids=["with a folder", "without"])
 @pytest.mark.parametrize("second", [{}, {"folder": None}], ids=["with a folder", "without"])
 @simulated
@@ -447,6 +448,7 @@ async def test_a_restored_inviter_that_was_alone_names_whom_it_has_admitted_too(
 # -- any member will do
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", range(4))
 @simulated
 async def test_members_that_start_together_at_each_others_addresses_all_meet(team, seed):

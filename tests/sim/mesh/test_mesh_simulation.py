@@ -1,4 +1,4 @@
-"""Whole meshes in virtual time: fixed seeds pass, a seed replays, and the deliberate breaks still fit the code."""
+"""Whole meshes in virtual time: the fixed seeds have no gap, a seed replays, and the deliberate breaks fit the code."""
 
 import os
 import re
@@ -24,11 +24,7 @@ def digests(*arguments, cwd=ROOT, **variables):
     return re.findall(r"Digest (\w+)", done.stdout)
 
 
-@pytest.mark.parametrize("seed", FIXED_SEEDS[:3])
-def test_a_seed_passes(seed):
-    assert len(digests(seed)) == 1
-
-
+@pytest.mark.extended
 @pytest.mark.integration
 def test_a_seed_replays_in_another_folder_whatever_has_run_before(tmp_path):
     # The errors of a full disk name their files, and those of tasks have tracebacks.

@@ -36,6 +36,7 @@ def nonzero(member, metric):
     return {tuple(each.labels.values())[1:]: each.value for each in family.samples if each.value}
 
 
+@pytest.mark.integration
 @simulated
 async def test_one_members_metrics_have_the_stuck_work_and_dead_letters_of_all(team):
     hub = await team.start("hub", create=True, hub=True)
@@ -74,6 +75,7 @@ async def test_an_ephemeral_members_dead_letters_count_only_while_it_runs(team):
     assert hub.members["worker"].status == "left"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("count", "is_ephemeral"), [(1, False), (3, False), (3, True)])
 @simulated
 async def test_handlers_that_finish_after_their_sender_has_left_count_as_no_dropped_messages(team, count, is_ephemeral):

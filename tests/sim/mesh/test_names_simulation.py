@@ -119,6 +119,7 @@ class Run:
             self.sides[host] = side
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("seed", SEEDS)
 @simulated
 async def test_names_stay_and_removals_hit_nobody_else(team, seed):

@@ -417,6 +417,7 @@ async def test_reruns_overlap_neither_each_other_nor_the_current_run(team, url):
     assert times_run()[3:] == ["08:00:40", "08:00:10", "08:00:20", "08:00:30", "08:00:50"]
 
 
+@pytest.mark.sampled
 @both_stores
 @pytest.mark.parametrize("change", ["class", "needs", "where", "fields"])
 @simulated

@@ -90,6 +90,7 @@ def count_messages():
     return counts
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("every", [1, 3])
 @simulated
 async def test_each_holder_gets_a_change_an_event_and_a_sync_once(team, every):
@@ -104,6 +105,7 @@ async def test_each_holder_gets_a_change_an_event_and_a_sync_once(team, every):
     assert counts["digests"] < 12 * others
 
 
+@pytest.mark.extended
 @simulated
 async def test_the_links_of_a_space_that_has_grown_are_released(team):
     holders = await Holders.start(team, 24)
@@ -117,6 +119,7 @@ async def test_the_links_of_a_space_that_has_grown_are_released(team):
     assert not counts
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("fault", ["kill", "stop", "freeze", "full disk"])
 @simulated
 async def test_news_gets_round_a_holder_that_fails_to_forward_it(team, fault):
@@ -142,6 +145,7 @@ async def test_news_gets_round_a_holder_that_fails_to_forward_it(team, fault):
     assert counts["news"] == 2 * 13
 
 
+@pytest.mark.extended
 @simulated
 async def test_lost_news_is_repaired_while_other_news_flows(team):
     holders = await Holders.start(team)
@@ -176,6 +180,7 @@ async def test_news_that_a_pull_has_overtaken_is_still_forwarded(team):
     await until(lambda: counts["news"] == 2 * 13)
 
 
+@pytest.mark.extended
 @simulated
 async def test_each_side_of_a_partition_has_its_tree_and_they_merge(team):
     holders, sides = await Holders.start(team, 20), (Holders(), Holders())
@@ -193,6 +198,7 @@ async def test_each_side_of_a_partition_has_its_tree_and_they_merge(team):
     assert counts["news"] == 2 * 19
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("listening", "has_hub"), [(1, False), (5, False), (1, True)])
 @simulated
 async def test_holders_that_cannot_dial_each_other(team, listening, has_hub):
@@ -203,6 +209,7 @@ async def test_holders_that_cannot_dial_each_other(team, listening, has_hub):
     await holders.assert_sync("m12", "sync")
 
 
+@pytest.mark.extended
 @simulated
 async def test_two_sites_that_only_one_holder_connects(team):
     east, west = [f"m{number}" for number in range(1, 8)], [f"m{number}" for number in range(8, 14)]
@@ -213,6 +220,7 @@ async def test_two_sites_that_only_one_holder_connects(team):
         await holders.assert_sync("m2", "sync")
 
 
+@pytest.mark.extended
 @simulated
 async def test_a_newcomer_gets_the_events_that_only_a_distant_holder_has_kept(team):
     members = list((await Holders.start(team)).members.values())
@@ -233,6 +241,7 @@ async def test_a_newcomer_gets_the_events_that_only_a_distant_holder_has_kept(te
     assert not counts, "the search for the lost event ends"
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("hub_has_pruned", [False, True])
 @simulated
 async def test_new_members_read_the_events_that_only_the_hub_has_kept(team, hub_has_pruned):
@@ -361,6 +370,7 @@ def has_warned(team):
     return any("has confirmed the last writes" in line for line in team.logged(level=logging.WARNING))
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("survivor", [{"hub": True}, {}, {"folder": None}], ids=["hub", "persistent", "ephemeral"])
 @simulated
 async def test_the_last_writes_of_workers_that_stop_together_reach_the_remaining_replica(team, survivor):

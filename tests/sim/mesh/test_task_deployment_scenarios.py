@@ -75,6 +75,7 @@ async def test_the_folder_shows_crashes_that_the_submitter_has_not_seen(team):
     assert len(steps.starts) == 5
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("returns", [True, False])
 @simulated
 async def test_silence_moves_a_job_at_once_and_counts_after_five_minutes(team, returns):

@@ -74,6 +74,7 @@ async def test_a_busy_topic_does_not_prolong_a_stop(team, grace, call_s, stop_s)
     await call
 
 
+@pytest.mark.extended
 @simulated
 async def test_a_burst_beyond_all_buffers_waits_for_a_busy_subscriber_behind_a_forwarder(team):
     count, got = 3000, []
@@ -164,6 +165,7 @@ async def test_a_quick_rolling_restart_keeps_all_retained_messages(team):
     assert team.logged(level=logging.WARNING) == []
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(("grace", "limit_s"), [(None, 10), (3, 3), (0, 0)])
 @simulated
 async def test_the_handover_of_retained_messages_ends_with_the_grace_period(team, grace, limit_s):

@@ -11,6 +11,7 @@ from tests.sim.mesh.test_life_scenarios import WithWill
 pytestmark = pytest.mark.integration
 
 
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("fault", "away_s", "end"),
     [

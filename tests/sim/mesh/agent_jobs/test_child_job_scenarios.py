@@ -115,6 +115,7 @@ async def test_a_parent_isolates_its_worker_until_it_waits_and_then_keeps_only_i
     assert await parent.result() == await second_parent.result()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("how", "delay"), [("result", 0), ("status", 3600)])
 @simulated(limit_s=7200)
 async def test_a_parent_that_has_never_crashed_lets_its_isolated_child_start(team, how, delay):
@@ -154,6 +155,7 @@ async def test_a_fifth_crash_fails_a_parent_that_has_waited(team):
         await parent.result()
 
 
+@pytest.mark.extended
 @simulated(limit_s=7200)
 async def test_a_parent_that_polls_admits_ordinary_jobs_after_ten_seconds_and_its_suspect_child_after_an_hour(team):
     steps = await steps_of(team)
@@ -176,6 +178,7 @@ async def test_a_parent_that_polls_admits_ordinary_jobs_after_ten_seconds_and_it
     assert await (await boss.tasks.get("parent")).result(timeout=200) == ["child", "boss", 5]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("has_child", [False, True])
 @pytest.mark.parametrize(("position", "priority"), [(0, 5), (1, 5), (3, 5), (1, 0)])
 @simulated

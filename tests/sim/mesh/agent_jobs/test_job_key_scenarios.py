@@ -59,6 +59,7 @@ async def test_only_the_first_job_starts_and_nothing_is_left_behind(team, is_sha
     assert await sql(one, "SELECT * FROM peercore_job_keys") == []
 
 
+@pytest.mark.sampled(4)
 @on_both_stores
 @pytest.mark.parametrize("cleanup_s", [0, 2, 60])
 @pytest.mark.parametrize("cause", ["cancellation", "timeout"])

@@ -76,6 +76,7 @@ async def test_the_events_end_with_the_job_however_it_ends(team):
         assert reading.result() == await read(job) == expected
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("loss", ["expiry", "stop", "restart", "kill"])
 @simulated
 async def test_lost_items_are_an_error_only_for_a_reader_that_needs_them(team, loss):
