@@ -19,7 +19,7 @@ docs: test-package $(STAMPS)/extra-docs  ## the manual as a site in build/docs/;
 	$(call step,Manual)
 	$(VENV_PYTHON) docs/site/build.py build/docs
 
-# pip and pytest leave cores idle, so the C++ tests are built meanwhile. A spare worker would only collect all tests again.
+# pip and pytest leave cores idle, so the C++ tests are built meanwhile. A spare worker of pytest would gain nothing.
 test:  ## the quick tests of every component, which need no server and no root
 	@$(MAKE) -s -j 2 SPARE_WORKERS=0 test-python unit-tests-in-background
 	@$(MAKE) -s test-cpp

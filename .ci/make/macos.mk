@@ -12,7 +12,7 @@ posix-test-cpp: | deps-build
 	$(call step,C++ unit tests of the POSIX build)
 	$(call configure,build/posix/unit,-DCMAKE_BUILD_TYPE=Development -DPEERCORE_POSIX=ON)
 	$(call build,build/posix/unit,--target $(COMPONENTS:%=%_tests))
-	@.ci/ctest build/posix/unit -E $(INTEGRATION_CTESTS)
+	@.ci/ctest build/posix/unit -E '$(LONG_CTESTS)'
 
 # In this build, tests/conftest.py hides from peercore what only Linux has.
 posix-test-python: posix-package $(STAMPS)/extra-test

@@ -62,7 +62,7 @@ POSIX_PYTHON := build/posix/venv/bin/python
 NATIVE_SOURCES := $(shell find cpp -type f) CMakeLists.txt pyproject.toml
 CXX_SOURCES := $(shell find cpp tests benchmarks -name '*.cpp')
 CXX_HEADERS := $(shell find cpp tests benchmarks -name '*.hpp')
-# The C++ tests that `unit-tests` builds, and that the sanitizers and `fuzz` run.
+# The C++ tests that are built, and that the sanitizers and `fuzz` run.
 PARTS = $(wildcard tests/cpp/* tests/sim tests/fuzz/*_fuzz.cpp)
 COMPONENTS = $(notdir $(filter tests/cpp/%,$(PARTS)))
 SIMULATIONS = $(notdir $(filter tests/sim,$(PARTS)))
@@ -78,7 +78,10 @@ build = @bash -c 'source .ci/common.sh && watched "$$@"' - $(subst /,-,$(1:build
 any_of = ($(shell tr ' ' '|' <<<'$(strip $(1))'))
 # Of each simulation only the first block of seeds is quick, and of the crash images those of the default journal mode.
 SLOW_CTESTS := '^sim\..*/[1-9][0-9]*$$|QueueCrash.*/Wal$$'
-INTEGRATION_CTESTS := '^(sim|fuzz)\.|QueueCrash|QueueFault|ThatRaces|_NOT_BUILT'
+LONG_CTESTS := ^(sim|fuzz)\.|QueueCrash|QueueFault|ThatRaces|_NOT_BUILT
+# These components work on real sockets or files. Their tests take the longest to build, and count as integration tests.
+IO_COMPONENTS := dht net node storage
+INTEGRATION_CTESTS = '$(LONG_CTESTS)|^$(call any_of,$(IO_COMPONENTS))\.'
 # A worker more than cores, because tests wait for a quarter of their time. Files go in the order of their names: by the
 # number of their tests, the slowest would come last. A worker that was restarted would hang in the same test again.
 SPARE_WORKERS = 1

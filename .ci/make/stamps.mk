@@ -81,14 +81,14 @@ optimized-test-package: package $(STAMPS)/extra-test
 unit-tests: | deps-build $(filter package,$(MAKECMDGOALS))
 	$(call step,Building the C++ unit tests)
 	$(call configure,build/unit,-DCMAKE_BUILD_TYPE=Development)
-	$(call build,build/unit,--target $(COMPONENTS:%=%_tests))
+	$(call build,build/unit,--target $(patsubst %,%_tests,$(filter-out $(IO_COMPONENTS),$(COMPONENTS))))
 
 # Silent, also if it fails: `unit-tests` runs again afterwards, and shows the error.
 unit-tests-in-background: | dev-package
 	@nice -n 19 $(MAKE) unit-tests >/dev/null 2>&1 || true
 
 cpp-tests: unit-tests
-	$(call step,Building the C++ simulations and fuzz regressions)
+	$(call step,Building the C++ integration tests)
 	$(call build,build/unit)
 
 released: $(RELEASES:%=build/released/%/peercore)

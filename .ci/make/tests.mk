@@ -16,7 +16,7 @@ test-python: test-package  ## the Python half of test
 	@$(VENV_PYTHON) -m pytest $(QUICK_PYTEST_ARGS)
 
 test-integration-cpp: cpp-tests
-	$(call step,C++ simulations and fuzz regressions)
+	$(call step,C++ tests of I/O with the simulations and fuzz regressions)
 	.ci/ctest build/unit -R $(INTEGRATION_CTESTS) -E $(SLOW_CTESTS)
 
 test-integration-python test-extended: test-package $(STAMPS)/extra-examples,typecheck deps build/mcp-proxy/bin/mcp-proxy

@@ -7,9 +7,9 @@
 namespace peercore::registry::sim {
 namespace {
 
-std::string quoted(std::string_view text) { return '"' + std::string(text) + '"'; }
+std::string json_string(std::string_view text) { return '"' + std::string(text) + '"'; }
 
-std::string field(std::string_view name, const std::string& value) { return quoted(name) + ": " + value; }
+std::string field(std::string_view name, const std::string& value) { return json_string(name) + ": " + value; }
 
 template <class Items, class Text>
 std::string joined(const Items& items, Text&& text) {
@@ -23,13 +23,13 @@ std::string joined(const Items& items, Text&& text) {
 std::string hex(std::uint64_t fingerprint) {
   std::array<char, 17> digits{};
   std::snprintf(digits.data(), digits.size(), "%016llx", static_cast<unsigned long long>(fingerprint));
-  return quoted(digits.data());
+  return json_string(digits.data());
 }
 
 std::string time(ZonedTime time) {
   std::string text;
   append_iso(time, text);
-  return quoted(text);
+  return json_string(text);
 }
 
 std::string clock(const crdt::ClockView& clock) {
@@ -43,7 +43,7 @@ std::string clock(const crdt::ClockView& clock) {
 std::string texts(const crdt::TextList& list) {
   std::string all;
   for (const std::string_view text : list) {
-    all += (all.empty() ? "" : ", ") + quoted(text);
+    all += (all.empty() ? "" : ", ") + json_string(text);
   }
   return '[' + all + ']';
 }
@@ -52,16 +52,16 @@ std::string entry_text(const crdt::Entry& entry) {
   const crdt::EntryView view = entry.view();
   const bool active = view.status == crdt::Status::active;
   const std::array<std::string, 12> fields{
-      field("entity_id", quoted(view.entity_id)),
-      field("entity_name", quoted(view.entity_name)),
-      field("endpoint", quoted(view.endpoint)),
+      field("entity_id", json_string(view.entity_id)),
+      field("entity_name", json_string(view.entity_name)),
+      field("endpoint", json_string(view.endpoint)),
       field("capabilities", texts(view.capabilities)),
       field("registered_at", time(view.registered_at)),
       field("last_heartbeat", time(view.last_heartbeat)),
       field("version", std::to_string(view.version)),
-      field("node_id", quoted(view.node_id)),
-      field("signature", view.is_signed ? quoted(view.signature) : "null"),
-      field("status", quoted(active ? "active" : "tombstone")),
+      field("node_id", json_string(view.node_id)),
+      field("signature", view.is_signed ? json_string(view.signature) : "null"),
+      field("status", json_string(active ? "active" : "tombstone")),
       field("vector_clock", clock(view.clock)),
       field("hlc", '[' + std::to_string(view.hlc.ms) + ", " + std::to_string(view.hlc.counter) + ']'),
   };
@@ -70,18 +70,18 @@ std::string entry_text(const crdt::Entry& entry) {
 
 std::string digest_text(const testing::Message& message) {
   const auto version = [](const auto& item) { return field(item.first, std::to_string(item.second)); };
-  std::string text = field("type", quoted("gossip_digest")) + ", " +
+  std::string text = field("type", json_string("gossip_digest")) + ", " +
                      field("digest", '{' + joined(message.versions, version) + '}') + ", " + field("round", "1");
   if (message.stamps) {
     std::vector<std::string> parts;
     if (message.sketch) {
-      parts.push_back(field("sketch", quoted(*message.sketch)));
+      parts.push_back(field("sketch", json_string(*message.sketch)));
     }
     if (message.accepts_heartbeats) {
       parts.push_back(field("accepts_heartbeats", "true"));
     }
     if (message.heartbeats) {
-      parts.push_back(field("heartbeats", quoted(*message.heartbeats)));
+      parts.push_back(field("heartbeats", json_string(*message.heartbeats)));
     }
     if (!message.want.empty()) {
       parts.push_back(field("want", '[' + joined(message.want, hex) + ']'));
@@ -100,7 +100,7 @@ std::string wire_text(const testing::Message& message) {
   if (message.kind == Gossip::Effect::Kind::digest) {
     return digest_text(message);
   }
-  return '{' + field("type", quoted("gossip_entries")) + ", " +
+  return '{' + field("type", json_string("gossip_entries")) + ", " +
          field("entries", '[' + joined(message.entries, entry_text) + ']') + '}';
 }
 
