@@ -36,7 +36,7 @@ jobs:
           path: /ccache
           key: test-${{ runner.arch }}-${{ github.sha }}
           restore-keys: test-${{ runner.arch }}-
-      - run: make package test
+      - run: make package test test-integration-cpp
       - run: make test-integration-python PYTEST_ARGS="-m 'integration and not (slow or extended or released or outside or soak)'"
 
   check:
