@@ -136,7 +136,7 @@ async def test_every_accepted_message_arrives_or_is_a_dead_letter(store, scale, 
                     await asyncio.sleep(scale.life_s / 3)
                     await change()
                 if disk:  # each sender dies with a full disk
-                    disk.fill()
+                    await asyncio.to_thread(disk.fill)  # takes seconds, in which the receivers must respond
                 await asyncio.sleep(scale.life_s / 3)
             if disk:
                 disk.free()
