@@ -49,8 +49,10 @@ job is queued, because every agent is up. There is no baseline, because v1.2's r
 - The *careful Python* takes the least busy agent, and uses aiohttp. Both sides of its rows run on asyncio's own loop.
 - The Python with *uvloop, orjson and pyreqwest* takes the less busy of two random agents, and makes the same spans as
   peercore. Both sides run on uvloop. Spans are not exported.
-- The last four rows have no rate limit, and run on uvloop. A Python process plays ten models, which send an event of
-  about 170 bytes for each token. The alternatives post to the models in turn, without a router."""
+- The rows of streams and of `call`'s keywords have no rate limit, and run on uvloop. A Python process plays ten models,
+  which send an event of about 170 bytes for each token. The alternatives post to the models in turn, without a router.
+- A *gateway*'s time includes its server, uvicorn with uvloop and httptools. Both sides pass the bytes through, to ten
+  agents. Beside the example, the Python also reads the tenant and the model."""
 
 _WEBHOOKS = """Each row shows the sending process's CPU time for one message, from its durable `enqueue` until its
 delivery is stored. The PostgreSQL rows add the database server's CPU time. Unless a row says otherwise, 100 concurrent

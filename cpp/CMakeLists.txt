@@ -55,7 +55,7 @@ target_link_libraries(peercore_storage PUBLIC peercore_queue Threads::Threads PR
 # Sans-I/O codecs of what goes over a connection.
 add_component(wire)
 target_link_libraries(peercore_wire PUBLIC peercore_base
-                      PRIVATE peercore_crypto ZLIB::ZLIB zstd peercore_flags)
+                      PRIVATE peercore_crypto ZLIB::ZLIB deflate zstd peercore_flags)
 
 add_component(bandwidth)
 target_link_libraries(peercore_bandwidth PUBLIC peercore_base PRIVATE peercore_flags)

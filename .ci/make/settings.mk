@@ -24,7 +24,7 @@ LAST_RELEASE := build/released/$(lastword $(RELEASES))
 
 # Debian's compiler, CMake and Python are too old, so those come from the PATH.
 export DEBIAN_BUILD := ninja-build ccache libsqlite3-dev libssl-dev libasio-dev libzstd-dev zlib1g-dev libsodium-dev \
-  libgtest-dev libgmock-dev
+  libdeflate-dev libgtest-dev libgmock-dev
 DEBIAN_TEST := nginx-light redis-server postgresql pgbouncer nats-server mosquitto rabbitmq-server \
   miniupnpd-nftables iproute2 nftables coturn tinyproxy-bin squid
 DEBIAN_BENCH := libbenchmark-dev wrk serf haproxy

@@ -74,7 +74,7 @@ jobs:
       - uses: actions/checkout@v7
       # Linux has all of 127.0.0.0/8, and macOS only 127.0.0.1. The tests and the demo's clients bind these too.
       - run: for address in 127.0.0.{2..4} 127.0.{1,2}.{1..3}; do sudo ifconfig lo0 alias "$address" up; done
-      - run: brew install asio libsodium openssl@3 sqlite zstd python@3.15
+      - run: brew install asio libdeflate libsodium openssl@3 sqlite zstd python@3.15
       - run: python3.15 -m venv build/venv
       - run: build/venv/bin/pip install -v ".[demo,test]"
       - run: build/venv/bin/python -W error -c "import peercore._core"

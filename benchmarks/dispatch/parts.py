@@ -6,6 +6,7 @@ from functools import partial
 
 from benchmarks.message_router import dispatch, streams
 from benchmarks.real_payloads import dispatch as real_payloads
+from benchmarks.real_payloads import served
 from peercore.bench.harness import Bench, Parts, require
 from peercore.bench.report import Row
 
@@ -33,4 +34,5 @@ PARTS: Parts = {
     "a whole dispatch": lambda bench: dispatch.measure(bench.scale, bench.loop),
     **{workload.name: partial(_beside_fastest, workload) for workload in real_payloads.WORKLOADS},
     "streams": _streams,
+    "gateways on uvicorn": lambda bench: served.measure(bench.scale, bench.loop),
 }

@@ -37,9 +37,10 @@ from peercore.services.message_router import HttpPeerService, MessageRouter
 
 TOKEN = "a token of 100 streams, at 50 tokens a second each"
 SECURE_TOKEN = "the same over https"
+LONE_TOKEN = "a token of a lone stream, at 50 tokens a second"
 OPENING = "opening a stream, 50 in flight"
 KEYWORDS = "`call` with `key=`, `timeout=` and `headers=`, ten agents"
-FLOORS = {TOKEN: 1.3, SECURE_TOKEN: 0.9, OPENING: 1.0, KEYWORDS: 0.8}
+FLOORS = {TOKEN: 1.3, SECURE_TOKEN: 0.9, LONE_TOKEN: 1.15, OPENING: 1.0, KEYWORDS: 0.8}
 AIOHTTP, PYREQWEST, PLAIN = "aiohttp", "uvloop and pyreqwest", "a plain `call`"
 
 _AGENTS, _STREAMS, _IN_FLIGHT = 10, 100, 50
@@ -246,6 +247,7 @@ def measure(scale: Scale, _loop: asyncio.AbstractEventLoop) -> list[Row]:
         return [
             row(TOKEN, _peercore, AIOHTTP, _aiohttp, http, tokens),
             row(SECURE_TOKEN, _peercore, PYREQWEST, _pyreqwest, https, tokens),
+            row(LONE_TOKEN, _peercore, PYREQWEST, _pyreqwest, http, tokens._replace(jobs=1, in_flight=1)),
             row(OPENING, _peercore, PYREQWEST, _pyreqwest, http, _Load(jobs, _IN_FLIGHT, 1)),
             row(KEYWORDS, keyed_calls, PLAIN, plain_calls, http, _Load(jobs, _IN_FLIGHT, 0)),
         ]

@@ -1,7 +1,7 @@
 """The CPU time of a whole dispatch with real payloads and with tracing, beside the fastest Python.
 
-Both sides are in `gateways`, and run on uvloop. nginx plays 1,000 agents, and 50 jobs are in flight. Unless a row says
-otherwise, ten agents have each capability.
+Both sides are in `gateways`, and run on uvloop. nginx plays the agents, and 50 jobs are in flight. Unless a row says
+otherwise, there are 1,000 agents in a `DistributedRegistry`, and ten have each capability.
 
 Each job is a new object, as in a gateway that has just decoded it. Sending one object again would let orjson reuse the
 UTF-8 that Python caches in a string. Spans are not exported, because that costs both sides the same.
@@ -16,8 +16,9 @@ import json
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import AsyncExitStack, closing, contextmanager
+from contextlib import AsyncExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -27,7 +28,7 @@ lazy import uvloop
 from benchmarks.real_payloads import payloads
 from benchmarks.real_payloads.gateways import Gateway, Handle, with_fastest_python, with_peercore
 from benchmarks.run_scale import run_scale
-from benchmarks.traces import traced
+from benchmarks.traces import in_unsampled_trace, traced
 from peercore.bench import nginx
 from peercore.bench.harness import PEERCORE, require
 from peercore.bench.report import Row, compared
@@ -69,6 +70,10 @@ class Workload:
     job: Body = _SMALL
     reply: Body = _SMALL
     sampled: float | None = None
+    is_in_trace: bool = False  # each job has a parent span, which is not sampled
+    agents: int = _AGENTS
+    has_service_registry: bool = False
+    is_raw: bool = False  # the job and the reply stay bytes
     eligible: int = 10  # the agents that have a job's capability
     is_escaped: bool = False  # the reply has `\uXXXX`, as those of Flask and aiohttp do
     is_gzipped: bool = False  # the reply is compressed
@@ -82,17 +87,23 @@ REALISTIC = Workload(
     sampled=0.01,
     eligible=_AGENTS,
 )
-SMALL_JOB = Workload("a small job", 1.7)
+SMALL_JOB = Workload("a small job", 2.3)
+RAW_CHAT = Workload("a 50 kB chat, as bytes", 1.9, REALISTIC.job, REALISTIC.reply, is_raw=True)
 WORKLOADS = (
     REALISTIC,
     SMALL_JOB,
+    Workload("a small job, only ten agents", 2.6, agents=10),
+    Workload("a small job, only ten agents, ServiceRegistry", 2.6, agents=10, has_service_registry=True),
     Workload("a small job, 1 % traced", 1.4, sampled=0.01),
+    Workload("a small job inside a trace that is not sampled", 2.5, sampled=0.01, is_in_trace=True),
     Workload("a small job, all traced", 1.1, sampled=1.0),
     Workload("50 kB of Russian back", 0.85, reply=Body("Russian")),
     Workload("50 kB of Russian back, escaped", 0.85, reply=Body("Russian"), is_escaped=True),
     Workload("50 kB of Chinese each way", 0.85, Body("Chinese"), Body("Chinese")),
     Workload("an embedding each way", 1.0, _EMBEDDING, _EMBEDDING),
-    Workload("50 kB of English back, gzipped", 1.0, reply=Body("English"), is_gzipped=True),
+    RAW_CHAT,
+    Workload("an embedding, as bytes", 1.3, Body("English", 1000), _EMBEDDING, is_raw=True),
+    Workload("50 kB of English back, gzipped", 1.7, reply=Body("English"), is_gzipped=True),
 )
 SIZES = tuple(
     Workload(f"{kind}, {size // 1000:,} kB each way", 0, Body(kind, size), Body(kind, size))
@@ -103,7 +114,7 @@ SIZES = tuple(
 
 
 @contextmanager
-def _agents(workload: Workload) -> Iterator[str]:
+def running_agents(workload: Workload) -> Iterator[str]:
     """Run the agents, and yield their URL."""
     with TemporaryDirectory(prefix="peercore-nginx-") as name:
         folder = Path(name)
@@ -133,8 +144,11 @@ async def _check_request(gateway: Gateway, job: Any, is_traced: bool) -> None:
 
     async with await asyncio.start_server(echo, "127.0.0.1", 0) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        async with gateway([("agent", url, "skill")]) as handle:
-            if (received := await handle("tenant", "skill", job)) != [job, is_traced]:
+        async with gateway([("agent", url, "echo")]) as handle:
+            received = await handle("tenant", "echo", job)
+            if isinstance(job, bytes):
+                job, received = json.loads(job), json.loads(bytes(received))
+            if received != [job, is_traced]:
                 raise ResultsDiffer(f"the agent received {received!r:.200}")
 
 
@@ -163,26 +177,34 @@ def measure(workload: Workload, scale: Scale, rounds: int | None = None) -> Row:
     fitting = _BYTES_PER_SAMPLE // max(workload.job.size, workload.reply.size)
     count = scale.pick(min(max(fitting, _MIN_JOBS), _MAX_JOBS), 2)
     texts = [workload.job.text(seed) for seed in range(min(_DIFFERENT_JOBS, max(fitting, 1), count))]
-    expected = json.loads(workload.reply.text())
+    decode = (lambda text: bytes(bytearray(text))) if workload.is_raw else json.loads  # either makes a new object
+    expected = decode(workload.reply.text())
     # Few jobs use few capabilities, so that the warm-up opens the connections that the samples use.
-    capabilities = max(min(_AGENTS, count // 2) // workload.eligible, 1)
+    capabilities = max(min(workload.agents, count // 2) // workload.eligible, 1)
     gateways = AsyncExitStack()
-    with _agents(workload) as url, traced(workload.sampled), closing(uvloop.new_event_loop()) as loop:
-        agents = [(f"agent-{n}", f"{url}/{n}", f"skill-{n // workload.eligible}") for n in range(_AGENTS)]
+    with (
+        running_agents(workload) as url,
+        TemporaryDirectory(prefix="peercore-registry-") as folder,
+        traced(workload.sampled),
+        in_unsampled_trace() if workload.is_in_trace else nullcontext(),
+        closing(uvloop.new_event_loop()) as loop,
+    ):
+        agents = [(f"agent-{n}", f"{url}/{n}", f"skill-{n // workload.eligible}") for n in range(workload.agents)]
+        ours = partial(with_peercore, registry_dir=Path(folder) if workload.has_service_registry else None)
 
         def side(name: str, gateway: Gateway) -> Side:
-            loop.run_until_complete(_check_request(gateway, json.loads(texts[0]), workload.sampled is not None))
+            loop.run_until_complete(_check_request(gateway, decode(texts[0]), workload.sampled is not None))
             handle = loop.run_until_complete(gateways.enter_async_context(gateway(agents)))
             dispatch = own_code(_dispatch)
 
             def sample() -> float:
-                jobs = [json.loads(texts[number % len(texts)]) for number in range(count)]
+                jobs = [decode(texts[number % len(texts)]) for number in range(count)]
                 return loop.run_until_complete(dispatch(handle, jobs, capabilities, expected))
 
             return Side(name, sample)
 
         try:
-            sides = [side(PEERCORE, with_peercore), side(FASTEST, with_fastest_python)]
+            sides = [side(PEERCORE, ours), side(FASTEST, with_fastest_python)]
             samples = interleave(sides, rounds or scale.wall_rounds)
         finally:
             loop.run_until_complete(gateways.aclose())

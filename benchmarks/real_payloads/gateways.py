@@ -3,6 +3,8 @@
 Each limits a tenant, chooses an agent with a capability, posts the job and decodes the reply. The Python side has a
 dict of token buckets, orjson and pyreqwest. It takes the less busy of two random agents, so its cost does not grow with
 the fleet. It does less than peercore, since it has no expiry, no failover and no circuit breaker.
+
+Both pass a job of bytes through untouched, and then return the reply's bytes.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -28,9 +31,9 @@ Gateway = Callable[[list[Agent]], AbstractAsyncContextManager[Handle]]
 
 
 @asynccontextmanager
-async def with_peercore(agents: list[Agent]) -> AsyncIterator[Handle]:
+async def with_peercore(agents: list[Agent], registry_dir: Path | None = None) -> AsyncIterator[Handle]:
     """Dispatch as the README does."""
-    async with limiter_and_router(agents) as (limiter, router):
+    async with limiter_and_router(agents, registry_dir) as (limiter, router):
 
         async def handle(tenant: str, capability: str, job: Any) -> Any:
             await limiter.acquire(tenant)
@@ -76,7 +79,8 @@ async def with_fastest_python(agents: list[Agent]) -> AsyncIterator[Handle]:
                 await asyncio.sleep(-tokens * 60 / PER_MINUTE)
             one, other = choose(targets[capability]), choose(targets[capability])
             target = one if one.running <= other.running else other
-            request = client.post(target.url).body_bytes(orjson.dumps(job))
+            is_raw = type(job) is bytes
+            request = client.post(target.url).body_bytes(job if is_raw else orjson.dumps(job))
             span = None
             if tracer is not None:
                 span = tracer.start_span("POST", kind=trace.SpanKind.CLIENT, attributes=target.span_attributes)
@@ -88,7 +92,8 @@ async def with_fastest_python(agents: list[Agent]) -> AsyncIterator[Handle]:
                 response = await request.build().send()
                 if span is not None:
                     span.set_attribute("http.response.status_code", response.status)
-                return orjson.loads(memoryview(await response.bytes()))
+                body = memoryview(await response.bytes())
+                return body if is_raw else orjson.loads(body)
             finally:
                 target.running -= 1
                 if span is not None:

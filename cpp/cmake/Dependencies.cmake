@@ -23,6 +23,7 @@ if(SQLite3_LIBRARY MATCHES "\\.tbd$")
 endif()
 
 require_package(sodium MINIMUM 1.0.18 APT libsodium-dev DNF libsodium-devel BREW libsodium MODULE)
+require_package(deflate APT libdeflate-dev DNF libdeflate-devel BREW libdeflate MODULE)
 require_package(asio APT libasio-dev DNF asio-devel BREW asio MODULE)
 
 if(PEERCORE_PYTHON)

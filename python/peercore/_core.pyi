@@ -539,6 +539,7 @@ def wire_json(value: Any, /) -> str | None: ...
 class DistributedRegistry:
     _direct: bool
     _table: EntryTable
+    def _count_listing_changes(self) -> int: ...
 
 @final
 class TrustedHeartbeats:
@@ -551,6 +552,7 @@ class EntryTable:
     def __init__(self, options: dict[str, Any], /) -> None: ...
     def get(self, entity_id: Any, now: float, /) -> Any: ...
     def find(self, capability: Any, now: float, /) -> list[Any]: ...
+    def first_expiry(self, capability: Any, now: float, /) -> float | None: ...
     def all(self, now: float, /) -> list[Any]: ...
     def since(self, versions: dict[str, int], now: float, /) -> list[Any]: ...
     def digest(self, now: float, /) -> dict[str, int]: ...
@@ -829,7 +831,7 @@ class PublishedPeer:
         config: Any,
         breaker: Any,
         metrics: Any,
-        post_targets: dict[str, str],
+        base_target: str,
         has_query: bool,
         may_have_no_attempt: bool,
     ) -> PublishedPeer: ...
@@ -851,15 +853,53 @@ class RoutingResult: ...
 
 ROUTING_RESULT_FIELDS: dict[str, Any]
 
-MAX_ROTATION: int
+MAX_THROTTLERS: int
+
+@final
+class Send:
+    """One slot at one agent. Only its first end counts, and dropping it ends it. A waiting call may get the slot."""
+
+    @property
+    def capability(self) -> str: ...
+    @property
+    def agent(self) -> str: ...
+    @property
+    def endpoint(self) -> Any: ...
+    @property
+    def number(self) -> int: ...
+    @property
+    def began_at(self) -> float: ...
+    def succeed(self) -> None: ...
+    def end(self) -> None:
+        """End it after a failure or a cancellation."""
 
 @final
 class Balancer:
+    """Which agent gets each job of a router. ``routing/balancer.hpp`` has the rules and the terms."""
+
+    @property
+    def endpoints(self) -> dict[str, Any]:
+        """The endpoint of each agent's latest listing."""
+    @property
+    def stamps(self) -> dict[str, tuple[float, tuple[tuple[Callable[[], object], object], ...]]]:
+        """By capability, when its listing expires, and functions with the results that they have while it holds."""
+    @property
+    def has_pending_offer(self) -> bool:
+        """Whether a call that waited aside has been granted a slot, but has not resumed yet."""
     def set_members(
-        self, capability: str, agents: list[Any], local: dict[str, Any], known: Container[str] | None, capacity: int, /
-    ) -> None: ...
+        self,
+        capability: str,
+        agents: list[Any],
+        local: dict[str, Any],
+        known: Container[str] | None,
+        capacities: list[int],
+        /,
+    ) -> list[str] | None:
+        """Take over a listing. Return the agents that have a new endpoint, or None if nothing has changed."""
+    def is_current(self, capability: str, now: float, /) -> bool: ...
     def size(self, capability: str, /) -> int: ...
-    def has_idle(self, capability: str, /) -> bool: ...
+    def count_ejected(self, capability: str, /) -> int: ...
+    def has_prospect(self, capability: str, /) -> bool: ...
     def is_member(self, capability: str, agent: str, /) -> bool: ...
     def advance(self, now: float, /) -> None: ...
     def next_expiry(self) -> float: ...
@@ -869,28 +909,70 @@ class Balancer:
         policy: int,
         now: float,
         key: str | None,
+        outlasts_outage: bool,
         tried: Iterable[str] | None,
         trusted: Iterable[str] | None,
         /,
-    ) -> tuple[str, int, int] | bool:
-        """Return the agent, its position in the listing, and the send's number; or else whether to `join` the line.
+    ) -> Send | bool:
+        """Begin a send, or else return whether to `join` the line.
 
         `tried` is None for a first attempt, and `trusted` is None unless this is the last.
         """
     def next_number(self) -> int: ...
     def join(
-        self, capability: str, place: int, key: str | None, future: asyncio.Future[tuple[str, int, int] | None], /
-    ) -> None: ...
-    def leave(self, place: int, /) -> None: ...
-    def end_send(self, agent: str, succeeded: bool, /) -> None: ...
+        self,
+        capability: str,
+        waiter: tuple[int, int, str | None, bool, list[str], bool],
+        future: asyncio.Future[Send | None],
+        /,
+    ) -> None:
+        """Let a call wait. Its future gets a send, or None if it has to choose again. Call `leave` in any case."""
+    def leave(self, capability: str, number: int, /) -> None: ...
+    def dismiss_all(self) -> None:
+        """Let every waiting call choose again."""
     def refuse(self, agent: str, number: int, until: float, /) -> None: ...
+    def pause(self, agent: str, until: float, /) -> None: ...
     def suspect(self, agent: str, until: float, /) -> None: ...
     def block(self, agent: str, until: float, /) -> None: ...
     def eject(self, capability: str, agent: str, until: float, /) -> None: ...
+    def set_has_errors(self, capability: str, agent: str, has_errors: bool, /) -> None: ...
+
+@disjoint_base
+class CallCounts:
+    active: int
+    failures_in_a_row: int
+    @property
+    def replied(self) -> int: ...
+    @property
+    def responded_at(self) -> float: ...
+    def note_response(self) -> None:
+        """Record that an agent works, which ends a series of failures."""
+    def end_replied(self) -> None:
+        """End a call that has had its whole reply."""
+
+def post_job(
+    service: Any,
+    agent_id: str,
+    endpoint: object,
+    payload: Any,
+    path: str | None,
+    read_response: bool,
+    timeout: Any,
+    headers: Any,
+    /,
+) -> Awaitable[Any]:
+    """POST to an agent of an `HttpPeerService`. The result is the body of its response, or the open response."""
+
+def returns_replies(service: Any, /) -> bool:
+    """Return whether `service` is an `HttpPeerService` whose ``send_message`` is not overridden."""
+
+def _bind_http_service(send_message: Callable[..., Any], /) -> None: ...
+def post_target(base: str, path: str, /) -> str: ...
 
 @disjoint_base
 class MessageRouter:
     _balancer: Balancer
+    _calls: Any
     _peer_service: Any
     _agents: dict[str, Callable[[Any], Any]]
     _routing_table: dict[str, dict[str, Any]]
@@ -904,6 +986,8 @@ class MessageRouter:
         keep_failed: bool,
         multicast_self: bool,
         uses_routes: bool,
+        call_policy: int,
+        anycast_policy: int,
         /,
     ) -> None: ...
     def _sent_ages(self) -> dict[Any, float]: ...
@@ -1348,6 +1432,8 @@ class AgentStore:
         """Return an agent or None, without catching up. The caller must not change its capabilities."""
     def put(self, entity_id: str, agent: Any, /) -> None:
         """Store an agent, or remove it if that is None."""
+    def count_listing_changes(self) -> int:
+        """Return how often an agent may have come, gone, moved or changed its capabilities."""
     def snapshot(self) -> dict[str, Any]:
         """Return a copy of `services`, for a caller that changes no agent."""
     def seek(self, number: int, /) -> None: ...

@@ -36,7 +36,7 @@ Decoded decode(std::string_view coding, std::string_view bytes, std::size_t cut,
       return result;
     }
   }
-  if (const auto done = decoder.value()->finish(); !done) {
+  if (const auto done = decoder.value()->finish(result.body); !done) {
     result.code = done.error().code;
   }
   return result;
@@ -53,6 +53,11 @@ void check_any(std::string_view coding, std::string_view bytes, std::size_t cut)
               parts.code == Errc::http_too_large,
           "cuts change no outcome");
   require(whole.code || parts.code || parts.body == whole.body, "cuts change no body");
+  // libdeflate checks less of a member's header than zlib does, so it may accept more.
+  limits.held_bytes = 200;
+  const Decoded held = decode(coding, bytes, cut, limits);
+  require(held.body.size() <= limits.output_bytes, "output that was held back is bounded");
+  require(whole.code || (!held.code && held.body == whole.body), "holding input back changes no body");
 }
 
 struct Encoder {

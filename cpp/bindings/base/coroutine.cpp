@@ -48,7 +48,7 @@ struct Coroutine {
   [[gnu::always_inline]] void drop_call() {
     const std::size_t count = argument_count;
     Py_CLEAR(call.self);
-#pragma GCC unroll 8
+#pragma GCC unroll 16
     for (std::size_t i = 0; i < kMaxArguments; ++i) {
       if (i == count) {
         break;
@@ -549,7 +549,7 @@ template <bool Gaps>
   self->method = &method;
   self->argument_count = arguments.size();
   self->call.self = Py_NewRef(instance);
-#pragma GCC unroll 8
+#pragma GCC unroll 16
   for (std::size_t i = 0; i < kMaxArguments; ++i) {
     if (i == arguments.size()) {
       break;

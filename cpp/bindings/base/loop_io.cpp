@@ -100,13 +100,24 @@ LoopIo::~LoopIo() {
   }
 }
 
+// A lone Task has no other to send together with, so its requests go out at once. It then usually needs no nesting
+// guard, which would wake an idle process a second time.
+void LoopIo::begin_batch(std::size_t wakeups) noexcept {
+  is_lone_batch_ = wakeups == 1 && state_ != State::batch_due;
+  if (is_lone_batch_) {
+    state_ = State::batch;
+  } else {
+    guard_against_nesting();
+    open_batch();
+  }
+}
+
 // Nothing tells us when code in the batch runs the loop again (nest_asyncio). The timer makes such a nested run call
 // `drain`, which sends the held output. The timer is never cancelled, so that consecutive batches share it.
-void LoopIo::begin_batch() noexcept {
+void LoopIo::guard_against_nesting() noexcept {
   if (!driver_->timers().is_scheduled(nesting_guard_)) {
     nesting_guard_ = driver_->schedule(now() + kNestingDelay, *this);
   }
-  open_batch();
 }
 
 void LoopIo::open_batch() noexcept {
@@ -116,6 +127,7 @@ void LoopIo::open_batch() noexcept {
 
 void LoopIo::end_batch() noexcept {
   const std::shared_ptr<LoopIo> self = shared_from_this();
+  is_lone_batch_ = false;
   if (state_ == State::batch) {  // a nested run of the loop may have ended it, and made another one due
     state_ = State::idle;
   }
@@ -126,7 +138,9 @@ void LoopIo::end_batch() noexcept {
 }
 
 void LoopIo::want_batch() noexcept {
-  if (state_ == State::turn) {
+  if (is_lone_batch_) {
+    guard_against_nesting();
+  } else if (state_ == State::turn) {
     state_ = State::batch_due;  // `run_turn` opens it
   } else if (state_ == State::idle && has_loop()) {
     state_ = State::batch_due;
@@ -138,11 +152,10 @@ void LoopIo::want_batch() noexcept {
 // are stepped in this loop iteration too.
 bool LoopIo::notify_clients() {
   PEERCORE_ASSERT(state_ == State::idle || state_ == State::batch_due);
-  if (state_ == State::batch_due || clients_have_events()) {
-    begin_batch();
-  } else {
-    open_batch();  // no nesting guard: the turn that it causes would set it again, for ever
+  if (state_ == State::batch_due || clients_have_events()) {  // or the guard's own turn would set it again, for ever
+    guard_against_nesting();
   }
+  open_batch();
   begin_turn(wakeups_.get());
   bool ok = true;
   for (std::size_t i = 0; ok && i < clients_.size(); ++i) {

@@ -121,7 +121,8 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
 
   explicit LoopIo(PyObject* loop) : loop_(loop) {}
   [[nodiscard]] bool has_loop() const noexcept;
-  void begin_batch() noexcept override;
+  void begin_batch(std::size_t wakeups) noexcept override;
+  void guard_against_nesting() noexcept;
   void end_batch() noexcept override;
   void open_batch() noexcept;
   /// Runs one turn and its batches. `events` receives the number of events that the turn handled.
@@ -146,7 +147,8 @@ class LoopIo final : public std::enable_shared_from_this<LoopIo>,
   Seconds linger_{0};  ///< the maximum over the clients
   net::Timer nesting_guard_;
   State state_ = State::idle;
-  int in_flight_ = 0;  ///< HTTP exchanges
+  bool is_lone_batch_ = false;  ///< the batch has one wakeup, and no nesting guard until a client holds output
+  int in_flight_ = 0;           ///< HTTP exchanges
   bool closed_ = false;
 };
 

@@ -169,7 +169,8 @@ PyObject* method_new(PyTypeObject* type, PyObject* args, PyObject* kwargs) {
     return nullptr;
   }
   NativeMethod* self = as_method(object.get());
-  self->vectorcall = operation->synchronous ? call_generic : call_async;
+  const bool needs_keywords = operation->required > operation->positional;
+  self->vectorcall = operation->synchronous || needs_keywords ? call_generic : call_async;
   self->self_type = *found->self_type;
   self->operation = operation;
   self->min_count = static_cast<std::size_t>(operation->required) + 1;

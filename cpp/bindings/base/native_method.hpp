@@ -8,7 +8,7 @@
 
 namespace peercore::bindings {
 
-inline constexpr std::size_t kMaxArguments = 7;              // without self
+inline constexpr std::size_t kMaxArguments = 9;              // without self
 inline constexpr std::size_t kKeywords = kMaxArguments - 1;  // see NativeOperation::takes_keywords
 
 /// One call of a native method. The operation borrows `self` and the arguments.

@@ -90,9 +90,9 @@ void report(const Wakeup& wakeup) {
 
 class BatchScope {
  public:
-  explicit BatchScope(Batches& batches) noexcept : batches_(batches) {
+  BatchScope(Batches& batches, std::size_t wakeups) noexcept : batches_(batches) {
     if (batches_.observer != nullptr) {
-      batches_.observer->begin_batch();
+      batches_.observer->begin_batch(wakeups);
     }
   }
   BatchScope(const BatchScope&) = delete;
@@ -110,7 +110,7 @@ class BatchScope {
 // Runs `from`, after what is left of a run that was interrupted or is further up the stack.
 bool run(PyObject* object, Batch& from) {
   Batches& self = batches_of(object);
-  const BatchScope scope(self);
+  const BatchScope scope(self, self.running.size() + from.size());
   self.running.insert(self.running.end(), std::make_move_iterator(from.begin()), std::make_move_iterator(from.end()));
   from.clear();
   while (self.next < self.running.size()) {

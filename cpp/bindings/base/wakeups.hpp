@@ -1,5 +1,7 @@
 #pragma once
 
+#include <cstddef>
+
 #include "base/python_api.hpp"
 
 namespace peercore::bindings {
@@ -14,7 +16,7 @@ struct Wakeup {
 /// Notified when a batch of wakeups begins and ends, on the loop's thread.
 class WakeupObserver {
  public:
-  virtual void begin_batch() noexcept = 0;
+  virtual void begin_batch(std::size_t wakeups) noexcept = 0;
   virtual void end_batch() noexcept = 0;
 
  protected:

@@ -9,6 +9,7 @@
 #include "base/override_guard.hpp"
 #include "base/registration.hpp"
 #include "peercore/wire/http/field.hpp"
+#include "peercore/wire/http/target.hpp"
 #include "pool/circuit_breaker.hpp"
 #include "pool/http_exchange.hpp"
 #include "pool/http_request.hpp"
@@ -85,6 +86,22 @@ Ref copy_of_pairs(PyObject* given) {
   return copy;
 }
 
+// Whether the call goes to a `post_target`.
+bool has_whole_target(CallKind kind) noexcept { return kind == CallKind::single_post || kind == CallKind::json_post; }
+
+// A str, or null with a Python error set.
+Ref post_target_of(PyObject* base, PyObject* path) {
+  Py_ssize_t base_size = 0, path_size = 0;
+  const char* const base_text = PyUnicode_AsUTF8AndSize(base, &base_size);
+  const char* const path_text = base_text != nullptr ? PyUnicode_AsUTF8AndSize(path, &path_size) : nullptr;
+  if (path_text == nullptr) {
+    return {};
+  }
+  const std::string target = wire::http::post_target({base_text, static_cast<std::size_t>(base_size)},
+                                                     {path_text, static_cast<std::size_t>(path_size)});
+  return Ref::steal(PyUnicode_FromStringAndSize(target.data(), std::ssize(target)));
+}
+
 // The content types are those of Python's `body_of`. False when Python has to convert or reject the arguments.
 // `json` receives the body if it has to be encoded.
 bool read_body(const RequestCall& call, RequestArguments& arguments, std::string& json) {
@@ -102,15 +119,12 @@ bool read_body(const RequestCall& call, RequestArguments& arguments, std::string
   }
   if (PyBytes_CheckExact(data)) {
     arguments.body = {PyBytes_AS_STRING(data), static_cast<std::size_t>(PyBytes_GET_SIZE(data))};
-    arguments.body_type = call.kind == CallKind::single_post ? "application/json" : "application/octet-stream";
+    arguments.body_type = has_whole_target(call.kind) ? "application/json" : "application/octet-stream";
     return true;
   }
   arguments.body_type = "text/plain; charset=utf-8";
   return call.kind != CallKind::single_post && PyUnicode_CheckExact(data) && view_text(data, arguments.body);
 }
-
-// Whether the call goes to one of the peer's `post_targets`.
-bool has_whole_target(CallKind kind) noexcept { return kind == CallKind::single_post || kind == CallKind::json_post; }
 
 // Python lets a span's context replace such a default header.
 bool has_default_trace_field(const HttpPeer& peer) noexcept {
@@ -145,6 +159,7 @@ std::unique_ptr<PoolCall> state_of(const RequestCall& call, const HttpPeer& peer
   state->raise_for_status = options.raise_for_status.value_or(peer.raise_for_status.value_or(returns_body));
   state->allow_redirects = options.allow_redirects;
   state->method = Ref::share(call.method);
+  state->path = Ref::share(call.path);
   state->keywords = Ref::share(call.keywords);
   state->headers = copy_of_pairs(options.headers);
   state->params = copy_of_pairs(options.params);
@@ -182,7 +197,7 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   }
   const bool single_post = call.kind == CallKind::single_post;
   const bool whole_target = has_whole_target(call.kind);
-  Ref path = whole_target ? Ref::steal(PyObject_GetItem(published->post_targets, call.path)) : Ref::share(call.path);
+  const Ref path = whole_target ? post_target_of(published->base_target, call.path) : Ref::share(call.path);
   if (!path) {
     return Step::raised;
   }
@@ -215,7 +230,6 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
   state->body_type = arguments.body_type;
   state->manager = Ref::share(pool);
   state->published = std::move(found);
-  state->path = std::move(path);
   std::optional<pool::Permit> permit = breaker->admit({});  // a closed breaker needs no time
   if (!permit) {
     return Step::delegate;
@@ -345,15 +359,15 @@ Step run_post_once(NativeCall& call, PyObject** result) {
 }
 
 Step run_post_json(NativeCall& call, PyObject** result) {
-  const auto [peer_id, payload, given] = call.first<3>();
+  const auto [peer_id, payload, path, given] = call.first<4>();
   PyObject* const keywords = given != Py_None ? given : nullptr;
   std::optional<RequestOptions> options =
       keywords == nullptr || PyDict_CheckExact(keywords) ? read_request_options(keywords) : std::nullopt;
   if (!options) {
     return Step::delegate;
   }
-  options->json = payload;
-  return begin(call.self, {CallKind::json_post, peer_id, post_, no_path_, keywords, *options}, result);
+  (PyBytes_CheckExact(payload) ? options->data : options->json) = payload;
+  return begin(call.self, {CallKind::json_post, peer_id, post_, path, keywords, *options}, result);
 }
 
 constexpr NativeOperation kRequest{
@@ -408,16 +422,23 @@ constexpr NativeOperation kPostOnce{
 constexpr NativeOperation kPostJson{
     .name = "http_pool.post_json",
     .run = Guarded<run_post_json, Step::raised>::call,
-    .parameters = {"peer_id", "payload", "options"},
-    .required = 2,
-    .positional = 3,
+    .parameters = {"peer_id", "payload", "path", "options"},
+    .required = 4,
+    .positional = 4,
 };
 
 PyObject* bind(PyObject* /*module*/, PyObject* type) {
   return guard_.watch(type, {"request"}) ? Py_NewRef(Py_None) : nullptr;
 }
 
+PyObject* post_target(PyObject* /*module*/, PyObject* const* arguments, Py_ssize_t count) {
+  const auto [base, path] = unpack<2>(arguments, count);
+  return check_count("post_target", count, 2, 2) ? post_target_of(base, path).release() : nullptr;
+}
+
 PyMethodDef functions[] = {
+    {"post_target", method(Guarded<post_target>::call), METH_FASTCALL,
+     "post_target(base, path, /)\n--\n\nReturn the request target for a URL's path and query, with `path` appended."},
     {"_bind_http_pool", bind, METH_O, "_bind_http_pool(manager, /)\n--\n\nCalled once, with PooledConnectionManager."},
     {nullptr, nullptr, 0, nullptr}};
 

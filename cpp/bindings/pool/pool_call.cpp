@@ -85,7 +85,7 @@ PyObject* result_of(PyObject* object) {
     return exchange.http().done() ? Py_NewRef(Py_None) : nullptr;
   }
   if (!returns_response(call)) {
-    return value_of(response);
+    return call.kind == CallKind::json_post && exchange.body ? exchange.take() : value_of(response);
   }
   const Ref body_type = Ref::steal(Py_BuildValue("z", call.body_type));
   const Ref cut_after = call.read_response ? Ref() : Ref::steal(PyFloat_FromDouble(call.cut_after_s));
@@ -153,8 +153,8 @@ PyObject* continue_call(PyObject* exchange) {
     return nullptr;
   }
   if (call.kind == CallKind::json_post) {
-    return PyObject_CallMethodObjArgs(manager, continue_json_post_, published, first.get(), options.get(), json.get(),
-                                      nullptr);
+    return PyObject_CallMethodObjArgs(manager, continue_json_post_, published, first.get(), call.path.get(),
+                                      options.get(), json.get(), or_none(self.body), nullptr);
   }
   PyObject* const is_full = call.kind == CallKind::full ? Py_True : Py_False;
   return PyObject_CallMethodObjArgs(manager, continue_, published, first.get(), call.method.get(), call.path.get(),

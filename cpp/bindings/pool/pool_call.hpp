@@ -15,8 +15,8 @@ struct PoolCall {
   enum class Kind : std::uint8_t {
     body,         ///< `request`, `get`, `post` and `submit`
     full,         ///< `request_full`
-    single_post,  ///< `_post_once`, whose `path` is the whole request target
-    json_post,    ///< `_post_json`, likewise
+    single_post,  ///< `_post_once`, which goes to the `post_target` of its `path`
+    json_post,    ///< `_post_json`, likewise. If it was given bytes, it returns the body as bytes.
   };
 
   Kind kind = Kind::body;

@@ -8,13 +8,13 @@ namespace peercore::bindings {
 namespace {
 
 PyObject* new_published_peer(PyTypeObject* type, PyObject* args, PyObject* kwargs) {
-  static const char* keywords[] = {"native",       "peer",      "registration",        "config", "breaker", "metrics",
-                                   "post_targets", "has_query", "may_have_no_attempt", nullptr};
+  static const char* keywords[] = {"native",      "peer",      "registration",        "config", "breaker", "metrics",
+                                   "base_target", "has_query", "may_have_no_attempt", nullptr};
   PublishedPeer given{};
   int has_query = 0, may_have_no_attempt = 0;
   if (PyArg_ParseTupleAndKeywords(args, kwargs, "$OOOOOOOpp:PublishedPeer", const_cast<char**>(keywords), &given.native,
                                   &given.peer, &given.registration, &given.config, &given.breaker, &given.metrics,
-                                  &given.post_targets, &has_query, &may_have_no_attempt) == 0) {
+                                  &given.base_target, &has_query, &may_have_no_attempt) == 0) {
     return nullptr;
   }
   const std::shared_ptr<HttpPeer>& http = peer_of(given.native);

@@ -18,14 +18,14 @@ struct PublishedPeer {
   PyObject* config;        ///< read for each request, because callers change it in place
   PyObject* breaker;
   PyObject* metrics;
-  PyObject* post_targets;    ///< the request targets of `_post_once`, by path
+  PyObject* base_target;     ///< the URL's path and query, as they were written
   bool has_query;            ///< no path can be appended to the URL, so only `_post_once` can use it
   bool may_have_no_attempt;  ///< a `max_retries` below 1 fails each request, as in v1.2
 
   const std::shared_ptr<HttpPeer>* http;  ///< inside `native`
 
   auto references() noexcept {
-    return std::array{&native, &peer, &registration, &config, &breaker, &metrics, &post_targets};
+    return std::array{&native, &peer, &registration, &config, &breaker, &metrics, &base_target};
   }
   void clear() const {}  // like a tuple it needs none: every cycle also passes through a mutable object
 };

@@ -259,6 +259,30 @@ PyObject* take(PyObject* object, PyObject* const* args, Py_ssize_t count) {
   return PyFloat_FromDouble(wait.value().count());
 }
 
+// Python does the waiting, and keeps the order among those who wait for a key.
+Step run_acquire(NativeCall& call, PyObject** result) {
+  const RateLimiterObject* self = as_limiter(call.self);
+  const auto [key, cost] = call.first<2>();
+  const int has_waiters = PyDict_GET_SIZE(self->wait_queues) != 0 ? PyDict_Contains(self->wait_queues, key) : 0;
+  if (has_waiters != 0 || self->store == LimiterStore::remote) {
+    return has_waiters < 0 ? Step::raised : Step::delegate;
+  }
+  const std::array arguments{key, cost != nullptr ? cost : Py_GetConstantBorrowed(Py_CONSTANT_ONE)};
+  const Ref delay = Ref::steal(take(call.self, arguments.data(), arguments.size()));
+  if (delay && PyFloat_AS_DOUBLE(delay.get()) > 0.0) {
+    return Step::delegate;
+  }
+  return return_or_raise(delay ? Py_NewRef(Py_None) : nullptr, result);
+}
+
+constexpr NativeOperation kAcquire{
+    .name = "rate_limiter.acquire",
+    .run = Guarded<run_acquire, Step::raised>::call,
+    .parameters = {"key", "cost"},
+    .required = 1,
+    .positional = 2,
+};
+
 // Called once, when TokenBucketRateLimiter has been defined.
 PyObject* bind(PyObject* type, PyObject* /*unused*/) {
   return get_config_guard.watch(type, {"get_config"}) ? Py_NewRef(Py_None) : nullptr;
@@ -312,7 +336,7 @@ PyObject* check_key(RateLimiterObject* self, PyObject* key, PyObject* config, do
 }
 
 bool register_rate_limiter(PyObject* module) {
-  add_operations<RateLimiterObject>({&kCheck, &kAllow, &kCheckMany});
+  add_operations<RateLimiterObject>({&kCheck, &kAllow, &kCheckMany, &kAcquire});
   if (!add_type<RateLimiterObject>(module, {.name = "peercore._core.RateLimiter",
                                             .create = Guarded<new_object<RateLimiterObject>>::call,
                                             .methods = methods,

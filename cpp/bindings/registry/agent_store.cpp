@@ -27,6 +27,8 @@ constexpr Py_ssize_t kMaxAgentsWithoutDeadlines = 100;
 constexpr std::int64_t kTakeoverDelayUs = 2'000'000;
 
 PyObject* catch_up_name_ = nullptr;
+PyObject* capabilities_name_ = nullptr;
+PyObject* endpoint_name_ = nullptr;
 PyObject* last_heartbeat_name_ = nullptr;
 PyObject* registered_at_name_ = nullptr;
 
@@ -192,11 +194,33 @@ PyObject* peek(PyObject* object, PyObject* id) {
   return agent != nullptr || PyErr_Occurred() != nullptr ? Py_XNewRef(agent) : Py_NewRef(Py_None);
 }
 
+// False also if the two cannot be compared.
+bool are_listed_alike(PyObject* before, PyObject* after) {
+  const bool are_alike = std::ranges::all_of(std::array{endpoint_name_, capabilities_name_}, [&](PyObject* name) {
+    const Ref old_value = Ref::steal(PyObject_GetAttr(before, name));
+    const Ref new_value = Ref::steal(old_value ? PyObject_GetAttr(after, name) : nullptr);
+    return new_value && PyObject_RichCompareBool(old_value.get(), new_value.get(), Py_EQ) == 1;
+  });
+  PyErr_Clear();
+  return are_alike;
+}
+
 PyObject* put(PyObject* object, PyObject* const* arguments, Py_ssize_t count) {
   const auto [id, agent] = unpack<2>(arguments, count);
-  const bool done =
-      check_count("put", count, 2, 2) && as_store(object).state->index.put(id, agent != Py_None ? agent : nullptr);
-  return done ? Py_NewRef(Py_None) : nullptr;
+  const Ref before = Ref::steal(check_count("put", count, 2, 2) ? peek(object, id) : nullptr);
+  if (!before) {
+    return nullptr;
+  }
+  AgentStore::State& state = *as_store(object).state;
+  // Some agents repeat their registration as a heartbeat.
+  if (before.get() == Py_None || agent == Py_None || !are_listed_alike(before.get(), agent)) {
+    ++state.listing_changes;
+  }
+  return state.index.put(id, agent != Py_None ? agent : nullptr) ? Py_NewRef(Py_None) : nullptr;
+}
+
+PyObject* count_listing_changes(PyObject* object, PyObject* /*unused*/) {
+  return synchronize(object) ? PyLong_FromUInt64(as_store(object).state->listing_changes) : nullptr;
 }
 
 PyObject* heartbeat(PyObject* object, PyObject* id) {
@@ -254,6 +278,7 @@ PyObject* select(PyObject* object, PyObject* const* arguments, Py_ssize_t count)
 }
 
 PyObject* services(PyObject* object, void* /*unused*/) {
+  ++as_store(object).state->listing_changes;  // whoever takes the dict may change it
   return Py_NewRef(as_store(object).state->index.escape_dict());
 }
 
@@ -263,6 +288,7 @@ PyMethodDef methods[] = {{"append", Guarded<append>::call, METH_VARARGS, nullptr
                          {"read_log", Guarded<read_log>::call, METH_NOARGS, nullptr},
                          {"peek", peek, METH_O, nullptr},
                          {"put", method(Guarded<put>::call), METH_FASTCALL, nullptr},
+                         {"count_listing_changes", Guarded<count_listing_changes>::call, METH_NOARGS, nullptr},
                          {"get", Guarded<get>::call, METH_O, nullptr},
                          {"heartbeat", Guarded<heartbeat>::call, METH_O, nullptr},
                          {"all", Guarded<all>::call, METH_NOARGS, nullptr},
@@ -295,10 +321,11 @@ bool AgentStore::init() {
 
 bool register_agent_store(PyObject* module) {
   catch_up_name_ = PyUnicode_InternFromString("catch_up");
+  capabilities_name_ = PyUnicode_InternFromString("capabilities");
+  endpoint_name_ = PyUnicode_InternFromString("endpoint");
   last_heartbeat_name_ = PyUnicode_InternFromString("last_heartbeat");
   registered_at_name_ = PyUnicode_InternFromString("registered_at");
-  return catch_up_name_ != nullptr && last_heartbeat_name_ != nullptr && registered_at_name_ != nullptr &&
-         prepare_datetime() &&
+  return PyErr_Occurred() == nullptr && prepare_datetime() &&
          add_type<AgentStore>(module, {.name = "peercore._core.AgentStore",
                                        .create = Guarded<new_object<AgentStore>>::call,
                                        .methods = methods,

@@ -16,6 +16,7 @@ struct AgentStore {
     std::optional<registry::ChangeLog> log{};
     registry::SaveDeadlines deadlines{};
     std::chrono::nanoseconds next_file_check{};
+    std::uint64_t listing_changes = 0;
 
     /// `deadlines`, without those of the heartbeats that any worker has saved.
     registry::SaveDeadlines& open_deadlines() noexcept {

@@ -61,6 +61,14 @@ PyObject* get_table(PyObject* self, void*) {
   return Py_XNewRef(table);
 }
 
+// The router asks for each job.
+PyObject* count_listing_changes(PyObject* self, PyObject* /*unused*/) {
+  const RegistryObject& registry = *as_registry(self);
+  return PyLong_FromUInt64(registry.table != nullptr ? registry.core->core().listing_changes() : 0);
+}
+
+PyMethodDef methods[] = {{"_count_listing_changes", count_listing_changes, METH_NOARGS,
+                          "Return how often an agent has come, gone, moved or changed its capabilities."}};
 PyMemberDef members[] = {{"_direct", T_BOOL, offsetof(RegistryObject, direct), 0, nullptr}};
 PyGetSetDef getters[] = {{"_table", get_table, set_table, nullptr, nullptr}};
 
@@ -70,6 +78,7 @@ bool register_distributed_registry(PyObject* module) {
   add_operations<RegistryObject>({&kMerge});
   return add_type<RegistryObject>(module, {.name = "peercore._core.DistributedRegistry",
                                            .doc = "Native base of DistributedRegistry.",
+                                           .methods = methods,
                                            .members = members,
                                            .getters = getters});
 }

@@ -104,6 +104,12 @@ py::object visible_entries(EntryTable& table, const OrderedSlots& slots, std::in
   return steal_or_raise(table.list_of_objects(found));
 }
 
+py::object first_expiry(EntryTable& table, py::handle capability, double now) {
+  std::string_view text;
+  const auto us = view_of_text(capability.ptr(), text) ? table.core().first_expiry_us(text, to_us(now)) : std::nullopt;
+  return us ? py::object(py::float_(static_cast<double>(*us) / 1e6)) : py::none();
+}
+
 py::object find_by_capability(EntryTable& table, py::handle capability, double seconds) {
   const std::int64_t now = to_us(seconds);
   table.sync();
@@ -175,6 +181,7 @@ py::dict refusal_counts(EntryTable& table) {
       .def("static_fingerprint", static_fingerprint,
            "Identifies all fields but heartbeat and version. Raises KeyError.")
       .def("find", find_by_capability)
+      .def("first_expiry", first_expiry, "When the first entry of `find` expires, or None if there is none.")
       .def("all",
            [](EntryTable& table, double now) { return visible_entries(table, table.core().slots(), to_us(now)); })
       .def("since", newer_than)

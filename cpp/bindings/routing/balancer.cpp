@@ -1,127 +1,22 @@
-// peercore._core.Balancer: the core's balancer with Python's ids, and with a future for each call in its lines.
+// peercore._core.Balancer: choosing, waiting and the outcomes of sends. listing.cpp has its agents and fleets.
 
 #include "routing/balancer.hpp"
 
 #include <algorithm>
-#include <array>
 #include <cstddef>
-#include <optional>
-#include <unordered_map>
-#include <vector>
+#include <utility>
 
-#include "base/dict_items.hpp"
 #include "base/key.hpp"
 #include "base/registration.hpp"
-#include "peercore/crypto/random.hpp"
-#include "peercore/routing/balancer.hpp"
+#include "routing/balancer_object.hpp"
+#include "routing/send.hpp"
 
 namespace peercore::bindings {
 namespace {
 
 using routing::Balancer;
 
-constexpr Py_ssize_t kMaxFleets = 10'000;
-// Unused agents are removed whenever the table has doubled, so that a direct send need not add and remove its agent.
-constexpr Py_ssize_t kMinAgentsForRemoval = 1024;
-
-PyObject* entity_id_name_ = nullptr;
 PyObject* set_result_name_ = nullptr;
-
-struct Waiter {
-  Balancer::FleetId fleet;
-  Ref future;
-};
-
-struct BalancerState {
-  Balancer core;
-  std::vector<Ref> agent_ids;                            // by the core's number
-  std::unordered_map<Balancer::Number, Waiter> waiters;  // by place; exactly the calls in the core's lines
-  Py_ssize_t remove_agents_at = kMinAgentsForRemoval;
-};
-
-struct BalancerObject {
-  PyObject_HEAD
-  PyObject* agents;  // dict: agent id -> the core's number
-  PyObject* fleets;  // dict: capability -> the core's number, the oldest first
-  BalancerState* state;
-
-  auto references() noexcept { return std::array{&agents, &fleets}; }
-  bool init() {
-    state = new BalancerState;
-    agents = PyDict_New();
-    fleets = PyDict_New();
-    return agents != nullptr && fleets != nullptr;
-  }
-  int traverse(visitproc visit, void* arg) const {
-    if (state != nullptr) {
-      for (const auto& [place, waiter] : state->waiters) {
-        Py_VISIT(waiter.future.get());
-      }
-    }
-    return 0;
-  }
-  // A future breaks its own cycles, and a call that the collector closes still ends its send here.
-  void clear() {}
-  void destroy() const { delete state; }
-};
-
-BalancerObject& as_balancer(PyObject* object) noexcept { return *reinterpret_cast<BalancerObject*>(object); }
-
-// ---- ids and numbers
-
-// Nothing for an unknown key, and with a Python error set for an unhashable one.
-std::optional<std::uint32_t> number_in(PyObject* table, PyObject* key) {
-  PyObject* const number = PyDict_GetItemWithError(table, key);
-  return number != nullptr ? std::optional(static_cast<std::uint32_t>(PyLong_AsLong(number))) : std::nullopt;
-}
-
-bool store_number(PyObject* table, PyObject* key, std::uint32_t number) {
-  const Ref value = Ref::steal(PyLong_FromUInt32(number));
-  return value && PyDict_SetItem(table, key, value.get()) == 0;
-}
-
-// Of a str in UTF-8, with any lone surrogates. Nothing for another object, or with a Python error set.
-std::optional<Balancer::Hash> hash_of(PyObject* text) {
-  if (!PyUnicode_Check(text)) {
-    return std::nullopt;
-  }
-  const Ref bytes = Ref::steal(PyUnicode_AsEncodedString(text, nullptr, "surrogatepass"));
-  if (!bytes) {
-    return std::nullopt;
-  }
-  return Balancer::hash_of({PyBytes_AS_STRING(bytes.get()), static_cast<std::size_t>(PyBytes_GET_SIZE(bytes.get()))});
-}
-
-// Adds the agent if it is new. Nothing with a Python error set.
-std::optional<Balancer::AgentId> agent_number(const BalancerObject& self, PyObject* id) {
-  if (const auto known = number_in(self.agents, id); known || PyErr_Occurred() != nullptr) [[likely]] {
-    return known;
-  }
-  // A custom registry may have numbers for ids, and Python's hash of those is the same in every process.
-  const std::optional<Balancer::Hash> name =
-      PyUnicode_Check(id) ? hash_of(id) : static_cast<Balancer::Hash>(PyObject_Hash(id));
-  if (!name) {
-    return std::nullopt;
-  }
-  const Balancer::AgentId number = self.state->core.add_agent(*name);
-  std::vector<Ref>& ids = self.state->agent_ids;
-  ids.resize(std::max<std::size_t>(ids.size(), number + 1));
-  ids[number] = Ref::share(id);
-  return store_number(self.agents, id, number) ? std::optional(number) : std::nullopt;
-}
-
-void remove_unused_agents(const BalancerObject& self) {
-  BalancerState& state = *self.state;
-  if (PyDict_GET_SIZE(self.agents) < state.remove_agents_at) [[likely]] {
-    return;
-  }
-  for (const Balancer::AgentId number : state.core.remove_unused_agents()) {
-    if (const Ref id = std::exchange(state.agent_ids[number], Ref()); PyDict_Pop(self.agents, id.get(), nullptr) < 0) {
-      PyErr_Clear();
-    }
-  }
-  state.remove_agents_at = std::max(kMinAgentsForRemoval, 2 * PyDict_GET_SIZE(self.agents));
-}
 
 // Reads the sorted numbers of those of the `ids` that are known. False with a Python error set.
 bool read_agents(const BalancerObject& self, PyObject* ids, std::vector<Balancer::AgentId>& numbers) {
@@ -135,27 +30,27 @@ bool read_agents(const BalancerObject& self, PyObject* ids, std::vector<Balancer
   return PyErr_Occurred() == nullptr;
 }
 
-// The tuple (agent id, position in the listing, number). Null with a Python error set.
-PyObject* tuple_of(const BalancerObject& self, const Balancer::Send& send) {
-  const Ref position = Ref::steal(PyLong_FromUInt32(send.position));
-  const Ref number = Ref::steal(PyLong_FromUInt64(send.number));
-  const std::array items{self.state->agent_ids[send.agent].get(), position.get(), number.get()};
-  return position && number ? PyTuple_FromArray(items.data(), items.size()) : nullptr;
+// The owner of a send that the core has begun. Null with a Python error set, and the send has ended then.
+Ref owner_of(const BalancerObject& self, PyObject* capability, const Balancer::Send& send, double now) {
+  PyObject* const agent = self.state->agent_ids[send.agent].get();
+  PyObject* const endpoint = PyDict_GetItem(self.endpoints, agent);
+  Ref owner = new_send({.balancer = const_cast<PyObject*>(&self.ob_base),
+                        .capability = capability,
+                        .agent = agent,
+                        .endpoint = endpoint != nullptr ? endpoint : Py_None,
+                        .number = send.number,
+                        .began_at = now});
+  if (!owner) {
+    self.state->core.end_send(send.agent, false);
+  }
+  return owner;
 }
 
-// Completes the futures of the calls that need not wait any longer. No Python error may be set.
-void serve_line(const BalancerObject& self) {
-  BalancerState& state = *self.state;
-  while (const std::optional<Balancer::Grant> grant = state.waiters.empty() ? std::nullopt : state.core.next_grant()) {
-    const Ref future = std::move(state.waiters.extract(grant->place).mapped().future);
-    const Ref result = grant->send ? Ref::steal(tuple_of(self, *grant->send)) : Ref::share(Py_None);
-    if (!result || !Ref::steal(PyObject_CallMethodOneArg(future.get(), set_result_name_, result.get()))) {
-      PyErr_Clear();  // the call was cancelled, or its loop is closed
-      if (grant->send) {
-        state.core.end_send(grant->send->agent, false);
-      }
-    }
-  }
+// False if the call was cancelled, or its loop is closed.
+bool wake(const BalancerObject::Waiter& waiter, PyObject* result) {
+  const Ref done = Ref::steal(PyObject_CallMethodOneArg(waiter.future.get(), set_result_name_, result));
+  PyErr_Clear();
+  return static_cast<bool>(done);
 }
 
 // The result of a method that may have given an agent room. Null if a Python error is set.
@@ -163,119 +58,50 @@ PyObject* after_change(const BalancerObject& self) {
   if (PyErr_Occurred() != nullptr) {
     return nullptr;
   }
-  serve_line(self);
+  serve_waiters(self);
   Py_RETURN_NONE;
 }
 
-// ---- fleets
+// ---- queries
 
-// Unless calls wait in its line.
-void remove_fleet(const BalancerObject& self, PyObject* capability) {
-  if (const auto fleet = number_in(self.fleets, capability); fleet && !self.state->core.has_line(*fleet)) {
-    if (PyDict_DelItem(self.fleets, capability) == 0) {
-      self.state->core.remove_fleet(*fleet);
-    }
-  }
+// An unknown capability has an empty fleet.
+template <auto Query>
+PyObject* ask_fleet(PyObject* object, PyObject* capability) {
+  const BalancerObject& self = as_balancer(object);
+  const auto fleet = number_in(self.fleets, capability);
+  return PyErr_Occurred() == nullptr ? PyLong_FromSize_t(fleet ? (self.state->core.*Query)(*fleet) : 0) : nullptr;
 }
 
-// Nothing with a Python error set.
-std::optional<Balancer::FleetId> add_fleet(const BalancerObject& self, PyObject* capability) {
-  PyObject *oldest = nullptr, *number = nullptr;
-  if (Py_ssize_t position = 0;
-      PyDict_GET_SIZE(self.fleets) >= kMaxFleets && next_item(self.fleets, position, oldest, number)) {
-    remove_fleet(self, Ref::share(oldest).get());
-  }
-  // Drawn here and not for the router, which the workers of a server may inherit from one process.
-  const Result<crypto::HashKey> seed = crypto::random_hash_key();
-  if (!seed) {
-    raise(seed.error());
-    return std::nullopt;
-  }
-  const Balancer::FleetId fleet = self.state->core.add_fleet(seed->first);
-  return store_number(self.fleets, capability, fleet) ? std::optional(fleet) : std::nullopt;
+PyObject* has_prospect(PyObject* object, PyObject* capability) {
+  const BalancerObject& self = as_balancer(object);
+  const auto fleet = number_in(self.fleets, capability);
+  const bool found = fleet && self.state->core.has_prospect(*fleet);
+  return PyErr_Occurred() == nullptr ? PyBool_FromLong(found ? 1 : 0) : nullptr;
 }
 
-struct ListedId {
-  Ref id;
-  bool is_local;
-  bool is_known;
+struct MemberId {
+  Balancer::FleetId fleet;
+  Balancer::AgentId agent;
 };
 
-// Reading a registry's agents may run any Python code, so it is done before they get numbers.
-bool read_listing(PyObject* agents, PyObject* local, PyObject* known, std::vector<ListedId>& listed) {
-  listed.reserve(static_cast<std::size_t>(PyList_GET_SIZE(agents)));
-  for (Py_ssize_t i = 0; i < PyList_GET_SIZE(agents); ++i) {
-    Ref id = Ref::steal(PyObject_GetAttr(Ref::share(PyList_GET_ITEM(agents, i)).get(), entity_id_name_));
-    const int is_local = !id ? -1 : PyDict_GET_SIZE(local) == 0 ? 0 : PyDict_Contains(local, id.get());
-    const int is_known = is_local != 0 ? is_local : known == Py_None ? 1 : PySequence_Contains(known, id.get());
-    if (is_known < 0) {
-      return false;
-    }
-    listed.push_back({std::move(id), is_local == 1, is_known == 1});
-  }
-  return true;
-}
-
-PyObject* set_members(PyObject* object, PyObject* const* arguments, Py_ssize_t count) {
-  const BalancerObject& self = as_balancer(object);
-  const auto [capability, agents, local, known, given_capacity] = unpack<5>(arguments, count);
-  std::uint32_t capacity = 0;
-  if (!check_count("set_members", count, 5, 5) || PyLong_AsUInt32(given_capacity, &capacity) < 0) {
-    return nullptr;
-  }
-  if (!PyList_Check(agents) || !PyDict_Check(local)) {
-    return PyErr_Format(PyExc_TypeError, "set_members() takes a list and a dict, not %T and %T", agents, local);
-  }
-  std::vector<ListedId> listed;
-  if (!read_listing(agents, local, known, listed)) {
-    return nullptr;
-  }
-  remove_unused_agents(self);
-  std::vector<Balancer::Listed> listing;
-  listing.reserve(listed.size());
-  for (const ListedId& each : listed) {
-    const std::optional<Balancer::AgentId> agent = agent_number(self, each.id.get());
-    if (!agent) {
-      return nullptr;
-    }
-    listing.push_back({*agent, each.is_local || capacity == 0 ? Balancer::kUnlimited : capacity, each.is_known});
-  }
-  std::optional<Balancer::FleetId> fleet = number_in(self.fleets, capability);
-  if (!fleet && !listing.empty() && PyErr_Occurred() == nullptr) {
-    fleet = add_fleet(self, capability);
-  }
-  if (fleet) {
-    self.state->core.set_members(*fleet, listing);
-    serve_line(self);
-    if (listing.empty()) {
-      remove_fleet(self, capability);
-    }
-  }
-  return PyErr_Occurred() == nullptr ? Py_NewRef(Py_None) : nullptr;
-}
-
-PyObject* fleet_size(PyObject* object, PyObject* capability) {
-  const BalancerObject& self = as_balancer(object);
+// Nothing if either is unknown, or with a Python error set.
+std::optional<MemberId> numbers_of(const BalancerObject& self, PyObject* capability, PyObject* id) noexcept {
   const auto fleet = number_in(self.fleets, capability);
-  return PyErr_Occurred() == nullptr ? PyLong_FromSize_t(fleet ? self.state->core.size(*fleet) : 0) : nullptr;
-}
-
-PyObject* has_idle(PyObject* object, PyObject* capability) {
-  const BalancerObject& self = as_balancer(object);
-  const auto fleet = number_in(self.fleets, capability);
-  return PyErr_Occurred() == nullptr ? PyBool_FromLong(fleet && self.state->core.has_idle(*fleet) ? 1 : 0) : nullptr;
+  const auto agent = fleet ? number_in(self.agents, id) : std::nullopt;
+  return agent ? std::optional(MemberId{*fleet, *agent}) : std::nullopt;
 }
 
 PyObject* is_member(PyObject* object, PyObject* arguments) {
   const BalancerObject& self = as_balancer(object);
   PyObject *capability = nullptr, *id = nullptr;
-  if (PyArg_ParseTuple(arguments, "OO:is_member", &capability, &id) == 0) {
-    return nullptr;
-  }
-  const auto fleet = number_in(self.fleets, capability);
-  const auto agent = fleet ? number_in(self.agents, id) : std::nullopt;
-  const bool found = agent && self.state->core.is_member(*fleet, *agent);
+  const bool parsed = PyArg_ParseTuple(arguments, "OO:is_member", &capability, &id) != 0;
+  const auto member = parsed ? numbers_of(self, capability, id) : std::nullopt;
+  const bool found = member && self.state->core.is_member(member->fleet, member->agent);
   return PyErr_Occurred() == nullptr ? PyBool_FromLong(found ? 1 : 0) : nullptr;
+}
+
+PyObject* get_pending_offer(PyObject* object, void* /*unused*/) {
+  return PyBool_FromLong(has_pending_offer(object) ? 1 : 0);
 }
 
 // ---- choosing and waiting
@@ -293,10 +119,13 @@ PyObject* next_expiry(PyObject* object, PyObject* /*unused*/) {
   return PyFloat_FromDouble(expiry ? expiry->count() : Py_INFINITY);
 }
 
-PyObject* choose(PyObject* object, PyObject* const* arguments, Py_ssize_t count) {
+PyObject* choose(PyObject* object, PyObject* arguments) {
   const BalancerObject& self = as_balancer(object);
-  const auto [capability, policy, now, key, tried_ids, trusted_ids] = unpack<6>(arguments, count);
-  if (!check_count("choose", count, 6, 6) || !Ref::steal(advance(object, now))) {
+  PyObject *capability = nullptr, *key = nullptr, *tried_ids = nullptr, *trusted_ids = nullptr;
+  int policy = 0, outlasts_outage = 0;
+  double now = 0.0;
+  if (PyArg_ParseTuple(arguments, "OidOpOO:choose", &capability, &policy, &now, &key, &outlasts_outage, &tried_ids,
+                       &trusted_ids) == 0) {
     return nullptr;
   }
   const bool is_retry = tried_ids != Py_None;
@@ -306,23 +135,13 @@ PyObject* choose(PyObject* object, PyObject* const* arguments, Py_ssize_t count)
   if ((is_retry && !read_agents(self, tried_ids, tried)) || (is_last && !read_agents(self, trusted_ids, trusted))) {
     return nullptr;
   }
-  const std::optional<Balancer::Hash> affinity = hash_of(key);
-  const auto fleet = number_in(self.fleets, capability);
-  const auto kind = static_cast<Balancer::Policy>(PyLong_AsInt(policy));
-  if (PyErr_Occurred() != nullptr) {
-    return nullptr;
-  }
-  Balancer& core = self.state->core;
-  const Balancer::Choice choice =
-      fleet ? core.choose(*fleet, {kind, is_retry, tried, is_last, trusted, affinity}) : Balancer::Choice{};
-  if (!choice.send) {
-    return PyBool_FromLong(choice.should_wait ? 1 : 0);
-  }
-  PyObject* const send = tuple_of(self, *choice.send);
-  if (send == nullptr) {
-    core.end_send(choice.send->agent, false);
-  }
-  return send;
+  const Balancer::Request request{.policy = static_cast<Balancer::Policy>(policy),
+                                  .is_retry = is_retry,
+                                  .tried = tried,
+                                  .is_last = is_last,
+                                  .trusted = trusted,
+                                  .outlasts_outage = outlasts_outage != 0};
+  return choose_agent(object, capability, request, key, now).release();
 }
 
 PyObject* next_number(PyObject* object, PyObject* /*unused*/) {
@@ -331,40 +150,62 @@ PyObject* next_number(PyObject* object, PyObject* /*unused*/) {
 
 PyObject* join(PyObject* object, PyObject* arguments) {
   const BalancerObject& self = as_balancer(object);
-  PyObject *capability = nullptr, *key = nullptr, *future = nullptr;
-  unsigned long long place = 0;
-  const bool parsed = PyArg_ParseTuple(arguments, "OKOO:join", &capability, &place, &key, &future) != 0;
-  const std::optional<Balancer::Hash> affinity = parsed ? hash_of(key) : std::nullopt;
-  if (PyErr_Occurred() != nullptr) {
+  PyObject *capability = nullptr, *key = nullptr, *throttlers = nullptr, *future = nullptr;
+  long long priority = 0;
+  unsigned long long number = 0;
+  int outlasts_outage = 0, takes_offers = 0;
+  if (PyArg_ParseTuple(arguments, "O(LKOpOp)O:join", &capability, &priority, &number, &key, &outlasts_outage,
+                       &throttlers, &takes_offers, &future) == 0) {
     return nullptr;
   }
-  const auto fleet = number_in(self.fleets, capability);
-  if (!fleet || !self.state->waiters.try_emplace(place, *fleet, Ref::share(future)).second) {
-    return PyErr_Format(PyExc_ValueError, "the place %llu in the line of %R is not available", place, capability);
+  Balancer::Waiter waiter{
+      .affinity = hash_of(key), .outlasts_outage = outlasts_outage != 0, .takes_offers = takes_offers != 0};
+  const bool is_read = PyErr_Occurred() == nullptr && read_agents(self, throttlers, waiter.throttlers);
+  const auto fleet = is_read ? fleet_number(self, capability) : std::nullopt;
+  if (!fleet) {
+    return nullptr;
   }
-  self.state->core.join(*fleet, place, affinity);
+  const Balancer::Place place{priority, number};
+  if (!self.state->waiters.try_emplace(number, *fleet, place, Ref::share(capability), Ref::share(future)).second) {
+    return PyErr_Format(PyExc_ValueError, "the call with the number %llu is waiting already", number);
+  }
+  self.state->core.join(*fleet, place, std::move(waiter));
   return after_change(self);
 }
 
-PyObject* leave(PyObject* object, PyObject* place) {
-  BalancerState& state = *as_balancer(object).state;
-  Balancer::Number number = 0;
-  if (PyLong_AsUInt64(place, &number) < 0) {
+PyObject* leave(PyObject* object, PyObject* arguments) {
+  const BalancerObject& self = as_balancer(object);
+  PyObject* capability = nullptr;
+  unsigned long long number = 0;
+  if (PyArg_ParseTuple(arguments, "OK:leave", &capability, &number) == 0) {
     return nullptr;
   }
-  if (const auto waiter = state.waiters.extract(number)) {
-    state.core.leave(waiter.mapped().fleet, number);
+  self.state->pending_offers.erase(number);
+  if (const auto waiter = self.state->waiters.extract(number)) {
+    self.state->core.leave(waiter.mapped().fleet, waiter.mapped().place);
+  }
+  remove_fleet_if_unused(self, capability);
+  return after_change(self);  // the next job aside may have other throttlers
+}
+
+PyObject* dismiss_all(PyObject* object, PyObject* /*unused*/) {
+  BalancerObject::State& state = *as_balancer(object).state;
+  const auto waiters = std::exchange(state.waiters, {});
+  for (const auto& [number, waiter] : waiters) {
+    state.core.leave(waiter.fleet, waiter.place);
+  }
+  for (const auto& [number, waiter] : waiters) {
+    wake(waiter, Py_None);
   }
   Py_RETURN_NONE;
 }
 
 // ---- outcomes. Each is of a running send, so its agent has a number.
 
-PyObject* end_send(PyObject* object, PyObject* const* arguments, Py_ssize_t count) {
+PyObject* end_send(PyObject* object, PyObject* id, bool succeeded) {
   const BalancerObject& self = as_balancer(object);
-  const auto [id, succeeded] = unpack<2>(arguments, count);
-  if (const auto agent = check_count("end_send", count, 2, 2) ? number_in(self.agents, id) : std::nullopt) {
-    self.state->core.end_send(*agent, succeeded == Py_True);
+  if (const auto agent = number_in(self.agents, id)) {
+    self.state->core.end_send(*agent, succeeded);
   }
   return after_change(self);
 }
@@ -398,36 +239,106 @@ PyObject* eject(PyObject* object, PyObject* arguments) {
   PyObject *capability = nullptr, *id = nullptr;
   double until = 0.0;
   const bool parsed = PyArg_ParseTuple(arguments, "OOd:eject", &capability, &id, &until) != 0;
-  const auto fleet = parsed ? number_in(self.fleets, capability) : std::nullopt;
-  if (const auto agent = fleet ? number_in(self.agents, id) : std::nullopt) {
-    self.state->core.eject(*fleet, *agent, Seconds{until});
+  if (const auto member = parsed ? numbers_of(self, capability, id) : std::nullopt) {
+    self.state->core.eject(member->fleet, member->agent, Seconds{until});
   }
   return after_change(self);
 }
 
-PyMethodDef methods[] = {
-    {"set_members", method(Guarded<set_members>::call), METH_FASTCALL,
-     "set_members(capability, agents, local, known, capacity): take over a registry's listing."},
-    {"size", fleet_size, METH_O, "size(capability): the number of members."},
-    {"has_idle", has_idle, METH_O, "has_idle(capability): whether a healthy member has no running send."},
-    {"is_member", is_member, METH_VARARGS, "is_member(capability, agent)."},
-    {"advance", Guarded<advance>::call, METH_O, "advance(now): end what has expired."},
-    {"next_expiry", next_expiry, METH_NOARGS, "Return when `advance` will next change something, or infinity."},
-    {"choose", method(Guarded<choose>::call), METH_FASTCALL,
-     "choose(capability, policy, now, key, tried, trusted): begin a send, or else return whether to wait for one."},
-    {"next_number", next_number, METH_NOARGS, "Return a place in line, behind all earlier calls."},
-    {"join", Guarded<join>::call, METH_VARARGS,
-     "join(capability, place, key, future): the future gets a send, or None if the call should choose again."},
-    {"leave", leave, METH_O, "leave(place): remove a call from its line, if it is still there."},
-    {"end_send", method(Guarded<end_send>::call), METH_FASTCALL, "end_send(agent, succeeded)."},
-    {"refuse", Guarded<refuse>::call, METH_VARARGS, "refuse(agent, number, until): limit it to its other sends."},
-    {"suspect", Guarded<set_deadline<&Balancer::suspect>>::call, METH_VARARGS, "suspect(agent, until)."},
-    {"block", Guarded<set_deadline<&Balancer::block>>::call, METH_VARARGS, "block(agent, until)."},
-    {"eject", Guarded<eject>::call, METH_VARARGS, "eject(capability, agent, until)."}};
+PyObject* set_has_errors(PyObject* object, PyObject* arguments) {
+  const BalancerObject& self = as_balancer(object);
+  PyObject *capability = nullptr, *id = nullptr;
+  int has_errors = 0;
+  const bool parsed = PyArg_ParseTuple(arguments, "OOp:set_has_errors", &capability, &id, &has_errors) != 0;
+  if (const auto member = parsed ? numbers_of(self, capability, id) : std::nullopt) {
+    self.state->core.set_has_errors(member->fleet, member->agent, has_errors != 0);
+  }
+  return PyErr_Occurred() == nullptr ? Py_NewRef(Py_None) : nullptr;
+}
+
+// _core.pyi describes them.
+PyMethodDef methods[] = {{"set_members", method(Guarded<set_members>::call), METH_FASTCALL, nullptr},
+                         {"is_current", method(is_current), METH_FASTCALL, nullptr},
+                         {"size", ask_fleet<&Balancer::size>, METH_O, nullptr},
+                         {"count_ejected", ask_fleet<&Balancer::count_ejected>, METH_O, nullptr},
+                         {"has_prospect", has_prospect, METH_O, nullptr},
+                         {"is_member", is_member, METH_VARARGS, nullptr},
+                         {"advance", Guarded<advance>::call, METH_O, nullptr},
+                         {"next_expiry", next_expiry, METH_NOARGS, nullptr},
+                         {"choose", Guarded<choose>::call, METH_VARARGS, nullptr},
+                         {"next_number", next_number, METH_NOARGS, nullptr},
+                         {"join", Guarded<join>::call, METH_VARARGS, nullptr},
+                         {"leave", Guarded<leave>::call, METH_VARARGS, nullptr},
+                         {"dismiss_all", dismiss_all, METH_NOARGS, nullptr},
+                         {"refuse", Guarded<refuse>::call, METH_VARARGS, nullptr},
+                         {"pause", Guarded<set_deadline<&Balancer::pause>>::call, METH_VARARGS, nullptr},
+                         {"suspect", Guarded<set_deadline<&Balancer::suspect>>::call, METH_VARARGS, nullptr},
+                         {"block", Guarded<set_deadline<&Balancer::block>>::call, METH_VARARGS, nullptr},
+                         {"eject", Guarded<eject>::call, METH_VARARGS, nullptr},
+                         {"set_has_errors", set_has_errors, METH_VARARGS, nullptr}};
+
+PyMemberDef members[] = {{"endpoints", T_OBJECT_EX, offsetof(BalancerObject, endpoints), READONLY, nullptr},
+                         {"stamps", T_OBJECT_EX, offsetof(BalancerObject, stamps), READONLY, nullptr}};
+
+PyGetSetDef getters[] = {{"has_pending_offer", get_pending_offer, nullptr, nullptr, nullptr}};
 
 }  // namespace
 
+bool BalancerObject::init() {
+  state = new State;
+  return std::ranges::all_of(references(), [](PyObject** table) { return (*table = PyDict_New()) != nullptr; });
+}
+
+int BalancerObject::traverse(visitproc visit, void* arg) const {
+  if (state != nullptr) {
+    for (const auto& [number, waiter] : state->waiters) {
+      Py_VISIT(waiter.future.get());
+    }
+  }
+  return 0;
+}
+
 PyObject* new_balancer() { return new_object<BalancerObject>(python_type<BalancerObject>, nullptr, nullptr); }
+
+void serve_waiters(const BalancerObject& self) {
+  BalancerObject::State& state = *self.state;
+  while (const std::optional<Balancer::Grant> grant = state.core.next_grant()) {
+    const BalancerObject::Waiter waiter = std::move(state.waiters.extract(grant->place.number).mapped());
+    const Ref send = grant->send ? owner_of(self, waiter.capability.get(), *grant->send, router_time()) : Ref();
+    PyErr_Clear();  // without a send, the call chooses again
+    if (wake(waiter, send ? send.get() : Py_None)) {
+      if (grant->was_aside) {
+        state.pending_offers.insert(grant->place.number);
+      }
+    } else if (send) {
+      // Dropping it would serve the next waiter by a recursive call, and a whole backlog may have been cancelled.
+      Py_CLEAR(as_send(send.get()).balancer);
+      state.core.end_send(grant->send->agent, false);
+    }
+  }
+}
+
+bool has_pending_offer(PyObject* balancer) noexcept { return !as_balancer(balancer).state->pending_offers.empty(); }
+
+Ref choose_agent(PyObject* balancer, PyObject* capability, Balancer::Request request, PyObject* key, double now) {
+  const BalancerObject& self = as_balancer(balancer);
+  self.state->core.advance(Seconds{now});
+  serve_waiters(self);
+  request.affinity = hash_of(key);
+  const auto fleet = PyErr_Occurred() == nullptr ? number_in(self.fleets, capability) : std::nullopt;
+  if (PyErr_Occurred() != nullptr) {
+    return {};
+  }
+  const Balancer::Choice choice = fleet ? self.state->core.choose(*fleet, request) : Balancer::Choice{};
+  return choice.send ? owner_of(self, capability, *choice.send, now)
+                     : Ref::share(choice.should_wait ? Py_True : Py_False);
+}
+
+bool has_errors(PyObject* balancer, PyObject* capability, PyObject* agent) noexcept {
+  const BalancerObject& self = as_balancer(balancer);
+  const std::optional<MemberId> member = numbers_of(self, capability, agent);
+  return member && self.state->core.has_errors(member->fleet, member->agent);
+}
 
 bool begin_direct_send(PyObject* balancer, PyObject* agent) noexcept {
   const BalancerObject& self = as_balancer(balancer);
@@ -449,18 +360,19 @@ bool begin_direct_send(PyObject* balancer, PyObject* agent) noexcept {
 
 void end_counted_send(PyObject* balancer, PyObject* agent, bool succeeded) noexcept {
   const SavedError saved;
-  const std::array arguments{agent, succeeded ? Py_True : Py_False};
-  Py_XDECREF(Guarded<end_send>::call(balancer, arguments.data(), arguments.size()));
+  Py_XDECREF(Guarded<end_send>::call(balancer, agent, succeeded));
 }
 
 bool register_balancer(PyObject* module) {
-  entity_id_name_ = PyUnicode_InternFromString("entity_id");
   set_result_name_ = PyUnicode_InternFromString("set_result");
-  return PyModule_AddIntConstant(module, "MAX_ROTATION", Balancer::kMaxRotation) == 0 &&
+  return PyModule_AddIntConstant(module, "MAX_THROTTLERS", Balancer::kMaxThrottlers) == 0 &&
          add_type<BalancerObject>(module, {.name = "peercore._core.Balancer",
                                            .doc = "Which agent gets each job of a router. See routing/balancer.hpp.",
                                            .flags = Py_TPFLAGS_DISALLOW_INSTANTIATION,
-                                           .methods = methods});
+                                           .methods = methods,
+                                           .members = members,
+                                           .getters = getters}) &&
+         register_send(module);
 }
 
 }  // namespace peercore::bindings

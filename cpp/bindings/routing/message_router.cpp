@@ -1,5 +1,5 @@
 // peercore._core.MessageRouter. The duplicate check around a message and the send to one peer are only here. The
-// recipients are chosen in peercore.routing.router, apart from the usual cases in capability_routes.cpp.
+// recipients are chosen in peercore.routing.router, apart from the usual cases in multicast.cpp and dispatch.cpp.
 
 #include <array>
 #include <cstddef>
@@ -13,48 +13,16 @@
 #include "queue/queue_messages.hpp"
 #include "routing/await_then.hpp"
 #include "routing/balancer.hpp"
-#include "routing/capability_routes.hpp"
-#include "routing/router_state.hpp"
+#include "routing/by_name.hpp"
+#include "routing/call_counts.hpp"
+#include "routing/dispatch.hpp"
+#include "routing/http_service.hpp"
+#include "routing/multicast.hpp"
+#include "routing/router_object.hpp"
 #include "routing/routing_result.hpp"
 
 namespace peercore::bindings {
 namespace {
-
-struct RouterObject {
-  PyObject_HEAD
-  PyObject* dict;
-  PyObject* weak_references;
-  PyObject* peer_service;    // None until there is one
-  PyObject* agents;          // dict: agent id -> handler
-  PyObject* routes;          // dict: destination -> route
-  PyObject* registry_peers;  // dict: peers whose address came from the registry
-  PyObject* balancer;
-  RouterState* state;
-  bool raise_errors;     // whether exceptions of the peer service reach the caller
-  bool reports_v1_2_id;  // a result has v1.2's `message_id`, and not the id of the duplicate check
-  bool multicast_self;   // a multicast goes to this node too
-  bool uses_routes;      // otherwise `routes` is only stored
-
-  auto references() noexcept { return std::array{&peer_service, &agents, &routes, &registry_peers, &balancer}; }
-  bool init() {
-    const Result<crypto::HashKey> key = crypto::random_hash_key();
-    if (!key) {
-      raise(key.error());
-      return false;
-    }
-    state = new RouterState(key.value());
-    peer_service = Py_NewRef(Py_None);
-    agents = PyDict_New();
-    routes = PyDict_New();
-    registry_peers = PyDict_New();
-    balancer = new_balancer();
-    return agents != nullptr && routes != nullptr && registry_peers != nullptr && balancer != nullptr;
-  }
-  int traverse(visitproc visit, void* arg) const { return state != nullptr ? state->traverse(visit, arg) : 0; }
-  // The dicts break their own cycles, so they stay valid for a finalizer that still reaches this object.
-  void clear() { Py_XSETREF(peer_service, Py_NewRef(Py_None)); }
-  void destroy() const { delete state; }
-};
 
 // Members of RoutingStrategy.
 PyObject* direct_ = nullptr;
@@ -63,22 +31,14 @@ PyObject* anycast_ = nullptr;
 PyObject* as_strategy_ = nullptr;  // any value -> a member or None
 
 struct Names {
-  PyObject *get, *msg_id, *nonce, *msg_type, *message, *unknown, *send_message, *deliver;
+  PyObject *get, *msg_id, *nonce, *msg_type, *message, *unknown, *send_message, *deliver, *anycast;
   PyObject* address_keyword;  // the tuple ("registry_address",)
 } names_{};
-
-RouterObject& as_router(PyObject* object) noexcept { return *reinterpret_cast<RouterObject*>(object); }
-
-// `arguments` begin with the object. The caller keeps them alive.
-template <std::size_t Count>
-Ref call_method(PyObject* name, const std::array<PyObject*, Count>& arguments) {
-  return Ref::steal(PyObject_VectorcallMethod(name, arguments.data(), Count, nullptr));
-}
 
 // `message.get(name, fallback)`. Null with a Python error set.
 Ref field_of(PyObject* message, PyObject* name, PyObject* fallback) {
   if (!PyDict_CheckExact(message)) [[unlikely]] {
-    return call_method(names_.get, std::array{message, name, fallback});
+    return call_by_name(message, names_.get, name, fallback);
   }
   PyObject* const found = PyDict_GetItemWithError(message, name);
   return Ref::share(found != nullptr || PyErr_Occurred() != nullptr ? found : fallback);
@@ -102,14 +62,7 @@ Ref start_send(const RouterObject& router, PyObject* message, PyObject* next_hop
     send.to_agent = true;
     return Ref::steal(PyObject_CallOneArg(handler.get(), message));
   }
-  const Ref service = Ref::share(router.peer_service);
-  const Ref type = PyErr_Occurred() == nullptr ? field_of(message, names_.msg_type, names_.message) : Ref();
-  if (!type) {
-    return {};
-  }
-  const std::array arguments{service.get(), next_hop, type.get(), message, address};
-  PyObject* const keywords = address != nullptr ? names_.address_keyword : nullptr;
-  return Ref::steal(PyObject_VectorcallMethod(names_.send_message, arguments.data(), arguments.size() - 1, keywords));
+  return PyErr_Occurred() == nullptr ? send_through_service(router, next_hop, message, address) : Ref();
 }
 
 // Returns True, False, or the exception that the send raised; null if that goes on to the caller. `value`: the send's
@@ -137,7 +90,6 @@ Step resume_send(NativeCall& call, PyObject* value, PyObject** result) {
   return return_value(call, outcome.get(), result);
 }
 
-template <bool IsChosen>
 Step run_send(NativeCall& call, PyObject** result) {
   const auto [peer, message, next_hop, on_wait, address] = call.first<5>();
   call.state = new_result(Ref::share(Py_None), peer).release();
@@ -145,7 +97,7 @@ Step run_send(NativeCall& call, PyObject** result) {
     return Step::raised;
   }
   SendState& send = as_result(call.state)->send;
-  send.raises = !IsChosen && as_router(call.self).raise_errors;
+  send.raises = as_router(call.self).raise_errors;
   return await_then<resume_send>(start_send(as_router(call.self), message, next_hop, address, send), call, result);
 }
 
@@ -159,22 +111,12 @@ void send_suspended(NativeCall& call) {
 
 constexpr NativeOperation kSend{
     .name = "message_router.send",
-    .run = Guarded<run_send<false>, Step::raised>::call,
+    .run = Guarded<run_send, Step::raised>::call,
     .parameters = {"peer", "message", "next_hop", "on_wait", "address"},
     .required = 4,
     .positional = 5,
     .resume = Guarded<resume_send, Step::raised>::call,
     .suspended = send_suspended,
-};
-
-// The same for an agent that the balancer has chosen, and so counts already. It has to learn of every failure.
-constexpr NativeOperation kSendToChosen{
-    .name = "message_router.send_to_chosen",
-    .run = Guarded<run_send<true>, Step::raised>::call,
-    .parameters = {"peer", "message", "next_hop", "on_wait", "address"},
-    .required = 4,
-    .positional = 5,
-    .resume = Guarded<resume_send, Step::raised>::call,
 };
 
 // ---- route_message
@@ -216,19 +158,16 @@ Ref start_delivery(NativeCall& call, PyObject* strategy) {
   const auto [message, given_strategy, target, capability] = call.first<4>();
   const bool has_capability =
       capability != nullptr && PyUnicode_CheckExact(capability) && PyUnicode_GET_LENGTH(capability) != 0;
-  if (has_capability && router.peer_service != Py_None && PyDict_GET_SIZE(router.agents) == 0) {
-    const Ref service = Ref::share(router.peer_service);
-    const CapabilityRoute route{call.self, router.balancer, service.get(), message, capability};
-    if (strategy == multicast_) {
-      return begin_multicast(route, router.multicast_self);
-    }
-    if (strategy == anycast_ && (target == nullptr || target == Py_None)) {
-      return begin_anycast(route);
-    }
+  if (has_capability && strategy == anycast_ && (target == nullptr || target == Py_None)) {
+    return call_by_name(call.self, names_.anycast, message, capability);
   }
-  const std::array arguments{call.self, message, strategy, target != nullptr ? target : Py_None,
-                             capability != nullptr ? capability : Py_None};
-  return call_method(names_.deliver, arguments);
+  if (has_capability && strategy == multicast_ && router.peer_service != Py_None &&
+      PyDict_GET_SIZE(router.agents) == 0) {
+    const Ref service = Ref::share(router.peer_service);
+    return begin_multicast({call.self, service.get(), message, capability}, router.multicast_self);
+  }
+  return call_by_name(call.self, names_.deliver, message, strategy, target != nullptr ? target : Py_None,
+                      capability != nullptr ? capability : Py_None);
 }
 
 // Gives a result v1.2's id, which is never the nonce or a new id. False with a Python error set.
@@ -333,16 +272,19 @@ constexpr NativeOperation kRequest{
 
 PyObject* configure(PyObject* object, PyObject* args) {
   int v1_2 = 0, raise_errors = 0, keep_failed = 0, multicast_self = 0, uses_routes = 0;
+  int call_policy = 0, anycast_policy = 0;
   double keep_for = 0.0;
   Py_ssize_t max_ids = 0;
-  if (PyArg_ParseTuple(args, "ppdnppp:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed,
-                       &multicast_self, &uses_routes) == 0) {
+  if (PyArg_ParseTuple(args, "ppdnpppii:_configure", &v1_2, &raise_errors, &keep_for, &max_ids, &keep_failed,
+                       &multicast_self, &uses_routes, &call_policy, &anycast_policy) == 0) {
     return nullptr;
   }
   as_router(object).reports_v1_2_id = v1_2 != 0;
   as_router(object).raise_errors = raise_errors != 0;
   as_router(object).multicast_self = multicast_self != 0;
   as_router(object).uses_routes = uses_routes != 0;
+  as_router(object).call_policy = static_cast<routing::Balancer::Policy>(call_policy);
+  as_router(object).anycast_policy = static_cast<routing::Balancer::Policy>(anycast_policy);
   as_router(object).state->configure({Seconds{keep_for}, static_cast<std::size_t>(max_ids), keep_failed != 0});
   Py_RETURN_NONE;
 }
@@ -366,8 +308,7 @@ PyObject* bind(PyObject* /*type*/, PyObject* args) {
 }
 
 PyMethodDef methods[] = {
-    {"_configure", configure, METH_VARARGS,
-     "_configure(v1_2, raise_errors, dedup_ttl, dedup_max_ids, dedup_failed, multicast_self, uses_routes)."},
+    {"_configure", configure, METH_VARARGS, "Store the options that the native methods need."},
     {"_sent_ages", Guarded<sent_ages>::call, METH_NOARGS, "Return a dict: id -> seconds since the message was begun."},
     {"_sent_count", sent_count, METH_NOARGS, "Return the number of known ids."},
     {"_bind", bind, METH_VARARGS | METH_CLASS, "Called once, with DIRECT, MULTICAST, ANYCAST and `as_strategy`."}};
@@ -376,24 +317,59 @@ PyMemberDef members[] = {
     {"_peer_service", T_OBJECT_EX, offsetof(RouterObject, peer_service), 0, "The peer service, or None."},
     {"_agents", T_OBJECT_EX, offsetof(RouterObject, agents), READONLY, "dict: agent id -> handler."},
     {"_balancer", T_OBJECT_EX, offsetof(RouterObject, balancer), READONLY, "Balancer: counts the running sends."},
+    {"_calls", T_OBJECT_EX, offsetof(RouterObject, calls), 0, "CallTable: the counts of `call` by capability."},
     {"_routing_table", T_OBJECT_EX, offsetof(RouterObject, routes), READONLY, "dict: destination -> route."},
     {"_registry_peers", T_OBJECT_EX, offsetof(RouterObject, registry_peers), READONLY,
      "dict: peer id -> the address that the router copied from the registry to its node."}};
 
 }  // namespace
 
+bool RouterObject::init() {
+  const Result<crypto::HashKey> key = crypto::random_hash_key();
+  if (!key) {
+    raise(key.error());
+    return false;
+  }
+  state = new RouterState(key.value());
+  peer_service = Py_NewRef(Py_None);
+  agents = PyDict_New();
+  routes = PyDict_New();
+  registry_peers = PyDict_New();
+  balancer = new_balancer();
+  return agents != nullptr && routes != nullptr && registry_peers != nullptr && balancer != nullptr;
+}
+
+Ref send_through_service(const RouterObject& router, PyObject* next_hop, PyObject* message, PyObject* address) {
+  const Ref service = Ref::share(router.peer_service);
+  const Ref type = field_of(message, names_.msg_type, names_.message);
+  if (!type) {
+    return {};
+  }
+  const std::array arguments{service.get(), next_hop, type.get(), message, address};
+  PyObject* const keywords = address != nullptr ? names_.address_keyword : nullptr;
+  return Ref::steal(PyObject_VectorcallMethod(names_.send_message, arguments.data(), arguments.size() - 1, keywords));
+}
+
 bool register_message_router(PyObject* module) {
   const auto intern = PyUnicode_InternFromString;
-  names_ = {intern("get"),          intern("msg_id"),   intern("nonce"),
-            intern("msg_type"),     intern("message"),  intern("unknown"),
-            intern("send_message"), intern("_deliver"), Py_BuildValue("(N)", intern("registry_address"))};
-  init_capability_routes();
-  add_operations<RouterObject>({&kRoute, &kSend, &kSendToChosen, &kRequest});
+  names_ = {.get = intern("get"),
+            .msg_id = intern("msg_id"),
+            .nonce = intern("nonce"),
+            .msg_type = intern("msg_type"),
+            .message = intern("message"),
+            .unknown = intern("unknown"),
+            .send_message = intern("send_message"),
+            .deliver = intern("_deliver"),
+            .anycast = intern("_anycast"),
+            .address_keyword = Py_BuildValue("(N)", intern("registry_address"))};
+  init_multicast();
+  add_operations<RouterObject>({&kRoute, &kSend, &kRequest});
+  add_dispatch_operations();
   return add_type<RouterObject>(module, {.name = "peercore._core.MessageRouter",
                                          .create = Guarded<new_object<RouterObject>>::call,
                                          .methods = methods,
                                          .members = members}) &&
-         init_routing_result(module);
+         init_routing_result(module) && register_call_counts(module) && register_http_service(module);
 }
 
 }  // namespace peercore::bindings

@@ -23,6 +23,8 @@ constexpr std::size_t kMaxUnread = 4 * HttpLoop::kReadSize;
 
 /// Each read is decoded at once. This is what gzip can make of one read of zeros.
 constexpr std::uint64_t kMaxDecoded = std::uint64_t{65} << 20U;
+// A larger body is decoded as it arrives, so that it does not block the event loop in one piece.
+constexpr std::size_t kMaxHeldGzip = std::size_t{2} << 20U;
 
 /// For bodies that are handed out as they come.
 constexpr std::uint64_t kNoLimit = std::numeric_limits<std::uint64_t>::max();
@@ -39,6 +41,7 @@ constexpr Seconds kAssumedKeepAlive{4.0};
 
 /// After an unhandled exception uvicorn responds as if it kept the connection, and then closes it. The status is
 /// this one, or a higher one that the application has chosen.
+constexpr int kBadRequest = 400;
 constexpr int kInternalServerError = 500;
 
 /// The `timeout` of a Keep-Alive field, less a second so that this side is the one that ends it.
@@ -386,6 +389,8 @@ bool HttpConnection::on_head() {
     if (exchange_->request.streaming) {
       limits.output_bytes = kNoLimit;
       limits.untaken_bytes = kMaxDecoded;
+    } else if (head.status < kBadRequest) {  // an error's body is reported even if it breaks off
+      limits.held_bytes = kMaxHeldGzip;
     }
     auto decoder = ContentDecoder::create(head.content_encoding, limits);
     if (!decoder) {
@@ -461,7 +466,7 @@ void HttpConnection::on_complete(bool clean) {
   const Kind rest = exchange_->response.room.empty() ? Kind::would_block : stream_->peek().kind;
   clean = clean && rest != Kind::done;
   if (decoder_ != nullptr) {
-    if (auto finished = decoder_->finish(); !finished) {
+    if (auto finished = decoder_->finish(exchange_->response.body); !finished) {
       fail(finished.error());
       return;
     }

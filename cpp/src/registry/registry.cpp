@@ -104,7 +104,23 @@ crdt::Entry Registry::erase(Slot slot) {
   forget_static_fingerprint(slot);
   PEERCORE_ASSERT(order_.size() == table_.size() && lapsed_.size() <= table_.size());
   ++revision_;
+  ++listing_changes_;
   return gone;
+}
+
+std::optional<std::int64_t> Registry::first_expiry_us(std::string_view capability, std::int64_t now_us) const noexcept {
+  const OrderedSlots* const slots = with_capability(capability);
+  if (slots == nullptr) {
+    return std::nullopt;
+  }
+  std::optional<std::int64_t> first;
+  for (const OrderedSlots::Item& item : slots->items()) {
+    if (item.slot != OrderedSlots::kErased && is_shared(item.slot, now_us)) {
+      const std::int64_t due = due_us(entry(item.slot));
+      first = std::min(due, first.value_or(due));
+    }
+  }
+  return first;
 }
 
 std::uint64_t Registry::fingerprint(Slot slot) {
@@ -155,6 +171,7 @@ Registry::Slot Registry::add(const KeyView& id, crdt::Entry entry) {
   }
   arm(slot);
   touch(slot);
+  ++listing_changes_;
   return slot;
 }
 
@@ -185,6 +202,9 @@ void Registry::reindex(Slot slot, const crdt::EntryView& after) {
     if (is_indexed) {
       capabilities_.add(after.capabilities, record.order, slot);
     }
+    ++listing_changes_;
+  } else if (record.entry.endpoint() != after.endpoint) {
+    ++listing_changes_;
   }
   record.own = after.node_id == config_.node_id;
 }

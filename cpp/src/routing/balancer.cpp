@@ -123,16 +123,30 @@ Balancer::FleetId Balancer::add_fleet(std::uint64_t seed) {
 }
 
 void Balancer::remove_fleet(FleetId id) {
-  PEERCORE_ASSERT(!has_line(id));
+  PEERCORE_ASSERT(!has_waiters(id));
   set_members(id, {});
   free_fleets_.push_back(id);
   fleets_[id].reset();
 }
 
-void Balancer::set_members(FleetId id, std::span<const Listed> listing) {
+void Balancer::renew_agent(AgentId id) {
+  Agent& agent = agents_[id];
+  agent.refusal_limit = kUnlimited;
+  agent.suspect_until = agent.blocked_until = kLongAgo;
+  for (const auto& [fleet, index] : agent.memberships) {
+    fleet->members[index].ejected_until = kLongAgo;
+    fleet->members[index].has_errors = false;
+    for (const Place& place : fleet->aside) {
+      std::erase(fleet->waiters.at(place).throttlers, id);
+    }
+  }
+  on_deadline_changed(id);
+}
+
+bool Balancer::set_members(FleetId id, std::span<const Listed> listing) {
   Fleet& fleet = *fleets_[id];
   if (std::ranges::equal(listing, fleet.listing)) [[likely]] {
-    return;
+    return false;
   }
   // A large fleet's rotation forms again from the lowest ranks. So it is a random sample of today's members, and not
   // the agents that registered first, which would be the same ones for every router.
@@ -163,6 +177,7 @@ void Balancer::set_members(FleetId id, std::span<const Listed> listing) {
   fleet.listing.assign(listing.begin(), listing.end());
   fleet.members = std::move(members);
   fleet.rotation = static_cast<std::size_t>(std::ranges::count(fleet.members, false, &Member::is_spare));
+  fleet.ejected = static_cast<std::size_t>(std::ranges::count(fleet.members, true, &Member::is_ejected));
   fleet.keys.clear();
   for (std::uint32_t index = 0; index < fleet.members.size(); ++index) {
     Member& member = fleet.members[index];
@@ -174,6 +189,7 @@ void Balancer::set_members(FleetId id, std::span<const Listed> listing) {
       update_keys(member.agent);
     }
   }
+  return true;
 }
 
 Balancer::Member* Balancer::find_member(const Fleet& fleet, AgentId id) const noexcept {
@@ -186,22 +202,21 @@ bool Balancer::is_member(FleetId fleet, AgentId agent) const noexcept {
   return find_member(*fleets_[fleet], agent) != nullptr;
 }
 
-bool Balancer::has_idle(FleetId id) const noexcept {
-  const Keys& keys = fleets_[id]->keys;
-  return !keys.empty() && keys.begin()->tier == Tier::ready && !keys.begin()->is_full && keys.begin()->running == 0;
-}
-
 // ---- the order of preference
 
-// Also takes a failing member out of the rotation.
+// Also takes a failing member out of the rotation, and counts the ejected ones.
 Balancer::Key Balancer::key_of(Fleet& fleet, std::uint32_t index) {
   Member& member = fleet.members[index];
   const Agent& agent = agents_[member.agent];
-  const Tier tier = agent.blocked_until > now_    ? Tier::blocked
-                    : member.ejected_until > now_ ? Tier::ejected
-                    : agent.suspect_until > now_  ? Tier::suspect
-                    : member.is_known             ? Tier::ready
-                                                  : Tier::unknown;
+  if (const bool is_ejected = member.ejected_until > now_; is_ejected != member.is_ejected) {
+    member.is_ejected = is_ejected;
+    fleet.ejected = is_ejected ? fleet.ejected + 1 : fleet.ejected - 1;
+  }
+  const Tier tier = agent.blocked_until > now_   ? Tier::blocked
+                    : member.is_ejected          ? Tier::ejected
+                    : agent.suspect_until > now_ ? Tier::suspect
+                    : member.is_known            ? Tier::ready
+                                                 : Tier::unknown;
   if (tier >= Tier::suspect && !member.is_spare) {
     member.is_spare = true;
     --fleet.rotation;
@@ -225,10 +240,17 @@ void Balancer::update_keys(AgentId id) {
 
 bool Balancer::is_worth_waiting_for(Tier tier) noexcept { return tier != Tier::suspect && tier != Tier::blocked; }
 
+bool Balancer::has_prospect(const Fleet& fleet) noexcept {
+  return !fleet.keys.empty() && is_worth_waiting_for(fleet.keys.begin()->tier);
+}
+
 // ---- choosing
 
 Balancer::Choice Balancer::choose(FleetId id, const Request& request) {
   Fleet& fleet = *fleets_[id];
+  if (request.outlasts_outage && !fleet.line.empty() && !has_prospect(fleet)) {
+    return {.should_wait = true};
+  }
   if (fleet.members.empty()) {
     return {};
   }
@@ -236,8 +258,7 @@ Balancer::Choice Balancer::choose(FleetId id, const Request& request) {
 }
 
 Balancer::Choice Balancer::choose_least_busy(Fleet& fleet, const Request& request) {
-  const auto best = std::ranges::find_if(
-      fleet.keys, [&](const Key& key) { return !has_agent(request.tried, fleet.members[key.index].agent); });
+  const auto best = best_untried(fleet, request.tried);
   if (best == fleet.keys.end() || best->tier == Tier::blocked ||
       (best->tier == Tier::ejected && fleet.keys.begin()->tier != Tier::ejected)) {
     return {};
@@ -254,6 +275,11 @@ Balancer::Choice Balancer::choose_least_busy(Fleet& fleet, const Request& reques
                               : random_among_equals(fleet, best, request);
   }
   return {.send = send_to(fleet, chosen->index)};
+}
+
+Balancer::Keys::iterator Balancer::best_untried(Fleet& fleet, std::span<const AgentId> tried) {
+  return std::ranges::find_if(fleet.keys,
+                              [&](const Key& key) { return !has_agent(tried, fleet.members[key.index].agent); });
 }
 
 // The best member, or an idle spare if the rotation is to grow.
@@ -338,51 +364,92 @@ Balancer::Send Balancer::send_to(Fleet& fleet, std::uint32_t index) {
   }
   member.last_turn = next_number();
   begin_send(member.agent);
-  return {.agent = member.agent, .position = member.position, .number = member.last_turn};
+  return {.agent = member.agent, .number = member.last_turn};
 }
 
-// ---- the line
+// ---- waiting
 
-void Balancer::join(FleetId id, Number place, std::optional<Hash> affinity) {
+void Balancer::join(FleetId id, Place place, Waiter waiter) {
   Fleet& fleet = *fleets_[id];
-  if (fleet.line.empty()) {
-    with_line_.push_back(&fleet);
+  if (fleet.waiters.empty()) {
+    with_waiters_.push_back(&fleet);
   }
-  fleet.line.emplace(place, affinity);
+  const bool is_aside = !waiter.throttlers.empty();
+  (is_aside ? fleet.aside : fleet.line).insert(place);
+  if (is_aside && waiter.takes_offers) {
+    fleet.offer_takers.insert(place);
+  }
+  if (!waiter.outlasts_outage) {
+    fleet.ended_by_outage.insert(place);
+  }
+  fleet.waiters.emplace(place, std::move(waiter));
 }
 
-void Balancer::leave(FleetId id, Number place) noexcept {
-  Fleet& fleet = *fleets_[id];
-  if (fleet.line.erase(place) != 0 && fleet.line.empty()) {
-    std::erase(with_line_, &fleet);
+void Balancer::leave(FleetId id, Place place) noexcept { remove_waiter(*fleets_[id], place); }
+
+void Balancer::remove_waiter(Fleet& fleet, Place place) noexcept {
+  for (std::set<Place>* const index : {&fleet.line, &fleet.aside, &fleet.offer_takers, &fleet.ended_by_outage}) {
+    index->erase(place);
   }
+  if (fleet.waiters.erase(place) != 0 && fleet.waiters.empty()) {
+    std::erase(with_waiters_, &fleet);
+  }
+}
+
+// Only the head of each index is considered, so the cost does not grow with the number of waiting calls.
+std::optional<Balancer::Turn> Balancer::first_turn() const {
+  std::optional<Turn> first;
+  for (Fleet* const fleet : with_waiters_) {
+    const auto consider = [&](const std::set<Place>& index, std::optional<Keys::iterator> member = {}) {
+      if (!index.empty() && (!first || *index.begin() < first->place)) {
+        first = Turn{fleet, *index.begin(), member};
+      }
+    };
+    const auto can_take_a_job = [&](Keys::iterator key) {
+      return key != fleet->keys.end() && key->tier == fleet->keys.begin()->tier && !key->is_full;
+    };
+    if (!has_prospect(*fleet)) {
+      consider(fleet->ended_by_outage);
+      continue;
+    }
+    if (can_take_a_job(fleet->keys.begin())) {
+      consider(fleet->line);
+    }
+    const Member* const offered = offered_ ? find_member(*fleet, *offered_) : nullptr;
+    if (offered != nullptr && can_take_a_job(offered->key)) {
+      consider(fleet->offer_takers, offered->key);
+    }
+    if (!fleet->aside.empty()) {
+      const std::vector<AgentId>& throttlers = fleet->waiters.at(*fleet->aside.begin()).throttlers;
+      if (const auto other = best_untried(*fleet, throttlers);
+          throttlers.size() < kMaxThrottlers && can_take_a_job(other)) {
+        consider(fleet->aside, other);
+      }
+    }
+  }
+  return first;
 }
 
 std::optional<Balancer::Grant> Balancer::next_grant() {
-  const auto has_prospect = [](const Fleet& fleet) {
-    return !fleet.keys.empty() && is_worth_waiting_for(fleet.keys.begin()->tier);
-  };
-  Fleet* oldest = nullptr;
-  for (Fleet* const fleet : with_line_) {
-    const bool must_wait = has_prospect(*fleet) && fleet->keys.begin()->is_full;
-    if (!must_wait && (oldest == nullptr || fleet->line.begin()->first < oldest->line.begin()->first)) {
-      oldest = fleet;
-    }
-  }
-  if (oldest == nullptr) {
+  const std::optional<Turn> turn = first_turn();
+  if (!turn) {
+    offered_.reset();
     return std::nullopt;
   }
-  const auto [place, affinity] = *oldest->line.begin();
-  oldest->line.erase(oldest->line.begin());
-  Grant grant{.place = place};
-  if (oldest->line.empty()) {
-    std::erase(with_line_, oldest);
+  Fleet& fleet = *turn->fleet;
+  const std::optional<Hash> affinity = fleet.waiters.at(turn->place).affinity;
+  remove_waiter(fleet, turn->place);
+  if (!has_prospect(fleet)) {
+    return Grant{.place = turn->place};
   }
-  if (has_prospect(*oldest)) {
-    const auto chosen = affinity ? highest_score(*oldest, oldest->keys.begin(), *affinity, {}) : first_choice(*oldest);
-    grant.send = send_to(*oldest, chosen->index);
+  const auto chosen = turn->member ? *turn->member
+                      : affinity   ? highest_score(fleet, fleet.keys.begin(), *affinity, {})
+                                   : first_choice(fleet);
+  const Send send = send_to(fleet, chosen->index);
+  if (offered_ == send.agent) {
+    offered_.reset();
   }
-  return grant;
+  return Grant{.place = turn->place, .send = send, .was_aside = turn->member.has_value()};
 }
 
 // ---- outcomes
@@ -400,16 +467,24 @@ void Balancer::end_send(AgentId id, bool succeeded) {
     agent.last_succeeded = true;
     agent.last_success = numbers_;
     agent.suspect_until = kLongAgo;  // its entry in `expiries_` then changes nothing
+    offered_ = id;
   }
   update_keys(id);
 }
 
 void Balancer::refuse(AgentId id, Number number, Seconds until) {
-  Agent& agent = agents_[id];
+  const Agent& agent = agents_[id];
   PEERCORE_ASSERT(agent.running > 0);
   // If a job has ended there since this one was sent, the refusal may be older than that job's free slot.
   const bool has_freed_a_slot = agent.last_success >= number;
-  agent.refusal_limit = agent.running - (has_freed_a_slot ? 0 : 1);
+  limit(id, agent.running - (has_freed_a_slot ? 0 : 1), until);
+}
+
+void Balancer::pause(AgentId id, Seconds until) { limit(id, 0, until); }
+
+void Balancer::limit(AgentId id, std::uint32_t sends, Seconds until) {
+  Agent& agent = agents_[id];
+  agent.refusal_limit = sends;
   agent.limited_until = until;
   agent.ramp = 1;
   on_deadline_changed(id);
@@ -437,6 +512,17 @@ void Balancer::eject(FleetId fleet, AgentId agent, Seconds until) {
     member->rank = kFirstFailedRank + next_number();
     on_deadline_changed(agent);
   }
+}
+
+void Balancer::set_has_errors(FleetId fleet, AgentId agent, bool has_errors) noexcept {
+  if (Member* const member = find_member(*fleets_[fleet], agent)) {
+    member->has_errors = has_errors;
+  }
+}
+
+bool Balancer::has_errors(FleetId fleet, AgentId agent) const noexcept {
+  const Member* const member = find_member(*fleets_[fleet], agent);
+  return member != nullptr && member->has_errors;
 }
 
 }  // namespace peercore::routing

@@ -15,7 +15,8 @@ from typing import Any
 
 import httpx
 
-NAME, URL, KINDS = os.environ["NAME"], os.environ["JOB_URL"], os.environ["KINDS"].split()
+NAME, URL, SLOTS = os.environ["NAME"], os.environ["URL"], int(os.environ["SLOTS"])
+MODELS, KINDS = os.environ["MODELS"].split(), os.environ.get("KINDS", "").split()
 GATEWAYS, TOKEN = os.environ["GATEWAY_URLS"].split(), os.environ["AGENT_TOKEN"]
 HEARTBEAT_S = 5
 GOSSIP_S = 2  # the time in which a removal reaches all gateways
@@ -36,20 +37,19 @@ def tell_a_gateway(method: str, body: Any = None) -> None:
             logger.warning("%s to the gateway %s failed: %r", method, gateway, error)
 
 
-def server_responds(timeout: float) -> bool:
+def server_responds() -> bool:
     try:
-        client.get(URL, timeout=timeout)  # any status will do
+        client.head(URL, timeout=DRAIN_S)  # any status will do, and a server may finish its jobs first
     except httpx.TransportError:
         return False
     return True
 
 
 def stay_registered(server: subprocess.Popen[bytes]) -> None:
-    """Send heartbeats once the server is up, until it exits or a signal arrives."""
-    is_up = False
+    """Send heartbeats while the server responds, until it exits or a signal arrives."""
     while server.poll() is None:
-        if is_up := is_up or server_responds(timeout=2):
-            tell_a_gateway("PUT", {"url": URL, "kinds": KINDS})
+        if is_up := server_responds():
+            tell_a_gateway("PUT", {"url": URL, "models": MODELS, "slots": SLOTS, "kinds": KINDS})
         with suppress(Empty):
             stop_signals.get(timeout=HEARTBEAT_S if is_up else 0.1)
             return
@@ -58,7 +58,7 @@ def stay_registered(server: subprocess.Popen[bytes]) -> None:
 def wait_for_the_last_job() -> None:
     """Wait until the server has accepted all its jobs. When it stops, it finishes those, but resets any others."""
     time.sleep(GOSSIP_S)
-    server_responds(timeout=DRAIN_S)  # it accepts connections in order, so no job is left in its backlog now
+    server_responds()  # it accepts connections in order, so no job is left in its backlog now
 
 
 def main() -> None:

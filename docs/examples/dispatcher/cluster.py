@@ -12,15 +12,16 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, HTTPException
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
-from pydantic import BaseModel, HttpUrl
+from pydantic import BaseModel, HttpUrl, PositiveInt
 
 from peercore import Identity, Node
 from peercore.registry.bootstrap import load_bootstrap
-from peercore.services.distributed_registry import DistributedRegistry
+from peercore.services.distributed_registry import DistributedRegistry, RegistryEntry
 from peercore.services.entry_validator import EntrySignatureValidator
 
 AGENT_TOKEN = os.environ["AGENT_TOKEN"].encode()
 NETWORK_KEY = bytes.fromhex(os.environ["NETWORK_KEY"])
+MODEL, SLOTS = "model:", "slots:"  # prefixes that tell these capabilities from each other, and from the kinds of jobs
 
 registry_key = Identity.load(os.environ["REGISTRY_KEY_FILE"])
 node = Node(Identity.load(os.environ["IDENTITY_FILE"]), os.environ["GOSSIP_ADDRESS"], network_key=NETWORK_KEY)
@@ -42,14 +43,21 @@ agent_routes = APIRouter(prefix="/agents", dependencies=[Depends(check_token)])
 
 
 class Agent(BaseModel):
-    url: HttpUrl  # jobs are posted to exactly this URL
-    kinds: list[str]
+    url: HttpUrl  # the gateway appends /v1/chat/completions, /v1/embeddings or /run
+    models: list[str]
+    slots: PositiveInt  # how many requests each gateway may run there at once
+    kinds: list[str] = []
+
+
+def slots_of(entry: RegistryEntry) -> int | None:
+    return next((int(each.removeprefix(SLOTS)) for each in entry.capabilities if each.startswith(SLOTS)), None)
 
 
 @agent_routes.put("/{name}", status_code=204)
 async def register(name: str, agent: Agent) -> None:
     """Register an agent for two minutes. A heartbeat is the same request, so it can go to any gateway."""
-    await registry.register_local(name, name, str(agent.url), agent.kinds)
+    capabilities = [f"{SLOTS}{agent.slots}", *(MODEL + model for model in agent.models), *agent.kinds]
+    await registry.register_local(name, name, str(agent.url), capabilities)
 
 
 @agent_routes.delete("/{name}", status_code=204)

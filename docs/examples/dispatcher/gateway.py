@@ -1,7 +1,8 @@
-"""Streams chats from agents, and passes them each tenant's jobs, which are queued while no agent has room."""
+"""An OpenAI-compatible gateway that is fair to its tenants. It also takes jobs, and queues them if it must."""
 
 import asyncio
 import logging
+import math
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
 from json import JSONDecodeError
@@ -10,11 +11,12 @@ from typing import Annotated, Any, Literal
 from fastapi import FastAPI, Header, HTTPException, Request
 from fastapi.responses import JSONResponse, Response, StreamingResponse
 from opentelemetry import propagate, trace
-from pydantic import BaseModel
+from pydantic import BaseModel, ValidationError
 
-from cluster import agent_routes, node, registry
+from cluster import MODEL, agent_routes, node, registry, slots_of
+from fairness import BACKGROUND, fair_priority
 from peercore import metrics
-from peercore.errors import MessageIdConflict, NoAgentAvailable, QueueFull, RateLimitExceeded
+from peercore.errors import MessageIdConflict, NoAgentAvailable, QueueFull
 from peercore.pool.errors import ClientError, StatusError
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.message_router import HttpPeerService, MessageRouter
@@ -29,7 +31,9 @@ results = PersistentOfflineQueue("data/results.db", max_bytes=2**30, on_full="dr
 pool = PooledConnectionManager()
 # llama.cpp refuses jobs with a 503 while it loads its model. It responds to some bad chats with a 500, so a few of
 # those must not open an agent's circuit breaker.
-agents = HttpPeerService(pool, busy_statuses=[503], max_connections=10, total_timeout=120, failure_threshold=50)
+agents = HttpPeerService(
+    pool, path="/run", busy_statuses=[503], slots=slots_of, total_timeout=120, failure_threshold=50
+)
 router = MessageRouter(agents)
 router.registry = registry
 
@@ -49,19 +53,39 @@ app.add_middleware(metrics.register(router=router, jobs=queue).asgi_app)  # GET 
 type Tenant = Annotated[str, Header(alias="X-Tenant")]
 
 
-class Chat(BaseModel, extra="allow"):  # the agent gets the other fields too
-    messages: list[dict[str, Any]]
+async def check_limit(tenant: str) -> None:
+    allowed, info = await limiter.check_rate_limit(tenant)
+    if not allowed:
+        raise HTTPException(429, "too many requests", {"Retry-After": str(math.ceil(info["retry_after"]))})
+
+
+class Routing(BaseModel):  # all that the gateway reads of a request
+    model: str
     prompt_cache_key: str | None = None  # OpenAI's field for keeping a conversation at one prompt cache
 
 
 @app.post("/v1/chat/completions")
-async def chat(body: Chat, tenant: Tenant, request: Request) -> StreamingResponse:
-    await limiter.acquire(tenant)
-    message = body.model_dump(exclude_unset=True)
-    call = router.call(message, capability="chat", key=body.prompt_cache_key, read_response=False)
-    response = await while_connected(request, call)
+@app.post("/v1/embeddings")
+async def forward(tenant: Tenant, request: Request) -> Response:
+    await check_limit(tenant)
+    routing = Routing.model_validate_json(body := await request.body())
+    if not registry.find_by_capability(model := MODEL + routing.model):
+        raise HTTPException(404, "no agent has this model")
+    key, path = routing.prompt_cache_key, request.scope["route"].path
+    with fair_priority(tenant) as priority:
+        call = router.call(body, capability=model, key=key, priority=priority, wait=5, path=path, read_response=False)
+        response = await while_connected(request, call)
+    media_type = response.headers.get("Content-Type")
+    if "Content-Length" in response.headers:
+        return Response(await response.read(), media_type=media_type)
     headers = {"X-Accel-Buffering": "no"}  # or nginx would hold the tokens back
-    return StreamingResponse(response.iter_chunks(), media_type=response.headers.get("Content-Type"), headers=headers)
+    return StreamingResponse(response.iter_chunks(), media_type=media_type, headers=headers)
+
+
+@app.get("/v1/models")
+async def models() -> dict[str, Any]:
+    offered = {each for entry in registry.get_all_entries() for each in entry.capabilities if each.startswith(MODEL)}
+    return {"object": "list", "data": [{"id": each.removeprefix(MODEL), "object": "model"} for each in sorted(offered)]}
 
 
 async def while_connected[T](request: Request, call: Coroutine[Any, Any, T]) -> T:
@@ -85,9 +109,10 @@ class Job(BaseModel):
 
 @app.post("/jobs")
 async def submit(job: Job, tenant: Tenant) -> Any:
-    await limiter.acquire(tenant)
+    await check_limit(tenant)
     try:
-        return await router.call(job.model_dump(), capability=job.kind)
+        with fair_priority(tenant) as priority:
+            return await router.call(job.model_dump(), capability=job.kind, priority=priority)
     except NoAgentAvailable:  # no agent has seen the job
         payload = {"job": job.model_dump(), "trace": {}}
         propagate.inject(payload["trace"])
@@ -97,7 +122,7 @@ async def submit(job: Job, tenant: Tenant) -> Any:
 
 async def run_queued(message: QueuedMessage) -> bool:
     with trace.use_span(trace.get_current_span(propagate.extract(message.payload["trace"]))):
-        reply = await router.call(message.payload["job"], capability=message.message_type)
+        reply = await router.call(message.payload["job"], capability=message.message_type, priority=BACKGROUND)
     with suppress(MessageIdConflict):  # after a crash, a job may run again; its first result stays
         await results.enqueue("gateway", message.sender_id, "result", {"result": reply}, message_id=message.message_id)
     return True
@@ -112,10 +137,14 @@ async def queued_job(job_id: str, tenant: Tenant) -> dict[str, Any]:
     return {"status": job.status.value, **(result.payload if result else {})}
 
 
-@app.exception_handler(RateLimitExceeded)
+@app.exception_handler(ValidationError)
+async def bad_request(request: Request, error: Exception) -> Response:
+    return JSONResponse({"detail": "the body must be JSON with a model, and any prompt_cache_key a string"}, 400)
+
+
 @app.exception_handler(QueueFull)
-async def too_many_requests(request: Request, error: Exception) -> Response:
-    return JSONResponse({"detail": "too many requests are waiting"}, 429)
+async def too_many_jobs(request: Request, error: Exception) -> Response:
+    return JSONResponse({"detail": "too many jobs are waiting"}, 429)
 
 
 @app.exception_handler(NoAgentAvailable)

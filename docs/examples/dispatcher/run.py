@@ -41,11 +41,8 @@ def configure(directory: Path, gateways: list[str], agents: list[str], ports: li
         port = str(ports.pop())
         settings[name] = {"NAME": name, "UVICORN_PORT": port, "URL": f"http://127.0.0.1:{port}", "AGENT_TOKEN": token}
     for name in agents:
-        settings[name] |= {
-            "JOB_URL": f"{settings[name]['URL']}/run",
-            "KINDS": "upper chat",
-            "GATEWAY_URLS": " ".join(settings[gateway]["URL"] for gateway in gateways),
-        }
+        settings[name] |= {"MODELS": "shouter", "SLOTS": "10", "KINDS": "upper"}
+        settings[name]["GATEWAY_URLS"] = " ".join(settings[gateway]["URL"] for gateway in gateways)
 
     Identity.create().save(directory / "registry.pem")
     network_key = secrets.token_hex(32)
@@ -108,7 +105,7 @@ def main() -> None:
             agents = {reply["agent"] for reply in threads.map(submit, ["burst"] * 30)}
         print("a burst of 30 jobs goes to", ", ".join(sorted(agents)))
 
-        chat = {"messages": [{"role": "user", "content": "one by one"}], "stream": True, "prompt_cache_key": "chat-1"}
+        chat = {"model": "shouter", "messages": [{"role": "user", "content": "one by one"}], "stream": True}
         with client.stream("POST", "/v1/chat/completions", json=chat) as response:
             chunks = [json.loads(line.removeprefix("data:")) for line in response.iter_lines() if "{" in line]
         print("a chat streams", [chunk["choices"][0]["delta"]["content"] for chunk in chunks])

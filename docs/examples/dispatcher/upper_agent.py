@@ -14,10 +14,13 @@ NAME = os.environ["NAME"]
 app = FastAPI()
 
 
+@app.post("/v1/chat/completions")
+async def chat(body: dict[str, Any]) -> StreamingResponse:
+    return StreamingResponse(tokens(body["messages"][-1]["content"]), media_type="text/event-stream")
+
+
 @app.post("/run")
 async def run(job: dict[str, Any]) -> Any:
-    if "messages" in job:
-        return StreamingResponse(tokens(job["messages"][-1]["content"]), media_type="text/event-stream")
     print(f"{NAME} runs {job['text']!r}", flush=True)
     await asyncio.sleep(0.2)  # stands for real work
     return {"agent": NAME, "text": job["text"].upper()}

@@ -19,6 +19,10 @@ _API = "opentelemetry.trace"
 _PARENT = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _STATE = re.compile(r"[ -~]{1,512}")
 _MAX_NAME_CHARS = 256
+_DROPS_CHILDREN_OF_UNSAMPLED = re.compile(
+    r"ParentBased\{.*,remoteParentNotSampled:AlwaysOffSampler,localParentSampled:\w+,"
+    r"localParentNotSampled:AlwaysOffSampler\}"
+)
 
 
 def provider() -> Any:
@@ -47,6 +51,30 @@ def start_client_span(name: str, attributes: Mapping[str, Any]) -> Any:
     """Start a child of the current span, without the cost of making it current. The program must have a provider."""
     api = sys.modules[_API]
     return _tracer(api._TRACER_PROVIDER).start_span(name, None, api.SpanKind.CLIENT, attributes)
+
+
+def unsampled_parent() -> Any:
+    """Return the current span if a child of it would be dropped, or else None. The program must have a provider.
+
+    Such a span records nothing, so it can stand in for that child, which would cost more than a small request.
+    """
+    api = sys.modules[_API]
+    current = api.get_current_span()
+    if type(current) is not api.NonRecordingSpan or current is api.INVALID_SPAN:
+        return None
+    context = current.get_span_context()
+    return current if context.is_valid and not context.trace_flags.sampled and _follows_parent(provider()) else None
+
+
+@lru_cache(1)
+def _follows_parent(provider: Any) -> bool:
+    """Return whether a provider samples no child of a span that is not sampled, as the SDK's does by default."""
+    sampling = sys.modules.get("opentelemetry.sdk.trace.sampling")
+    sampler: Any = getattr(provider, "sampler", None)
+    if sampling is None or getattr(type(sampler), "should_sample", None) is not sampling.ParentBased.should_sample:
+        return False
+    # Only its description shows a sampler's delegates.
+    return _DROPS_CHILDREN_OF_UNSAMPLED.fullmatch(sampler.get_description()) is not None
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from peercore import _core
-from peercore.pool.body import Body, body_of
+from peercore.pool.body import Body, body_of, json_body
 from peercore.pool.registration import Registration
 
 IDEMPOTENT = frozenset({"GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"})
@@ -130,6 +130,8 @@ class Call:
     long_lived: bool
     kind: CallKind = CallKind.BODY
     reuse_idle: bool = False
+    job_path: str = ""  # what `_post_json` appends to the URL, which may change between its attempts
+    returns_bytes: bool = False  # `_post_json` was given bytes, so it does not decode the reply
     cut_after: float | None = None
     lease: _core.HttpLease | None = None  # the connection that `acquire` has reserved
     slot: _core.HttpExchange | None = None  # what `acquire` obtains instead, if aiohttp makes the connections
@@ -177,7 +179,7 @@ class Call:
         """Use these settings for the next attempt."""
         self.registration = registration
         if self.kind is CallKind.JSON_POST:
-            self.path = registration.post_targets[""]
+            self.path = registration.post_target(self.job_path)
         self.foreign = self.rare_options | {"proxy"} if registration.needs_aiohttp else self.rare_options
 
     def own_headers(self) -> list[tuple[str, str]]:
@@ -247,14 +249,24 @@ def read_call(
     )
 
 
-def read_json_post(registration: Registration, body: Body, options: dict[str, Any], defaults: Timeouts) -> Call:
+def read_json_post(
+    registration: Registration,
+    path: str,
+    body: bytes,
+    options: dict[str, Any],
+    defaults: Timeouts,
+    *,
+    returns_bytes: bool,
+) -> Call:
     """Return the call of `_post_json`, to which the pool's `raise_for_status` does not apply."""
-    options = {**options, "data": body, "allow_redirects": False}
+    options = {**options, "data": json_body(body), "allow_redirects": False}
     read_response = options.pop("read_response", True)
     if not read_response and "timeout" not in options:
         defaults = defaults._replace(sock_read=defaults.sock_read or defaults.total)
     call = read_call("POST", "", read_response, options, defaults)
     call.kind = CallKind.JSON_POST
+    call.job_path = path
+    call.returns_bytes = returns_bytes
     call.idempotent = False  # even with an Idempotency-Key
     # The router's failover must not wait for a long `timeout=` when a host is down.
     call.timeouts = call.timeouts._replace(connect=call.timeouts.connect or defaults.connect)

@@ -367,7 +367,7 @@ class PooledConnectionManager(_core.HttpPool):
             config=peer.config,
             breaker=peer.breaker,
             metrics=peer.metrics,
-            post_targets=registration.post_targets,
+            base_target=registration.base_target,
             has_query=registration.has_query,
             may_have_no_attempt=self._options.v1_2,
         )
@@ -556,14 +556,15 @@ class PooledConnectionManager(_core.HttpPool):
             The connection broke, or the response is not HTTP. The peer may have processed the request.
         """
         peer = self._peer(peer_id)
-        registration = peer.registration
-        call = read_single_post(peer, registration, registration.post_targets[path], body, headers)
+        call = read_single_post(peer, peer.registration, path, body, headers)
         call.reuse_idle = reuse_idle
         return perform_single_post(peer, call)
 
     @native("http_pool.post_json")
-    async def _post_json(self, peer_id: str, payload: Any, options: dict[str, Any] | None = None) -> Any:
-        """POST `payload` in UTF-8 to exactly the registered URL, and return what `post` does. For `HttpPeerService`.
+    async def _post_json(self, peer_id: str, payload: Any, path: str, options: dict[str, Any] | None) -> Any:
+        """POST `payload` as JSON in UTF-8, and return what `post` does. For `HttpPeerService`.
+
+        Bytes are sent as they are, and the response's body is then returned as bytes. `path` is as for `_post_once`.
 
         Whatever the pool's options are, any status but a 2xx raises an error, no redirect is followed, and a request
         that may have arrived is not retried.
@@ -573,15 +574,25 @@ class PooledConnectionManager(_core.HttpPool):
         ``total_timeout`` as its default ``read_timeout``.
         """
         peer = self._peer(peer_id)
-        body = json_body(_core.utf8_json_body(payload))
-        return await perform_maybe_traced(peer, read_json_post(peer.registration, body, options or {}, peer.timeouts()))
+        is_raw = type(payload) is bytes
+        body = payload if is_raw else _core.utf8_json_body(payload)
+        call = read_json_post(peer.registration, path, body, options or {}, peer.timeouts(), returns_bytes=is_raw)
+        return await perform_maybe_traced(peer, call)
 
     async def _continue_json_post(
-        self, published: _core.PublishedPeer, begun: _Begun, options: dict[str, Any], sent_json: bytes
+        self,
+        published: _core.PublishedPeer,
+        begun: _Begun,
+        path: str,
+        options: dict[str, Any],
+        sent_json: bytes,
+        given_bytes: bytes | None,
     ) -> Any:
         """Finish a call of `_post_json` whose request the fast path has sent."""
         peer = published.peer
-        call = read_json_post(published.registration, json_body(sent_json), options, peer.timeouts())
+        is_raw = given_bytes is not None
+        body = given_bytes or sent_json
+        call = read_json_post(published.registration, path, body, options, peer.timeouts(), returns_bytes=is_raw)
         return await perform_maybe_traced(peer, call, FirstAttempt(*begun, published.metrics))
 
     @asynccontextmanager
@@ -640,11 +651,11 @@ class PooledConnectionManager(_core.HttpPool):
         return await perform_maybe_traced(peer, call, FirstAttempt(*begun, published.metrics))
 
     async def _continue_post(
-        self, published: _core.PublishedPeer, begun: _Begun, target: str, body: bytes, headers: Mapping[str, str] | None
+        self, published: _core.PublishedPeer, begun: _Begun, path: str, body: bytes, headers: Mapping[str, str] | None
     ) -> PostResponse | None:
         """Finish a call of `_post_once` whose request the fast path has sent."""
         peer = published.peer
-        call = read_single_post(peer, published.registration, target, body, headers)
+        call = read_single_post(peer, published.registration, path, body, headers)
         return await perform_single_post(peer, call, FirstAttempt(*begun, published.metrics))
 
     def _peer(self, peer_id: str) -> Peer:

@@ -30,7 +30,7 @@ from peercore.pool.options import HttpPoolOptions
 from peercore.pool.peer_defaults import NO_DEFAULTS, PeerDefaults
 from peercore.pool.proxy import Proxy
 from peercore.pool.refusals import CircuitBreakerOpenError
-from peercore.pool.registration import PostTargets, Registration
+from peercore.pool.registration import Registration, base_target_of
 from peercore.pool.tls import file_version, tls_settings
 
 USER_AGENT = f"peercore/{_core.__version__}"
@@ -89,7 +89,7 @@ class Peer:
             self.config,
             self.native,
             self._has_query,
-            PostTargets(self.config.base_url + self._trailing_slashes),
+            base_target_of(self.config.base_url + self._trailing_slashes),
             self._tls,
             self.defaults.headers,
             self.defaults.proxy,

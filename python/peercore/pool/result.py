@@ -76,6 +76,8 @@ async def result_of(peer: Peer, call: Call, exchange: Exchange, info: RequestInf
     content = exchange.take() if response is None else await response.read()
     if call.kind is CallKind.FULL:
         return full_response(exchange, content, info)
+    if call.returns_bytes:
+        return content
     try:
         return body_value(content, exchange.content_type)
     except (json.JSONDecodeError, UnicodeDecodeError) as error:

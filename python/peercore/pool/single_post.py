@@ -35,11 +35,13 @@ class PostResponse(NamedTuple):
 
 
 def read_single_post(
-    peer: Peer, registration: Registration, target: str, data: bytes, headers: Mapping[str, str] | None = None
+    peer: Peer, registration: Registration, path: str, data: bytes, headers: Mapping[str, str] | None = None
 ) -> Call:
-    """Return the call that POSTs `data` to one of the registration's `post_targets`."""
+    """Return the call that POSTs `data` to the registration's `post_target` for `path`."""
     options = {"data": json_body(data), "headers": headers, "allow_redirects": False, "auto_decompress": False}
-    call = read_call("POST", target, False, options, peer.timeouts(), peer.options.raise_for_status)
+    call = read_call(
+        "POST", registration.post_target(path), False, options, peer.timeouts(), peer.options.raise_for_status
+    )
     call.bind(registration)
     call.kind = CallKind.SINGLE_POST
     call.idempotent = False  # with an Idempotency-Key, the native client would resend it if a reused connection broke

@@ -23,6 +23,8 @@ _CLIENT_ERROR = 400
 
 def start_span(registration: Registration, method: str, path: str | None, params: Any) -> Any:
     """Start a request's span. `path` is None for a whole target. Redirects and proxies do not change the attributes."""
+    if (parent := tracing.unsampled_parent()) is not None:
+        return parent
     attributes = (registration.span_attributes or _cache_attributes(registration)).copy()
     attributes["http.request.method"] = method
     if path is not None and "url.full" in attributes:

@@ -276,6 +276,7 @@ class TokenBucketRateLimiter(_core.RateLimiter):
             return await self._remote.peek(self, key)
         return self._peek_local(key)
 
+    @native("rate_limiter.acquire")
     async def acquire(self, key: Hashable, cost: int = 1) -> None:
         """Wait until the key's bucket has `cost` tokens, and take them.
 

@@ -28,6 +28,7 @@ from peercore.registry.bounded_tasks import BoundedTaskSet
 from peercore.registry.callbacks import GossipCallback, GossipCallbacks, logger
 from peercore.registry.entry import EXPIRY, RegistryEntry
 from peercore.registry.links import TYPE, LinkGossip
+from peercore.registry.listing_stamp import ListingStamp
 from peercore.registry.options import Validator, check_bootstrap, resolve_options
 from peercore.registry.own_agents import OwnAgents
 from peercore.registry.own_expiry import ScanningQueries
@@ -351,10 +352,14 @@ class DistributedRegistry(_core.DistributedRegistry):
         """
         return self._queries().find(capability, self._clock())
 
-    def _find_provider(self, entity_id: str, capability: str) -> RegistryEntry | None:
-        """Return an agent's entry if `find_by_capability` would list it. The router checks a large fleet this way."""
-        entry: RegistryEntry | None = self._queries().get(entity_id, self._clock())
-        return entry if entry is not None and capability in entry.capabilities else None
+    def _listing_stamp(self, capability: str) -> ListingStamp | None:
+        """Return the stamp for the next `find_by_capability`, or None if the router has to search for each job."""
+        is_overridden = _METHODS.overridden(self, "find_by_capability") or self._queries() is not self._table
+        if is_overridden or self._clock is not time.time:
+            return None
+        changes, now = self._count_listing_changes(), self._clock()
+        first_expiry = self._table.first_expiry(capability, now)
+        return None if first_expiry is None else ListingStamp(self._count_listing_changes, changes, first_expiry - now)
 
     def get_all_entries(self) -> List[RegistryEntry]:  # noqa: UP006
         """Return all entries that have not expired, without tombstones, in the order in which they were stored."""
@@ -736,7 +741,13 @@ class DistributedRegistry(_core.DistributedRegistry):
 
 
 _METHODS = Originals(
-    DistributedRegistry, "merge_entry", "get_entries_since", "get_digest", "_request_updates", "_update_hlc"
+    DistributedRegistry,
+    "merge_entry",
+    "find_by_capability",
+    "get_entries_since",
+    "get_digest",
+    "_request_updates",
+    "_update_hlc",
 )
 """The methods that the native code bypasses, unless the application overrides them."""
 _UPDATE_HLC = DistributedRegistry._update_hlc

@@ -19,6 +19,7 @@ from peercore.base.paths import user_path
 from peercore.compat import check_compat
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.background_saves import BackgroundSaves, Task, on_event_loop, others_on
+from peercore.registry.listing_stamp import ListingStamp
 from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, alive_at, copied, text, text_or_none, texts
 
 DEFAULT_DATA_DIR = "data/agents"
@@ -108,6 +109,7 @@ class ServiceRegistry:
         self.max_clock_skew = max_clock_skew
         self.copy_on_read = copy_on_read
         now = functools.partial(datetime.now, UTC) if clock is None else _time_of(clock)
+        self._has_custom_clock = clock is not None
         make_folder(self.data_dir)
         self._table = AgentTable(self.data_file.absolute(), now, reject_naive=reject_naive)
         self._table.v1_2 = v1_2
@@ -256,11 +258,15 @@ class ServiceRegistry:
         found = self._select(True, _ALIVE_S, capability)
         return list(map(copied, found)) if self.copy_on_read else found
 
-    def _find_provider(self, entity_id: str, capability: str) -> ServiceInfo | None:
-        """Return an agent if `find_by_capability` would list it. The router checks a large fleet this way."""
-        info = self._table.get(entity_id)
-        offers = info is not None and capability in info.capabilities
-        return info if offers and self._is_alive(info, self._table.now(), _ALIVE_S) else None
+    def _listing_stamp(self, capability: str) -> ListingStamp | None:
+        """Return the stamp for the next `find_by_capability`, or None if the router has to search for each job."""
+        if self._has_custom_clock or getattr(self.find_by_capability, "__func__", None) is not _OWN_FIND:
+            return None
+        changes = self._table.count_listing_changes()
+        if not (found := self._table.select(True, _ALIVE_S, self.max_clock_skew, capability)):
+            return None  # also if `is_alive` is overridden
+        age = self._table.now() - min(info.last_heartbeat for info in found)
+        return ListingStamp(self._table.count_listing_changes, changes, _ALIVE_S - age.total_seconds())
 
     def find_endpoints(self, capability: str) -> dict[str, str]:
         """Return a dict from id to endpoint for the agents that `find_by_capability` returns."""
@@ -397,6 +403,7 @@ class ServiceRegistry:
         return f"<{type(self).__name__} agents={len(self._table)} file={str(self.data_file)!r}{failed}>"
 
 
+_OWN_FIND = ServiceRegistry.find_by_capability
 _OWN_IS_ALIVE = ServiceInfo.is_alive
 _ALIVE_S = 60
 

@@ -8,15 +8,15 @@ A message for any one agent with some capability takes these steps:
 
 1. `route_message` in `router` starts in the C++ core, which rejects a message whose id was sent already.
 2. `stack` finds the application's registry, and `fleets` gives the C++ balancer its agents with the capability.
-3. The balancer chooses the least busy of these candidates, or as the `options` say. If all are full, the message waits
-   in `line`.
+3. The balancer chooses the least busy of these candidates, or as the `options` say. Its choice is a `Send`.
 4. The peer service sends the message. `addresses` decides whether it gets the candidate's address from the registry.
    `added_peers` makes such agents peers of a `Node`, until they leave.
-5. If the candidate certainly did not take the message, `search` finds the next one. Other failures go to `ejections`.
-6. `delivery` turns the outcomes into lists of recipients and errors, which the caller gets as a `result`.
+5. If no agent has room or the send fails, `search` takes over. It lets the message wait in `line`, and tries the next
+   candidate if the last one certainly did not take it. Other failures go to `ejections`.
+6. `anycast` and `delivery` turn the outcomes into lists of recipients and errors, which the caller gets as a `result`.
 
-`call` takes steps 2 to 5. It returns the agent's reply, or raises one of the `errors`. A multicast begins in the core,
-and `steps` and `fan_out` continue it once a send fails or has to wait.
+A `call` takes steps 2 to 5. It returns the agent's reply, or raises one of the `errors`. A multicast begins in the
+core, and `steps` and `fan_out` continue it once a send fails or has to wait.
 
 Terms:
 

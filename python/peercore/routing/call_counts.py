@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from peercore import _core
@@ -19,32 +18,27 @@ _FAILURES_IN_A_ROW = 5
 """After so many, a capability is failing even if an earlier call has had a reply recently."""
 
 
-@dataclass(slots=True)
-class CallCounts:
-    """The calls of one capability. A call is `active` until it ends, and a stream's call until the stream does."""
+class CallCounts(_core.CallCounts):
+    """The calls of one capability. A call is `active` until it ends, and a stream's call until the stream does.
 
-    active: int = 0
-    waiting: int = 0  # those of the active calls that are in line
-    replied: int = 0
-    failed: int = 0
-    no_agent: int = 0
-    cancelled: int = 0
-    waited: int = 0  # the calls that have been in line
-    waited_s: float = 0.0
-    failures_in_a_row: int = 0
-    responded_at: float = -math.inf
-    failed_at: float = -math.inf
+    The base class has what a success changes: `active`, `replied`, `failures_in_a_row` and `responded_at`.
+    """
 
-    def note_response(self) -> None:
-        """Record that an agent works, which ends a series of failures."""
-        self.failures_in_a_row = 0
-        self.responded_at = clock.monotonic()
+    __slots__ = ("cancelled", "failed", "failed_at", "no_agent", "waited", "waited_s", "waiting")
 
-    def end_replied(self) -> None:
-        """End a call that has had its whole reply."""
-        self.active -= 1
-        self.replied += 1
-        self.note_response()
+    def __init__(self) -> None:
+        self.waiting = 0  # those of the active calls that wait for an agent
+        self.failed = 0
+        self.no_agent = 0
+        self.cancelled = 0
+        self.waited = 0  # the calls that have had to wait
+        self.waited_s = 0.0
+        self.failed_at = -math.inf
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether it has ever counted a call."""
+        return any((self.active, self.replied, self.failed, self.no_agent, self.cancelled))
 
     def end_failed(self, *, found_agent: bool = True, is_callers_fault: bool = False) -> None:
         """End a call with an error."""
@@ -87,7 +81,7 @@ class CallTable(dict[str, CallCounts]):
 
     def figures(self, ejected: Mapping[str, int]) -> dict[str, Any]:
         """Return the metrics by label, with the number of `ejected` agents. Any thread may call this."""
-        by_label = self.copy() | ({} if self._other == CallCounts() else {OTHER: self._other})
+        by_label = self.copy() | ({OTHER: self._other} if self._other.has_calls else {})
         ejected_by_label = dict.fromkeys(by_label, 0)
         for capability, agents in ejected.items():
             label = capability if capability in by_label else OTHER

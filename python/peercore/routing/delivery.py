@@ -8,12 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from operator import countOf
-from typing import Any
 
 Delivery = tuple[list[str], list[str], list[str]]
 """The ids of the peers that got the message, the ids of those that did not, and the error messages."""
-type Send = tuple[str, Any, int]
-"""A send that the balancer counts as running: the agent's id, its endpoint, and the send's number."""
 Outcome = bool | Exception
 """The result of one send: whether the message arrived, or the exception that the send raised.
 
@@ -53,6 +50,12 @@ def summarize_anycast(outcomes: Mapping[str, Outcome], notes: Iterable[str] = ()
     """Return what the caller is told about the attempts of an anycast. `notes` come before the attempts' errors."""
     recipients, failed, errors = summarize(outcomes)
     return recipients, failed, [*notes, *errors] if recipients else ["Send failed", *notes, *errors]
+
+
+def status_of(error: Exception) -> int | None:
+    """Return the HTTP status that an error stands for, if any."""
+    status = getattr(error, "status", None)
+    return status if isinstance(status, int) else None
 
 
 def describe(error: Exception) -> str:

@@ -1,17 +1,33 @@
-"""Lets calls wait in the balancer's lines, and keeps the balancer's time and listings current while they do."""
+"""Lets calls wait in the balancer, and keeps the balancer's time and listings current while they do."""
 
 from __future__ import annotations
 
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
 
 from peercore import _core
+from peercore._core import Send
 from peercore.base import clock
 from peercore.routing.fleets import RELIST_S
+from peercore.routing.http_service import count_stops
+
+if TYPE_CHECKING:
+    from peercore.routing.router import MessageRouter
 
 _MIN_DELAY_S = 0.001  # uvloop rounds shorter delays to none
+
+
+class Waiter(NamedTuple):
+    """What the balancer needs to know of a waiting call. ``routing/balancer.hpp`` explains it."""
+
+    priority: int
+    number: int
+    key: str | None
+    outlasts_outage: bool
+    throttlers: list[str]
+    takes_offers: bool
 
 
 class Line:
@@ -20,40 +36,37 @@ class Line:
     def __init__(self, balancer: _core.Balancer) -> None:
         self._balancer = balancer
         self._waiting: Counter[str] = Counter()  # by capability
-        self._refresh: Callable[[str], object] | None = None  # only while calls wait, since it refers to the router
+        self._router: MessageRouter | None = None  # only while calls wait, since it would make a cycle
+        self._pool_stops = 0
         self._refresh_at = math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = math.inf
         self._loop: asyncio.AbstractEventLoop | None = None  # the timer's
 
-    async def wait(
-        self, capability: str, place: int, key: str | None, timeout: float, refresh: Callable[[str], object]
-    ) -> tuple[str, int, int] | None:
-        """Return the balancer's choice, or None after `timeout` seconds or once no agent is worth waiting for.
-
-        `refresh` lists a capability's agents again.
-        """
+    async def wait(self, router: MessageRouter, capability: str, waiter: Waiter, timeout: float) -> Send | None:
+        """Return the send that the balancer grants, or None after `timeout` seconds or if it has dismissed the call."""
         loop = asyncio.get_running_loop()
-        granted: asyncio.Future[tuple[str, int, int] | None] = loop.create_future()
-        self._balancer.join(capability, place, key, granted)
-        deadline = None if timeout == math.inf else loop.call_later(timeout, _give_up, granted)
+        granted: asyncio.Future[Send | None] = loop.create_future()
+        self._balancer.join(capability, waiter, granted)
+        deadline = None if timeout == math.inf else loop.call_later(max(timeout, _MIN_DELAY_S), _give_up, granted)
         self._waiting[capability] += 1
-        if self._refresh is None or loop is not self._loop:
+        if loop is not self._loop:
             self._stop_timer()
             self._loop = loop
-            self._refresh = refresh
+            self._router = router
+            self._pool_stops = count_stops(router._peer_service)
             self._refresh_at = clock.monotonic() + RELIST_S
         self.schedule()
         try:
             return await granted
         except BaseException:
             if granted.done() and not granted.cancelled() and (unused := granted.result()):
-                self._balancer.end_send(unused[0], False)
+                unused.end()
             raise
         finally:
             if deadline is not None:
                 deadline.cancel()
-            self._leave(capability, place)
+            self._leave(capability, waiter)
 
     def schedule(self) -> None:
         """Wake in time for the balancer's next expiry. Call this after giving it a deadline."""
@@ -67,24 +80,29 @@ class Line:
 
     def _wake(self) -> None:
         self._stop_timer()
+        router = self._router
+        assert router is not None  # the timer runs only while calls wait
+        if (stops := count_stops(router._peer_service)) != self._pool_stops:
+            self._pool_stops = stops
+            self._balancer.dismiss_all()
         now = clock.monotonic()
         self._balancer.advance(now)
         try:
-            if now >= self._refresh_at and self._refresh is not None:
+            if now >= self._refresh_at:
                 self._refresh_at = now + RELIST_S
                 for capability in list(self._waiting):
-                    self._refresh(capability)
+                    router._refresh(capability)
         finally:  # the loop logs a registry's error, and the calls go on waiting for the agents that are known
             self.schedule()
 
-    def _leave(self, capability: str, place: int) -> None:
-        self._balancer.leave(place)
+    def _leave(self, capability: str, waiter: Waiter) -> None:
+        self._balancer.leave(capability, waiter.number)
         self._waiting[capability] -= 1
         if not self._waiting[capability]:
             del self._waiting[capability]
         if not self._waiting:
             self._stop_timer()
-            self._loop = self._refresh = None
+            self._loop = self._router = None
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
@@ -93,6 +111,6 @@ class Line:
         self._timer_due = math.inf
 
 
-def _give_up(granted: asyncio.Future[tuple[str, int, int] | None]) -> None:
+def _give_up(granted: asyncio.Future[Send | None]) -> None:
     if not granted.done():
         granted.set_result(None)

@@ -19,6 +19,7 @@ ROUND_ROBIN = "round_robin"
 # The numbers of `Balancer::Policy` for them.
 LEAST_BUSY = 0
 POLICIES = {RANKED: LEAST_BUSY, FIRST: 1, ROUND_ROBIN: 2}
+DEFAULT_PRIORITY = 5  # as in the queue
 
 _FIRST_EXCEPT_IN_CALL = object()
 """Becomes `FIRST` in `resolved`. It is not in `POLICIES`, so `call`, which v1.2 lacks, keeps its default policy."""

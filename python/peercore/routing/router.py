@@ -3,16 +3,16 @@
 A direct message to a known peer is the common case, so the C++ base class sends it by itself. For any other message,
 the base class checks for a duplicate, calls `_deliver`, and builds the `RoutingResult` from the returned lists.
 
-`call` and an anycast share `_send_to_one`, for which the balancer chooses the agent.
+The base class also begins a multicast, in ``multicast.cpp``. If it cannot choose the recipients, it calls
+`_deliver_multicast` with the agents that it has found. If a send fails or has to wait, it calls `_continue_multicast`.
 
-The base class also begins a multicast or an anycast, in ``capability_routes.cpp``. If it cannot choose a multicast's
-recipients, it calls `_deliver_multicast` with the agents that it has found. If a send fails, has to wait or needs the
-registry's address, it calls `_continue_multicast` or `_continue_anycast`.
+``dispatch.cpp`` does the whole of a `call` or an anycast whose first agent takes the job. It calls the methods under
+"one agent" below, of which `_continue_call` and `_continue_anycast` take over after a failure or a full fleet.
 
 The base class is in ``cpp/bindings/routing/message_router.cpp``. It implements the methods marked ``@native``, and
 provides `_configure`, `_sent_count` and `_sent_ages`. It also holds `_peer_service`, `_routing_table`, `_agents` (the
-local handlers by id), `_registry_peers` (the addresses that a node got from the registry) and `_balancer`, to which it
-reports its own sends.
+local handlers by id), `_registry_peers` (the addresses that a node got from the registry), `_calls` and `_balancer`, to
+which it reports its own sends.
 
 An *endpoint* is an agent's address according to the registry.
 """
@@ -27,46 +27,30 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from types import EllipsisType
-from typing import Any, Optional
+from typing import Any, Literal, Optional
 from weakref import WeakSet
 
 from peercore import _core
-from peercore.base import clock
+from peercore._core import Send
 from peercore.base.failures import unsent
 from peercore.base.failures.unsent import Unsent
 from peercore.base.logs import get_logger
 from peercore.base.monitored import monitored
 from peercore.base.native import native
-from peercore.base.options import read_duration
 from peercore.compat import v1_2_defaults
 from peercore.routing import addresses, stack
 from peercore.routing.added_peers import AddedPeers
+from peercore.routing.anycast import NO_CANDIDATE, Anycast, anycast_rule
+from peercore.routing.call import Call, read_message, read_options, read_rule
 from peercore.routing.call_counts import CallCounts, CallTable
-from peercore.routing.delivery import (
-    Delivery,
-    Outcome,
-    Send,
-    all_arrived,
-    describe,
-    summarize,
-    summarize_anycast,
-    summarize_direct,
-)
-from peercore.routing.ejections import rejects_only_this_job
-from peercore.routing.errors import NoAgentAvailable, name_agent
+from peercore.routing.delivery import Delivery, Outcome, all_arrived, describe, summarize, summarize_direct
 from peercore.routing.fan_out import OnWait, fan_out
 from peercore.routing.fleets import Fleets
-from peercore.routing.http_service import (
-    HttpPeerService,
-    RequestOptions,
-    pending_call,
-    request_options,
-    returns_replies,
-)
+from peercore.routing.http_service import HttpPeerService, RequestOptions
 from peercore.routing.line import Line
-from peercore.routing.options import FIRST, LEAST_BUSY, POLICIES, V1_2_DEFAULTS, RouterOptions
+from peercore.routing.options import DEFAULT_PRIORITY, LEAST_BUSY, POLICIES, V1_2_DEFAULTS, RouterOptions
 from peercore.routing.result import RoutingResult, RoutingStrategy, as_strategy
-from peercore.routing.search import Rule, Search
+from peercore.routing.search import Choice, Rule, first_choice
 from peercore.routing.steps import Begun, finish
 lazy from peercore.pool.response import PooledResponse
 lazy from peercore.routing.streams import RunningStream
@@ -76,9 +60,7 @@ logger = get_logger("services.message_router")
 Message = dict[str, Any]
 
 _NO_SERVICE = "PeerService not available"
-_NO_CANDIDATE = "No suitable peer found for anycast"
-_HTTP_KEYWORDS = "read_response, timeout and headers"
-_MAX_ANYCAST_AGENTS = 3
+_HTTP_ARGUMENTS = "bytes, path, read_response, timeout and headers"
 _MAX_CALL_AGENTS = 32
 _V1_2_STRATEGY_METHODS = ("_route_direct", "_route_broadcast", "_route_multicast", "_route_anycast")
 _checked_classes: WeakSet[type] = WeakSet()
@@ -166,7 +148,6 @@ class MessageRouter(_core.MessageRouter):
         "_address_parameter",
         "_anycast_rule",
         "_call_rule",
-        "_calls",
         "_fleets",
         "_line",
         "_message_handlers",
@@ -207,6 +188,9 @@ class MessageRouter(_core.MessageRouter):
         if ttl is None:
             ttl = math.inf
             max_ids = sys.maxsize
+        # The peer service sets the waits. `compat` does not override the policy of `call`.
+        self._anycast_rule = anycast_rule(options)
+        self._call_rule = Rule(POLICIES.get(anycast, LEAST_BUSY), _MAX_CALL_AGENTS)
         self._configure(
             options.v1_2,
             options.raise_transport_errors,
@@ -215,11 +199,10 @@ class MessageRouter(_core.MessageRouter):
             options.dedup_failed,
             options.multicast_self,
             options.use_routing_table,
+            self._call_rule.policy,
+            self._anycast_rule.policy,
         )
         self._options = options
-        # The peer service sets the waits. `compat` does not override the policy of `call`.
-        self._anycast_rule = Rule(POLICIES[options.anycast], 1 if options.anycast == FIRST else _MAX_ANYCAST_AGENTS, 0)
-        self._call_rule = Rule(POLICIES.get(anycast, LEAST_BUSY), _MAX_CALL_AGENTS, 0)
         self._fleets = Fleets(self._balancer)
         self._calls = CallTable(self._balancer)
         self._line = Line(self._balancer)
@@ -239,10 +222,9 @@ class MessageRouter(_core.MessageRouter):
     @peer_service.setter
     def peer_service(self, service: Any) -> None:
         self._peer_service = service or stack.find_peer_service()
-        capacity, wait = service._limits() if isinstance(service, HttpPeerService) else (0, 0.0)
+        wait = service._default_wait() if isinstance(service, HttpPeerService) else 0.0
         self._anycast_rule = self._anycast_rule._replace(wait=wait)
         self._call_rule = self._call_rule._replace(wait=wait)
-        self._fleets.capacity = capacity
         self._fleets.forget_listings()
         self._registry_peers.clear()
         self._address_parameter = addresses.AddressParameter()
@@ -298,13 +280,16 @@ class MessageRouter(_core.MessageRouter):
         """
         raise _not_a_router(self)  # for a router, the native operation always runs
 
+    @native("message_router.call")
     async def call(
         self,
-        message: dict[str, Any],
+        message: dict[str, Any] | bytes,
         *,
         capability: str,
         key: str | None = None,
+        priority: int = DEFAULT_PRIORITY,
         wait: float | EllipsisType | None = ...,
+        path: str | None = None,
         read_response: bool = True,
         timeout: Any = ...,
         headers: Mapping[Any, str] | Iterable[tuple[str, str]] | None = None,
@@ -312,22 +297,28 @@ class MessageRouter(_core.MessageRouter):
         """Send a message to one agent with a capability, and return the agent's reply.
 
         The least busy agent gets the message. If all agents of an `HttpPeerService` are full or refuse it, the call
-        waits for the first that has room, in order of arrival. If an agent certainly did not take the message, the
-        router tries another, and gives up after 32 that it could not reach. The message is not checked for duplicates,
-        and ``compat`` has no effect.
+        waits for the first that has room. If an agent certainly did not take the message, the router tries another, and
+        gives up after 32 that it could not reach. The message is not checked for duplicates, and ``compat`` has no
+        effect.
 
         Parameters
         ----------
         message
-            The job.
+            The job. Bytes are sent as they are, as ``application/json`` unless a header says otherwise, and the reply
+            is then returned as bytes.
         capability
             The capability that the agent must have.
         key
             Calls with equal keys go to the same agent, from every router that knows the same agents. While that agent
             is full or failing, another gets the job. So a key suits caches, but not state.
+        priority
+            Waiting calls with a lower number go first, and equal ones in order of arrival. It interrupts no job.
         wait
             The seconds for which the call may wait for room, or None for no limit. The default is the
-            `HttpPeerService`'s ``connect_timeout``. The wait does not count toward ``total_timeout``.
+            `HttpPeerService`'s ``connect_timeout``. If you pass a finite number, the call also waits while no agent is
+            registered or reachable. The wait does not count toward ``total_timeout``.
+        path
+            It replaces the `HttpPeerService`'s ``path``, and may have a query.
         read_response
             With False, return the pool's open `PooledResponse` as soon as a 2xx has arrived. It occupies one of the
             agent's slots until its body ends, or until you release or drop it. Without a `timeout`, ``total_timeout``
@@ -352,141 +343,32 @@ class MessageRouter(_core.MessageRouter):
             The result of another peer service's ``send_message`` is false, or a local handler has raised
             `NoAgentAvailable`. The agent may have got the message.
         TypeError, ValueError
-            An argument is invalid. `read_response`, `timeout` and `headers` need an `HttpPeerService`, and a capability
-            without a local agent. Nothing was sent.
+            An argument is invalid. Bytes, `path`, `read_response`, `timeout` and `headers` need an `HttpPeerService`,
+            and a capability without a local agent. Nothing was sent.
         Exception
             Whatever the send or the handler raises, if the agent may have got the message. The error's text names the
             agent, or a note does if the error is the application's own.
         """
-        if type(message) is not dict and not isinstance(message, Mapping):
-            raise TypeError(f"message must be a dict, not {type(message).__name__}")
+        message = read_message(message)
         if not isinstance(capability, str):
             raise TypeError(f"capability must be str, not {type(capability).__name__}")
-        rule = self._call_rule if wait is ... and key is None else _rule_with(self._call_rule, wait, key)
-        options = None
-        if not read_response or timeout is not ... or headers is not None:
+        rule = read_rule(self._call_rule, key, priority, wait)
+        options = read_options(path, read_response, timeout, headers)
+        if type(message) is bytes or not options.are_defaults():
             self._check_http(capability)
-            options = request_options(read_response, timeout, headers)
-        choice = self._fleets.choose(self, capability, rule.policy, clock.monotonic(), key)
+        choice = await first_choice(self, capability, rule)
         counts = self._calls[capability]
         counts.active += 1
-        try:
-            return await self._send_to_one(message, capability, rule, choice, counts, options)
-        except Exception as error:
-            is_callers_fault = rejects_only_this_job(error) or _is_bad_option(error, options)
-            counts.end_failed(found_agent=not isinstance(error, NoAgentAvailable), is_callers_fault=is_callers_fault)
-            raise
-        except BaseException:
-            counts.end_cancelled()
-            raise
+        return await Call(self, message, capability, rule, options, counts).finish(choice)
 
     def _check_http(self, capability: str) -> None:
         """Raise TypeError unless every agent with a capability is reached by an HTTP request of the pool."""
         if not isinstance(service := self._peer_service or self.peer_service, HttpPeerService):
-            raise TypeError(f"{_HTTP_KEYWORDS} need an HttpPeerService, not {type(service).__name__}")
+            raise TypeError(f"{_HTTP_ARGUMENTS} need an HttpPeerService, not {type(service).__name__}")
         if self._agents and self._fleets.has_local_agent(self, capability):
-            raise TypeError(f"{_HTTP_KEYWORDS} do not apply to local agents, and one has the capability {capability!r}")
-
-    async def _send_to_one(
-        self,
-        message: Message,
-        capability: str,
-        rule: Rule,
-        choice: Send | bool | None,
-        counts: CallCounts | None,
-        options: RequestOptions | None = None,
-        outcomes: dict[str, Outcome] | None = None,
-        begun: Begun | None = None,
-    ) -> Any:
-        """Send to one agent after the other, beginning with `choice`, until one may have taken the message.
-
-        For `call`, return the reply and record it in `counts`, or raise. An anycast gets the outcome of each send in
-        `outcomes` instead, and the result says why it has given up, if it has. It may have `begun` the first send.
-        """
-        search: Search | None = None  # most jobs need none
-        outcome: Outcome = False
-        began_at = clock.monotonic()
-        try:
-            while True:
-                if type(choice) is not tuple:
-                    search = search or Search(self, self._fleets, self._line, capability, rule, counts)
-                    if (choice := await search.next_send(choice)) is None:
-                        return search.give_up(raises=outcomes is None)
-                    began_at = clock.monotonic()
-                peer, endpoint, _ = choice
-                reply = stream = None
-                try:
-                    try:
-                        if outcomes is None:
-                            reply = await self._call_agent(peer, message, endpoint, options)
-                            outcome = True
-                        elif begun is None:
-                            outcome = outcomes[peer] = await self._send_to(peer, message, endpoint, is_chosen=True)
-                        else:
-                            outcome = outcomes[peer] = await finish(begun)
-                    except Exception as error:
-                        outcome = error
-                    if outcome is True:
-                        if options and counts and isinstance(reply, PooledResponse):
-                            stream = RunningStream(self._fleets, counts, capability, choice, rule.policy == LEAST_BUSY)
-                            reply._watch(stream)
-                            return reply
-                        if counts:
-                            counts.end_replied()
-                        if self._fleets.ejections.streaks:
-                            self._fleets.ejections.record(capability, choice, True)
-                        return reply
-                    search = search or Search(self, self._fleets, self._line, capability, rule, counts)
-                    may_go_on = search.record_failure(choice, outcome, began_at)
-                finally:  # a cancellation says nothing about the agent
-                    if stream is None:
-                        self._balancer.end_send(peer, outcome is True)
-                raises = not may_go_on if outcomes is None else self._options.raise_transport_errors
-                if raises and isinstance(outcome, Exception):
-                    if outcomes is None and not _is_bad_option(outcome, options):
-                        name_agent(outcome, peer, is_own=unsent.is_marked(outcome))
-                    raise outcome
-                if not may_go_on or rule.max_agents == 1:
-                    return None
-                choice = begun = None
-        finally:  # an error's traceback refers to this frame, so keeping the error would make a cycle
-            del search, outcome, begun
-
-    def _call_agent(self, peer: str, message: Message, endpoint: Any, options: RequestOptions | None) -> Awaitable[Any]:
-        if peer in self._agents:
-            return self._call_local_agent(peer, message)
-        service = self._peer_service
-        if returns_replies(service) and peer not in self._routing_table:
-            reply: Awaitable[Any] = service._post(peer, message, endpoint, options)
-            return reply
-        return self._call_through_service(peer, message, endpoint, options)
-
-    async def _call_local_agent(self, peer: str, message: Message) -> Any:
-        try:
-            return await self.request(peer, message)
-        except NoAgentAvailable as error:  # the caller would send the message again
-            raise ConnectionError(f"agent {peer!r} took the message, and then failed: {error}") from error
-
-    async def _call_through_service(
-        self, peer: str, message: Message, endpoint: Any, options: RequestOptions | None
-    ) -> Any:
-        """Return the reply that the peer service gets. Raises ConnectionError if ``send_message`` returns none."""
-        service = self.peer_service
-        if not service:
-            raise unsent.mark(ConnectionError(_NO_SERVICE), Unsent.INVALID)
-        next_hop, address = self._prepare_send(peer, endpoint)
-        if returns_replies(service):
-            return await service._post(next_hop, message, address, options)
-        keywords = {"registry_address": address} if address else {}
-        with pending_call(next_hop, options) as call:
-            sent = service.send_message(next_hop, message.get("msg_type", "message"), message, **keywords)
-            result = await sent if inspect.isawaitable(sent) else sent
-            if result is True:
-                return call.reply
-        if not result:
-            error = ConnectionError(f"sending to {peer!r} failed: send_message returned {result!r}")
-            raise unsent.mark(error, unsent.reported_reason(service.send_message))
-        return result
+            raise TypeError(
+                f"{_HTTP_ARGUMENTS} do not apply to local agents, and one has the capability {capability!r}"
+            )
 
     # -- local agents
 
@@ -677,48 +559,29 @@ class MessageRouter(_core.MessageRouter):
         notes = [] if options.v1_2 else [f"Target not reachable: {target}"]
         return await self._deliver_anycast(message, None if options.anycast_strict_target else capability, notes=notes)
 
-    def _choose_for_anycast(self, capability: str) -> Send | bool | None:
-        """Make the first choice of an anycast that the base class begins, or return None if Python has to send it."""
-        if self._fleets.ejections.streaks:  # they need to learn of a success
-            return None
-        return self._fleets.choose(self, capability, self._anycast_rule.policy, clock.monotonic())
+    @native("message_router.anycast")
+    async def _anycast(self, message: Message, capability: str) -> Delivery:
+        """Send to one agent with the capability."""
+        return await self._deliver_anycast(message, capability)
 
     async def _deliver_anycast(self, message: Message, capability: str | None, notes: Iterable[str] = ()) -> Delivery:
-        """Send to one agent with the capability. `notes` join the errors."""
+        """Do all of `_anycast` in Python. `notes` join the errors."""
         if not capability:
-            return [], [], [_NO_CANDIDATE, *notes]
+            return [], [], [NO_CANDIDATE, *notes]
         if self._peer_service is None and not self.peer_service:
             candidates = stack.agents_with(self.registry, capability)
             if candidates and candidates.keys().isdisjoint(self._agents):
                 return [], [next(iter(candidates))], [_NO_SERVICE, *notes]
-        return await self._continue_anycast(message, capability, None, None, notes)
-
-    async def _continue_anycast(
-        self,
-        message: Message,
-        capability: str,
-        choice: Send | bool | None,
-        begun: Begun | None,
-        notes: Iterable[str] = (),
-    ) -> Delivery:
-        """Finish an anycast, for which the base class may have made a `choice`, and `begun` that send."""
-        outcomes: dict[str, Outcome] = {}
-        rule = self._anycast_rule
-        if choice is None:
-            choice = self._fleets.choose(self, capability, rule.policy, clock.monotonic())
-        gave_up = await self._send_to_one(message, capability, rule, choice, None, None, outcomes, begun)
-        if not outcomes:
-            reasons = [gave_up] if self._balancer.size(capability) else []
-            return [], [], [_NO_CANDIDATE, *notes, *reasons]
-        if len(outcomes) == 1 and (rule.max_agents == 1 or True in outcomes.values()):
-            recipients, failed, errors = summarize_direct(*outcomes.popitem())
-            return recipients, failed, [*errors, *notes]
-        return summarize_anycast(outcomes, notes)
+        choice = await first_choice(self, capability, self._anycast_rule)
+        return await Anycast(self, message, capability, notes).finish(choice)
 
     def _known_peers(self) -> Container[str] | None:
         """Return the ids that the peer service can reach, or None if it also reaches agents by their endpoints."""
         service = self._peer_service or self.peer_service
-        return None if self._address_parameter.reaches_all(service) else getattr(service, "peers", ())
+        if self._address_parameter.reaches_all(service):
+            return None
+        peers = getattr(service, "peers", ())
+        return peers if isinstance(peers, Container) else ()
 
     def _update_registry_peers(self, service: Any) -> None:
         """Follow the departures, returns and moves of the peers whose addresses came from the registry."""
@@ -731,6 +594,48 @@ class MessageRouter(_core.MessageRouter):
     def _route_to(self, target: str) -> dict[str, Any] | None:
         return self._routing_table.get(target) if self._options.use_routing_table else None
 
+    # -- one agent
+
+    def _refresh(self, capability: str) -> None:
+        self._fleets.refresh(self, capability)
+
+    def _end_succeeded(self, send: Send) -> None:
+        self._fleets.ejections.end_succeeded(send)
+
+    def _watch_stream(self, response: PooledResponse, send: Send, counts: CallCounts, key: str | None) -> None:
+        """Let the end of a call's open response end its send."""
+        may_eject = key is not None or self._call_rule.policy == LEAST_BUSY
+        response._watch(RunningStream(self._fleets, self._line, counts, send, may_eject))
+
+    def _continue_call(
+        self,
+        counts: CallCounts,
+        choice: Choice,
+        error: BaseException | None,
+        message: Message | bytes,
+        capability: str,
+        key: str | None,
+        priority: int | None,
+        wait: object,
+        *options: Any,
+    ) -> Awaitable[Any]:
+        """Finish a native `call`, whose `choice` is no send, or one that has failed with `error`."""
+        rule = read_rule(self._call_rule, key, DEFAULT_PRIORITY if priority is None else priority, wait)
+        return Call(self, message, capability, rule, RequestOptions(*options), counts).finish(choice, error)
+
+    def _continue_anycast(
+        self, message: Message, capability: str, choice: Choice, failure: BaseException | Literal[False] | None
+    ) -> Awaitable[Delivery]:
+        return Anycast(self, message, capability).finish(choice, failure)
+
+    def _way_to(self, agent: str, endpoint: Any) -> tuple[Any, str, dict[str, str]]:
+        """Return the peer service, the next hop and the keywords for its ``send_message``."""
+        service = self.peer_service
+        if not service:
+            raise unsent.mark(ConnectionError(_NO_SERVICE), Unsent.INVALID)
+        next_hop, address = self._prepare_send(agent, endpoint)
+        return service, next_hop, {"registry_address": address} if address else {}
+
     # -- sending
 
     @native("message_router.send")
@@ -741,16 +646,7 @@ class MessageRouter(_core.MessageRouter):
         """
         raise _not_a_router(self)
 
-    @native("message_router.send_to_chosen")
-    async def _send_to_chosen(
-        self, peer: str, message: Message, next_hop: str, on_wait: OnWait, address: str = ""
-    ) -> Outcome:
-        """Like `_send`, for a send that the balancer counts already. An exception is always its outcome."""
-        raise _not_a_router(self)
-
-    def _send_to(
-        self, peer: str, message: Message, endpoint: Any, on_wait: OnWait = None, *, is_chosen: bool = False
-    ) -> Awaitable[Outcome]:
+    def _send_to(self, peer: str, message: Message, endpoint: Any, on_wait: OnWait = None) -> Awaitable[Outcome]:
         """Send once to a peer: by its route, at its configured address, or at `endpoint` if the service takes that."""
         if self._options.v1_2 and not isinstance(self._peer_service, HttpPeerService):
             endpoint = None
@@ -760,8 +656,9 @@ class MessageRouter(_core.MessageRouter):
             if self._options.raise_transport_errors:
                 raise
             return finish(error)
-        send = self._send_to_chosen if is_chosen else self._send
-        return send(peer, message, next_hop, on_wait, address) if address else send(peer, message, next_hop, on_wait)
+        if address:
+            return self._send(peer, message, next_hop, on_wait, address)
+        return self._send(peer, message, next_hop, on_wait)
 
     def _prepare_send(self, peer: str, endpoint: Any) -> tuple[str, str | None]:
         """Return the next hop for a peer, and the ``registry_address`` to pass, if any. A `Node` is given it here."""
@@ -798,22 +695,6 @@ class MessageRouter(_core.MessageRouter):
         if next_hop in self._added_peers.departed:
             self._added_peers.add_if_listed(self._peer_service, self.registry, next_hop)
         return next_hop
-
-
-def _is_bad_option(error: Exception, options: RequestOptions | None) -> bool:
-    """Return whether the pool has rejected a call's arguments, so that the error is no agent's."""
-    return options is not None and type(error) in (TypeError, ValueError)
-
-
-def _rule_with(rule: Rule, wait: object, key: object) -> Rule:
-    """Return the rule of a call that has a `wait` or a `key`."""
-    if key is not None and not isinstance(key, str):
-        raise TypeError(f"key must be str, not {type(key).__name__}")
-    if wait is ...:
-        seconds = rule.wait
-    else:
-        seconds = math.inf if wait is None else read_duration("wait", wait, allow_zero=True, allow_infinite=True)
-    return Rule(rule.policy if key is None else LEAST_BUSY, rule.max_agents, seconds, key)
 
 
 def _warn_of_overrides(router_class: type) -> None:

@@ -34,7 +34,7 @@ class BalancerModel {
   void step() {
     const std::uint32_t event = below(100);
     if (event < 45) {
-      call(below(kFleets), 0);
+      call({.fleet = below(kFleets), .priority = below(3), .outlasts_outage = below(4) == 0});
     } else if (event < 80) {
       end_a_send();
     } else if (event < 85) {
@@ -43,10 +43,17 @@ class BalancerModel {
       send_directly();
     } else if (event < 91) {
       relist(below(kFleets));
+    } else if (event < 92) {
+      move_an_agent();
     } else {
       pass_time();
     }
     serve();
+    for (std::uint32_t fleet = 0; fleet < kFleets; ++fleet) {
+      const auto is_ejected = [&](std::uint32_t id) { return agents_[id].ejected_until[fleet] > now_; };
+      ASSERT_EQ(static_cast<std::ptrdiff_t>(balancer_.count_ejected(fleet)),
+                std::ranges::count_if(members_[fleet], is_ejected));
+    }
   }
 
   // No slot is lost if, once all has ended, each agent takes exactly its capacity again.
@@ -69,10 +76,14 @@ class BalancerModel {
     EXPECT_EQ(slots, 0U);
   }
 
-  [[nodiscard]] int grants() const { return grants_; }
+  struct Counts {
+    int grants = 0, offers = 0, other_agents = 0, outages_outlasted = 0;
+  };
+  [[nodiscard]] Counts counts() const { return counts_; }
 
  private:
   static constexpr std::uint32_t kFleets = 3;
+  static constexpr std::uint32_t kNoAgent = 1000;
   enum Tier : std::uint8_t { ready, suspect, blocked, ejected, none };
   struct Agent {
     std::uint32_t capacity = 0, running = 0, refusal_limit = 0;
@@ -81,9 +92,19 @@ class BalancerModel {
     double limited_until = 0, suspect_until = 0, blocked_until = 0;
     std::array<double, kFleets> ejected_until{};
   };
+  struct Job {
+    std::uint32_t fleet = 0;
+    std::int64_t priority = 0;
+    bool outlasts_outage = false;
+    Balancer::Number number = 0;  // 0 until its first send or wait
+    std::set<std::uint32_t> throttlers{};
+    bool takes_offers = true;
+    bool has_met_outage = false;
+  };
   struct Running {
-    std::uint32_t agent, fleet;
-    Balancer::Number number, place;
+    std::uint32_t agent;
+    Balancer::Number number;
+    std::optional<Job> job;  // none: a direct send
   };
 
   std::uint32_t below(std::size_t bound) { return static_cast<std::uint32_t>(random_() % bound); }
@@ -121,7 +142,11 @@ class BalancerModel {
     }
     return found;
   }
-  [[nodiscard]] bool must_wait(std::uint32_t fleet) const { return is_worth_waiting(fleet) && takers(fleet).empty(); }
+  [[nodiscard]] std::map<std::uint32_t, std::uint32_t> takers(const Job& job) const {
+    auto found = takers(job.fleet);
+    std::erase_if(found, [&](const auto& each) { return job.throttlers.contains(each.first); });
+    return found;
+  }
 
   // Every fourth call that waits, and every fourth that does not, has an affinity.
   [[nodiscard]] static std::optional<Balancer::Hash> affinity_of(Balancer::Number number) {
@@ -140,61 +165,108 @@ class BalancerModel {
     }
     const Balancer::FleetId fleet = other.add_fleet(0);
     other.set_members(fleet, listing);
-    return ids.at(other.choose(fleet, {.affinity = affinity}).send.value_or(Balancer::Send{}).position);
+    return ids.at(other.choose(fleet, {.affinity = affinity}).send.value_or(Balancer::Send{}).agent);
   }
 
-  void begin(std::uint32_t fleet, const Balancer::Send& send, Balancer::Number place,
-             std::optional<Balancer::Hash> affinity) {
-    const auto able = takers(fleet);
-    ASSERT_TRUE(able.contains(send.agent));
+  void expect_best(const Job& job, std::uint32_t agent, std::optional<Balancer::Hash> affinity) const {
+    const auto able = takers(job);
+    ASSERT_TRUE(able.contains(agent));
     if (affinity) {
-      ASSERT_EQ(send.agent, owner_among(able, *affinity));
+      ASSERT_EQ(agent, owner_among(able, *affinity));
     } else {
-      ASSERT_EQ(able.at(send.agent), std::ranges::min(able | std::views::values));
+      ASSERT_EQ(able.at(agent), std::ranges::min(able | std::views::values));
     }
-    ++agents_[send.agent].running;
-    running_.push_back({send.agent, fleet, send.number, place != 0 ? place : send.number});
   }
 
-  void call(std::uint32_t fleet, Balancer::Number place) {
+  void begin(Job job, const Balancer::Send& send) {
+    job.number = job.number != 0 ? job.number : send.number;
+    ++agents_[send.agent].running;
+    running_.push_back({send.agent, send.number, std::move(job)});
+  }
+
+  void wait(Job job) {
+    job.number = job.number != 0 ? job.number : balancer_.next_number();
+    job.has_met_outage = !is_worth_waiting(job.fleet);
+    const Balancer::Place place{job.priority, job.number};
+    balancer_.join(job.fleet, place,
+                   {.affinity = affinity_of(job.number),
+                    .outlasts_outage = job.outlasts_outage,
+                    .throttlers = {job.throttlers.begin(), job.throttlers.end()},
+                    .takes_offers = job.takes_offers});
+    waiting_[place] = std::move(job);
+  }
+
+  void call(const Job& job) {
     const std::optional<Balancer::Hash> affinity = affinity_of(below(28));
-    const Balancer::Choice choice = balancer_.choose(fleet, {.is_retry = place != 0, .affinity = affinity});
-    ASSERT_EQ(choice.send.has_value(), !takers(fleet).empty());
+    const Balancer::Choice choice = balancer_.choose(
+        job.fleet, {.is_retry = job.number != 0, .affinity = affinity, .outlasts_outage = job.outlasts_outage});
+    const auto is_in_line = [&](const Job& other) { return other.fleet == job.fleet && other.throttlers.empty(); };
+    const bool must_queue_up = job.outlasts_outage && !is_worth_waiting(job.fleet) &&
+                               std::ranges::any_of(waiting_ | std::views::values, is_in_line);
+    ASSERT_EQ(choice.send.has_value(), !must_queue_up && !takers(job.fleet).empty());
     if (choice.send) {
-      begin(fleet, *choice.send, place, affinity);
+      ASSERT_NO_FATAL_FAILURE(expect_best(job, choice.send->agent, affinity));
+      begin(job, *choice.send);
       return;
     }
-    ASSERT_EQ(choice.should_wait, is_worth_waiting(fleet));
-    if (choice.should_wait) {
-      place = place != 0 ? place : balancer_.next_number();
-      balancer_.join(fleet, place, affinity_of(place));
-      waiting_[place] = fleet;
+    ASSERT_EQ(choice.should_wait, must_queue_up || is_worth_waiting(job.fleet));
+    if (choice.should_wait || job.outlasts_outage) {
+      wait(job);
     }
   }
 
-  // Each grant goes to the oldest call that need not wait, and afterwards there is none.
-  void serve() {
-    const auto oldest = [&] {
-      std::array<bool, kFleets> waits{};
-      for (std::uint32_t fleet = 0; fleet < kFleets; ++fleet) {
-        waits[fleet] = must_wait(fleet);
-      }
-      return std::ranges::find_if(waiting_, [&](const auto& each) { return !waits[each.second]; });
-    };
-    while (const auto grant = balancer_.next_grant()) {
-      const auto expected = oldest();
-      ASSERT_NE(expected, waiting_.end());
-      const auto [place, fleet] = *expected;
-      ASSERT_EQ(grant->place, place);
-      ASSERT_EQ(grant->send.has_value(), is_worth_waiting(fleet));
-      waiting_.erase(expected);
-      if (grant->send) {
-        begin(fleet, *grant->send, place, affinity_of(place));
-        ++grants_;
-      }
-    }
-    ASSERT_EQ(oldest(), waiting_.end());
+  [[nodiscard]] bool is_offered_a_slot(const Job& job) const {
+    return !job.throttlers.empty() && job.takes_offers && offered_ && takers(job.fleet).contains(*offered_);
   }
+
+  // The first call that need not wait any longer. Of the jobs aside, only a fleet's first looks for another agent.
+  [[nodiscard]] std::map<Balancer::Place, Job>::const_iterator first_to_serve() const {
+    std::array<bool, kFleets> has_outage{}, has_room{}, has_job_aside{};
+    for (std::uint32_t fleet = 0; fleet < kFleets; ++fleet) {
+      has_outage[fleet] = !is_worth_waiting(fleet);
+      has_room[fleet] = !takers(fleet).empty();
+    }
+    return std::ranges::find_if(waiting_, [&](const auto& each) {
+      const Job& job = each.second;
+      if (has_outage[job.fleet] || !has_room[job.fleet]) {
+        return has_outage[job.fleet] && !job.outlasts_outage;
+      }
+      if (job.throttlers.empty() || is_offered_a_slot(job)) {
+        return true;
+      }
+      return !std::exchange(has_job_aside[job.fleet], true) && !takers(job).empty();
+    });
+  }
+
+  void serve() {
+    while (const auto grant = balancer_.next_grant()) {
+      const auto expected = first_to_serve();
+      ASSERT_NE(expected, waiting_.end());
+      ASSERT_EQ(grant->place, expected->first);
+      const Job job = expected->second;
+      waiting_.erase(expected);
+      ASSERT_EQ(grant->send.has_value(), is_worth_waiting(job.fleet));
+      if (!grant->send) {
+        continue;
+      }
+      ASSERT_EQ(grant->was_aside, !job.throttlers.empty());
+      if (is_offered_a_slot(job)) {
+        ASSERT_EQ(grant->send->agent, offered_);
+        ++counts_.offers;
+      } else {
+        const auto affinity = grant->was_aside ? std::nullopt : affinity_of(job.number);
+        ASSERT_NO_FATAL_FAILURE(expect_best(job, grant->send->agent, affinity));
+        ++(grant->was_aside ? counts_.other_agents : counts_.grants);
+      }
+      counts_.outages_outlasted += job.has_met_outage ? 1 : 0;
+      offered_ = offered_ == grant->send->agent ? std::nullopt : offered_;
+      begin(job, *grant->send);
+    }
+    ASSERT_EQ(first_to_serve(), waiting_.end());
+    offered_.reset();
+  }
+
+  enum Outcome : std::uint8_t { refused, paused, unreached, rejected, throttled, failed, cancelled, succeeded };
 
   void end_a_send() {
     if (running_.empty()) {
@@ -203,35 +275,67 @@ class BalancerModel {
     std::swap(running_[below(running_.size())], running_.back());
     const Running send = running_.back();
     running_.pop_back();
-    Agent& agent = agents_[send.agent];
-    const std::uint32_t outcome = send.place == 0 ? 10 : below(20);
-    if (outcome < 3) {
-      agent.refusal_limit = agent.running - (agent.last_success >= send.number ? 0 : 1);
-      balancer_.refuse(send.agent, send.number, Seconds{agent.limited_until = soon()});
-    } else if (outcome == 3) {
-      balancer_.suspect(send.agent, Seconds{agent.suspect_until = soon()});
-    } else if (outcome == 4) {
-      balancer_.block(send.agent, Seconds{agent.blocked_until = soon()});
-    } else if (outcome == 5 && members_[send.fleet].contains(send.agent)) {
-      balancer_.eject(send.fleet, send.agent, Seconds{agent.ejected_until[send.fleet] = soon()});
-    }
+    constexpr std::array kFailures{refused,   refused,   refused,   paused, unreached, rejected,
+                                   throttled, throttled, throttled, failed, cancelled, cancelled};
+    const std::uint32_t drawn = below(2 * kFailures.size());
+    const Outcome outcome = send.job && drawn < kFailures.size() ? kFailures.at(drawn) : succeeded;
+    report(send, outcome);
     serve();
-    if (outcome >= 8) {  // the others have failed or were cancelled
+    Agent& agent = agents_[send.agent];
+    if (outcome == succeeded) {
       agent.suspect_until = 0;
       agent.last_success = balancer_.next_number();
+      offered_ = send.agent;
     }
     --agent.running;
-    balancer_.end_send(send.agent, outcome >= 8);
+    balancer_.end_send(send.agent, outcome == succeeded);
     serve();
-    if (outcome < 5) {
-      call(send.fleet, send.place);
+    Job job = send.job.value_or(Job{});
+    if (outcome == throttled) {
+      job.throttlers.insert(send.agent);
+      job.takes_offers = below(4) != 0;
+      wait(job);
+    } else if (outcome < throttled) {
+      job.throttlers.clear();
+      call(job);
     }
+  }
+
+  void report(const Running& send, Outcome outcome) {
+    Agent& agent = agents_[send.agent];
+    if (outcome == refused) {
+      agent.refusal_limit = agent.running - (agent.last_success >= send.number ? 0 : 1);
+      balancer_.refuse(send.agent, send.number, Seconds{agent.limited_until = soon()});
+    } else if (outcome == paused) {
+      agent.refusal_limit = 0;
+      balancer_.pause(send.agent, Seconds{agent.limited_until = soon()});
+    } else if (outcome == unreached) {
+      balancer_.suspect(send.agent, Seconds{agent.suspect_until = soon()});
+    } else if (outcome == rejected) {
+      balancer_.block(send.agent, Seconds{agent.blocked_until = soon()});
+    } else if (outcome == failed && send.job && members_[send.job->fleet].contains(send.agent)) {
+      balancer_.eject(send.job->fleet, send.agent, Seconds{agent.ejected_until[send.job->fleet] = soon()});
+    }
+  }
+
+  void move_an_agent() {
+    const std::uint32_t id = below(agents_.size());
+    Agent& agent = agents_[id];
+    agent.limited_until = agent.suspect_until = agent.blocked_until = 0;
+    agent.ejected_until = {};
+    for (Job& job : waiting_ | std::views::values) {
+      if (members_[job.fleet].contains(id) && job.throttlers.contains(id)) {
+        job.throttlers.erase(id);
+        job.throttlers.insert(kNoAgent);  // it stays aside
+      }
+    }
+    balancer_.renew_agent(id);
   }
 
   void cancel_a_waiting_call() {
     if (!waiting_.empty()) {
       const auto call = std::next(waiting_.begin(), below(waiting_.size()));
-      balancer_.leave(call->second, call->first);
+      balancer_.leave(call->second.fleet, call->first);
       waiting_.erase(call);
     }
   }
@@ -240,7 +344,7 @@ class BalancerModel {
     const std::uint32_t agent = below(agents_.size());
     balancer_.begin_send(agent);
     ++agents_[agent].running;
-    running_.push_back({agent, 0, 0, 0});
+    running_.push_back({agent, 0, std::nullopt});
   }
 
   void relist(std::uint32_t fleet) {
@@ -271,13 +375,14 @@ class BalancerModel {
   double now_ = 1;
   std::vector<Agent> agents_;
   std::array<std::set<std::uint32_t>, kFleets> members_;
-  std::vector<Running> running_;                       // a place of 0: a direct send
-  std::map<Balancer::Number, std::uint32_t> waiting_;  // the fleet of each place
-  int grants_ = 0;
+  std::vector<Running> running_;
+  std::map<Balancer::Place, Job> waiting_;
+  std::optional<std::uint32_t> offered_;
+  Counts counts_;
 };
 
 TEST(BalancerOnRandomEvents, NoJobWaitsWhileAnAgentCouldTakeItAndNoSlotIsLost) {
-  int grants = 0;
+  BalancerModel::Counts seen;
   for (unsigned seed = 1; seed <= 40; ++seed) {
     SCOPED_TRACE(seed);
     BalancerModel model(seed);
@@ -285,9 +390,15 @@ TEST(BalancerOnRandomEvents, NoJobWaitsWhileAnAgentCouldTakeItAndNoSlotIsLost) {
       ASSERT_NO_FATAL_FAILURE(model.step()) << "step " << step;
     }
     model.expect_all_slots();
-    grants += model.grants();
+    seen.grants += model.counts().grants;
+    seen.offers += model.counts().offers;
+    seen.other_agents += model.counts().other_agents;
+    seen.outages_outlasted += model.counts().outages_outlasted;
   }
-  EXPECT_GT(grants, 1000);
+  EXPECT_GT(seen.grants, 1000);
+  EXPECT_GT(seen.offers, 100);
+  EXPECT_GT(seen.other_agents, 100);
+  EXPECT_GT(seen.outages_outlasted, 100);
 }
 
 }  // namespace

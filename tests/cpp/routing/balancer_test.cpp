@@ -5,6 +5,7 @@
 
 #include <algorithm>
 #include <map>
+#include <numeric>
 #include <set>
 #include <vector>
 
@@ -59,11 +60,11 @@ TEST_F(Balancing, IdleAgentsTakeTurnsAndABusyOneIsSkipped) {
   EXPECT_THAT((std::vector{run(), run(), run()}), ElementsAre(2, 0, 2));
 }
 
-TEST_F(Balancing, AnAgentThatIsListedTwiceHasOneTurnAndItsFirstPosition) {
+TEST_F(Balancing, AnAgentThatIsListedTwiceHasOneTurn) {
   list(2);
   balancer_.set_members(fleet_, std::vector{listing_[1], listing_[1], listing_[0]});
   EXPECT_EQ(balancer_.size(fleet_), 2U);
-  EXPECT_THAT((std::vector{begin().position, begin().position}), ::testing::UnorderedElementsAre(0, 2));
+  EXPECT_THAT((std::vector{begin().agent, begin().agent}), ::testing::UnorderedElementsAre(0, 1));
 }
 
 TEST_F(Balancing, AFreeSlotGoesToTheOldestCallOfAnyCapabilityOfItsAgent) {
@@ -73,14 +74,14 @@ TEST_F(Balancing, AFreeSlotGoesToTheOldestCallOfAnyCapabilityOfItsAgent) {
   begin();
   begin();
   ASSERT_TRUE(must_wait());
-  balancer_.join(other, 10);
-  balancer_.join(fleet_, 11);
-  balancer_.join(fleet_, 12);
+  balancer_.join(other, {.number = 10}, {});
+  balancer_.join(fleet_, {.number = 11}, {});
+  balancer_.join(fleet_, {.number = 12}, {});
 
   balancer_.end_send(0, true);
-  EXPECT_EQ(balancer_.next_grant().value().place, 11U);
+  EXPECT_EQ(balancer_.next_grant().value().place.number, 11U);
   balancer_.end_send(1, true);
-  EXPECT_EQ(balancer_.next_grant().value().place, 10U);
+  EXPECT_EQ(balancer_.next_grant().value().place.number, 10U);
   EXPECT_FALSE(balancer_.next_grant());
 }
 
@@ -128,7 +129,7 @@ TEST_F(Balancing, AnEjectedAgentGetsNoJobWhileAnotherIsListed) {
   balancer_.eject(fleet_, 0, Seconds{10});
   EXPECT_EQ(begin().agent, 1U);
   ASSERT_TRUE(must_wait());
-  balancer_.join(fleet_, 10);
+  balancer_.join(fleet_, {.number = 10}, {});
   EXPECT_FALSE(balancer_.next_grant());
   fail(1, Seconds{1});
   EXPECT_FALSE(balancer_.next_grant().value().send);
@@ -143,11 +144,33 @@ TEST_F(Balancing, AnEjectedAgentGetsNoJobWhileAnotherIsListed) {
 TEST_F(Balancing, NoCallWaitsForAgentsThatAreDown) {
   list(1, 1);
   begin();
-  balancer_.join(fleet_, 10);
+  balancer_.join(fleet_, {.number = 10}, {});
   fail(0, Seconds{1});
   EXPECT_FALSE(balancer_.next_grant().value().send);
   EXPECT_EQ(begin().agent, 0U);
   EXPECT_FALSE(must_wait());
+}
+
+TEST_F(Balancing, AJobThatManyAgentsHaveThrottledGetsOnlyOffers) {
+  list(Balancer::kMaxThrottlers + 1);
+  std::vector<AgentId> throttlers(Balancer::kMaxThrottlers);
+  std::iota(throttlers.begin(), throttlers.end(), 0);
+  balancer_.join(fleet_, {.number = 10}, {.throttlers = throttlers});
+  EXPECT_FALSE(balancer_.next_grant());
+  const AgentId freed = run();
+  EXPECT_EQ(balancer_.next_grant().value().send.value().agent, freed);
+}
+
+TEST_F(Balancing, AMembersMarkOfErrorsEndsWhenItLeavesOrMoves) {
+  list(2);
+  balancer_.set_has_errors(fleet_, 0, true);
+  balancer_.set_has_errors(fleet_, 1, true);
+  balancer_.set_members(fleet_, std::vector{listing_[1]});
+  balancer_.set_members(fleet_, listing_);
+  EXPECT_FALSE(balancer_.has_errors(fleet_, 0));
+  EXPECT_TRUE(balancer_.has_errors(fleet_, 1));
+  balancer_.renew_agent(1);
+  EXPECT_FALSE(balancer_.has_errors(fleet_, 1));
 }
 
 TEST_F(Balancing, ALargeFleetRotatesThroughAFewAgentsAndUsesAllForABurst) {

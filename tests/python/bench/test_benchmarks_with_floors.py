@@ -11,7 +11,7 @@ from benchmarks import floors
 from benchmarks.connection_pool import broadcast, new_peers
 from benchmarks.message_router import choice_cost, compat, dispatch, large_fleet, waits
 from benchmarks.real_payloads import dispatch as real_payloads
-from benchmarks.real_payloads import payloads, scrape
+from benchmarks.real_payloads import payloads, scrape, served
 from peercore.bench.report import compared
 from peercore.bench.scale import QUICK
 
@@ -49,6 +49,17 @@ def test_a_quick_run_of_real_payloads_prints_the_rows(words, rows, capsys):
     assert real_payloads.main([*words, "--quick"]) is None
     printed = capsys.readouterr().out
     assert all(f"| {row.name} |" in printed for row in rows)
+
+
+@pytest.mark.extended
+@pytest.mark.integration
+@pytest.mark.usefixtures("nginx_server")
+def test_a_quick_run_of_the_gateways_on_uvicorn_prints_the_rows(capsys):
+    for peer in ("orjson", "pyreqwest", "httptools"):
+        pytest.importorskip(peer, reason="it is in the `bench` extra")
+    assert served.main(["--quick"]) is None
+    printed = capsys.readouterr().out
+    assert all(name in printed for name in served.FLOORS)
 
 
 @pytest.mark.parametrize("generate", payloads.KINDS.values(), ids=payloads.KINDS)

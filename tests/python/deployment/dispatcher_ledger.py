@@ -54,11 +54,11 @@ class Gateway:
             mock.patch.dict(os.environ, settings),
             mock.patch("peercore.metrics.prometheus.REGISTRY", CollectorRegistry()),
         ):
-            sys.modules["cluster"] = _load("cluster")
+            sys.modules.update(cluster=_load("cluster"), fairness=_load("fairness"))
             try:
                 self.module = _load("gateway")
             finally:
-                del sys.modules["cluster"]
+                del sys.modules["cluster"], sys.modules["fairness"]
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[Gateway]:
@@ -75,8 +75,9 @@ class Gateway:
             server.should_exit = True
             await serving
 
-    async def register(self, name: str, url: str, kinds: list[str]) -> None:
-        response = await self.client.put(f"/agents/{name}", json={"url": url, "kinds": kinds}, headers=self.as_agent)
+    async def register(self, name: str, url: str, models=("shouter",), slots: int = 10) -> None:
+        agent = {"url": url, "models": models, "slots": slots, "kinds": ["upper"]}
+        response = await self.client.put(f"/agents/{name}", json=agent, headers=self.as_agent)
         assert response.status_code == 204
 
     async def until_metric(self, name: str, value: int, *labels: str) -> None:

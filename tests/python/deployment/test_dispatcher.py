@@ -8,6 +8,7 @@ import gc
 import json
 import os
 import re
+import runpy
 import signal
 import subprocess
 import sys
@@ -15,6 +16,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -27,12 +29,14 @@ from waiting import SAFETY_S, until
 
 from peercore import Identity
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
+from peercore.services.rate_limiter import RateLimitConfig
 
 GATEWAYS, AGENTS = ["east", "west"], ["ann", "ben", "cat"]
 CLIENTS = 6
 JOB = {"kind": "upper", "text": "hello"}
-CHAT = {"messages": [{"role": "user", "content": "hello"}], "stream": True}
+CHAT = {"model": "shouter", "messages": [{"role": "user", "content": "hello"}], "stream": True}
 CHAT_PATH = "/v1/chat/completions"
+MODEL = "model:shouter"
 
 
 class Cluster(Deployment):
@@ -94,7 +98,7 @@ class Cluster(Deployment):
 
     def chat(self, words, gateway):
         """Return the number of words in the streamed answer, by the agent that has sent them."""
-        chat = {"messages": [{"role": "user", "content": "word " * words}]}
+        chat = {"model": "shouter", "messages": [{"role": "user", "content": "word " * words}]}
         response = self.client.post(self.settings[gateway]["URL"] + CHAT_PATH, json=chat, headers={"X-Tenant": "chat"})
         assert response.raise_for_status().text.endswith("data: [DONE]\n\n")
         return Counter(re.findall(r'"model": "(\w+)"', response.text))
@@ -204,11 +208,11 @@ def test_an_agent_finishes_its_jobs_and_streams_before_it_stops(cluster):
 
     def chats_begun():
         metrics = cluster.client.get(f"{cluster.settings['east']['URL']}/metrics").text
-        return sum(map(int, re.findall(r'peercore_router_(?:running_calls|calls_total){.*"chat".*} (\d+)', metrics)))
+        return sum(map(int, re.findall(r'peercore_router_(?:running_calls|calls_total){.*"model:.*} (\d+)', metrics)))
 
     cluster.launch(*GATEWAYS, "ann")
     gunicorn("ben", "-k uvicorn_worker.UvicornWorker upper_agent:app")
-    gunicorn("cat", "-k sync one_job_agent:app", KINDS="chat", PYTHONPATH=str(Path(__file__).parent))
+    gunicorn("cat", "-k sync one_job_agent:app", KINDS="", PYTHONPATH=str(Path(__file__).parent))
     cluster.until(lambda: all(f"PUT /agents/{name}" in cluster.programs["east"].log for name in AGENTS))
     with cluster.under_load(), ThreadPoolExecutor(24) as threads:
         cluster.until(lambda: len(set(cluster.replies)) == 4)  # from both gateways, at ann and ben
@@ -230,6 +234,25 @@ def test_an_agent_whose_server_exits_fails(tmp_path):
     command = [sys.executable, EXAMPLES / "dispatcher/as_agent.py", sys.executable, "-c", "exit(3)"]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=SAFETY_S, check=False)
     assert (result.returncode, result.stderr) == (1, "the server has exited with status 3\n")
+
+
+@pytest.mark.integration
+def test_an_agent_sends_no_heartbeat_while_its_server_does_not_respond(tmp_path, monkeypatch):
+    for name, value in configure(tmp_path, [], ["ann"])["ann"].items():
+        monkeypatch.setenv(name, value)
+    stay_registered = runpy.run_path(str(EXAMPLES / "dispatcher/as_agent.py"))["stay_registered"]
+    responses, events = [False, True, False, True], []
+
+    def server_responds():
+        events.append(responses.pop(0))
+        return events[-1]
+
+    def tell_a_gateway(method, _):
+        events.append(method)
+
+    stay_registered.__globals__.update(server_responds=server_responds, tell_a_gateway=tell_a_gateway, HEARTBEAT_S=0)
+    stay_registered(SimpleNamespace(poll=lambda: None if responses else 0))
+    assert events == [False, True, "PUT", False, True, "PUT"]
 
 
 @pytest.fixture
@@ -295,7 +318,7 @@ async def until_ended(gateway, job_id):
 @pytest.mark.parametrize("sends", ["nothing", "headers", "a token", "a flood"])
 async def test_a_client_that_leaves_stops_the_agents_work(gateway, stack, sends, caplog):
     model = Model(sends)
-    await gateway.register("model", await serve(stack, model.serve), ["chat"])
+    await gateway.register("model", await serve(stack, model.serve))
     reader, writer = await open_chat(gateway, stack)
     await until(lambda: model.running)
     if sends != "nothing":
@@ -305,7 +328,7 @@ async def test_a_client_that_leaves_stops_the_agents_work(gateway, stack, sends,
     await model.until_blocked()
     writer.transport.abort()
     await until(lambda: not model.running)
-    await gateway.until_metric("peercore_router_calls_total", 1, "chat", "cancelled")
+    await gateway.until_metric("peercore_router_calls_total", 1, MODEL, "cancelled")
     assert [record for record in caplog.records if record.exc_info] == []
 
 
@@ -313,16 +336,16 @@ async def test_a_client_that_leaves_stops_the_agents_work(gateway, stack, sends,
 @pytest.mark.usefixtures("without_collector")
 async def test_a_chat_whose_client_leaves_the_line_reaches_no_agent(gateway, stack):
     model = Model("a token")
-    await gateway.register("model", await serve(stack, model.serve), ["chat"])
+    await gateway.register("model", await serve(stack, model.serve))
     running = [await open_chat(gateway, stack) for _ in range(10)]
     await until(lambda: model.running == 10)
     _, waiting = await open_chat(gateway, stack)
-    await gateway.until_metric("peercore_router_waiting_calls", 1, "chat")
+    await gateway.until_metric("peercore_router_waiting_calls", 1, MODEL)
     waiting.close()
-    await gateway.until_metric("peercore_router_calls_total", 1, "chat", "cancelled")
+    await gateway.until_metric("peercore_router_calls_total", 1, MODEL, "cancelled")
     for _, writer in running:
         writer.close()
-    await gateway.until_metric("peercore_router_calls_total", 11, "chat", "cancelled")
+    await gateway.until_metric("peercore_router_calls_total", 11, MODEL, "cancelled")
     await until(lambda: not model.running)
     assert model.started == 10
 
@@ -336,20 +359,20 @@ async def test_a_stream_that_breaks_does_not_look_complete(gateway, stack):
         return response
 
     has_begun = asyncio.Event()
-    await gateway.register("model", await serve(stack, crash), ["chat"])
+    await gateway.register("model", await serve(stack, crash))
     async with gateway.client.stream("POST", CHAT_PATH, json=CHAT) as response:
         has_begun.set()
         with pytest.raises(httpx.RemoteProtocolError):
             await response.aread()
-    await gateway.until_metric("peercore_router_calls_total", 1, "chat", "failed")
+    await gateway.until_metric("peercore_router_calls_total", 1, MODEL, "failed")
 
 
 @pytest.mark.integration
 async def test_a_conversation_stays_at_one_agent_from_both_gateways(gateway, settings, stack):
     west = await stack.enter_async_context(Gateway(settings["west"]).serving())
     for name in AGENTS:
-        await gateway.register(name, await serve(stack, replying(name)), ["chat"])
-    await until(lambda: len(west.module.registry.find_by_capability("chat")) == len(AGENTS))
+        await gateway.register(name, await serve(stack, replying(name)))
+    await until(lambda: len(west.module.registry.find_by_capability(MODEL)) == len(AGENTS))
 
     async def agents_of(key):
         chat = CHAT | {"prompt_cache_key": key}
@@ -361,26 +384,69 @@ async def test_a_conversation_stays_at_one_agent_from_both_gateways(gateway, set
 
 
 @pytest.mark.integration
-async def test_a_chat_arrives_unchanged_and_passes_an_agent_that_is_loading(gateway, stack):
-    await gateway.register("loading", await serve(stack, replying("Loading model", 503)), ["chat"])
-    await gateway.register("ready", await serve(stack, echo), ["chat"])
-    chat = CHAT | {"model": "tiny", "stop": None}
+@pytest.mark.parametrize("path", [CHAT_PATH, "/v1/embeddings"])
+async def test_a_request_arrives_unchanged_and_passes_an_agent_that_is_loading(gateway, stack, path):
+    async def mirror(request):
+        return web.Response(body=b"%b %b" % (request.path.encode(), await request.read()), content_type="text/odd")
+
+    await gateway.register("loading", await serve(stack, replying("Loading model", 503)))
+    await gateway.register("ready", await serve(stack, mirror))
+    body = '{ "input" : ["я", "\\u044f", 1.50],\n"model":"shouter"}'.encode()
     for _ in range(2):  # idle agents take turns
-        assert (await gateway.client.post(CHAT_PATH, json=chat)).json()["body"] == chat
+        response = await gateway.client.post(path, content=body)
+        assert response.content == b"%b %b" % (path.encode(), body)
+        assert response.headers["Content-Type"].startswith("text/odd")
+
+
+@pytest.mark.integration
+async def test_only_models_are_listed_and_called(gateway, stack):
+    await gateway.register("ann", await serve(stack, replying("ann")), ["llama3:8b", "shouter"])
+    await gateway.register("ben", await serve(stack, replying("ben")), ["embedder", "shouter"])
+    listed = (await gateway.client.get("/v1/models")).json()["data"]
+    assert [model["id"] for model in listed] == ["embedder", "llama3:8b", "shouter"]
+    assert (await gateway.client.post(CHAT_PATH, json={"model": "llama3:8b"})).json() == "ann"
+    for name in "shuoter", "upper", "slots:10", "":
+        assert (await gateway.client.post(CHAT_PATH, json={"model": name})).status_code == 404
+    for body in b"", b"[]", b"{}", b'{"model": 1}', b'{"model": "shouter"', b'{"model": "\xff"}':
+        assert (await gateway.client.post(CHAT_PATH, content=body)).status_code == 400
+    assert gateway.module.router._call_figures()["calls"].keys() == {"model:llama3:8b"}
+
+
+@pytest.mark.integration
+async def test_a_tenant_over_its_limit_is_told_when_to_return(gateway, stack):
+    await gateway.register("ann", await serve(stack, replying("done")))
+    gateway.module.limiter.set_config("acme", RateLimitConfig(requests_per_minute=2, burst_size=1))
+    assert (await gateway.client.post(CHAT_PATH, json=CHAT)).status_code == 200
+    for response in await gateway.client.post(CHAT_PATH, json=CHAT), await gateway.client.post("/jobs", json=JOB):
+        assert response.status_code == 429
+        assert 0 < int(response.headers["Retry-After"]) <= 30
+    assert (await gateway.client.post(CHAT_PATH, json=CHAT, headers={"X-Tenant": "other"})).status_code == 200
+
+
+@pytest.mark.integration
+async def test_an_agent_gets_as_many_chats_as_it_has_slots(gateway, stack):
+    large, small = Model("a token"), Model("a token")
+    await gateway.register("large", await serve(stack, large.serve), slots=12)
+    await gateway.register("small", await serve(stack, small.serve), slots=1)
+    for _ in range(14):
+        await open_chat(gateway, stack)
+    await gateway.until_metric("peercore_router_waiting_calls", 1, MODEL)
+    await until(lambda: (large.running, small.running) == (12, 1))
 
 
 @pytest.mark.integration
 async def test_failures_get_a_status_and_show_in_the_health_check(gateway, stack):
     assert (await gateway.client.get("/health")).json() == {"status": "healthy"}
+    await gateway.register("model", "http://127.0.0.1:1")
     assert (await gateway.client.post(CHAT_PATH, json=CHAT)).status_code == 503
     assert (await gateway.client.get("/health")).json() == {"status": "degraded"}
 
-    await gateway.register("model", await serve(stack, replying({"error": "too long"}, 400)), ["chat"])
+    await gateway.register("model", await serve(stack, replying({"error": "too long"}, 400)))
     response = await gateway.client.post(CHAT_PATH, json=CHAT)
     assert (response.status_code, response.json()) == (400, {"error": "too long"})
     assert response.headers["Content-Type"].startswith("application/json")
 
-    await gateway.register("model", await serve(stack, replying("a secret", 500)), ["chat", "upper"])
+    await gateway.register("model", await serve(stack, replying("a secret", 500)))
     for response in await gateway.client.post(CHAT_PATH, json=CHAT), await gateway.client.post("/jobs", json=JOB):
         assert (response.status_code, response.headers["X-Should-Retry"]) == (502, "false")
         assert "secret" not in response.text
@@ -425,7 +491,7 @@ async def test_new_results_replace_the_oldest(settings, stack, monkeypatch):
 async def test_a_job_that_runs_again_keeps_its_first_result(gateway, stack):
     job_id = (await gateway.client.post("/jobs", json=JOB)).json()["queued"]
     for reply in "first", "second":
-        await gateway.register("ann", await serve(stack, replying(reply)), ["upper"])
+        await gateway.register("ann", await serve(stack, replying(reply)))
         assert await gateway.module.run_queued(await gateway.module.queue.find(job_id))
     assert (await gateway.client.get(f"/jobs/{job_id}")).json()["result"] == "first"
 
@@ -438,7 +504,7 @@ async def test_a_trace_continues_through_the_queue_and_a_restart(settings, stack
         headers = {"traceparent": f"00-{trace_id}-b7ad6b7169203331-01"}
         job_id = (await first.client.post("/jobs", json=JOB, headers=headers)).json()["queued"]
     async with Gateway(settings["east"]).serving() as second:
-        await second.register("ann", await serve(stack, echo), ["upper"])
+        await second.register("ann", await serve(stack, echo))
         await second.module.queue.mark_peer_online("upper/acme")  # ends the postponement
         seen = (await until_ended(second, job_id))["result"]
     assert seen["body"] == JOB
@@ -465,9 +531,9 @@ async def test_a_tenant_does_not_wait_behind_anothers_backlog(settings, stack):
 @pytest.mark.integration
 @pytest.mark.parametrize("authorization", [None, "Bearer", "Bearer wrong", "Bearer é".encode("latin-1")])
 async def test_only_the_token_lets_an_agent_register_or_leave(gateway, authorization):
-    await gateway.register("ann", "http://127.0.0.1:1/run", ["upper"])
+    await gateway.register("ann", "http://127.0.0.1:1/run")
     headers = {"Authorization": authorization} if authorization else {}
-    entry = {"url": "http://127.0.0.1:2/run", "kinds": ["upper"]}
+    entry = {"url": "http://127.0.0.1:2/run", "models": ["shouter"], "slots": 1}
     assert (await gateway.client.put("/agents/ann", json=entry, headers=headers)).status_code == 401
     assert (await gateway.client.delete("/agents/ann", headers=headers)).status_code == 401
     assert gateway.module.registry.get_entry("ann").endpoint == "http://127.0.0.1:1/run"
@@ -484,19 +550,19 @@ async def test_an_agent_registers_beats_and_leaves_at_any_gateway(gateway, setti
     def providers(registry):
         return {entry.entity_id for entry in registry.find_by_capability("upper")}
 
-    await east.register("ann", "http://127.0.0.1:1/run", ["upper"])
+    await east.register("ann", "http://127.0.0.1:1/run")
     await until_both_list("ann")
     registered_at = registries[0].get_entry("ann").last_heartbeat
-    await west.register("ann", "http://127.0.0.1:1/run", ["upper"])
+    await west.register("ann", "http://127.0.0.1:1/run")
     await until(lambda: all(registry.get_entry("ann").last_heartbeat > registered_at for registry in registries))
     assert (await east.client.delete("/agents/ann", headers=east.as_agent)).status_code == 204
     await until_both_list()
-    await west.register("ann", "http://127.0.0.1:2/run", ["upper"])
+    await west.register("ann", "http://127.0.0.1:2/run")
     await until_both_list("ann")
 
     # An agent can also leave at a gateway that has not heard of its last heartbeat yet, or of the agent.
     for name in "ann", "ben", "cat":
-        await west.register(name, "http://127.0.0.1:2/run", ["upper"])
+        await west.register(name, "http://127.0.0.1:2/run")
     for name in "ann", "ben":
         await east.client.delete(f"/agents/{name}", headers=east.as_agent)
     await until_both_list("cat")
@@ -508,7 +574,7 @@ async def test_a_strangers_gateway_cannot_register_an_agent(gateway, settings, s
     Identity.create().save(tmp_path / "other.pem")
     wrong = {"NETWORK_KEY": "00" * 32} if lacks == "the network key" else {"REGISTRY_KEY_FILE": "other.pem"}
     stranger = await stack.enter_async_context(Gateway(settings["west"] | wrong).serving())
-    await stranger.register("eve", "http://127.0.0.1:1/run", ["upper"])
+    await stranger.register("eve", "http://127.0.0.1:1/run")
     if lacks == "the network key":
         with pytest.raises(ConnectionError):
             await stranger.module.node.dial(settings["east"]["GOSSIP_ADDRESS"], gateway.module.node.peer_id)

@@ -13,6 +13,7 @@ import aiohttp
 import pytest
 from opentelemetry import trace
 from opentelemetry.sdk import trace as sdk
+from opentelemetry.sdk.trace import sampling
 from pool_managers import OK, PEER, Delays, busy, manager_for, outcome
 from waiting import until
 
@@ -136,6 +137,36 @@ async def test_a_request_continues_the_callers_trace(spans: list[Any], options: 
         }
     assert (own.headers["traceparent"], own.head.lower().count(b"traceparent")) == (PARENT, 1)
     assert headers == {"X-Own": "1"}
+
+
+class SamplesEveryChild(sampling.ParentBased):
+    def should_sample(self, *arguments: Any, **keywords: Any) -> Any:
+        return sampling.ALWAYS_ON.should_sample(*arguments, **keywords)
+
+
+@pytest.mark.parametrize("options", [{}, {"max_headers": 99}], ids=["natively", "through aiohttp"])
+@pytest.mark.parametrize(
+    ("sampler", "is_skipped"),
+    [
+        (None, True),
+        (sampling.ParentBasedTraceIdRatio(0.5), True),
+        (sampling.ALWAYS_ON, False),
+        (sampling.ParentBased(sampling.DEFAULT_ON, remote_parent_not_sampled=sampling.ALWAYS_ON), False),
+        (SamplesEveryChild(sampling.ALWAYS_OFF), False),
+    ],
+)
+async def test_a_trace_that_is_not_sampled_gets_no_span_if_the_sampler_follows_it(
+    monkeypatch: pytest.MonkeyPatch, delays: Delays, options: dict[str, Any], sampler: Any, is_skipped: bool
+) -> None:
+    monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", sdk.TracerProvider(sampler, shutdown_on_exit=False))
+    context = trace.SpanContext(1, 2, is_remote=True, trace_state=trace.TraceState([("vendor", "x")]))
+    with ScriptedServer(busy()) as server, trace.use_span(trace.NonRecordingSpan(context)):
+        async with manager_for(server.url, max_retries=2) as manager:
+            await outcome(manager.get(PEER, "/", **options))
+    first, retry = (each.headers for each in server.requests)
+    assert (first["traceparent"], first["tracestate"]) == (retry["traceparent"], "vendor=x")
+    assert first["traceparent"].startswith(f"00-{1:032x}-")
+    assert first["traceparent"].endswith(f"-{2:016x}-00" if is_skipped else "-01")
 
 
 @pytest.mark.parametrize(

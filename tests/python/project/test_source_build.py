@@ -82,8 +82,8 @@ APPLE_SDK = {
     "sdk/lib/libsqlite3.tbd": "",
 }
 HOMEBREW = {
-    **{f"brew/include/{name}": "" for name in ("asio.hpp", "sodium.h")},
-    **{f"brew/lib/{name}": "" for name in ("libsodium.a", "libsodium.dylib", "libzstd.dylib")},
+    **{f"brew/include/{name}": "" for name in ("asio.hpp", "sodium.h", "libdeflate.h")},
+    **{f"brew/lib/{name}": "" for name in ("libsodium.a", "libsodium.dylib", "libdeflate.dylib", "libzstd.dylib")},
     **{
         f"brew/opt/openssl@3/{name}": ""
         for name in ("include/openssl/ssl.h", "lib/libssl.dylib", "lib/libcrypto.dylib")
@@ -118,7 +118,7 @@ def test_on_macos_the_error_names_the_brew_command_after_which_the_build_is_conf
     refused = configure_for_macos(tmp_path)
     assert refused.stderr.count("CMake Error") == 1
     assert "only Apple's SQLite3 was found" in refused.stderr
-    assert "brew install openssl@3 zstd sqlite libsodium asio\n" in refused.stderr
+    assert "brew install openssl@3 zstd sqlite libsodium libdeflate asio\n" in refused.stderr
     assert "apt-get" not in refused.stderr
 
     write_files(tmp_path, HOMEBREW)

@@ -31,7 +31,8 @@ def live_parts():
     return sum(isinstance(found, token_queue.TokenQueue | token_queue._Waiter) for found in gc.get_objects())
 
 
-async def test_tokens_that_are_there_are_taken_at_once(slow):
+async def test_tokens_that_are_there_are_taken_at_once_and_natively(slow, monkeypatch):
+    monkeypatch.delattr("peercore.ratelimit.limiter.take_or_join")
     assert await slow.acquire("k") is None
     assert slow._buckets["k"].tokens < 1
     assert slow._stats["allowed"] == 1

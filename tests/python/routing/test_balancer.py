@@ -11,106 +11,16 @@ from unittest.mock import patch
 
 import pytest
 from aiohttp import web
+from http_fleet import DOWN, always, outcomes_of, retry_after, while_busy
 from router_peers import Agents, DiscoveringPeers, Peers, hang, router_for
 from waiting import until
 
-from peercore.base import clock
 from peercore.errors import NoAgentAvailable, RetryLater
-from peercore.pool.errors import ServerError, StatusError
 from peercore.routing import fleets
-from peercore.services.connection_pool import CircuitBreakerOpenError, PooledConnectionManager
+from peercore.services.connection_pool import CircuitBreakerOpenError
 from peercore.services.distributed_registry import DistributedRegistry
-from peercore.services.message_router import HttpPeerService, MessageRouter
+from peercore.services.message_router import MessageRouter
 from peercore.services.registry import ServiceRegistry
-
-DOWN = "http://127.0.0.1:1"
-
-
-class Fleet:
-    """Agents on one server. A job runs until `finish`, unless its agent has a response in `responses`."""
-
-    def __init__(self, pool):
-        self.pool = pool
-        self.url = ""
-        self.responses = {}  # agent -> a function of the number of its running jobs, which may return None
-        self.requests = []
-        self.running = {}  # job -> its agent and the event that ends it
-        self.tasks = []
-
-    async def handle(self, request):
-        agent, job = request.path[1:], (await request.json())["job"]
-        self.requests.append((agent, job))
-        load = sum(each == agent for each, _ in self.running.values())
-        if agent in self.responses and (response := self.responses[agent](load)) is not None:
-            return response
-        self.running[job] = agent, (done := asyncio.Event())
-        try:
-            await done.wait()
-        finally:
-            del self.running[job]
-        return web.json_response(agent)
-
-    async def router(self, agents, anycast="ranked", **options):
-        """`agents` has the capabilities of each agent."""
-        router = MessageRouter(HttpPeerService(self.pool, **options), anycast=anycast)
-        router.registry = DistributedRegistry("gateway")
-        for agent, capabilities in agents.items():
-            await self.register(router, agent, capabilities)
-        return router
-
-    async def register(self, router, agent, capabilities):
-        await router.registry.register_local(agent, agent, f"{self.url}/{agent}", list(capabilities))
-
-    async def submit(self, router, job, capability="x", wait=None):
-        """Begin a call, which has chosen an agent or joined the line by the time that this returns."""
-        self.tasks.append(asyncio.ensure_future(router.call({"job": job}, capability=capability, wait=wait)))
-        await asyncio.sleep(0)
-        return self.tasks[-1]
-
-    async def agent_of(self, job):
-        await until(lambda: job in self.running)
-        return self.running[job][0]
-
-    async def finish(self, job):
-        await self.agent_of(job)
-        self.running[job][1].set()
-        await until(lambda: job not in self.running)
-
-
-@pytest.fixture
-async def fleet():
-    async with PooledConnectionManager() as pool:
-        fleet = Fleet(pool)
-        runner = web.ServerRunner(web.Server(fleet.handle, handler_cancellation=True), shutdown_timeout=0.1)
-        await runner.setup()
-        await web.TCPSite(runner, "127.0.0.1", 0).start()
-        fleet.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
-        yield fleet
-        for task in fleet.tasks:
-            task.cancel()
-        await asyncio.gather(*fleet.tasks, return_exceptions=True)
-        await runner.cleanup()
-
-
-@pytest.fixture
-def router_time(monkeypatch):
-    """Stop the router's clock. Setting `now` moves it."""
-    stopped = SimpleNamespace(now=1000.0)
-    monkeypatch.setattr(clock, "monotonic", lambda: stopped.now)
-    return stopped
-
-
-def always(status, **headers):
-    return lambda _: web.json_response({}, status=status, headers=headers)
-
-
-def while_busy(status, **headers):
-    return lambda load: web.Response(status=status, headers=headers) if load else None
-
-
-def retry_after(seconds):
-    return {"Retry-After": str(seconds)}
-
 
 # -- the line
 
@@ -243,7 +153,6 @@ async def test_jobs_wait_while_a_breaker_admits_only_probes(fleet):
     router = await fleet.router({"a": "x"}, failure_threshold=1, recovery_timeout=0.5, half_open_max_calls=1)
     assert await outcomes_of(router, 1) == {500: 1}
     del fleet.responses["a"]
-    await until(lambda: router._balancer.next_expiry() < clock.monotonic())
     for job in range(3):
         await fleet.submit(router, job)
     for job in range(3):
@@ -325,31 +234,19 @@ async def test_the_ordered_policies_pass_a_refusing_agent_without_waiting(fleet,
 # -- broken agents
 
 
-async def outcomes_of(router, count):
-    """Return the status of each of so many calls, one after the other."""
-    statuses = []
-    for _ in range(count):
-        try:
-            await router.call({"job": 0}, capability="x")
-            statuses.append(200)
-        except (StatusError, ServerError) as error:
-            statuses.append(error.status)
-    return Counter(statuses)
-
-
 @pytest.mark.parametrize("status", [302, 401, 403, 404, 405, 429, 500])
 async def test_a_broken_agent_is_ejected_and_jobs_wait_for_the_others(fleet, router_time, status, caplog):
     fleet.responses["broken"] = always(status)
     router = await fleet.router({"good": "x", "broken": "x"}, max_connections=1, failure_threshold=100)
     await fleet.submit(router, "long")
     assert await outcomes_of(router, 5) == {status: 5}
-    assert "Jobs for 'x' avoid 'broken' for 10 s" in caplog.text
+    assert "Jobs for 'x' avoid 'broken' for 1 s" in caplog.text
     await fleet.submit(router, "next")
     await fleet.finish("long")
     assert await fleet.agent_of("next") == "good"
     del fleet.responses["broken"]
     await fleet.submit(router, "last")
-    router_time.now += 10
+    router_time.now += 1
     assert await fleet.agent_of("last") == "broken"
 
 
@@ -364,7 +261,7 @@ async def test_bad_jobs_and_cancelled_calls_eject_nobody(fleet):
     for task in fleet.tasks:
         task.cancel()
     await asyncio.wait(fleet.tasks)
-    assert not router._fleets.ejections.streaks
+    assert not router._fleets.ejections._errors
 
 
 @pytest.mark.usefixtures("router_time")
@@ -479,7 +376,7 @@ async def test_32_agents_take_turns_without_a_listing_for_each_job(large, router
     await large.fill()
     with patch.object(fleets.Fleets, "refresh", autospec=True, side_effect=fleets.Fleets.refresh) as refresh:
         assert Counter((await large.serve(320)).values()) == {10: 32}
-        router_time.now += 60
+        router_time.now += fleets.RELIST_S
         await large.serve(100)
     assert refresh.call_count == 2
 

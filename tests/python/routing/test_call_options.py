@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import json
+import sys
 from collections import Counter
 from contextlib import suppress
 from types import SimpleNamespace
@@ -16,7 +17,6 @@ from router_peers import DiscoveringPeers, Peers, router_for
 from waiting import until
 
 from peercore import metrics
-from peercore.base import clock
 from peercore.errors import NoAgentAvailable
 from peercore.pool.errors import ServerError, StatusError
 from peercore.routing import call_counts, fleets
@@ -24,6 +24,7 @@ from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.message_router import HttpPeerService, MessageRouter
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
+from peercore.services.registry import ServiceRegistry
 
 DOWN = "http://127.0.0.1:1"
 
@@ -41,8 +42,11 @@ class Models:
         self.streams = []  # the queues of the running jobs
 
     async def handle(self, request):
-        agent, body = request.path[1:], await request.read()
-        self.requests.append(SimpleNamespace(agent=agent, headers=request.headers, body=body))
+        agent, body = request.path.split("/")[1], await request.read()
+        port = request.transport.get_extra_info("peername")[1]
+        self.requests.append(
+            SimpleNamespace(agent=agent, target=request.raw_path, port=port, headers=request.headers, body=body)
+        )
         job = json.loads(body)
         if agent.isdigit():
             return web.Response(status=int(agent), text="sorry", headers={"Location": "/ann"})
@@ -50,7 +54,7 @@ class Models:
             request.transport.abort()
         await asyncio.sleep(job.get("delay", 0))
         if not job.get("stream"):
-            return web.json_response(agent)
+            return web.json_response(agent, headers={"Set-Cookie": "a=1"} if job.get("cookie") else None)
         response = web.StreamResponse()
         await response.prepare(request)
         self.streams.append(tokens := asyncio.Queue())
@@ -88,13 +92,6 @@ async def models(request):
         models.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
         yield models
         await runner.cleanup()
-
-
-@pytest.fixture
-def router_time(monkeypatch):
-    stopped = SimpleNamespace(now=1000.0)
-    monkeypatch.setattr(clock, "monotonic", lambda: stopped.now)
-    return stopped
 
 
 def call(router, job=None, **options):
@@ -303,11 +300,13 @@ async def test_a_bad_argument_blames_no_agent(models, options):
         with pytest.raises((TypeError, ValueError), match=r"header|timeout") as raised:
             await call(router, **options)
     assert "agent" not in f"{raised.value} {vars(raised.value)}"
-    assert (models.requests, router._fleets.ejections.streaks, router._call_figures()["failing"]) == ([], {}, {})
+    assert (models.requests, router._fleets.ejections._errors, router._call_figures()["failing"]) == ([], {}, {})
     assert {await call(router), await call(router)} == {"ann", "ben"}
 
 
-@pytest.mark.parametrize("options", [{"read_response": False}, {"timeout": None}, {"headers": {}}], ids=str)
+@pytest.mark.parametrize(
+    "options", [{"read_response": False}, {"timeout": None}, {"headers": {}}, {"path": ""}, {"job": b"{}"}], ids=str
+)
 async def test_the_keywords_need_http_agents(models, options):
     peers = Peers("ann")
     with pytest.raises(TypeError, match="need an HttpPeerService, not Peers"):
@@ -324,9 +323,108 @@ async def test_the_keywords_need_http_agents(models, options):
 
 async def test_the_keywords_stay_on_the_native_path(models):
     vars(models.pool).pop("_post_json", None)
-    with patch("peercore.pool.manager.read_json_post", side_effect=AssertionError):
-        (await stream(models.router("ann"), key="k", timeout=9, headers={"A": "1"})).release()
+    keywords = {"key": "k", "priority": 1, "wait": 2.5, "path": "/v1", "timeout": 9, "headers": {"A": "1"}}
+    with (
+        patch("peercore.pool.manager.read_json_post", side_effect=AssertionError),
+        patch("peercore.routing.router.Call", side_effect=AssertionError),
+    ):
+        (await stream(models.router("ann"), **keywords)).release()
         (await stream(models.router("ann"))).release()
+        assert await call(models.router("ann"), b"{}", **keywords) == b'"ann"'
+
+
+@pytest.mark.usefixtures("router_time")
+@pytest.mark.parametrize("kind", ["distributed", "service"])
+async def test_a_success_runs_no_python_of_the_router_even_beside_a_failed_agent(models, kind, tmp_path):
+    router = MessageRouter(HttpPeerService(models.pool))
+    router.registry = DistributedRegistry("gateway") if kind == "distributed" else ServiceRegistry(tmp_path)
+    register = router.registry.register_local if kind == "distributed" else router.registry.register_async
+    for agent in "ann", "500":
+        await register(agent, agent, f"{models.url}/{agent}", ["cap"])
+    key = next(key for key in map(str, range(99)) if key_order(key, ["ann", "500"])[0] == "ann")
+    await call(router)
+    with pytest.raises(ServerError):
+        await call(router)
+    await register("ann", "ann", f"{models.url}/ann", ["cap"])  # as a heartbeat
+    await call(router, key=key)
+    files = set()
+    sys.setprofile(lambda frame, *_: files.add(frame.f_code.co_filename))
+    try:
+        assert await call(router, key=key) == "ann"
+    finally:
+        sys.setprofile(None)
+    assert [file for file in files if "peercore/routing" in file] == []
+
+
+# -- bytes and paths
+
+
+class Logged(HttpPeerService):
+    async def send_message(self, peer, message_type, payload, registry_address=None):
+        self.seen = message_type, payload
+        return await super().send_message(peer, message_type, payload, registry_address)
+
+
+@pytest.mark.parametrize("service", [HttpPeerService, Logged])
+async def test_bytes_pass_untouched_through_a_failover(models, service):
+    router = models.router("down", "503", "ann", service=service, anycast="first", busy_statuses=[503])
+    body = '{ "text" :"я\\u044f", "n": 1.50}'.encode()
+    assert await call(router, body) == b'"ann"'
+    assert [(each.body, each.headers["Content-Type"]) for each in models.requests] == [(body, "application/json")] * 2
+    assert service is HttpPeerService or router.peer_service.seen == ("message", body)
+    async with await call(router, b'{"stream": true}', read_response=False) as response:
+        assert await response.content.readany() == b"ann"
+
+
+async def test_a_header_gives_bytes_another_type(models):
+    await call(models.router("ann"), b"{}", headers={"content-type": "audio/wav"})
+    await call(models.router("ann", headers={"Content-Type": "audio/ogg"}), b"{}")
+    assert [each.headers.getall("Content-Type") for each in models.requests] == [["audio/wav"], ["audio/ogg"]]
+
+
+async def test_the_reply_to_bytes_stays_bytes_when_python_finishes_the_request(models):
+    router = models.router("ann")
+    router.registry.agents[0].endpoint = f"{models.url}/ann".replace("127.0.0.1", "localhost")
+    for _ in range(2):  # a cookie takes the response off the fast path
+        assert await call(router, b'{"cookie": true}') == b'"ann"'
+
+
+@pytest.mark.parametrize(
+    ("path", "target"),
+    [
+        (None, "/ann/run?key=a%2Fb"),
+        ("", "/ann?key=a%2Fb"),
+        ("v1/chat?n=1#top", "/ann/v1/chat?key=a%2Fb&n=1"),
+        ("/я b", "/ann/%D1%8F%20b?key=a%2Fb"),
+        ("/ HTTP/1.1\r\nX-Evil: 1\r\n\r\n", "/ann/%20HTTP/1.1%0D%0AX-Evil:%201%0D%0A%0D%0A?key=a%2Fb"),
+        ("http://other.invalid/", "/ann/http://other.invalid/?key=a%2Fb"),
+    ],
+)
+@pytest.mark.parametrize("service", [HttpPeerService, Wrapped])
+async def test_a_path_replaces_that_of_the_service(models, service, path, target):
+    router = models.router("ann", service=service, path="/run")
+    router.registry.agents[0].endpoint += "?key=a%2Fb"
+    assert await call(router, path=path) == "ann"
+    assert [(each.target, "X-Evil" in each.headers) for each in models.requests] == [(target, False)]
+
+
+async def test_all_paths_share_an_agents_slots_and_connections(models):
+    router = models.router("ann", max_connections=1)
+    async with await stream(router, path="/chat"):
+        with pytest.raises(NoAgentAvailable, match="had room"):
+            await call(router, path="/embeddings", wait=0)
+    for number in range(3):
+        await call(router, path=f"/{number}")
+    assert len({each.port for each in models.requests[1:]}) == 1
+
+
+@pytest.mark.parametrize(
+    "options", [{"path": b"/"}, {"path": "\ud800"}, {"priority": None}, {"priority": "1"}], ids=ascii
+)
+async def test_a_wrong_path_or_priority_sends_nothing(models, options):
+    with pytest.raises((TypeError, ValueError), match=r"path|priority|surrogate"):
+        await call(models.router("ann"), **options)
+    assert models.requests == []
 
 
 # -- keys

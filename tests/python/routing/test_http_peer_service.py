@@ -212,9 +212,8 @@ async def test_an_agent_whose_breaker_has_opened_is_used_again_within_seconds(ag
         with pytest.raises(errors.ServerError):
             await call(router)
         agents.respond = None
-        with pytest.raises(NoAgentAvailable, match="open circuit breaker"):
-            await call(router)
-        await asyncio.sleep(2.1)
+        with pytest.raises(NoAgentAvailable, match="had room within 1 s"):
+            await router.call({}, capability="cap", wait=1)
         assert await call(router)
 
 

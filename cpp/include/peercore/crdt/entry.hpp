@@ -164,6 +164,9 @@ class Entry {
   [[nodiscard]] EntryView view() const noexcept;
   [[nodiscard]] TextList capabilities() const noexcept;
   [[nodiscard]] std::string_view entity_id() const noexcept { return {texts(), lengths_[at_id]}; }
+  [[nodiscard]] std::string_view endpoint() const noexcept {
+    return {texts() + lengths_[at_id] + lengths_[at_name], lengths_[at_endpoint]};
+  }
 
   /// Takes over another content without allocating, if its texts are few or need just as many bytes as those that are
   /// there: what a heartbeat or a new stamp changes. Else false, and nothing has changed. `view` must not

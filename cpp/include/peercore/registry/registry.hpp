@@ -182,6 +182,12 @@ class Registry {
   }
   /// Grows with every change of any entry.
   [[nodiscard]] std::uint64_t revision() const noexcept { return revision_; }
+  /// Grows when an entry is added or removed, or changes its endpoint or capabilities. Heartbeats leave it alone, also
+  /// those that repeat a whole registration.
+  [[nodiscard]] std::uint64_t listing_changes() const noexcept { return listing_changes_; }
+  /// When the first entry with this capability expires that has not yet. Nothing if there is none.
+  [[nodiscard]] std::optional<std::int64_t> first_expiry_us(std::string_view capability,
+                                                            std::int64_t now_us) const noexcept;
   /// The registry's revision as of the last change of this entry: no two contents have the same.
   [[nodiscard]] std::uint64_t revision(Slot slot) const noexcept { return table_.value(slot).revision; }
   [[nodiscard]] bool occupied(Slot slot) const noexcept { return table_.occupied(slot); }
@@ -275,6 +281,7 @@ class Registry {
   std::uint64_t next_order_ = 1;
   std::uint64_t next_lapse_ = 1;
   std::uint64_t revision_ = 0;
+  std::uint64_t listing_changes_ = 0;
   std::size_t entry_bytes_ = 0;
   std::array<std::uint64_t, kRefusals> refused_{};
 };

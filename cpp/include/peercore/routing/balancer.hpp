@@ -30,8 +30,13 @@ namespace peercore::routing {
 ///   ejected   `eject`, after it failed several jobs    only if all are ejected, since it would fail the job for good
 ///
 /// A call waits for a full agent of a better tier instead of using one of a worse tier. Once `next_grant` has returned
-/// nothing, no call waits while an agent of its fleet's best tier has room. So take all grants after every change,
-/// before the next `choose`, and no call overtakes another.
+/// nothing, no call waits in line while an agent that is worth waiting for has room. So take all grants after every
+/// change, before the next `choose`, and no call overtakes another.
+///
+/// An agent may *throttle* one job, such as that of a tenant over its quota, and still take others. The line would
+/// give that job straight back, so it waits *aside*. The first job aside gets any agent with room that has not
+/// throttled it. Some agents throttle because they are full, so it is also *offered* the slot of each successful send.
+/// In both cases, a call in line with an earlier place goes first.
 ///
 /// Up to `kMaxRotation` members of a fleet take turns, so that their connections stay open. The others are *spares*,
 /// which get jobs while those are busier. A member that fails leaves the rotation, and a spare takes its place.
@@ -44,7 +49,7 @@ class Balancer {
  public:
   using AgentId = std::uint32_t;
   using FleetId = std::uint32_t;
-  /// From one increasing sequence. A send has one, and a call's place in line is the first that the call has got.
+  /// From one increasing sequence. A send has one, and a call's place has the first that the call has got.
   using Number = std::uint64_t;
 
   /// Of an agent's id, or of a job's affinity. Gateways of different releases must agree, so it can never change.
@@ -52,6 +57,8 @@ class Balancer {
   [[nodiscard]] static Hash hash_of(std::string_view text) noexcept;
 
   static constexpr std::size_t kMaxRotation = 32;
+  /// A job that so many agents have throttled tries no further one.
+  static constexpr std::size_t kMaxThrottlers = 32;
   static constexpr Seconds kRampStep{0.1};
   static constexpr std::uint32_t kUnlimited = std::numeric_limits<std::uint32_t>::max();
 
@@ -67,8 +74,10 @@ class Balancer {
   [[nodiscard]] std::vector<AgentId> remove_unused_agents();
   /// `seed` decides which members of a large fleet take turns.
   [[nodiscard]] FleetId add_fleet(std::uint64_t seed);
-  /// No call may be waiting in its line.
+  /// No call may be waiting for it.
   void remove_fleet(FleetId id);
+  /// Forgets all that the agent's failures have shown, because it has a new endpoint. Its sends go on counting.
+  void renew_agent(AgentId id);
 
   struct Listed {
     AgentId agent = 0;
@@ -77,12 +86,14 @@ class Balancer {
 
     bool operator==(const Listed&) const = default;
   };
-  /// Replaces the members with those of a registry's listing. Members that stay keep their state.
-  void set_members(FleetId id, std::span<const Listed> listing);
+  /// Replaces the members with those of a registry's listing, and returns whether that differs from the last one.
+  /// Members that stay keep their state.
+  bool set_members(FleetId id, std::span<const Listed> listing);
   [[nodiscard]] std::size_t size(FleetId id) const noexcept { return fleets_[id]->members.size(); }
+  [[nodiscard]] std::size_t count_ejected(FleetId id) const noexcept { return fleets_[id]->ejected; }
   [[nodiscard]] bool is_member(FleetId fleet, AgentId agent) const noexcept;
-  /// Whether a ready member has room and no running send.
-  [[nodiscard]] bool has_idle(FleetId id) const noexcept;
+  /// Whether a member is worth waiting for. Otherwise the fleet has an *outage*.
+  [[nodiscard]] bool has_prospect(FleetId id) const noexcept { return has_prospect(*fleets_[id]); }
 
   // Choosing.
 
@@ -96,11 +107,11 @@ class Balancer {
     bool is_last = false;
     std::span<const AgentId> trusted{};  ///< sorted
     std::optional<Hash> affinity{};      ///< only with `least_busy`
+    bool outlasts_outage = false;        ///< it does not pass the calls that wait for an outage to end
   };
   /// A send that counts as running until `end_send`.
   struct Send {
     AgentId agent = 0;
-    std::uint32_t position = 0;  ///< in the latest listing
     Number number = 0;
   };
   struct Choice {
@@ -109,17 +120,31 @@ class Balancer {
   };
   [[nodiscard]] Choice choose(FleetId id, const Request& request);
 
-  // The line.
+  // Waiting.
 
   [[nodiscard]] Number next_number() noexcept { return ++numbers_; }
-  void join(FleetId id, Number place, std::optional<Hash> affinity = {});
-  void leave(FleetId id, Number place) noexcept;
-  [[nodiscard]] bool has_line(FleetId id) const noexcept { return !fleets_[id]->line.empty(); }
-  struct Grant {
-    Number place = 0;
-    std::optional<Send> send{};  ///< none: no agent is worth waiting for any more, so the call should `choose` again
+  /// The lowest place is served first.
+  struct Place {
+    std::int64_t priority = 0;
+    Number number = 0;
+
+    auto operator<=>(const Place&) const = default;
   };
-  /// Removes the oldest call that need not wait any longer from its line.
+  struct Waiter {
+    std::optional<Hash> affinity{};
+    bool outlasts_outage = false;
+    std::vector<AgentId> throttlers{};  ///< sorted; with any, the call waits aside
+    bool takes_offers = true;           ///< only while it waits aside
+  };
+  void join(FleetId id, Place place, Waiter waiter);
+  void leave(FleetId id, Place place) noexcept;
+  [[nodiscard]] bool has_waiters(FleetId id) const noexcept { return !fleets_[id]->waiters.empty(); }
+  struct Grant {
+    Place place;
+    std::optional<Send> send{};  ///< none: an outage has begun, which the call does not outlast
+    bool was_aside = false;
+  };
+  /// Removes the first call that need not wait any longer.
   [[nodiscard]] std::optional<Grant> next_grant();
 
   // Outcomes. Report what a send has shown before `end_send`, which may give its slot to another call.
@@ -130,10 +155,15 @@ class Balancer {
   /// The agent has turned the running send `number` away. Its limit is the other sends that run there. From `until` on,
   /// the limit grows by 1, 2, 4 and so on every `kRampStep`: a server that counts connections refuses a whole burst.
   void refuse(AgentId id, Number number, Seconds until);
+  /// As a refusal, but its limit is 0, however many sends end meanwhile.
+  void pause(AgentId id, Seconds until);
   void suspect(AgentId id, Seconds until);
   void block(AgentId id, Seconds until);
   /// Only from this fleet. An `until` in the past ends the ejection.
   void eject(FleetId fleet, AgentId agent, Seconds until);
+  /// A mark for whoever counts errors, and so needs to learn of this member's next success. It affects no choice.
+  void set_has_errors(FleetId fleet, AgentId agent, bool has_errors) noexcept;
+  [[nodiscard]] bool has_errors(FleetId fleet, AgentId agent) const noexcept;
 
  private:
   static constexpr Seconds kLongAgo{-std::numeric_limits<double>::infinity()};
@@ -155,9 +185,11 @@ class Balancer {
   struct Member {
     AgentId agent = 0;
     Hash name = 0;
-    std::uint32_t position = 0;
+    std::uint32_t position = 0;  ///< in the listing
     bool is_known = true;
     bool is_spare = true;
+    bool has_errors = false;
+    bool is_ejected = false;  ///< as of its key
     Number last_turn = 0;
     std::uint64_t rank = 0;  ///< orders the spares: by position in a small fleet, else at random, and failed ones last
     Seconds ejected_until = kLongAgo;
@@ -170,11 +202,17 @@ class Balancer {
     std::vector<Member> members;  ///< as listed, without duplicates
     Keys keys;
     std::size_t rotation = 0;  ///< members that are no spares
+    std::size_t ejected = 0;   ///< members that are ejected
     /// No spare is tried before then while the rotation has an idle member, since the spare may be down too.
     Seconds grow_after = kLongAgo;
     std::size_t next_first = 0;  ///< of a round robin
     std::size_t retries = 0;     ///< likewise. They rotate separately, or the agent after a failed one would get all.
-    std::map<Number, std::optional<Hash>> line;  ///< each call's affinity, by its place
+    /// The sets index the waiters. Each waiter is in either `line` or `aside`.
+    std::map<Place, Waiter> waiters;
+    std::set<Place> line;
+    std::set<Place> aside;
+    std::set<Place> offer_takers;
+    std::set<Place> ended_by_outage;
     std::minstd_rand random;
   };
   struct Membership {
@@ -197,16 +235,26 @@ class Balancer {
     std::vector<Membership> memberships{};
   };
 
+  /// A waiting call that can be served now.
+  struct Turn {
+    Fleet* fleet;
+    Place place;
+    std::optional<Keys::iterator> member{};  ///< for a call aside
+  };
+
   [[nodiscard]] static bool is_worth_waiting_for(Tier tier) noexcept;
+  [[nodiscard]] static bool has_prospect(const Fleet& fleet) noexcept;
   [[nodiscard]] Member* find_member(const Fleet& fleet, AgentId id) const noexcept;
   [[nodiscard]] Key key_of(Fleet& fleet, std::uint32_t index);
   void update_keys(AgentId id);
   void update_expiry(AgentId id);
+  void limit(AgentId id, std::uint32_t sends, Seconds until);
   void raise_limit(Agent& agent) const noexcept;
   void on_deadline_changed(AgentId id);
 
   [[nodiscard]] Choice choose_least_busy(Fleet& fleet, const Request& request);
   [[nodiscard]] Choice choose_in_order(Fleet& fleet, const Request& request);
+  [[nodiscard]] static Keys::iterator best_untried(Fleet& fleet, std::span<const AgentId> tried);
   [[nodiscard]] Keys::iterator first_choice(Fleet& fleet) const;
   [[nodiscard]] static Keys::iterator random_among_equals(Fleet& fleet, Keys::iterator best, const Request& request);
   [[nodiscard]] Keys::iterator most_promising(Fleet& fleet, const Request& request) const;
@@ -214,13 +262,17 @@ class Balancer {
                                                     std::span<const AgentId> tried);
   [[nodiscard]] Send send_to(Fleet& fleet, std::uint32_t index);
 
+  [[nodiscard]] std::optional<Turn> first_turn() const;
+  void remove_waiter(Fleet& fleet, Place place) noexcept;
+
   Seconds now_ = kLongAgo;
   Number numbers_ = 0;
   std::vector<Agent> agents_;
   std::vector<AgentId> free_agents_;
   std::vector<std::unique_ptr<Fleet>> fleets_;
   std::vector<FleetId> free_fleets_;
-  std::vector<Fleet*> with_line_;
+  std::vector<Fleet*> with_waiters_;
+  std::optional<AgentId> offered_;  ///< a send has succeeded there, and `next_grant` has not given its slot away yet
   std::set<std::pair<Seconds, AgentId>> expiries_;  ///< each agent's earliest deadline that has not passed
 };
 

@@ -1,12 +1,15 @@
 #include "peercore/wire/http/content_decoder.hpp"
 
+#include <libdeflate.h>
 #include <zlib.h>
 #include <zstd.h>
 #include <zstd_errors.h>
 
 #include <algorithm>
 #include <array>
+#include <ranges>
 
+#include "peercore/base/large_memory.hpp"
 #include "peercore/wire/http/field.hpp"
 #include "wire/http/body_limit.hpp"
 
@@ -67,7 +70,7 @@ class Inflate final : public ContentCoding {
     return inflate_all(in, out);
   }
 
-  Result<void> finish() const override {
+  Result<void> finish(std::string& /*out*/) override {
     const bool one_stray_byte = later_member_ && stream_.total_in == 1;
     const bool whole =
         state_ == State::ended || (format_ == Format::gzip && (state_ == State::trailer || flushed_ || one_stray_byte));
@@ -170,6 +173,75 @@ class Inflate final : public ContentCoding {
   std::array<char, kPiece> piece_;
 };
 
+// gzip through libdeflate, which needs all its input at once, and decodes only one complete member. Any other body goes
+// to zlib, which also finds the right error.
+class WholeGzip final : public ContentCoding {
+ public:
+  explicit WholeGzip(const DecoderLimits& limits) noexcept : limits_(limits) {}
+
+  Result<void> feed(std::string_view in, std::string& out) override {
+    if (zlib_ == nullptr && held_.size() + in.size() <= limits_.held_bytes) {
+      held_ += in;
+      return {};
+    }
+    PEERCORE_RETURN_IF_ERROR(leave_to_zlib(out));
+    return zlib_->feed(in, out);
+  }
+
+  Result<void> finish(std::string& out) override {
+    if (zlib_ == nullptr && inflate_held(out)) {
+      return {};
+    }
+    PEERCORE_RETURN_IF_ERROR(leave_to_zlib(out));
+    return zlib_->finish(out);
+  }
+
+ private:
+  struct Free {
+    void operator()(libdeflate_decompressor* decompressor) const noexcept {
+      libdeflate_free_decompressor(decompressor);
+    }
+  };
+
+  Result<void> leave_to_zlib(std::string& out) {
+    if (zlib_ != nullptr) {
+      return {};
+    }
+    zlib_ = std::make_unique<Inflate>(Inflate::Format::gzip, limits_);
+    return zlib_->feed(std::exchange(held_, {}), out);
+  }
+
+  // A member ends with the size of its content, in four bytes with the lowest first (RFC 1952 §2.3).
+  [[nodiscard]] std::size_t declared_size() const noexcept {
+    std::size_t size = 0;
+    for (const char byte : held_ | std::views::reverse | std::views::take(4)) {
+      size = size << 8U | static_cast<unsigned char>(byte);
+    }
+    return size;
+  }
+
+  bool inflate_held(std::string& out) const {
+    constexpr std::size_t kMaxRatio = 1032;  // of the format, so a larger size is false
+    const std::size_t before = out.size();
+    const std::size_t size = declared_size();
+    const std::unique_ptr<libdeflate_decompressor, Free> decompressor(libdeflate_alloc_decompressor());
+    if (size > kMaxRatio * held_.size() || !Budget(limits_).made(size, before) || decompressor == nullptr) {
+      return false;
+    }
+    resize_for_overwrite(out, before + size);
+    std::size_t used = 0;
+    const libdeflate_result result = libdeflate_gzip_decompress_ex(decompressor.get(), held_.data(), held_.size(),
+                                                                   &out[before], size, &used, nullptr);
+    const bool is_whole = result == LIBDEFLATE_SUCCESS && used == held_.size();
+    out.resize(is_whole ? before + size : before);
+    return is_whole;
+  }
+
+  DecoderLimits limits_;
+  std::string held_;
+  std::unique_ptr<Inflate> zlib_;
+};
+
 class Zstd final : public ContentCoding {
  public:
   explicit Zstd(const DecoderLimits& limits) : budget_(limits), stream_(ZSTD_createDCtx()) {
@@ -196,7 +268,7 @@ class Zstd final : public ContentCoding {
     return {};
   }
 
-  Result<void> finish() const override {
+  Result<void> finish(std::string& /*out*/) override {
     return expected_ == 0 ? Result<void>() : broken("the compressed body is cut off");
   }
 
@@ -238,7 +310,11 @@ Coding coding_of(std::string_view name) noexcept {
   return is("identity") ? Coding::identity : Coding::unknown;
 }
 
-std::unique_ptr<ContentCoding> make_coding(Coding coding, const DecoderLimits& limits) {
+// Only the coding that is undone last may hold input back, since `finish` gives its output to no other.
+std::unique_ptr<ContentCoding> make_coding(Coding coding, const DecoderLimits& limits, bool is_undone_last) {
+  if (coding == Coding::gzip && is_undone_last && limits.held_bytes != 0) {
+    return std::make_unique<WholeGzip>(limits);
+  }
   if (coding != Coding::zstd) {
     return std::make_unique<Inflate>(coding == Coding::gzip ? Inflate::Format::gzip : Inflate::Format::deflate, limits);
   }
@@ -272,7 +348,7 @@ Result<std::unique_ptr<ContentDecoder>> ContentDecoder::create(std::string_view 
     if (decoder->codings_.size() == limits.codings) {
       return Error{Errc::http_too_large, "the body has more than " + std::to_string(limits.codings) + " codings"};
     }
-    auto made = make_coding(coding, limits);
+    auto made = make_coding(coding, limits, decoder->codings_.empty());
     if (!made) {
       return Errc::out_of_memory;
     }
@@ -304,12 +380,12 @@ Result<void> ContentDecoder::feed(std::string_view in, std::string& out) {
   return {};
 }
 
-Result<void> ContentDecoder::finish() const {
+Result<void> ContentDecoder::finish(std::string& out) {
   if (!fed_) {
     return {};
   }
   for (const auto& coding : codings_) {
-    PEERCORE_RETURN_IF_ERROR(coding->finish());
+    PEERCORE_RETURN_IF_ERROR(coding->finish(out));
   }
   return {};
 }

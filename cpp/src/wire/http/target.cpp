@@ -201,6 +201,43 @@ Result<std::string> request_target(const Url& url, std::string_view path, std::s
   return target;
 }
 
+std::string post_target(std::string_view base, std::string_view path) {
+  // Returns the path, and the query with its question mark.
+  const auto split = [](std::string_view text) {
+    text = text.substr(0, text.find('#'));
+    const std::size_t mark = std::min(text.find('?'), text.size());
+    return std::pair(text.substr(0, mark), text.substr(mark));
+  };
+  const auto [prefix, query] = split(base);
+  const auto [suffix, added_query] = split(path);
+  std::string target;
+  target.reserve(base.size() + path.size() + 2);
+  const auto append = [&target](std::string_view text) {
+    for (const char c : text) {
+      if (c > ' ' && c <= '~') {
+        target += c;
+      } else {
+        append_escape(target, c);
+      }
+    }
+  };
+  append(prefix.starts_with('/') ? "" : "/");
+  append(prefix);
+  if (!suffix.empty()) {
+    target.resize(target.find_last_not_of('/') + 1);
+    append(suffix.starts_with('/') ? "" : "/");
+    append(suffix);
+  }
+  if (query.size() > 1 && added_query.size() > 1) {
+    append(query);
+    append("&");
+    append(added_query.substr(1));
+  } else {
+    append(added_query.size() > 1 ? added_query : query);
+  }
+  return target;
+}
+
 Result<Redirect> resolve_redirect(const Url& base, std::string_view target, std::string_view location) {
   Redirect redirect{base, {}};
   redirect.url.prefix.clear();

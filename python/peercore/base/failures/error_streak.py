@@ -17,22 +17,23 @@ from peercore.base.backoff import backoff_delay
 
 MAX_STREAKS = 10_000
 """How many streaks a balancer keeps."""
+FIRST_EJECTION_S = 10.0
 
 _ERRORS_TO_EJECT = 5
 _ERRORS_TO_SUSPECT = 3  # fewer, since agents that fail for the same cause do not reach the limit together
-_FIRST_EJECTION_S = 10.0
 _MAX_EJECTION_S = 60.0
 
 
 class ErrorStreak:
     """An agent's consecutive errors. `first_call` is the number of the call whose error began the streak."""
 
-    __slots__ = ("ejected_until", "errors", "first_call")
+    __slots__ = ("ejected_until", "ejection_s", "errors", "first_call")
 
     def __init__(self, first_call: int) -> None:
         self.first_call = first_call
         self.errors = 0
         self.ejected_until = -math.inf
+        self.ejection_s = 0.0  # the length of the latest ejection
 
     @property
     def is_failing(self) -> bool:
@@ -49,13 +50,9 @@ class ErrorStreak:
         """Whether calls should avoid the agent."""
         return clock.monotonic() < self.ejected_until
 
-    @property
-    def ejection_s(self) -> float:
-        """The length of an ejection, which doubles with each further error."""
-        return backoff_delay(self.errors - _ERRORS_TO_EJECT, _FIRST_EJECTION_S, _MAX_EJECTION_S)
-
-    def eject(self) -> None:
-        """Begin an ejection."""
+    def eject(self, first_s: float = FIRST_EJECTION_S) -> None:
+        """Begin an ejection. It lasts for `first_s`, doubled for each further error."""
+        self.ejection_s = backoff_delay(self.errors - _ERRORS_TO_EJECT, first_s, _MAX_EJECTION_S)
         self.ejected_until = clock.monotonic() + self.ejection_s
 
     def is_ended_by(self, call_number: int) -> bool:

@@ -34,7 +34,7 @@ Decoded decoded(std::string_view coding, std::string_view body, std::size_t part
     }
     body.remove_prefix(std::min(part, body.size()));
   }
-  if (const auto done = decoder.value()->finish(); !result.code && !done) {
+  if (const auto done = result.code ? Result<void>() : decoder.value()->finish(result.body); !done) {
     result.code = done.error().code;
   }
   return result;
@@ -206,6 +206,29 @@ TEST(ContentDecoder, ABombInsideAnotherCodingIsNoticed) {
   const std::string inner = gzipped(std::string(1'000'000, '\0'));
   EXPECT_EQ(decoded("gzip, gzip", gzipped(inner), 1'000, limits).code, Errc::http_too_large);
   EXPECT_EQ(decoded("deflate, gzip", gzipped(std::string(100'000, '\0')), 1'000, limits).code, Errc::http_too_large);
+}
+
+TEST(ContentDecoder, HoldingGzipBackChangesNoOutcome) {
+  const std::string text = std::string(3000, 'a') + "and its end";
+  const std::string member = gzipped(text);
+  std::string damaged = member;
+  damaged[damaged.size() - 6] ^= 1;  // the checksum
+  std::string misdeclared = member;
+  misdeclared.back() = '\x7f';
+  const std::vector<std::string> bodies{
+      member,  member + member,     member + "\r\n", member.substr(0, member.size() - 8),
+      damaged, misdeclared,         gzipped(""),     member.substr(0, 20),
+      "x",     gzipped(text + text)};
+  for (const std::string& body : bodies) {
+    const Decoded expected = decoded("gzip", body, SIZE_MAX, {.output_bytes = 7000});
+    for (const std::size_t held_bytes : {std::size_t{15}, std::size_t{1000}}) {
+      const Decoded held = decoded("gzip", body, 7, {.output_bytes = 7000, .held_bytes = held_bytes});
+      EXPECT_EQ(held.code, expected.code);
+      EXPECT_TRUE(held.code || held.body == expected.body);
+    }
+  }
+  EXPECT_EQ(decoded("gzip", member, 7, {.output_bytes = 3000, .held_bytes = 1000}).code, Errc::http_too_large);
+  EXPECT_EQ(decoded("gzip, gzip", gzipped(member), 7, {.held_bytes = 1000}).body, text);
 }
 
 TEST(ContentDecoder, WindowsAreBounded) {

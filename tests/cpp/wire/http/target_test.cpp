@@ -67,6 +67,21 @@ TEST(Target, ParametersComeAfterTheQuery) {
   EXPECT_EQ(request_target(url, "/a", std::string_view()).value(), "/a");
 }
 
+TEST(Target, APostKeepsItsUrlAsWrittenAndAppendsThePath) {
+  EXPECT_EQ(post_target("", ""), "/");
+  EXPECT_EQ(post_target("?a=%2f", ""), "/?a=%2f");
+  EXPECT_EQ(post_target("/hook/?#top", ""), "/hook/?");
+  EXPECT_EQ(post_target("", "run"), "/run");
+  EXPECT_EQ(post_target("/api//?a=1", "/run/?b=2#top"), "/api/run/?a=1&b=2");
+  EXPECT_EQ(post_target("/api/", "?b=2"), "/api/?b=2");
+}
+
+TEST(Target, APostsPathChangesNeitherTheHostNorTheHeaders) {
+  EXPECT_EQ(post_target("", "@other"), "/@other");
+  EXPECT_EQ(post_target("", "http://other/"), "/http://other/");
+  EXPECT_EQ(post_target("", "/ \r\n\x7f\xc3\xa9?\t"), "/%20%0D%0A%7F%C3%A9?%09");
+}
+
 TEST(Target, LineBreaksAreRefused) {
   const Url url = parse_url("http://h").value();
   for (const std::string_view path : {"/a\r\nX: y", "/a\n", "/a\rb", "/a\tb", "/a?b\n", "/a#\n"}) {

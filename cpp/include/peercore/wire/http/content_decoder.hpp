@@ -28,6 +28,10 @@ struct DecoderLimits {
 
   /// Codings in one Content-Encoding. Two are rare; every one of them multiplies what a byte can become.
   std::size_t codings = 3;
+
+  /// How much of a gzipped body may be held back until `finish`. Decoding it in one piece is several times as fast.
+  /// Leave it at 0 if anybody needs the body's beginning before its end has arrived.
+  std::size_t held_bytes = 0;
 };
 
 /// One coding of a Content-Encoding being undone. Internal to ContentDecoder.
@@ -39,8 +43,8 @@ class ContentCoding {
   virtual ~ContentCoding() = default;
   /// Appends what `in` decodes to.
   [[nodiscard]] virtual Result<void> feed(std::string_view in, std::string& out) = 0;
-  /// After the last byte: `http_encoding` when the stream is cut off.
-  [[nodiscard]] virtual Result<void> finish() const = 0;
+  /// After the last byte: appends what was held back. `http_encoding` when the stream is cut off.
+  [[nodiscard]] virtual Result<void> finish(std::string& out) = 0;
 };
 
 /// Undoes the Content-Encoding of one body, part by part: gzip and x-gzip (RFC 1952), deflate (with zlib's header as
@@ -53,8 +57,8 @@ class ContentCoding {
 /// - ends exactly after a block that is not marked as the last, as when a server flushes but never closes its stream;
 /// - has padding (CR, LF, space, tab or NUL) after a member, or one stray byte after the last.
 ///
-/// Not thread-safe. Keeps no input; holds 40 KB per deflate coding, up to the window per zstd coding. After an error it
-/// must not be used again.
+/// Not thread-safe. Keeps no input but `held_bytes`; holds 40 KB per deflate coding, up to the window per zstd coding.
+/// After an error it must not be used again.
 class ContentDecoder {
  public:
   /// Whether `create` knows every coding in the list. A response in another coding can still be handed on undecoded.
@@ -70,8 +74,9 @@ class ContentDecoder {
   /// appended. Give it parts of 64 KB or so, because one call decodes all of `in`.
   [[nodiscard]] Result<void> feed(std::string_view in, std::string& out);
 
-  /// After the last part: `http_encoding` when the stream is cut off. A body without any byte is whole in every coding.
-  [[nodiscard]] Result<void> finish() const;
+  /// After the last part: appends what was held back, with the errors of `feed`. `http_encoding` when the stream is cut
+  /// off. A body without any byte is whole in every coding.
+  [[nodiscard]] Result<void> finish(std::string& out);
 
  private:
   explicit ContentDecoder(const DecoderLimits& limits) : limits_(limits) {}

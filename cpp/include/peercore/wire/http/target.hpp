@@ -25,6 +25,13 @@ using QueryParameter = std::pair<std::string, std::string>;
 /// The same with a query that is written out, as in `params="a=1&b=2"`: quoted, but a `%` in it is data.
 [[nodiscard]] Result<std::string> request_target(const Url& url, std::string_view path, std::string_view query);
 
+/// The target of a POST to a registered URL. `base` is that URL's path and query, and `path` is appended to its path.
+/// A query in `path` comes last, and fragments are dropped.
+///
+/// Only spaces, control characters and bytes beyond ASCII are percent-encoded. All else stays as it is written, because
+/// a signature in the URL may cover it. The result always begins with a slash, so no `path` can change the host.
+[[nodiscard]] std::string post_target(std::string_view base, std::string_view path);
+
 /// Where a redirect leads.
 struct Redirect {
   Url url;             ///< with an empty prefix, and only the location's own userinfo
