@@ -210,6 +210,16 @@ PyObject* end_send(PyObject* object, PyObject* id, bool succeeded) {
   return after_change(self);
 }
 
+PyObject* has_succeeded_since(PyObject* object, PyObject* arguments) {
+  const BalancerObject& self = as_balancer(object);
+  PyObject* id = nullptr;
+  unsigned long long number = 0;
+  const bool parsed = PyArg_ParseTuple(arguments, "OK:has_succeeded_since", &id, &number) != 0;
+  const auto agent = parsed ? number_in(self.agents, id) : std::nullopt;
+  const bool found = agent && self.state->core.has_succeeded_since(*agent, number);
+  return PyErr_Occurred() == nullptr ? PyBool_FromLong(found ? 1 : 0) : nullptr;
+}
+
 PyObject* refuse(PyObject* object, PyObject* arguments) {
   const BalancerObject& self = as_balancer(object);
   PyObject* id = nullptr;
@@ -270,6 +280,7 @@ PyMethodDef methods[] = {{"set_members", method(Guarded<set_members>::call), MET
                          {"join", Guarded<join>::call, METH_VARARGS, nullptr},
                          {"leave", Guarded<leave>::call, METH_VARARGS, nullptr},
                          {"dismiss_all", dismiss_all, METH_NOARGS, nullptr},
+                         {"has_succeeded_since", has_succeeded_since, METH_VARARGS, nullptr},
                          {"refuse", Guarded<refuse>::call, METH_VARARGS, nullptr},
                          {"pause", Guarded<set_deadline<&Balancer::pause>>::call, METH_VARARGS, nullptr},
                          {"suspect", Guarded<set_deadline<&Balancer::suspect>>::call, METH_VARARGS, nullptr},

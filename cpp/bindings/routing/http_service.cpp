@@ -40,7 +40,7 @@ bool is_pooled_at(PyObject* agent, PyObject* pool, PyObject* address) noexcept {
   }
   const Ref peer_id = attribute(agent, names_.peer_id);
   const Ref config = peer_id ? look_up(attribute(pool, names_.pools), peer_id.get()) : Ref();
-  return config && config.get() == attribute(agent, names_.config).get();
+  return config && config.get() != Py_None && config.get() == attribute(agent, names_.config).get();
 }
 
 // The id under which the pool knows an agent. Null with a Python error set.

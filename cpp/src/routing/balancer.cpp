@@ -475,9 +475,7 @@ void Balancer::end_send(AgentId id, bool succeeded) {
 void Balancer::refuse(AgentId id, Number number, Seconds until) {
   const Agent& agent = agents_[id];
   PEERCORE_ASSERT(agent.running > 0);
-  // If a job has ended there since this one was sent, the refusal may be older than that job's free slot.
-  const bool has_freed_a_slot = agent.last_success >= number;
-  limit(id, agent.running - (has_freed_a_slot ? 0 : 1), until);
+  limit(id, agent.running - (has_succeeded_since(id, number) ? 0 : 1), until);
 }
 
 void Balancer::pause(AgentId id, Seconds until) { limit(id, 0, until); }

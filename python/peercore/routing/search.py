@@ -270,8 +270,7 @@ class Search:
         self._number = self._number or send.number
         self._last_unsent = send.agent, error
         if failure.throttled_s:
-            self._wasted_offers += send.agent in self._throttlers
-            self._throttlers[send.agent] = send.endpoint, clock.monotonic() + failure.throttled_s
+            self._remember_throttler(send, failure.throttled_s)
         if failure.throttled_s or failure.busy_s:
             self._was_refused_late = self._time_left() <= 0
         elif reason is Unsent.BREAKER_OPEN:
@@ -279,6 +278,15 @@ class Search:
         else:
             self._unreached.add(send.agent)
             self._saturations += reason is Unsent.SATURATED and isinstance(error, TimeoutError)  # after a wait
+
+    def _remember_throttler(self, send: Send, seconds: float) -> None:
+        was_offered = self._throttlers.pop(send.agent, None) is not None
+        self._wasted_offers += was_offered
+        # A slot that became free during this send could not be offered to the job, so it takes that offer now.
+        if self._wasted_offers < _MAX_WASTED_OFFERS and self._balancer.has_succeeded_since(send.agent, send.number):
+            self._wasted_offers += not was_offered
+        else:
+            self._throttlers[send.agent] = send.endpoint, clock.monotonic() + seconds
 
     def _tell_balancer(self, send: Send, reason: Unsent | None, failure: Failure) -> None:
         """Record what a failure means for all jobs."""

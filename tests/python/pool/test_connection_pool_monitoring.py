@@ -240,7 +240,7 @@ async def test_a_retry_belongs_to_the_same_span_and_keeps_the_tracestate(
     first, retry, own = [(each.headers["traceparent"], each.headers["tracestate"]) for each in server.requests]
     assert first == retry
     assert re.fullmatch(f"00-{7:032x}-[0-9a-f]{{16}}-0{sampled:d}", first[0])
-    assert (first[1], own[1], own[0] != first[0]) == ("vendor=a:1", "own=1", True)
+    assert (first[1], own[1], own[0] != first[0]) == ("vendor=a:1", "own=1", sampled)
     assert [span.attributes["http.response.status_code"] for span in spans] == [200, 200] * sampled
 
 

@@ -11,6 +11,7 @@ from waiting import until
 
 from peercore.errors import NoAgentAvailable
 from peercore.pool.errors import ServerError, TooManyRequests
+from peercore.services.message_router import HttpPeerService
 
 OVER_QUOTA = always(429, **retry_after(60))
 
@@ -103,6 +104,26 @@ async def test_a_free_slot_goes_to_a_throttled_job_before_the_callers_next(fleet
     for job in "first", "throttled", "next":
         await fleet.finish(job)
     assert [job for _, job in fleet.requests[:3]] == ["first", "throttled", "throttled"]
+
+
+async def test_a_429_that_crosses_a_reply_does_not_miss_the_free_slot(fleet):
+    class SlowToRefuse(HttpPeerService):
+        async def send_message(self, *arguments, **keywords):
+            try:
+                return await super().send_message(*arguments, **keywords)
+            except TooManyRequests:
+                await asyncio.wait([first])
+                raise
+
+    fleet.responses["a"] = while_busy(429, **retry_after(60))
+    router = await fleet.router({"a": "x"})
+    router.peer_service = SlowToRefuse(fleet.pool)
+    first = await fleet.submit(router, "first")
+    await fleet.agent_of("first")
+    await fleet.submit(router, "second")
+    await until(lambda: attempts(fleet, "second"))
+    await fleet.finish("first")
+    await fleet.finish("second")
 
 
 async def test_a_job_over_its_quota_is_not_sent_again_for_every_success_of_others(fleet):

@@ -152,6 +152,11 @@ class Balancer {
   /// Counts a send whose agent was not chosen here.
   void begin_send(AgentId id);
   void end_send(AgentId id, bool succeeded);
+  /// Whether a send has succeeded there since the send `number` began. A refusal of the latter may then be older than
+  /// the free slot.
+  [[nodiscard]] bool has_succeeded_since(AgentId id, Number number) const noexcept {
+    return agents_[id].last_success >= number;
+  }
   /// The agent has turned the running send `number` away. Its limit is the other sends that run there. From `until` on,
   /// the limit grows by 1, 2, 4 and so on every `kRampStep`: a server that counts connections refuses a whole burst.
   void refuse(AgentId id, Number number, Seconds until);
