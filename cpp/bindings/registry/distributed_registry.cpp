@@ -64,10 +64,14 @@ PyObject* get_table(PyObject* self, void*) {
 // The router asks for each job.
 PyObject* count_listing_changes(PyObject* self, PyObject* /*unused*/) {
   const RegistryObject& registry = *as_registry(self);
-  return PyLong_FromUInt64(registry.table != nullptr ? registry.core->core().listing_changes() : 0);
+  if (registry.table == nullptr) {
+    return PyLong_FromLong(0);
+  }
+  registry.core->sync();
+  return PyLong_FromUInt64(registry.core->core().listing_changes());
 }
 
-PyMethodDef methods[] = {{"_count_listing_changes", count_listing_changes, METH_NOARGS,
+PyMethodDef methods[] = {{"_count_listing_changes", Guarded<count_listing_changes>::call, METH_NOARGS,
                           "Return how often an agent has come, gone, moved or changed its capabilities."}};
 PyMemberDef members[] = {{"_direct", T_BOOL, offsetof(RegistryObject, direct), 0, nullptr}};
 PyGetSetDef getters[] = {{"_table", get_table, set_table, nullptr, nullptr}};

@@ -104,10 +104,11 @@ py::object visible_entries(EntryTable& table, const OrderedSlots& slots, std::in
   return steal_or_raise(table.list_of_objects(found));
 }
 
-py::object first_expiry(EntryTable& table, py::handle capability, double now) {
+py::tuple outlook(EntryTable& table, py::handle capability, double now) {
   std::string_view text;
-  const auto us = view_of_text(capability.ptr(), text) ? table.core().first_expiry_us(text, to_us(now)) : std::nullopt;
-  return us ? py::object(py::float_(static_cast<double>(*us) / 1e6)) : py::none();
+  const auto found =
+      view_of_text(capability.ptr(), text) ? table.core().outlook(text, to_us(now)) : Registry::Outlook{};
+  return py::make_tuple(static_cast<double>(found.first_expiry_us) / 1e6, found.may_revive);
 }
 
 py::object find_by_capability(EntryTable& table, py::handle capability, double seconds) {
@@ -181,7 +182,7 @@ py::dict refusal_counts(EntryTable& table) {
       .def("static_fingerprint", static_fingerprint,
            "Identifies all fields but heartbeat and version. Raises KeyError.")
       .def("find", find_by_capability)
-      .def("first_expiry", first_expiry, "When the first entry of `find` expires, or None if there is none.")
+      .def("outlook", outlook, "When the first entry of `find` expires, and whether a heartbeat could add one.")
       .def("all",
            [](EntryTable& table, double now) { return visible_entries(table, table.core().slots(), to_us(now)); })
       .def("since", newer_than)

@@ -49,7 +49,7 @@ struct BalancerObject {
   return *reinterpret_cast<BalancerObject*>(object);
 }
 
-/// Looks a key up in `agents` or `fleets`. Nothing for an unknown key, and with a Python error set for an unhashable one.
+/// Looks a key up in `agents` or `fleets`. Nothing for an unknown key. An unhashable one sets a Python error too.
 [[nodiscard]] inline std::optional<std::uint32_t> number_in(PyObject* table, PyObject* key) noexcept {
   PyObject* const number = PyDict_GetItemWithError(table, key);
   return number != nullptr ? std::optional(static_cast<std::uint32_t>(PyLong_AsLong(number))) : std::nullopt;

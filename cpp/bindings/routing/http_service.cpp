@@ -31,8 +31,8 @@ Ref address_of(PyObject* service, PyObject* agent_id, PyObject* endpoint) noexce
   return is_configured < 0 ? Ref() : is_configured == 1 ? std::move(configured) : Ref::share(endpoint);
 }
 
-// Whether a `_PooledAgent` is a peer of the pool at this address. The pool forgets its peers when it is stopped, and may
-// be used again afterwards. It may leave a Python error set.
+// Whether a `_PooledAgent` is a peer of the pool at this address. The pool forgets its peers when it is stopped, and
+// may be used again afterwards. It may leave a Python error set.
 bool is_pooled_at(PyObject* agent, PyObject* pool, PyObject* address) noexcept {
   const Ref pooled_at = attribute(agent, names_.address);
   if (!pooled_at || PyObject_RichCompareBool(pooled_at.get(), address, Py_EQ) != 1) {

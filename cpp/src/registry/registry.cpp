@@ -72,6 +72,7 @@ void Registry::replace(Slot slot, const crdt::EntryView& entry) {
 void Registry::set_last_heartbeat(Slot slot, ZonedTime time) {
   crdt::Entry& entry = table_.value(slot).entry;
   if (entry.view().last_heartbeat != time) {
+    listing_changes_ += entry.last_heartbeat_us() > time.us ? 1U : 0U;
     entry.set_last_heartbeat(time);
     rearm(slot);
     touch(slot);
@@ -108,19 +109,23 @@ crdt::Entry Registry::erase(Slot slot) {
   return gone;
 }
 
-std::optional<std::int64_t> Registry::first_expiry_us(std::string_view capability, std::int64_t now_us) const noexcept {
+Registry::Outlook Registry::outlook(std::string_view capability, std::int64_t now_us) const noexcept {
+  Outlook outlook;
   const OrderedSlots* const slots = with_capability(capability);
   if (slots == nullptr) {
-    return std::nullopt;
+    return outlook;
   }
-  std::optional<std::int64_t> first;
   for (const OrderedSlots::Item& item : slots->items()) {
-    if (item.slot != OrderedSlots::kErased && is_shared(item.slot, now_us)) {
-      const std::int64_t due = due_us(entry(item.slot));
-      first = std::min(due, first.value_or(due));
+    if (item.slot == OrderedSlots::kErased || entry(item.slot).status() != crdt::Status::active) {
+      continue;
+    }
+    if (is_expired(item.slot, now_us)) {
+      outlook.may_revive = true;
+    } else {
+      outlook.first_expiry_us = std::min(outlook.first_expiry_us, due_us(entry(item.slot)));
     }
   }
-  return first;
+  return outlook;
 }
 
 std::uint64_t Registry::fingerprint(Slot slot) {
@@ -203,7 +208,8 @@ void Registry::reindex(Slot slot, const crdt::EntryView& after) {
       capabilities_.add(after.capabilities, record.order, slot);
     }
     ++listing_changes_;
-  } else if (record.entry.endpoint() != after.endpoint) {
+  } else if (record.entry.endpoint() != after.endpoint || record.entry.entity_name() != after.entity_name ||
+             record.entry.last_heartbeat_us() > after.last_heartbeat.us || record.entry.status() != after.status) {
     ++listing_changes_;
   }
   record.own = after.node_id == config_.node_id;

@@ -28,7 +28,7 @@ from peercore.registry.bounded_tasks import BoundedTaskSet
 from peercore.registry.callbacks import GossipCallback, GossipCallbacks, logger
 from peercore.registry.entry import EXPIRY, RegistryEntry
 from peercore.registry.links import TYPE, LinkGossip
-from peercore.registry.listing_stamp import ListingStamp
+from peercore.registry.listing_stamp import MAX_HOLD_S, UNSEEN_CHANGE_S, ListingStamp
 from peercore.registry.options import Validator, check_bootstrap, resolve_options
 from peercore.registry.own_agents import OwnAgents
 from peercore.registry.own_expiry import ScanningQueries
@@ -358,8 +358,9 @@ class DistributedRegistry(_core.DistributedRegistry):
         if is_overridden or self._clock is not time.time:
             return None
         changes, now = self._count_listing_changes(), self._clock()
-        first_expiry = self._table.first_expiry(capability, now)
-        return None if first_expiry is None else ListingStamp(self._count_listing_changes, changes, first_expiry - now)
+        first_expiry, may_revive = self._table.outlook(capability, now)
+        holds_s = min(first_expiry - now, UNSEEN_CHANGE_S if may_revive else MAX_HOLD_S)
+        return ListingStamp(self._count_listing_changes, changes, holds_s)
 
     def get_all_entries(self) -> List[RegistryEntry]:  # noqa: UP006
         """Return all entries that have not expired, without tombstones, in the order in which they were stored."""

@@ -5,14 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+UNSEEN_CHANGE_S = 0.2
+"""How long a listing holds if a change could escape its stamp."""
+MAX_HOLD_S = 5.0
+"""How long any listing holds, since the wall clock may step, or an application may patch a method."""
+
 
 class ListingStamp(NamedTuple):
-    """A listing that is made after this stamp holds while `count_changes` returns `changes`, until an agent expires.
+    """A listing that is made after this stamp holds while `count_changes` returns `changes`, for `holds_s` seconds.
 
-    Changes that are made in place to an entry may not count, and heartbeats do not.
+    Heartbeats are no changes, so `holds_s` ends no later than the first listed agent expires.
     """
 
     count_changes: Callable[[], int]
     changes: int
-    expires_in: float
-    """The seconds until the first of the listed agents expires."""
+    holds_s: float

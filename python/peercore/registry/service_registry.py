@@ -19,7 +19,7 @@ from peercore.base.paths import user_path
 from peercore.compat import check_compat
 from peercore.registry.agent_table import AgentTable
 from peercore.registry.background_saves import BackgroundSaves, Task, on_event_loop, others_on
-from peercore.registry.listing_stamp import ListingStamp
+from peercore.registry.listing_stamp import UNSEEN_CHANGE_S, ListingStamp
 from peercore.registry.service_info import MAX_CLOCK_SKEW_S, ServiceInfo, alive_at, copied, text, text_or_none, texts
 
 DEFAULT_DATA_DIR = "data/agents"
@@ -266,7 +266,8 @@ class ServiceRegistry:
         if not (found := self._table.select(True, _ALIVE_S, self.max_clock_skew, capability)):
             return None  # also if `is_alive` is overridden
         age = self._table.now() - min(info.last_heartbeat for info in found)
-        return ListingStamp(self._table.count_listing_changes, changes, _ALIVE_S - age.total_seconds())
+        holds_s = min(_ALIVE_S - age.total_seconds(), UNSEEN_CHANGE_S)  # callers can change the agents in place
+        return ListingStamp(self._table.count_listing_changes, changes, holds_s)
 
     def find_endpoints(self, capability: str) -> dict[str, str]:
         """Return a dict from id to endpoint for the agents that `find_by_capability` returns."""

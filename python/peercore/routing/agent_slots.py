@@ -63,7 +63,7 @@ class AgentSlots:
 def _content_of(entry: Any) -> object:
     """Return a snapshot of an entry that a heartbeat does not change."""
     if isinstance(entry, RegistryEntry):
-        return entry.entity_name, entry.endpoint, entry.registered_at, *entry.capabilities
+        return entry.entity_name, entry.endpoint, *entry.capabilities
     if not hasattr(entry, "__dict__"):
         return entry if isinstance(entry, tuple) else object()  # nothing shows that such an entry is unchanged
     return [

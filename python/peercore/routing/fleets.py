@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from peercore.registry.listing_stamp import ListingStamp
     from peercore.routing.router import MessageRouter
 
-RELIST_S = 0.2
-"""No listing is used for longer, since a stamp misses an entry that is changed in place or revived by a heartbeat."""
-
 
 class Fleets:
     """The fleets of one router, which passes itself to the methods that ask its registry."""
@@ -73,4 +70,4 @@ class Fleets:
         if isinstance(peers := getattr(service, "peers", None), Sized):
             functions += [partial(getattr, service, "peers"), partial(len, peers)]
         probes = (stamp.count_changes, stamp.changes), *((function, function()) for function in functions)
-        self._balancer.stamps[capability] = clock.monotonic() + min(stamp.expires_in, RELIST_S), probes
+        self._balancer.stamps[capability] = clock.monotonic() + stamp.holds_s, probes

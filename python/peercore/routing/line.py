@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, NamedTuple
 from peercore import _core
 from peercore._core import Send
 from peercore.base import clock
-from peercore.routing.fleets import RELIST_S
 from peercore.routing.http_service import count_stops
 
 if TYPE_CHECKING:
     from peercore.routing.router import MessageRouter
 
+_RELIST_S = 0.2  # a waiting call finds a new agent within this time
 _MIN_DELAY_S = 0.001  # uvloop rounds shorter delays to none
 
 
@@ -55,7 +55,7 @@ class Line:
             self._loop = loop
             self._router = router
             self._pool_stops = count_stops(router._peer_service)
-            self._refresh_at = clock.monotonic() + RELIST_S
+            self._refresh_at = clock.monotonic() + _RELIST_S
         self.schedule()
         try:
             return await granted
@@ -89,7 +89,7 @@ class Line:
         self._balancer.advance(now)
         try:
             if now >= self._refresh_at:
-                self._refresh_at = now + RELIST_S
+                self._refresh_at = now + _RELIST_S
                 for capability in list(self._waiting):
                     router._refresh(capability)
         finally:  # the loop logs a registry's error, and the calls go on waiting for the agents that are known

@@ -204,7 +204,7 @@ class MessageRouter(_core.MessageRouter):
         )
         self._options = options
         self._fleets = Fleets(self._balancer)
-        self._calls = CallTable(self._balancer)
+        self._calls: CallTable = CallTable(self._balancer)
         self._line = Line(self._balancer)
         self._registry: Any = None
         self._message_handlers: dict[str, Any] = {}

@@ -376,7 +376,7 @@ async def test_32_agents_take_turns_without_a_listing_for_each_job(large, router
     await large.fill()
     with patch.object(fleets.Fleets, "refresh", autospec=True, side_effect=fleets.Fleets.refresh) as refresh:
         assert Counter((await large.serve(320)).values()) == {10: 32}
-        router_time.now += fleets.RELIST_S
+        router_time.now += 60
         await large.serve(100)
     assert refresh.call_count == 2
 

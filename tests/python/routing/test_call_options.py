@@ -19,7 +19,7 @@ from waiting import until
 from peercore import metrics
 from peercore.errors import NoAgentAvailable
 from peercore.pool.errors import ServerError, StatusError
-from peercore.routing import call_counts, fleets
+from peercore.routing import call_counts
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.distributed_registry import DistributedRegistry
 from peercore.services.message_router import HttpPeerService, MessageRouter
@@ -474,7 +474,7 @@ async def test_a_key_passes_over_failing_and_full_agents_and_then_waits(models):
     assert await waiting == order[1]
 
 
-async def test_a_key_finds_a_new_agent_of_a_large_idle_fleet(router_time):
+async def test_a_key_finds_a_new_agent_of_a_large_idle_fleet():
     peers = DiscoveringPeers()
     router = MessageRouter(peers)
     router.registry = DistributedRegistry("gateway")
@@ -484,7 +484,6 @@ async def test_a_key_finds_a_new_agent_of_a_large_idle_fleet(router_time):
         await router.registry.register_local(agent, agent, DOWN, ["cap"])
     await call(router, key="talk")
     await router.registry.register_local(owner, owner, DOWN, ["cap"])
-    router_time.now += 2 * fleets.RELIST_S
     await call(router, key="talk")
     assert peers.targets == [others[0], owner]
 

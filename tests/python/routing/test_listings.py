@@ -89,6 +89,16 @@ async def test_a_listing_ends_with_its_first_expiry(listed, router_time):
     assert await listed.addresses() == {"b"}
 
 
+async def test_a_heartbeat_soon_brings_an_expired_agent_back(listed, router_time):
+    first, _ = listed.registry.find_by_capability("cap")
+    first.last_heartbeat = datetime.now(UTC) - timedelta(seconds=listed.lifetime_s + 1)
+    router_time.now += 0.25
+    assert await listed.addresses() == {"b"}
+    listed.beat("a")
+    router_time.now += 0.25
+    assert await listed.addresses() == {"a", "b"}
+
+
 @pytest.mark.parametrize("owner", [type, lambda registry: registry], ids=["class", "instance"])
 async def test_a_patched_search_counts_at_once_and_for_each_job(listed, owner):
     with patch.object(owner(listed.registry), "find_by_capability", return_value=Agents("c").agents) as find:
@@ -127,7 +137,7 @@ async def expect_loads(fleet, router, jobs, **loads):
     assert router._call_figures()["running_calls"]["x"] == sum(loads.values())
 
 
-async def test_each_agent_gets_its_own_number_of_jobs(fleet, router_time):
+async def test_each_agent_gets_its_own_number_of_jobs(fleet):
     def slots(entry):
         asked.append(entry.entity_id)
         return None if entry.entity_name == entry.entity_id else int(entry.entity_name)
@@ -139,7 +149,6 @@ async def test_each_agent_gets_its_own_number_of_jobs(fleet, router_time):
     await expect_loads(fleet, router, range(20), default=2, large=12, small=1)
     router.registry.update_heartbeat("large")
     await router.registry.register_local("small", "3", f"{fleet.url}/small", ["x"])
-    router_time.now += 0.25
     await expect_loads(fleet, router, [20], default=2, large=12, small=3)
     assert asked == ["default", "large", "small", "small"]
 

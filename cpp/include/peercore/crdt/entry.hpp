@@ -164,6 +164,7 @@ class Entry {
   [[nodiscard]] EntryView view() const noexcept;
   [[nodiscard]] TextList capabilities() const noexcept;
   [[nodiscard]] std::string_view entity_id() const noexcept { return {texts(), lengths_[at_id]}; }
+  [[nodiscard]] std::string_view entity_name() const noexcept { return {texts() + lengths_[at_id], lengths_[at_name]}; }
   [[nodiscard]] std::string_view endpoint() const noexcept {
     return {texts() + lengths_[at_id] + lengths_[at_name], lengths_[at_endpoint]};
   }

@@ -182,12 +182,15 @@ class Registry {
   }
   /// Grows with every change of any entry.
   [[nodiscard]] std::uint64_t revision() const noexcept { return revision_; }
-  /// Grows when an entry is added or removed, or changes its endpoint or capabilities. Heartbeats leave it alone, also
-  /// those that repeat a whole registration.
+  /// Grows when an entry is added or removed, changes its name, endpoint or capabilities, or gets an earlier heartbeat.
+  /// Other heartbeats leave it alone, also those that repeat a whole registration.
   [[nodiscard]] std::uint64_t listing_changes() const noexcept { return listing_changes_; }
-  /// When the first entry with this capability expires that has not yet. Nothing if there is none.
-  [[nodiscard]] std::optional<std::int64_t> first_expiry_us(std::string_view capability,
-                                                            std::int64_t now_us) const noexcept;
+  /// How the result of a query for a capability can change while `listing_changes` does not.
+  struct Outlook {
+    std::int64_t first_expiry_us = std::numeric_limits<std::int64_t>::max();  ///< of the entries that it has
+    bool may_revive = false;  ///< an entry has expired, and a heartbeat would bring it back
+  };
+  [[nodiscard]] Outlook outlook(std::string_view capability, std::int64_t now_us) const noexcept;
   /// The registry's revision as of the last change of this entry: no two contents have the same.
   [[nodiscard]] std::uint64_t revision(Slot slot) const noexcept { return table_.value(slot).revision; }
   [[nodiscard]] bool occupied(Slot slot) const noexcept { return table_.occupied(slot); }
