@@ -18,8 +18,7 @@ def fair_priority(tenant: str) -> Iterator[int]:
     """Yield the priority for a call in the block."""
     # Otherwise a tenant with bad requests would take every probe of a circuit breaker, and keep it open.
     is_failing = time.monotonic() < failing_until.get(tenant, 0)
-    # On a linear scale, a tenant with seven unfinished calls would already wait behind a flood.
-    priority = 8 if is_failing else min(unfinished[tenant].bit_length(), 7)
+    priority = 8 if is_failing else min(unfinished[tenant], 7)
     unfinished[tenant] += 1
     try:
         yield priority

@@ -299,7 +299,7 @@ async def echo(request):
 async def open_chat(gateway, stack):
     """Send a chat on a connection that reads only when the test does."""
     reader, writer = await asyncio.open_connection("127.0.0.1", gateway.port)
-    stack.callback(writer.transport.abort)
+    stack.callback(lambda: writer.transport.abort())  # keeps the writer, whose end would close the connection
     body = json.dumps(CHAT)
     headers = f"Host: gateway\r\nX-Tenant: acme\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
     writer.write(f"POST {CHAT_PATH} HTTP/1.1\r\n{headers}\r\n\r\n{body}".encode())

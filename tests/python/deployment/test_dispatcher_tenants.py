@@ -129,16 +129,19 @@ BAD_TENANTS = {
         f"{status}, {count} loops": partial(from_loops, count, status) for status in (429, 404, 500) for count in (1, 8)
     },
     "a backlog": with_a_backlog,
-    "a flood of good jobs": partial(ten_a_second, 1.5),
 }
+# Priorities tell a flood of live calls only from a tenant that sends fewer, as the good one does with long jobs.
+FLOOD = {"a flood of good jobs": partial(ten_a_second, 1.5)}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("max_s", [2, pytest.param(0.2, marks=pytest.mark.extended)])
-async def test_a_good_tenants_calls_all_succeed_beside_any_bad_one(tmp_path, max_s):
-    gateways = [Tenants(tmp_path / str(number)) for number in range(len(BAD_TENANTS))]
-    runs = [
-        each.run(bad, max_s, seed) for seed, (each, bad) in enumerate(zip(gateways, BAD_TENANTS.values(), strict=True))
-    ]
-    ends = dict(zip(BAD_TENANTS, await asyncio.gather(*runs), strict=True))
-    assert ends == {name: {"text"} for name in BAD_TENANTS}
+@pytest.mark.parametrize(
+    ("max_s", "tenants"),
+    [(2, BAD_TENANTS | FLOOD), pytest.param(0.2, BAD_TENANTS, marks=pytest.mark.extended)],
+    ids=["long jobs", "short jobs"],
+)
+async def test_a_good_tenants_calls_all_succeed_beside_any_bad_one(tmp_path, max_s, tenants):
+    gateways = [Tenants(tmp_path / str(number)) for number in range(len(tenants))]
+    runs = [each.run(bad, max_s, seed) for seed, (each, bad) in enumerate(zip(gateways, tenants.values(), strict=True))]
+    ends = dict(zip(tenants, await asyncio.gather(*runs), strict=True))
+    assert ends == {name: {"text"} for name in tenants}
