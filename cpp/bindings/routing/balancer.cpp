@@ -91,12 +91,14 @@ std::optional<MemberId> numbers_of(const BalancerObject& self, PyObject* capabil
   return agent ? std::optional(MemberId{*fleet, *agent}) : std::nullopt;
 }
 
-PyObject* is_member(PyObject* object, PyObject* arguments) {
+// False if the capability or the agent is unknown.
+template <auto Question>
+PyObject* ask_member(PyObject* object, PyObject* arguments) {
   const BalancerObject& self = as_balancer(object);
   PyObject *capability = nullptr, *id = nullptr;
-  const bool parsed = PyArg_ParseTuple(arguments, "OO:is_member", &capability, &id) != 0;
+  const bool parsed = PyArg_ParseTuple(arguments, "OO", &capability, &id) != 0;
   const auto member = parsed ? numbers_of(self, capability, id) : std::nullopt;
-  const bool found = member && self.state->core.is_member(member->fleet, member->agent);
+  const bool found = member && (self.state->core.*Question)(member->fleet, member->agent);
   return PyErr_Occurred() == nullptr ? PyBool_FromLong(found ? 1 : 0) : nullptr;
 }
 
@@ -272,7 +274,8 @@ PyMethodDef methods[] = {{"set_members", method(Guarded<set_members>::call), MET
                          {"size", ask_fleet<&Balancer::size>, METH_O, nullptr},
                          {"count_ejected", ask_fleet<&Balancer::count_ejected>, METH_O, nullptr},
                          {"has_prospect", has_prospect, METH_O, nullptr},
-                         {"is_member", is_member, METH_VARARGS, nullptr},
+                         {"is_member", ask_member<&Balancer::is_member>, METH_VARARGS, nullptr},
+                         {"has_substitute", ask_member<&Balancer::has_substitute>, METH_VARARGS, nullptr},
                          {"advance", Guarded<advance>::call, METH_O, nullptr},
                          {"next_expiry", next_expiry, METH_NOARGS, nullptr},
                          {"choose", Guarded<choose>::call, METH_VARARGS, nullptr},

@@ -44,8 +44,13 @@ constexpr Seconds kAssumedKeepAlive{4.0};
 constexpr int kBadRequest = 400;
 constexpr int kInternalServerError = 500;
 
-/// The `timeout` of a Keep-Alive field, less a second so that this side is the one that ends it.
+/// The `timeout` of a Keep-Alive field, less a second so that this side is the one that ends it. Zero if the peer is
+/// about to close the connection.
 Seconds keep_for(const ResponseHead& head) {
+  // Many of its versions close just after each stream, whatever they have announced, and so lose the next request.
+  if (head.chunked && head.find("server") == "llama.cpp") {
+    return {};
+  }
   const std::string_view field = head.find("keep-alive");
   const std::size_t at = field.find("timeout=");
   if (field.empty() || at == std::string_view::npos) {
@@ -457,7 +462,7 @@ void HttpConnection::resume() {
 // lose a second request, or relay it to the first one's server as it is, with the proxy's credentials.
 bool HttpConnection::peer_keeps_it() const noexcept {
   const ResponseHead& head = parser_.head();
-  return head.keep_alive &&
+  return head.keep_alive && keep_for_ > Seconds{} &&
          (head.says_keep_alive || origin_.settings_of(*exchange_).target.forwarding_proxy() == nullptr);
 }
 

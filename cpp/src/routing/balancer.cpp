@@ -244,6 +244,11 @@ bool Balancer::has_prospect(const Fleet& fleet) noexcept {
   return !fleet.keys.empty() && is_worth_waiting_for(fleet.keys.begin()->tier);
 }
 
+bool Balancer::has_substitute(FleetId fleet, AgentId agent) const noexcept {
+  const auto other = best_untried(*fleets_[fleet], {&agent, 1});
+  return other != fleets_[fleet]->keys.end() && other->tier < Tier::suspect;
+}
+
 // ---- choosing
 
 Balancer::Choice Balancer::choose(FleetId id, const Request& request) {

@@ -8,10 +8,11 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Any
+from typing import Any, Literal
 
 import httpx
 
@@ -24,7 +25,7 @@ DRAIN_S = 120  # the gateway waits no longer for a job
 
 logger = logging.getLogger(__name__)
 client = httpx.Client(headers={"Connection": "close"}, trust_env=False)
-stop_signals: SimpleQueue[int] = SimpleQueue()  # unlike an Event, it is safe in a signal handler
+events: SimpleQueue[Literal["responded", "stop"]] = SimpleQueue()  # unlike an Event, it is safe in a signal handler
 
 
 def tell_a_gateway(method: str, body: Any = None) -> None:
@@ -45,14 +46,21 @@ def server_responds() -> bool:
     return True
 
 
+def keep_probing() -> None:
+    while True:
+        if is_up := server_responds():
+            events.put("responded")
+        time.sleep(HEARTBEAT_S if is_up else 0.1)
+
+
 def stay_registered(server: subprocess.Popen[bytes]) -> None:
     """Send heartbeats while the server responds, until it exits or a signal arrives."""
+    threading.Thread(target=keep_probing, daemon=True).start()  # so that a hung server delays no signal
     while server.poll() is None:
-        if is_up := server_responds():
-            tell_a_gateway("PUT", {"url": URL, "models": MODELS, "slots": SLOTS, "kinds": KINDS})
         with suppress(Empty):
-            stop_signals.get(timeout=HEARTBEAT_S if is_up else 0.1)
-            return
+            if events.get(timeout=0.5) == "stop":
+                return
+            tell_a_gateway("PUT", {"url": URL, "models": MODELS, "slots": SLOTS, "kinds": KINDS})
 
 
 def wait_for_the_last_job() -> None:
@@ -63,7 +71,7 @@ def wait_for_the_last_job() -> None:
 
 def main() -> None:
     for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
-        signal.signal(number, lambda number, _: stop_signals.put(number))
+        signal.signal(number, lambda *_: events.put("stop"))
     with subprocess.Popen(sys.argv[1:], process_group=0) as server:  # in its own group, Ctrl-C does not reach it
         try:
             stay_registered(server)

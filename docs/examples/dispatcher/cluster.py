@@ -7,6 +7,7 @@ the same key, which lets each of them renew or remove any agent.
 
 import os
 import secrets
+import time
 from base64 import b64encode
 from typing import Annotated
 
@@ -32,6 +33,18 @@ registry = DistributedRegistry(
     identity=registry_key,
     validator=EntrySignatureValidator({b64encode(registry_key.public_key).decode()}),
 )
+
+known_models: set[str] = set()
+started_at = time.monotonic()
+
+
+def check_model(capability: str) -> None:
+    """Respond with 404 to an unknown model. One that was known stays so, since its agent may be restarting."""
+    if capability not in known_models and not registry.find_by_capability(capability):
+        # A new gateway may not have got the agent's heartbeat yet. OpenAI's clients obey these headers.
+        retry = {"X-Should-Retry": "true", "Retry-After": "5"} if time.monotonic() < started_at + 10 else None
+        raise HTTPException(404, "no agent has this model", retry)
+    known_models.add(capability)
 
 
 async def check_token(bearer: Annotated[HTTPAuthorizationCredentials, Depends(HTTPBearer())]) -> None:

@@ -4,13 +4,19 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import TypeGuard
 
-from peercore.pool.errors import ClientError
+from peercore.pool.errors import ClientError, StatusError
 
 BACKGROUND = 9  # for queued jobs, which come last
 
 unfinished: Counter[str] = Counter()
 failing_until: dict[str, float] = {}
+
+
+def is_rejection(error: Exception) -> TypeGuard[StatusError]:
+    """Return whether a healthy agent has rejected a request, such as one with too long a prompt."""
+    return isinstance(error, StatusError) and error.status in (400, 413, 422)
 
 
 @contextmanager
@@ -23,8 +29,9 @@ def fair_priority(tenant: str) -> Iterator[int]:
     try:
         yield priority
         failing_until.pop(tenant, None)
-    except ClientError, TimeoutError:
-        failing_until[tenant] = time.monotonic() + 10
+    except (ClientError, TimeoutError) as error:
+        if not is_rejection(error):
+            failing_until[tenant] = time.monotonic() + 10
         raise
     finally:
         unfinished[tenant] -= 1

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import math
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Coroutine, Mapping
 from contextlib import asynccontextmanager, suppress
 from json import JSONDecodeError
 from typing import Annotated, Any, Literal
@@ -13,11 +13,11 @@ from fastapi.responses import JSONResponse, Response, StreamingResponse
 from opentelemetry import propagate, trace
 from pydantic import BaseModel, ValidationError
 
-from cluster import MODEL, agent_routes, node, registry, slots_of
-from fairness import BACKGROUND, fair_priority
+from cluster import MODEL, agent_routes, check_model, node, registry, slots_of
+from fairness import BACKGROUND, fair_priority, is_rejection
 from peercore import metrics
 from peercore.errors import MessageIdConflict, NoAgentAvailable, QueueFull
-from peercore.pool.errors import ClientError, StatusError
+from peercore.pool.errors import ClientError
 from peercore.services.connection_pool import PooledConnectionManager
 from peercore.services.message_router import HttpPeerService, MessageRouter
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue, QueuedMessage
@@ -69,8 +69,7 @@ class Routing(BaseModel):  # all that the gateway reads of a request
 async def forward(tenant: Tenant, request: Request) -> Response:
     await check_limit(tenant)
     routing = Routing.model_validate_json(body := await request.body())
-    if not registry.find_by_capability(model := MODEL + routing.model):
-        raise HTTPException(404, "no agent has this model")
+    check_model(model := MODEL + routing.model)
     key, path = routing.prompt_cache_key, request.scope["route"].path
     with fair_priority(tenant) as priority:
         call = router.call(body, capability=model, key=key, priority=priority, wait=5, path=path, read_response=False)
@@ -85,7 +84,8 @@ async def forward(tenant: Tenant, request: Request) -> Response:
 @app.get("/v1/models")
 async def models() -> dict[str, Any]:
     offered = {each for entry in registry.get_all_entries() for each in entry.capabilities if each.startswith(MODEL)}
-    return {"object": "list", "data": [{"id": each.removeprefix(MODEL), "object": "model"} for each in sorted(offered)]}
+    fields = {"object": "model", "created": 0, "owned_by": "gateway"}
+    return {"object": "list", "data": [{"id": each.removeprefix(MODEL), **fields} for each in sorted(offered)]}
 
 
 async def while_connected[T](request: Request, call: Coroutine[Any, Any, T]) -> T:
@@ -137,27 +137,36 @@ async def queued_job(job_id: str, tenant: Tenant) -> dict[str, Any]:
     return {"status": job.status.value, **(result.payload if result else {})}
 
 
+def error_response(status: int, message: str, headers: Mapping[str, str] | None = None) -> Response:
+    return JSONResponse({"error": {"message": message}}, status, headers)  # the form that OpenAI's clients show
+
+
+@app.exception_handler(HTTPException)
+async def refused(request: Request, error: HTTPException) -> Response:
+    return error_response(error.status_code, error.detail, error.headers)
+
+
 @app.exception_handler(ValidationError)
 async def bad_request(request: Request, error: Exception) -> Response:
-    return JSONResponse({"detail": "the body must be JSON with a model, and any prompt_cache_key a string"}, 400)
+    return error_response(400, "the body must be JSON with a model, and any prompt_cache_key a string")
 
 
 @app.exception_handler(QueueFull)
 async def too_many_jobs(request: Request, error: Exception) -> Response:
-    return JSONResponse({"detail": "too many jobs are waiting"}, 429)
+    return error_response(429, "too many jobs are waiting")
 
 
 @app.exception_handler(NoAgentAvailable)
 async def no_agent(request: Request, error: Exception) -> Response:
-    return JSONResponse({"detail": "no agent has room"}, 503)
+    return error_response(503, "no agent is available")
 
 
 @app.exception_handler(ClientError)
 @app.exception_handler(TimeoutError)
 @app.exception_handler(JSONDecodeError)
 async def agent_failed(request: Request, error: Exception) -> Response:
-    if isinstance(error, StatusError) and error.status in (400, 413, 422):  # such as too long a prompt
+    if is_rejection(error):
         return Response(error.body, error.status, media_type=error.headers.get("Content-Type"))
     logger.warning("%s failed: %r %.300r", request.url.path, error, getattr(error, "body", b""))
     # Without this header, OpenAI's clients would send the chat twice more.
-    return JSONResponse({"detail": "the agent failed, and may have done the work"}, 502, {"X-Should-Retry": "false"})
+    return error_response(502, "the agent failed, and may have done the work", {"X-Should-Retry": "false"})

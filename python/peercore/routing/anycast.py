@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Protocol
 
 from peercore._core import Send
 from peercore.base.failures import unsent
@@ -15,13 +15,17 @@ from peercore.routing.delivery import Delivery, Outcome, summarize_anycast, summ
 from peercore.routing.errors import NoAgentAvailable
 from peercore.routing.http_service import HttpPeerService
 from peercore.routing.options import FIRST, POLICIES, RouterOptions
-from peercore.routing.search import Choice, Rule, Search
-
-if TYPE_CHECKING:
-    from peercore.routing.router import MessageRouter
+from peercore.routing.search import Choice, Rule, Search, SearchingRouter
 
 NO_CANDIDATE = "No suitable peer found for anycast"
 _MAX_AGENTS = 3
+
+
+class AnycastingRouter(SearchingRouter, Protocol):
+    """What an anycast needs of a `MessageRouter`."""
+
+    _anycast_rule: Rule
+    _options: RouterOptions
 
 
 class SendFailed(Exception):
@@ -39,7 +43,7 @@ def anycast_rule(options: RouterOptions) -> Rule:
 class Anycast:
     """One message for any agent with a capability. `notes` join the result's errors."""
 
-    def __init__(self, router: MessageRouter, message: Any, capability: str, notes: Iterable[str] = ()) -> None:
+    def __init__(self, router: AnycastingRouter, message: Any, capability: str, notes: Iterable[str] = ()) -> None:
         self._router = router
         self._message = message
         self._capability = capability

@@ -9,7 +9,7 @@ import inspect
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from peercore import _core
 from peercore._core import Send
@@ -20,13 +20,17 @@ from peercore.routing.ejections import rejects_only_this_job
 from peercore.routing.errors import NoAgentAvailable, name_agent
 from peercore.routing.http_service import RequestOptions, pending_call
 from peercore.routing.options import LEAST_BUSY
-from peercore.routing.search import Choice, Rule, Search
+from peercore.routing.search import Choice, Rule, Search, SearchingRouter
 lazy from peercore.pool.response import PooledResponse
 
-if TYPE_CHECKING:
-    from peercore.routing.router import MessageRouter
-
 _MAX_PRIORITY = 2**63 - 1  # the balancer's
+
+
+class CallingRouter(SearchingRouter, Protocol):
+    """What a call needs of a `MessageRouter`."""
+
+    async def request(self, agent_id: str, message: dict[str, Any]) -> Any: ...
+    def _watch_stream(self, response: PooledResponse, send: Send, counts: CallCounts, key: str | None) -> None: ...
 
 
 def read_message(message: Any) -> Any:
@@ -72,7 +76,7 @@ def read_options(path: str | None, read_response: object, timeout: Any, headers:
 class Call:
     """One call, which `counts` has as active."""
 
-    router: MessageRouter
+    router: CallingRouter
     message: Any
     capability: str
     rule: Rule

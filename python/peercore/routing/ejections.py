@@ -18,8 +18,8 @@ logger = get_logger("services.message_router")
 
 _BROKEN_4XX = (401, 403, 404, 405, 429)
 """These say that the agent is misconfigured or out of quota. With any other 4xx, a healthy agent rejects a bad job."""
-_FIRST_EJECTION_AFTER_STATUS_S = 1.0
-"""A status may be one caller's fault, such as a wrong model name. The other callers can wait for this long."""
+_SHORT_BREAK_S = 1.0
+"""An error may be one caller's fault, such as a wrong model name. The other callers can wait for this long."""
 _MIN_HANG_S = 1.0
 """A send that is cancelled sooner says nothing about its agent."""
 
@@ -63,14 +63,15 @@ class Ejections:
         if rejects_only_this_job(error):
             self._record_response(send)
         else:
-            self._count_error(send, self._streak_of(send), error)
+            self._count_error(send, self._streak_of(send), error, may_be_callers=status_of(error) is not None)
 
     def record_cancellation(self, send: Send) -> None:
         """Count a caller's own timeout. Sends that overlap count once, since one cause may have cancelled them all."""
         waited = clock.monotonic() - send.began_at
         if waited >= _MIN_HANG_S and send.number > (streak := self._streak_of(send)).cancelled_before:
             streak.cancelled_before = self._balancer.next_number()
-            self._count_error(send, streak, TimeoutError(f"the caller cancelled its send after {waited:.1f} s"))
+            error = TimeoutError(f"the caller cancelled its send after {waited:.1f} s")
+            self._count_error(send, streak, error, may_be_callers=True)
 
     def count_ejected(self) -> dict[str, int]:
         """Return the number of ejected agents by capability. Any thread may call this."""
@@ -94,7 +95,7 @@ class Ejections:
         if fleet and (streak := fleet.streaks.get(send.agent)) and streak.is_ended_by(send.number):
             self._forget(send.capability, send.agent)
 
-    def _count_error(self, send: Send, streak: _Streak, error: Exception) -> None:
+    def _count_error(self, send: Send, streak: _Streak, error: Exception, *, may_be_callers: bool) -> None:
         capability, balancer = send.capability, self._balancer
         if streak.is_ejected:
             return
@@ -108,9 +109,12 @@ class Ejections:
         if len(fleet.failing) >= size:
             for agent in list(fleet.streaks):
                 self._forget(capability, agent)
+        elif streak.calls_for_ejection and may_be_callers and not balancer.has_substitute(capability, send.agent):
+            # No other agent can show that the cause is shared, and an ejection would fail the good callers' jobs too.
+            balancer.pause(send.agent, clock.monotonic() + _SHORT_BREAK_S)
         # The errors may still be the callers' fault: a wrong model name also gives 404.
         elif streak.calls_for_ejection and balancer.count_ejected(capability) < math.ceil(size / 2):
-            streak.eject(FIRST_EJECTION_S if status_of(error) is None else _FIRST_EJECTION_AFTER_STATUS_S)
+            streak.eject(FIRST_EJECTION_S if status_of(error) is None else _SHORT_BREAK_S)
             balancer.eject(capability, send.agent, streak.ejected_until)
             self._log(send, streak, error)
 

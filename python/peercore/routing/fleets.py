@@ -6,9 +6,9 @@ give a listing a stamp, by which the balancer tells whether it still holds. Any 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sized
+from collections.abc import Callable, Container, Sized
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from peercore import _core
 from peercore._core import Send
@@ -18,7 +18,16 @@ from peercore.routing.http_service import HttpPeerService
 
 if TYPE_CHECKING:
     from peercore.registry.listing_stamp import ListingStamp
-    from peercore.routing.router import MessageRouter
+
+
+class ListingRouter(Protocol):
+    """What a listing needs of a `MessageRouter`."""
+
+    registry: Any
+    peer_service: Any
+    _agents: dict[str, Callable[[Any], Any]]
+
+    def _known_peers(self) -> Container[str] | None: ...
 
 
 class Fleets:
@@ -37,17 +46,17 @@ class Fleets:
         balancer = self._balancer
         return balancer.is_member(send.capability, send.agent) and balancer.endpoints[send.agent] == send.endpoint
 
-    def has_local_agent(self, router: MessageRouter, capability: str) -> bool:
+    def has_local_agent(self, router: ListingRouter, capability: str) -> bool:
         """Return whether one of the router's local agents has a capability."""
         self.update(router, capability)
         return any(self._balancer.is_member(capability, agent_id) for agent_id in router._agents)
 
-    def update(self, router: MessageRouter, capability: str) -> None:
+    def update(self, router: ListingRouter, capability: str) -> None:
         """List a fleet again, unless its listing is current."""
         if not self._balancer.is_current(capability, clock.monotonic()):
             self.refresh(router, capability)
 
-    def refresh(self, router: MessageRouter, capability: str) -> None:
+    def refresh(self, router: ListingRouter, capability: str) -> None:
         """Give the balancer the registry's agents with a capability."""
         registry, service = router.registry, router.peer_service
         self._balancer.stamps.pop(capability, None)

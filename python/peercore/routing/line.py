@@ -5,18 +5,23 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from peercore import _core
 from peercore._core import Send
 from peercore.base import clock
 from peercore.routing.http_service import count_stops
 
-if TYPE_CHECKING:
-    from peercore.routing.router import MessageRouter
-
 _RELIST_S = 0.2  # a waiting call finds a new agent within this time
 _MIN_DELAY_S = 0.001  # uvloop rounds shorter delays to none
+
+
+class WaitingRouter(Protocol):
+    """What the line needs of a `MessageRouter`."""
+
+    _peer_service: Any
+
+    def _refresh(self, capability: str) -> None: ...
 
 
 class Waiter(NamedTuple):
@@ -36,14 +41,14 @@ class Line:
     def __init__(self, balancer: _core.Balancer) -> None:
         self._balancer = balancer
         self._waiting: Counter[str] = Counter()  # by capability
-        self._router: MessageRouter | None = None  # only while calls wait, since it would make a cycle
+        self._router: WaitingRouter | None = None  # only while calls wait, since it would make a cycle
         self._pool_stops = 0
         self._refresh_at = math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = math.inf
         self._loop: asyncio.AbstractEventLoop | None = None  # the timer's
 
-    async def wait(self, router: MessageRouter, capability: str, waiter: Waiter, timeout: float) -> Send | None:
+    async def wait(self, router: WaitingRouter, capability: str, waiter: Waiter, timeout: float) -> Send | None:
         """Return the send that the balancer grants, or None after `timeout` seconds or if it has dismissed the call."""
         loop = asyncio.get_running_loop()
         granted: asyncio.Future[Send | None] = loop.create_future()

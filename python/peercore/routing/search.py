@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn, Protocol
 
 from peercore import _core
 from peercore._core import Send
@@ -16,12 +16,10 @@ from peercore.outbox.errors import RetryLater
 from peercore.routing.call_counts import CallCounts
 from peercore.routing.delivery import describe
 from peercore.routing.errors import NoAgentAvailable
+from peercore.routing.fleets import Fleets, ListingRouter
 from peercore.routing.http_service import Failure, HttpPeerService, count_stops
-from peercore.routing.line import Waiter
+from peercore.routing.line import Line, Waiter, WaitingRouter
 from peercore.routing.options import DEFAULT_PRIORITY, LEAST_BUSY
-
-if TYPE_CHECKING:
-    from peercore.routing.router import MessageRouter
 
 type Choice = Send | bool
 """The balancer's answer: a send, or else whether an agent will get room."""
@@ -41,6 +39,17 @@ _MAX_WASTED_OFFERS = 3
 ``Retry-After``, or each success of another caller would cost the agents a further request."""
 
 
+class SearchingRouter(ListingRouter, WaitingRouter, Protocol):
+    """What a search and its attempts need of a `MessageRouter`."""
+
+    _balancer: _core.Balancer
+    _fleets: Fleets
+    _line: Line
+
+    def _way_to(self, agent: str, endpoint: Any) -> tuple[Any, str, dict[str, str]]: ...
+    def _end_succeeded(self, send: Send) -> None: ...
+
+
 class Rule(NamedTuple):
     """How a job finds its agent."""
 
@@ -58,7 +67,7 @@ class Rule(NamedTuple):
     """Any other error ends the job, even if its agent certainly did not take it."""
 
 
-async def first_choice(router: MessageRouter, capability: str, rule: Rule) -> Choice:
+async def first_choice(router: SearchingRouter, capability: str, rule: Rule) -> Choice:
     """Choose the agent for a job's first attempt. The native `call` and anycast do this themselves."""
     balancer = router._balancer
     if balancer.has_pending_offer:  # or a caller's next job would reach the agent before the job that has waited
@@ -78,7 +87,7 @@ class Search:
         The agent whose error has ended the search, if one has.
     """
 
-    def __init__(self, router: MessageRouter, capability: str, rule: Rule, counts: CallCounts | None = None) -> None:
+    def __init__(self, router: SearchingRouter, capability: str, rule: Rule, counts: CallCounts | None = None) -> None:
         self.failed_at: str | None = None
         self._router = router
         self._balancer = router._balancer

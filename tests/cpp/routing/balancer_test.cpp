@@ -141,6 +141,18 @@ TEST_F(Balancing, AnEjectedAgentGetsNoJobWhileAnotherIsListed) {
   EXPECT_EQ(begin().agent, 0U);
 }
 
+TEST_F(Balancing, OnlyAnotherHealthyAgentIsASubstitute) {
+  list(1, 1);
+  EXPECT_FALSE(balancer_.has_substitute(fleet_, 0));
+  list(3, 1);
+  balancer_.eject(fleet_, 1, Seconds{10});
+  balancer_.begin_send(2);
+  EXPECT_TRUE(balancer_.has_substitute(fleet_, 0));
+  fail(2, Seconds{1});
+  EXPECT_FALSE(balancer_.has_substitute(fleet_, 0));
+  EXPECT_TRUE(balancer_.has_substitute(fleet_, 2));
+}
+
 TEST_F(Balancing, NoCallWaitsForAgentsThatAreDown) {
   list(1, 1);
   begin();

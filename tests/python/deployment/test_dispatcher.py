@@ -12,6 +12,8 @@ import runpy
 import signal
 import subprocess
 import sys
+import threading
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
@@ -241,18 +243,17 @@ def test_an_agent_sends_no_heartbeat_while_its_server_does_not_respond(tmp_path,
     for name, value in configure(tmp_path, [], ["ann"])["ann"].items():
         monkeypatch.setenv(name, value)
     stay_registered = runpy.run_path(str(EXAMPLES / "dispatcher/as_agent.py"))["stay_registered"]
-    responses, events = [False, True, False, True], []
+    agent, responses, methods = stay_registered.__globals__, [False, True, False, False, True], []
 
     def server_responds():
-        events.append(responses.pop(0))
-        return events[-1]
+        if not responses:  # the server hangs, and then a signal arrives
+            agent["events"].put("stop")
+            threading.Event().wait()
+        return responses.pop(0)
 
-    def tell_a_gateway(method, _):
-        events.append(method)
-
-    stay_registered.__globals__.update(server_responds=server_responds, tell_a_gateway=tell_a_gateway, HEARTBEAT_S=0)
-    stay_registered(SimpleNamespace(poll=lambda: None if responses else 0))
-    assert events == [False, True, "PUT", False, True, "PUT"]
+    agent.update(server_responds=server_responds, tell_a_gateway=lambda each, _: methods.append(each), HEARTBEAT_S=0)
+    stay_registered(SimpleNamespace(poll=lambda: None))
+    assert methods == ["PUT", "PUT"]
 
 
 @pytest.fixture
@@ -410,6 +411,32 @@ async def test_only_models_are_listed_and_called(gateway, stack):
     for body in b"", b"[]", b"{}", b'{"model": 1}', b'{"model": "shouter"', b'{"model": "\xff"}':
         assert (await gateway.client.post(CHAT_PATH, content=body)).status_code == 400
     assert gateway.module.router._call_figures()["calls"].keys() == {"model:llama3:8b"}
+
+
+@pytest.mark.integration
+async def test_a_chat_survives_a_restart_of_the_gateway_or_of_its_only_agent(gateway, stack):
+    cluster = gateway.module.check_model.__globals__
+    for age_s, should_retry in (0, "true"), (60, None):
+        cluster["started_at"] = time.monotonic() - age_s
+        response = await gateway.client.post(CHAT_PATH, json=CHAT)
+        assert (response.status_code, response.headers.get("X-Should-Retry")) == (404, should_retry)
+        assert response.json() == {"error": {"message": "no agent has this model"}}
+    await gateway.register("ann", url := await serve(stack, replying("done")))
+    assert (await gateway.client.post(CHAT_PATH, json=CHAT)).status_code == 200
+    await gateway.client.delete("/agents/ann", headers=gateway.as_agent)
+    chat = asyncio.create_task(gateway.client.post(CHAT_PATH, json=CHAT))
+    await gateway.until_metric("peercore_router_waiting_calls", 1, MODEL)
+    await gateway.register("ann", url)
+    assert (await chat).status_code == 200
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("status", "priority"), [(400, 0), (404, 8), (500, 8)])
+async def test_only_an_agents_error_demotes_a_tenant(gateway, stack, status, priority):
+    await gateway.register("ann", await serve(stack, replying("no", status)))
+    await gateway.client.post(CHAT_PATH, json=CHAT)
+    with gateway.module.fair_priority("acme") as given:
+        assert given == priority
 
 
 @pytest.mark.integration

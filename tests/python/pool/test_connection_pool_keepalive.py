@@ -20,7 +20,7 @@ from waiting import until
 from peercore.bench.http_bodies import SMALL
 from peercore.bench.nginx import Nginx, running
 from tests.servers.asgi import AsgiServer
-from tests.servers.scripted import ScriptedServer, forever, json_answer, request, send, wait_for
+from tests.servers.scripted import ScriptedServer, chunked, forever, json_answer, request, send, wait_for
 
 
 @pytest.mark.slow
@@ -55,6 +55,16 @@ async def test_a_post_after_uvicorns_500(asgi_server: AsgiServer, options: dict[
             with pytest.raises(aiohttp.ClientError, match="Server error: 500"):
                 await manager.post(PEER, "/broken", **options)
             assert (await manager.post(PEER, "/echo", json=1, **options))["body"] == "1"
+
+
+@pytest.mark.parametrize(("name", "connections"), [(b"llama.cpp", 2), (b"nginx", 1)])
+async def test_no_request_follows_a_stream_of_llama_cpp_on_its_connection(name: bytes, connections: int) -> None:
+    head = b"HTTP/1.1 200 OK\r\nServer: %s\r\nKeep-Alive: timeout=5\r\nTransfer-Encoding: chunked\r\n\r\n" % name
+    script = [forever(request(), send(head + chunked(b"token")))]
+    with ScriptedServer(script, script) as server:
+        async with manager_for(server.url, max_connections=1) as manager:
+            await asyncio.gather(manager.post(PEER, "/first"), manager.post(PEER, "/second"))
+            assert manager.snapshot()[PEER]["connections"]["opened"] == connections
 
 
 async def test_a_cancelled_request_leaves_the_wait_queue_at_once() -> None:

@@ -76,7 +76,7 @@ def test_the_readmes_fragment_streams_in_its_dispatcher(tmp_path):
 SLOW_JOBS = """
 running, quick_ran = [], asyncio.Event()
 
-async def call(job, capability):
+async def call(job, capability, priority=5):
     if capability == "quick":
         quick_ran.set()
     elif capability == "slow":

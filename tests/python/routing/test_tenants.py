@@ -206,6 +206,25 @@ async def test_an_ejection_after_a_status_is_short_and_doubles(fleet, router_tim
         assert await outcomes_of(router, 2) == {200: 1, 404: 1}
 
 
+@pytest.mark.parametrize("fault", ["status", "cancellation"])
+async def test_one_caller_cannot_eject_the_last_reachable_agent(fleet, router_time, fault):
+    fleet.job_responses[0] = always(404) if fault == "status" else None
+    router = await fleet.router({"a": "x"}, failure_threshold=1, recovery_timeout=600)
+    await router.registry.register_local("b", "b", DOWN, ["x"])
+    await fleet.submit(router, "first")
+    await fleet.submit(router, "second")  # one of the two finds that b is down
+    for job in "first", "second":
+        await fleet.finish(job)
+    for _ in range(12):
+        router_time.now += 1.05
+        await (outcomes_of(router, 1) if fault == "status" else cancel_after(router, router_time, 1))
+    assert ejected(router) == 0
+    await fleet.submit(router, "good")
+    assert waiting(router) == 1
+    router_time.now += 1.05
+    assert await fleet.agent_of("good") == "a"
+
+
 async def test_calls_wait_for_a_breaker_that_responses_have_opened(fleet):
     fleet.job_responses["bad"] = always(500)
     router = await fleet.router({"a": "x"}, failure_threshold=1, recovery_timeout=0.3, half_open_max_calls=1)

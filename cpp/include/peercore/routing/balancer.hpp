@@ -94,6 +94,8 @@ class Balancer {
   [[nodiscard]] bool is_member(FleetId fleet, AgentId agent) const noexcept;
   /// Whether a member is worth waiting for. Otherwise the fleet has an *outage*.
   [[nodiscard]] bool has_prospect(FleetId id) const noexcept { return has_prospect(*fleets_[id]); }
+  /// Whether another member, which is neither unreachable nor ejected, could take this agent's jobs.
+  [[nodiscard]] bool has_substitute(FleetId fleet, AgentId agent) const noexcept;
 
   // Choosing.
 
