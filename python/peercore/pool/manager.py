@@ -45,6 +45,7 @@ from peercore.pool.single_post import PostResponse, perform_single_post, read_si
 from peercore.pool.tls import client_tls
 
 _CONFIG = frozenset(field.name for field in fields(PeerConnectionPool) if field.name not in ("peer_id", "base_url"))
+_COMPARABLE = _CONFIG | {"proxy", "read_timeout"}  # the keywords whose values say all about their effect
 _TLS = ("verify", "ca_file", "client_cert", "client_key", "spki_pins")
 
 
@@ -322,7 +323,7 @@ class PooledConnectionManager(_core.HttpPool):
                 peer.reconfigure(config, tls, keepalive_given, peer_defaults, self._trailing_slashes.get(peer_id, ""))
                 # An identical registration can be skipped next time, unless it reads mutable objects, files or the
                 # environment. With compat="v1.2" it is never skipped, because it resets the breaker and the metrics.
-                can_skip = kwargs.keys() <= _CONFIG and not trust_env and not self._options.v1_2
+                can_skip = kwargs.keys() <= _COMPARABLE and not trust_env and not self._options.v1_2
                 peer.note_registration(arguments if can_skip else None)
                 self._publish(peer)
             elif tls or has_peer_defaults:  # only a Peer stores these, and TLS files may be gone by the first request

@@ -174,6 +174,19 @@ async def test_registering_again_adds_and_removes_the_proxy(proxy: Proxy, plain:
     assert proxy.requests == [f"GET {plain.url}/1"]
 
 
+async def test_only_an_identical_registration_is_skipped(proxy: Proxy, plain: ScriptedServer) -> None:
+    options: dict[str, Any] = {"proxy": proxy.url, "read_timeout": 5, "total_timeout": 15}
+    async with make_manager() as manager:
+        manager.register_peer(PEER, plain.url, **options)
+        config = manager.register_peer(PEER, plain.url, **options)
+        assert manager.register_peer(PEER, plain.url, **options) is config
+        assert await manager.get(PEER, "/1") == OK
+        assert manager.register_peer(PEER, plain.url, **options | {"read_timeout": 6}) is not config
+        manager.register_peer(PEER, plain.url, **options | {"read_timeout": 6, "proxy": None})
+        assert await manager.get(PEER, "/2") == OK
+    assert proxy.requests == [f"GET {plain.url}/1"]
+
+
 async def test_a_request_in_flight_is_not_repeated_through_a_new_proxy(proxy: Proxy) -> None:
     with ScriptedServer([request(), send(answer(status=503))]) as server:
         async with manager_for(server.url) as manager:
