@@ -67,9 +67,10 @@ std::string text(const Claim& claim) {
   return text(claim.messages) + text(claim.unreadable) + text(claim.suspects) + text(claim.cursor) +
          text(claim.next_due);
 }
-std::string text(const queue::Deleted& deleted) {
+std::string text(const queue::SliceResult& deleted) {
   return text(deleted.total) + "," + text(deleted.pending) + "," + text(deleted.delivered);
 }
+std::string text(const queue::CountedSlice& counted) { return text(counted.first) + text(counted.second); }
 std::string text(const queue::Attempt& attempt) {
   return text(attempt.attempted_at) + text(attempt.success) + text(attempt.error);
 }
@@ -224,7 +225,7 @@ class Run {
       case 12:
         return both([now = now_](Queue& q) { return q.cleanup(24h, {kAll}, now); });
       case 13:
-        return both([filter = filter(), now = now_](Queue& q) { return q.replay(filter, now + 1h, now); });
+        return both([filter = filter(), now = now_](Queue& q) { return q.replay(filter, {kAll}, now + 1h, now); });
       case 14:
         return both([filter = filter()](Queue& q) { return q.purge(filter, {kAll}); });
       default:
@@ -325,7 +326,7 @@ class Run {
     both([](Queue& q) { return q.store().stats(); });
     both([limit = std::size_t{1} + input_.below(5)](Queue& q) { return q.store().dead({}, limit); });
     both([id = some_id()](Queue& q) { return q.store().attempts(id); });
-    both([wanted = filter()](Queue& q) { return q.store().count(wanted); });
+    both([wanted = filter()](Queue& q) { return q.store().count(wanted, 0); });
   }
 
   void check_counters() {

@@ -10,7 +10,6 @@
 #include "base/bindings.hpp"
 #include "base/gil.hpp"
 #include "outbox/lease.hpp"
-#include "peercore/net/fork_guard.hpp"
 #include "peercore/queue/payload.hpp"
 #include "peercore/queue/retry_policy.hpp"
 #include "peercore/storage/ofd_locks.hpp"
@@ -28,28 +27,6 @@ using queue::Instant;
 using queue::Queue;
 using std::chrono::microseconds;
 using MaybeGeneration = std::optional<queue::Generation>;
-
-// A burst that Python ends. The destructor ends it too, since a loop that is closed drops its callbacks.
-class QueueBurst {
- public:
-  explicit QueueBurst(const Engine& engine) : engine_(engine.usable()) { engine.usable()->begin_burst(); }
-  QueueBurst(const QueueBurst&) = delete;
-  QueueBurst& operator=(const QueueBurst&) = delete;
-  ~QueueBurst() { end(); }
-
-  void end() {
-    if (process_.forked()) {
-      return;  // the engine's lock may be held by a thread that the child does not have
-    }
-    if (const auto engine = std::exchange(engine_, {}).lock()) {
-      engine->end_burst();
-    }
-  }
-
- private:
-  std::weak_ptr<storage::QueueEngine> engine_;
-  net::ForkGuard process_;
-};
 
 // ---- arguments
 
@@ -187,18 +164,16 @@ Result<std::pair<std::vector<queue::Message>, bool>> read_due(Queue& queue, std:
   return std::pair(std::move(messages).value(), can_promote.value());
 }
 
-using Totals = std::vector<std::pair<std::string, std::int64_t>>;
-
-Result<Totals> read_totals(Queue& queue) {
+Result<queue::Counts> read_totals(Queue& queue) {
   const auto found = queue.store().stats();
   if (!found) {
     return found.error();
   }
   const queue::Stats& stats = found.value();
-  return Totals{{"pending", stats.pending},
-                {"delivered", stats.delivered},
-                {"failed", stats.failed},
-                {"scheduled", stats.scheduled}};
+  return queue::Counts{{"pending", stats.pending},
+                       {"delivered", stats.delivered},
+                       {"failed", stats.failed},
+                       {"scheduled", stats.scheduled}};
 }
 
 py::dict counters_of(const storage::EngineCounters& own, const queue::Counters& rules) {
@@ -283,12 +258,12 @@ using Class = py::class_<Engine>;
       return queue.cleanup(microseconds{max_age_us}, {limit, after_row}, now);
     });
   });
-  type.def("replay",
-           [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t expires_at_us, const MaybeTime& at) {
-             return engine.write(io, [filter = filter_of(filter), expires_at_us, now = instant_of(at)](Queue& queue) {
-               return queue.replay(filter, Instant{microseconds{expires_at_us}}, now);
-             });
-           });
+  type.def("replay", [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t expires_at_us,
+                        const MaybeTime& at, std::int64_t after_row, std::size_t limit) {
+    return engine.write(io, [=, filter = filter_of(filter), now = instant_of(at)](Queue& queue) {
+      return queue.replay(filter, {limit, after_row}, Instant{microseconds{expires_at_us}}, now);
+    });
+  });
   type.def("purge", [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t after_row, std::size_t limit) {
     return engine.write(
         io, [=, filter = filter_of(filter)](Queue& queue) { return queue.purge(filter, {limit, after_row}); });
@@ -395,8 +370,9 @@ using Class = py::class_<Engine>;
   type.def("peer_records", [](Engine& engine, LoopIo& io, const py::tuple& columns) {
     return engine.read(io, [](Queue& queue) { return queue.store().peer_records(); }, columns);
   });
-  type.def("count", [](Engine& engine, LoopIo& io, const py::dict& filter) {
-    return engine.read(io, [filter = filter_of(filter)](Queue& queue) { return queue.store().count(filter); });
+  type.def("count", [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t after_row) {
+    return engine.read(
+        io, [=, filter = filter_of(filter)](Queue& queue) { return queue.store().count(filter, after_row); });
   });
   type.def("totals", [](Engine& engine, LoopIo& io) { return engine.read(io, read_totals); });
   type.def("stats", [](Engine& engine, LoopIo& io, const py::object& factory) {
@@ -475,9 +451,6 @@ using Class = py::class_<Engine>;
     core->pause();
   });
   type.def("resume", [](const Engine& engine) { engine.usable()->resume(); });
-  py::class_<QueueBurst>(module, "QueueBurst", "Keeps an engine's transaction open for more writes, for up to 2 ms.")
-      .def(py::init<const Engine&>(), py::arg("engine"))
-      .def("end", &QueueBurst::end, "Let the transaction commit.");
   module.def("new_message_id", new_message_id,
              "Return a new UUID4 as lower-case text; ids made one after the other are neighbours in order.");
   module.def(

@@ -127,13 +127,11 @@ struct ResponseConverter {
     return list;
   }
 
-  py::object operator()(const std::vector<std::pair<std::string, std::int64_t>>& counts) const {
-    return dict_of_counts(counts);
-  }
+  py::object operator()(const queue::Counts& counts) const { return dict_of_counts(counts); }
 
-  py::object operator()(const queue::Deleted& deleted) const {
-    const py::object cursor = deleted.more ? py::cast(deleted.last_row) : py::object(py::none());
-    return py::make_tuple(deleted.total, deleted.pending, cursor);
+  py::object operator()(const queue::SliceResult& slice) const {
+    const py::object cursor = slice.more ? py::cast(slice.last_row) : py::object(py::none());
+    return py::make_tuple(slice.total, slice.pending, cursor);
   }
 
   py::object operator()(queue::Failure failure) const {

@@ -116,6 +116,8 @@ Result<bool> Queue::claim_recipient(const std::string& recipient, bool at_once, 
     const auto due_by = request.due_by.find(recipient);
     due_at = due_by != request.due_by.end() ? to_text(std::min(due_by->second, now)) : now_text;
     selected.due_at = due_at;
+  } else if (!at_once) {
+    selected.blocked_after = now_text;
   }
   auto messages = store_.pending(selected);
   if (!messages) {

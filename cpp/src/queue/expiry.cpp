@@ -60,7 +60,7 @@ Result<bool> Queue::expire(std::size_t limit, Instant now) {
   if (!expired) {
     return expired.error();
   }
-  for (const ExpiredMessage& message : expired.value()) {
+  for (const ExpiredMessage& message : expired.value().messages) {
     const auto lease = store_.lease(message.state.row);
     if (!lease) {
       return lease.error();
@@ -72,12 +72,9 @@ Result<bool> Queue::expire(std::size_t limit, Instant now) {
       PEERCORE_RETURN_IF_ERROR(fail(message.state, message.message_id, kExpired, now));
       unsettled_expired_.push_back(message.message_id);
     }
-    scan.position = {message.expires_at, message.state.row};
   }
-  scan.has_more = expired.value().size() == limit;
-  if (!scan.has_more) {
-    scan.position = {text};
-  }
+  scan.has_more = expired.value().next.has_value();
+  scan.position = expired.value().next.value_or(ExpiryPosition{text});
   return scan.has_more;
 }
 

@@ -481,7 +481,7 @@ Result<std::vector<Message>> Queue::peer_online(const std::string& peer_id, std:
 
 // ---- housekeeping
 
-Result<Deleted> Queue::cleanup(std::chrono::microseconds max_age, RowSlice slice, Instant now) {
+Result<SliceResult> Queue::cleanup(std::chrono::microseconds max_age, RowSlice slice, Instant now) {
   const auto expired_before = deletable_before(to_text(now));
   if (!expired_before) {
     return expired_before.error();
@@ -491,7 +491,7 @@ Result<Deleted> Queue::cleanup(std::chrono::microseconds max_age, RowSlice slice
   if (!deleted) {
     return deleted;
   }
-  const Deleted& rows = deleted.value();
+  const SliceResult& rows = deleted.value();
   unsettled_.cleaned_expired += static_cast<std::uint64_t>(rows.pending);
   unsettled_.cleaned_delivered += static_cast<std::uint64_t>(rows.delivered);
   unsettled_.cleaned_failed += static_cast<std::uint64_t>(rows.total - rows.pending - rows.delivered);
@@ -514,13 +514,13 @@ Result<bool> Queue::sweep_orphans(std::size_t limit) {
   return swept_ != 0;
 }
 
-Result<std::int64_t> Queue::replay(const Filter& filter, Instant expires_at, Instant now) {
+Result<SliceResult> Queue::replay(const Filter& filter, RowSlice slice, Instant expires_at, Instant now) {
   usage_.forget();
   created_until_.clear();
-  return store_.revive(filter, to_text(expires_at), to_text(now));
+  return store_.revive(filter, slice, to_text(expires_at), to_text(now));
 }
 
-Result<Deleted> Queue::purge(const Filter& filter, RowSlice slice) {
+Result<SliceResult> Queue::purge(const Filter& filter, RowSlice slice) {
   usage_.forget();
   auto erased = store_.erase(filter, slice);
   orphans_ = orphans_ || (erased && erased.value().total > 0 && store_.leaves_orphans());

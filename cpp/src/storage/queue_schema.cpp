@@ -142,15 +142,16 @@ Result<SchemaExtras> find_extras(Database& database) {
   const auto index = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'idx_peercore_pending'");
   const auto scheduled = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'peercore_scheduled'");
   const auto attempts = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'idx_peercore_attempts'");
+  const auto retries = exists(database, "SELECT count(*) FROM sqlite_master WHERE name = 'idx_peercore_retries'");
   const auto padding =
       exists(database, "SELECT count(*) FROM pragma_table_info('messages') WHERE name = 'peercore_padding'");
-  for (const auto* found : {&failed_at, &leases, &index, &scheduled, &attempts, &padding}) {
+  for (const auto* found : {&failed_at, &leases, &index, &scheduled, &attempts, &retries, &padding}) {
     if (!*found) {
       return found->error();
     }
   }
-  return SchemaExtras{failed_at.value(), leases.value(),   index.value(),
-                      scheduled.value(), attempts.value(), padding.value()};
+  return SchemaExtras{failed_at.value(), leases.value(),  index.value(),  scheduled.value(),
+                      attempts.value(),  retries.value(), padding.value()};
 }
 
 Result<void> add_failed_at(Database& database) {
@@ -177,6 +178,12 @@ Result<void> add_pending_index(Database& database) {
 
 Result<void> add_attempts_index(Database& database) {
   return database.execute("CREATE INDEX IF NOT EXISTS idx_peercore_attempts ON delivery_attempts(message_id)");
+}
+
+Result<void> add_retries_index(Database& database) {
+  return database.execute(
+      "CREATE INDEX IF NOT EXISTS idx_peercore_retries "
+      "ON messages(recipient_id, priority, next_retry_at, created_at, id, expires_at) WHERE status = 'pending'");
 }
 
 Result<void> add_scheduled(Database& database) {

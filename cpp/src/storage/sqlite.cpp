@@ -271,6 +271,13 @@ Result<std::int64_t> Database::query_int(const char* sql) {
   return ran ? Result<std::int64_t>(found) : ran.error();
 }
 
+std::uint32_t Database::pages_read() const noexcept {
+  int count = 0;
+  int highest = 0;
+  sqlite3_db_status(handle_, SQLITE_DBSTATUS_CACHE_MISS, &count, &highest, 0);
+  return static_cast<std::uint32_t>(count);
+}
+
 bool Database::in_transaction() const noexcept { return sqlite3_get_autocommit(handle_) == 0; }
 
 std::int64_t Database::changes() const noexcept { return sqlite3_changes(handle_); }
@@ -376,6 +383,10 @@ std::string Statement::text(int column) const {
   return characters != nullptr ? std::string(characters, length) : std::string();
 }
 
+std::size_t Statement::bytes(int column) const noexcept {
+  return static_cast<std::size_t>(sqlite3_column_bytes(handle_, column));
+}
+
 std::optional<std::string> Statement::optional_text(int column) const {
   return is_null(column) ? std::nullopt : std::optional(text(column));
 }
@@ -461,5 +472,28 @@ void Statement::bind(int index, const queue::RawValue& value) noexcept {
       break;
   }
 }
+
+// ---- ValueSizes
+
+Result<std::size_t> ValueSizes::of(std::int64_t row) {
+  const int status = handle_ != nullptr
+                         ? sqlite3_blob_reopen(handle_, row)
+                         : sqlite3_blob_open(database_->handle(), "main", table_, column_, row, 0, &handle_);
+  if (status == SQLITE_OK) {
+    return static_cast<std::size_t>(sqlite3_blob_bytes(handle_));
+  }
+  const Error error = database_->error();
+  close();  // a failure leaves the handle unusable
+  if (status != SQLITE_ERROR) {
+    return error;
+  }
+  // The handle serves only text and BLOBs, and a table that another program has made may hold anything.
+  const std::string sql = std::string("SELECT length(CAST(") + column_ + " AS BLOB)) FROM " + table_ +
+                          " WHERE rowid = " + std::to_string(row);
+  const auto length = database_->query_int(sql.c_str());
+  return length ? Result<std::size_t>(static_cast<std::size_t>(length.value())) : length.error();
+}
+
+void ValueSizes::close() noexcept { sqlite3_blob_close(std::exchange(handle_, nullptr)); }
 
 }  // namespace peercore::storage

@@ -1,15 +1,16 @@
 // SqliteQueueStore's statements on many rows at once: ageing, raw rows, usage.
 #include <algorithm>
 #include <limits>
+#include <map>
 #include <utility>
 
 #include "peercore/storage/sqlite_queue_store.hpp"
 
 namespace peercore::storage {
 
-using queue::Deleted;
 using queue::Filter;
 using queue::MessageState;
+using queue::SliceResult;
 using queue::Usage;
 
 namespace {
@@ -27,25 +28,26 @@ constexpr const char* kScheduledRows =
 
 constexpr std::int64_t kFirstRow = std::numeric_limits<std::int64_t>::min();
 
-// SQLite may copy deleted payloads to the journal and overwrite them, all while it holds the lock.
+// SQLite may copy changed payloads to the journal and overwrite them, all while it holds the lock.
 constexpr std::int64_t kMaxSliceBytes = 32 << 20U;
+// A slice also ends when it has read this many pages of other rows, so that it is brief even if it finds nothing.
+constexpr std::uint32_t kMaxSlicePages = 2048;
 
-// Candidates for the next ?6 rows of recipient ?2 after row ?5. The index has them in order only within a status, so
-// this takes so many of each status. Otherwise every page would sort all rows of the recipient.
-constexpr const char* kPageOfRecipient =
-    " WHERE m.id IN (WITH RECURSIVE statuses(word) AS (SELECT min(status) FROM messages WHERE recipient_id = ?2 "
-    "UNION ALL SELECT (SELECT min(status) FROM messages WHERE recipient_id = ?2 AND status > word) FROM statuses "
-    "WHERE word IS NOT NULL) SELECT page.id FROM statuses CROSS JOIN messages page ON page.id IN "
-    "(SELECT id FROM messages WHERE recipient_id = ?2 AND status IS word AND id > ?5 ORDER BY id LIMIT ?6))";
+// Shorter payloads share their pages, and are counted as fast as they could be looked up.
+constexpr std::size_t kMinRememberedBytes = 1024;
+constexpr std::size_t kMaxRememberedSizes = 1 << 18U;
 
-// Parameters: ?1 status, ?2 recipient, ?3 created_before, ?4 message id; each condition only where it is asked for, so
-// that SQLite can use an index for it.
-std::string where(const Filter& filter) {
-  std::string sql = " WHERE coalesce(?1, ?2, ?3, ?4) IS NOT NULL";
-  sql += filter.status ? " AND m.status = ?1" : "";
+// The same as `m.status = 'pending'`. It reads only the first page of the row, which has the recipient.
+constexpr const char* kIsPendingByIndex =
+    "EXISTS (SELECT 1 FROM messages i INDEXED BY idx_recipient_status "
+    "WHERE i.recipient_id IS m.recipient_id AND i.status = 'pending' AND i.id = m.id)";
+
+// Parameters: ?1 status, ?2 recipient, ?3 created_before, ?4 the cursor or the row; each condition only where it is
+// asked for, so that SQLite can use an index for it.
+std::string conditions_of(const Filter& filter) {
+  std::string sql = filter.status ? " AND m.status = ?1" : "";
   sql += filter.recipient ? " AND m.recipient_id = ?2" : "";
   sql += filter.created_before.empty() ? "" : " AND m.created_at < ?3";
-  sql += filter.message_ids.empty() ? "" : " AND m.message_id = ?4";
   return sql;
 }
 
@@ -56,18 +58,6 @@ auto append_to(std::vector<queue::Record>& records) {
       record.push_back(row.raw(column));
     }
   };
-}
-
-// Calls `run(message_id)` once, or for each id that the filter names.
-template <class Run>
-Result<void> for_each_id(const Filter& filter, Run&& run) {
-  if (filter.message_ids.empty()) {
-    return run(std::string());
-  }
-  for (const std::string& message_id : filter.message_ids) {
-    PEERCORE_RETURN_IF_ERROR(run(message_id));
-  }
-  return {};
 }
 
 // Describes a message that has expired or is evicted. The row begins with its id, recipient_id and payload size.
@@ -81,9 +71,51 @@ MessageState dropped_state(const Statement& row) {
 
 }  // namespace
 
-bool SqliteQueueStore::reaches_scheduled(const Filter& filter) const noexcept {
-  return extras_.scheduled && (!filter.status || *filter.status == queue::kScheduled);
-}
+// Collects the rows that one transaction changes or counts, and decides when they are enough. Tell it of each row that
+// has been read, in order.
+class SqliteQueueStore::Slice {
+ public:
+  Slice(const Database& database, std::size_t limit) noexcept
+      : database_(&database), limit_(limit), pages_seen_(database.pages_read()) {}
+
+  // The statement's row begins with the status, whether it has a time of delivery, and the payload's length.
+  void take(StoredRow stored, const Statement& row) {
+    const std::string status = row.text(0);
+    rows_.push_back(stored);
+    ++by_status_[status];
+    ++result_.total;
+    result_.pending += status == "pending" ? 1 : 0;
+    result_.delivered += status == "pending" ? 0 : row.integer(1);
+    bytes_ += row.integer(2);
+    advance_to(stored.id);
+  }
+
+  void pass_over(std::int64_t row) noexcept {
+    pages_passed_ += database_->pages_read() - pages_seen_;
+    advance_to(row);
+  }
+
+  [[nodiscard]] bool is_full() const noexcept { return result_.more; }
+  [[nodiscard]] const std::vector<StoredRow>& rows() const noexcept { return rows_; }
+  [[nodiscard]] const SliceResult& result() const noexcept { return result_; }
+  [[nodiscard]] queue::Counts counts() const { return {by_status_.begin(), by_status_.end()}; }
+
+ private:
+  void advance_to(std::int64_t row) noexcept {
+    pages_seen_ = database_->pages_read();
+    result_.last_row = row;
+    result_.more = rows_.size() >= limit_ || bytes_ >= kMaxSliceBytes || pages_passed_ >= kMaxSlicePages;
+  }
+
+  const Database* database_;
+  std::size_t limit_;
+  std::uint32_t pages_seen_;  // the connection's count after the previous row
+  std::uint32_t pages_passed_ = 0;
+  std::int64_t bytes_ = 0;
+  std::vector<StoredRow> rows_;
+  std::map<std::string, std::int64_t> by_status_;
+  SliceResult result_;
+};
 
 Result<void> SqliteQueueStore::delete_message(std::int64_t row) {
   if (!leaves_orphans()) {
@@ -95,47 +127,56 @@ Result<void> SqliteQueueStore::delete_message(std::int64_t row) {
   return done(statement("DELETE FROM messages WHERE id = ?").run(row));
 }
 
-// Deletes the rows `m` of the table that `clauses` select, and adds them to `deleted`.
-// The last two parameters of `clauses` are the cursor and the limit of `slice`.
-template <class... Values>
-Result<void> SqliteQueueStore::delete_rows(Table table, Deleted& deleted, queue::RowSlice slice,
-                                           const std::string& clauses, const Values&... values) {
-  std::vector<std::int64_t> rows;
-  std::int64_t bytes = 0;
-  const auto note = [&](Statement& row) {
-    deleted.last_row = rows.emplace_back(row.integer(0));
-    ++deleted.total;
-    deleted.pending += row.integer(1);
-    deleted.delivered += row.integer(2);
-    bytes += row.integer(3);
-    if (rows.size() == slice.limit || bytes >= kMaxSliceBytes) {
-      deleted.more = true;
-      row.stop();
-    }
+Result<SqliteQueueStore::Slice> SqliteQueueStore::find_slice(const Filter& filter, queue::RowSlice rows) {
+  const auto query = [&](const char* table) -> Statement& {
+    return statement(std::string("SELECT m.status, m.delivered_at IS NOT NULL, length(CAST(m.payload AS BLOB)) FROM ") +
+                     table + " WHERE m.id = ?4" + conditions_of(filter));
   };
-  std::string select =
-      "SELECT id, status = 'pending', status <> 'pending' AND delivered_at IS NOT NULL, "
-      "length(CAST(payload AS BLOB)) FROM ";
-  select += table == Table::messages ? "messages m" : kScheduledRows;
-  PEERCORE_RETURN_IF_ERROR(
-      statement(select + clauses).for_each(note, values..., slice.after_row, sql_limit(slice.limit)));
-  for (const std::int64_t row : rows) {
-    PEERCORE_RETURN_IF_ERROR(table == Table::messages ? delete_message(row) : drop_scheduled(row));
+  Statement& of_messages = query("messages m");
+  Statement& of_scheduled = query(kScheduledRows);
+  Slice slice(*database_, rows.limit);
+  const auto look_at = [&](StoredRow stored) -> Result<bool> {
+    const std::size_t taken = slice.rows().size();
+    PEERCORE_RETURN_IF_ERROR((stored.table == Table::messages ? of_messages : of_scheduled)
+                                 .for_each([&](Statement& row) { slice.take(stored, row); }, filter.status,
+                                           filter.recipient, filter.created_before, stored.id));
+    if (slice.rows().size() == taken) {
+      slice.pass_over(stored.id);
+    }
+    return !slice.is_full();
+  };
+  PEERCORE_RETURN_IF_ERROR(for_each_candidate(filter, rows, look_at));
+  return slice;
+}
+
+Result<SliceResult> SqliteQueueStore::delete_rows(const Slice& slice) {
+  for (const StoredRow row : slice.rows()) {
+    PEERCORE_RETURN_IF_ERROR(row.table == Table::messages ? delete_message(row.id) : drop_scheduled(row.id));
   }
-  return {};
+  return slice.result();
 }
 
 // ---- ageing
 
-Result<std::vector<queue::ExpiredMessage>> SqliteQueueStore::expired(const queue::ExpiryPosition& after,
-                                                                     std::string_view now, std::size_t limit) {
-  std::vector<queue::ExpiredMessage> found;
-  const auto note = [&](Statement& row) { found.push_back({dropped_state(row), row.text(3), row.text(4)}); };
+// The index of expiry times holds the delivered and failed messages too.
+Result<queue::ExpiredSlice> SqliteQueueStore::expired(const queue::ExpiryPosition& after, std::string_view now,
+                                                      std::size_t limit) {
+  queue::ExpiredSlice found;
+  const std::uint32_t pages = database_->pages_read();
+  const auto note = [&](Statement& row) {
+    if (!row.is_null(2)) {
+      found.messages.push_back({dropped_state(row), row.text(3), row.text(4)});
+    }
+    if (found.messages.size() >= limit || database_->pages_read() - pages >= kMaxSlicePages) {
+      found.next = {row.text(4), row.integer(0)};
+      row.stop();
+    }
+  };
   PEERCORE_RETURN_IF_ERROR(
-      statement("SELECT id, recipient_id, length(CAST(payload AS BLOB)), message_id, expires_at FROM messages "
-                "WHERE expires_at BETWEEN ?1 AND ?3 AND (expires_at > ?1 OR id > ?2) AND status = 'pending' "
-                "ORDER BY expires_at, id LIMIT ?4")
-          .for_each(note, after.expires_at, after.row, now, sql_limit(limit)));
+      statement(std::string("SELECT id, recipient_id, CASE WHEN ") + kIsPendingByIndex +
+                " THEN coalesce(length(CAST(payload AS BLOB)), 0) END, message_id, expires_at FROM messages m "
+                "WHERE expires_at BETWEEN ?1 AND ?3 AND (expires_at > ?1 OR id > ?2) ORDER BY expires_at, id")
+          .for_each(note, after.expires_at, after.row, now));
   return found;
 }
 
@@ -157,15 +198,31 @@ Result<queue::AddedRows> SqliteQueueStore::added_after(std::int64_t row) {
 }
 
 // One pass through the table finds all kinds. No index has the time of delivery, so that pass is needed anyway.
-Result<Deleted> SqliteQueueStore::delete_outdated(const queue::Cutoffs& cutoffs, queue::RowSlice slice) {
+Result<SliceResult> SqliteQueueStore::delete_outdated(const queue::Cutoffs& cutoffs, queue::RowSlice rows) {
+  if (rows.limit == 0) {
+    return SliceResult{};
+  }
   const std::string failed_at = extras_.failed_at ? "failed_at, created_at" : "created_at";
-  const std::string clauses =
-      " WHERE id > ?3 AND CASE status WHEN 'delivered' THEN delivered_at < ?2 WHEN 'pending' THEN expires_at < ?1 "
+  const std::string is_outdated =
+      "CASE status WHEN 'delivered' THEN delivered_at < ?2 WHEN 'pending' THEN expires_at < ?1 "
       "WHEN 'failed' THEN coalesce(delivered_at, " +
-      (cutoffs.keep_failed ? "NULL" : failed_at) + ") < ?2 END ORDER BY id LIMIT ?4";
-  Deleted deleted;
-  const auto ran = delete_rows(Table::messages, deleted, slice, clauses, cutoffs.expired_before, cutoffs.ended_before);
-  return ran ? Result<Deleted>(deleted) : ran.error();
+      (cutoffs.keep_failed ? "NULL" : failed_at) + ") < ?2 END";
+  Slice slice(*database_, rows.limit);
+  const auto look_at = [&](Statement& row) {
+    if (row.is_null(2)) {
+      slice.pass_over(row.integer(3));
+    } else {
+      slice.take({row.integer(3)}, row);
+    }
+    if (slice.is_full()) {
+      row.stop();
+    }
+  };
+  PEERCORE_RETURN_IF_ERROR(
+      statement("SELECT status, delivered_at IS NOT NULL, CASE WHEN " + is_outdated +
+                " THEN coalesce(length(CAST(payload AS BLOB)), 0) END, id FROM messages WHERE id > ?3 ORDER BY id")
+          .for_each(look_at, cutoffs.expired_before, cutoffs.ended_before, rows.after_row));
+  return delete_rows(slice);
 }
 
 Result<std::int64_t> SqliteQueueStore::delete_orphans(std::int64_t after, std::size_t limit) {
@@ -195,28 +252,18 @@ Result<std::vector<queue::Record>> SqliteQueueStore::records(const Filter& filte
   sql += extras_.failed_at ? "m.failed_at, " : "NULL, ";
   sql += extras_.leases ? "l.owner, l.until FROM messages m LEFT JOIN peercore_leases l ON l.message = m.id"
                         : "NULL, NULL FROM messages m";
-  const bool only_recipient =
-      filter.recipient && !filter.status && filter.created_before.empty() && filter.message_ids.empty();
-  sql += (only_recipient ? kPageOfRecipient : where(filter)) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
+  const std::string where = " WHERE m.id = ?4" + conditions_of(filter);
+  Statement& of_messages = statement(sql + where);
+  Statement& of_scheduled = statement(std::string("SELECT * FROM ") + kScheduledRows + where);
   std::vector<queue::Record> found;
-  const auto read = [&](const std::string& query) {
-    return for_each_id(filter, [&](const std::string& message_id) {
-      return done(statement(query).for_each(append_to(found), filter.status, filter.recipient, filter.created_before,
-                                            message_id, after_row, sql_limit(limit)));
-    });
+  const auto read = [&](StoredRow row) -> Result<bool> {
+    PEERCORE_RETURN_IF_ERROR(
+        (row.table == Table::messages ? of_messages : of_scheduled)
+            .for_each(append_to(found), filter.status, filter.recipient, filter.created_before, row.id));
+    return found.size() < limit;
   };
-  auto ran = read(sql);
-  if (ran && reaches_scheduled(filter)) {
-    ran =
-        read(std::string("SELECT * FROM ") + kScheduledRows + where(filter) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6");
-  }
-  if (!filter.message_ids.empty() || reaches_scheduled(filter)) {  // the rows come from several queries
-    std::sort(found.begin(), found.end(), [](const queue::Record& left, const queue::Record& right) {
-      return left.front().integer < right.front().integer;
-    });
-    found.resize(std::min(found.size(), limit));
-  }
-  return ran ? Result<std::vector<queue::Record>>(std::move(found)) : ran.error();
+  PEERCORE_RETURN_IF_ERROR(for_each_candidate(filter, {limit, after_row}, read));
+  return found;
 }
 
 Result<std::vector<queue::Record>> SqliteQueueStore::attempt_records(std::int64_t after_row, std::size_t limit) {
@@ -262,76 +309,61 @@ Result<bool> SqliteQueueStore::insert_record(std::span<const std::string> column
   return ran ? Result<bool>(ran.value() > 0) : ran.error();
 }
 
-Result<std::vector<std::pair<std::string, std::int64_t>>> SqliteQueueStore::count(const Filter& filter) {
-  std::vector<std::pair<std::string, std::int64_t>> counts;
-  std::string sql = "SELECT m.status, count(*) FROM messages m" + where(filter) + " GROUP BY m.status";
-  if (reaches_scheduled(filter)) {
-    sql += std::string(" UNION ALL SELECT m.status, count(*) FROM ") + kScheduledRows + where(filter) + " GROUP BY 1";
+Result<queue::CountedSlice> SqliteQueueStore::count(const Filter& filter, std::int64_t after_row) {
+  if (!filter.created_before.empty() || !filter.message_ids.empty()) {
+    const auto slice = find_slice(filter, {Limits::kUnlimited, after_row});
+    if (!slice) {
+      return slice.error();
+    }
+    const SliceResult& end = slice.value().result();
+    return queue::CountedSlice(slice.value().counts(), end.more ? std::optional(end.last_row) : std::nullopt);
   }
-  const auto ran = for_each_id(filter, [&](const std::string& message_id) {
-    return done(statement(sql).for_each(
-        [&](Statement& row) {
-          const std::string status = row.text(0);
-          const auto known =
-              std::find_if(counts.begin(), counts.end(), [&](const auto& entry) { return entry.first == status; });
-          if (known != counts.end()) {
-            known->second += row.integer(1);
-          } else {
-            counts.emplace_back(status, row.integer(1));
-          }
-        },
-        filter.status, filter.recipient, filter.created_before, message_id));
-  });
-  return ran ? Result<std::vector<std::pair<std::string, std::int64_t>>>(std::move(counts)) : ran.error();
+  // The indices have the answer. The plus keeps SQLite from walking through the table instead.
+  std::map<std::string, std::int64_t> counts;
+  const auto count_in = [&](const char* table) {
+    return statement(std::string("SELECT m.status, count(*) FROM ") + table + " WHERE +m.id > ?4" +
+                     conditions_of(filter) + " GROUP BY 1")
+        .for_each([&](Statement& row) { counts[row.text(0)] += row.integer(1); }, filter.status, filter.recipient,
+                  filter.created_before, after_row);
+  };
+  PEERCORE_RETURN_IF_ERROR(count_in("messages m INDEXED BY idx_recipient_status"));
+  if (reaches_scheduled(filter)) {
+    PEERCORE_RETURN_IF_ERROR(count_in(kScheduledRows));
+  }
+  return queue::CountedSlice({counts.begin(), counts.end()}, std::nullopt);
 }
 
-Result<Deleted> SqliteQueueStore::erase(const Filter& filter, queue::RowSlice slice) {
+Result<SliceResult> SqliteQueueStore::erase(const Filter& filter, queue::RowSlice rows) {
   // Other purges read many rows anyway. They may be making room on a full disk, which the index would take.
   if (filter.recipient || !filter.message_ids.empty()) {
     PEERCORE_RETURN_IF_ERROR(want_index_if_many_attempts());
   }
-  Deleted deleted;
-  // The cursor belongs to `messages`. It stays where it is until the scheduled messages are gone.
-  if (reaches_scheduled(filter)) {
-    PEERCORE_RETURN_IF_ERROR(erase_from(Table::scheduled, filter, {slice.limit, kFirstRow}, deleted));
+  const auto slice = find_slice(filter, rows);
+  return slice ? delete_rows(slice.value()) : slice.error();
+}
+
+Result<SliceResult> SqliteQueueStore::revive(const Filter& filter, queue::RowSlice rows, std::string_view expires_at,
+                                             std::string_view due_at) {
+  Filter failed = filter;
+  failed.status = filter.status.value_or("failed");
+  if (failed.status != "failed") {
+    return SliceResult{};
   }
-  PEERCORE_RETURN_IF_ERROR(erase_from(Table::messages, filter, slice, deleted));
-  return deleted;
-}
-
-Result<void> SqliteQueueStore::erase_from(Table table, const Filter& filter, queue::RowSlice slice, Deleted& deleted) {
-  const std::string clauses = where(filter) + " AND m.id > ?5 ORDER BY m.id LIMIT ?6";
-  return for_each_id(filter, [&](const std::string& message_id) -> Result<void> {
-    const bool is_slice_full =
-        deleted.more || (deleted.total > 0 && std::cmp_greater_equal(deleted.total, slice.limit));
-    if (is_slice_full) {
-      // The remaining ids may be in any row, so the cursor must not advance.
-      deleted.more = true;
-      deleted.last_row = slice.after_row;
-      return {};
-    }
-    return delete_rows(table, deleted, slice, clauses, filter.status, filter.recipient, filter.created_before,
-                       message_id);
-  });
-}
-
-Result<std::int64_t> SqliteQueueStore::revive(const Filter& filter, std::string_view expires_at,
-                                              std::string_view due_at) {
-  std::string sql = "UPDATE messages SET status = 'pending', retry_count = 0, next_retry_at = ?6, ";
+  const auto slice = find_slice(failed, rows);
+  if (!slice) {
+    return slice.error();
+  }
+  std::string sql = "UPDATE messages SET status = 'pending', retry_count = 0, next_retry_at = ?3, ";
   sql += extras_.failed_at ? "failed_at = NULL, " : "";
   sql +=
-      "delivered_at = NULL, error_message = NULL, expires_at = CASE WHEN expires_at < ?5 THEN ?5 ELSE expires_at END "
-      "WHERE id IN (SELECT m.id FROM messages m" +
-      where(filter) + " AND m.status = 'failed')";
+      "delivered_at = NULL, error_message = NULL, expires_at = CASE WHEN expires_at < ?2 THEN ?2 ELSE expires_at END "
+      "WHERE id = ?1";
+  Statement& update = statement(sql);
   first_pending_.reset();
-  std::int64_t revived = 0;
-  const auto ran = for_each_id(filter, [&](const std::string& message_id) {
-    const auto updated =
-        statement(sql).run(filter.status, filter.recipient, filter.created_before, message_id, expires_at, due_at);
-    revived += updated ? updated.value() : 0;
-    return done(updated);
-  });
-  return ran ? Result<std::int64_t>(revived) : ran.error();
+  for (const StoredRow row : slice.value().rows()) {
+    PEERCORE_RETURN_IF_ERROR(update.run(row.id, expires_at, due_at));
+  }
+  return slice.value().result();
 }
 
 // ---- usage
@@ -354,42 +386,82 @@ Result<Usage> SqliteQueueStore::usage(std::string_view recipient, bool with_byte
 Result<Usage> SqliteQueueStore::total_usage(bool with_bytes) { return count_usage(std::nullopt, with_bytes); }
 
 Result<Usage> SqliteQueueStore::count_usage(std::optional<std::string_view> recipient, bool with_bytes) {
-  std::string select = "SELECT count(*), ";
-  select += with_bytes ? "coalesce(sum(length(CAST(payload AS BLOB))), 0)" : "0";
-  const char* condition = recipient ? "recipient_id = ?1" : "?1 IS NULL";
-  std::string sql = select + " FROM messages WHERE status = 'pending' AND " + condition;
-  if (extras_.scheduled) {
-    sql += " UNION ALL " + select + " FROM peercore_scheduled WHERE " + condition;
-  }
+  const std::string select = with_bytes ? "SELECT id FROM " : "SELECT count(*) FROM ";
+  const std::string condition = recipient ? "recipient_id = ?1" : "?1 IS NULL";
   Usage usage;
-  const auto add = [&](Statement& row) {
-    usage.rows += static_cast<std::size_t>(row.integer(0));
-    usage.bytes += static_cast<std::size_t>(row.integer(1));
+  const auto add = [&](Table table, Statement& query) {
+    const auto add_count = [&](Statement& row) { usage.rows += static_cast<std::size_t>(row.integer(0)); };
+    return with_bytes ? add_usage(table, query, recipient, usage) : done(query.for_each(add_count, recipient));
   };
-  PEERCORE_RETURN_IF_ERROR(statement(sql).for_each(add, recipient));
+  const std::string index = extras_.pending_index ? "idx_peercore_pending" : "idx_recipient_status";
+  Statement& pending =
+      statement(select + "messages INDEXED BY " + index + " WHERE status = 'pending' AND " + condition);
+  PEERCORE_RETURN_IF_ERROR(add(Table::messages, pending));
+  if (extras_.scheduled) {
+    PEERCORE_RETURN_IF_ERROR(add(Table::scheduled, statement(select + "peercore_scheduled WHERE " + condition)));
+  }
   return usage;
 }
 
+// The usage is counted again after another connection has written. So the lengths are remembered, and a count reads
+// only the index and the first page of each new row.
+Result<void> SqliteQueueStore::add_usage(Table table, Statement& query, std::optional<std::string_view> recipient,
+                                         Usage& usage) {
+  std::vector<std::int64_t> unknown;
+  const auto add_known = [&](Statement& row) {
+    ++usage.rows;
+    if (const auto known = payload_bytes_.find(row.integer(0)); known != payload_bytes_.end()) {
+      usage.bytes += known->second;
+    } else {
+      unknown.push_back(row.integer(0));
+    }
+  };
+  PEERCORE_RETURN_IF_ERROR(query.for_each(add_known, recipient));
+  if (payload_bytes_.size() >= kMaxRememberedSizes) {  // most of those messages are gone
+    payload_bytes_.clear();
+  }
+  std::ranges::sort(unknown);
+  ValueSizes sizes(*database_, table == Table::messages ? "messages" : "peercore_scheduled", "payload");
+  for (const std::int64_t row : unknown) {
+    const auto bytes = sizes.of(row);
+    if (!bytes) {
+      return bytes.error();
+    }
+    usage.bytes += bytes.value();
+    if (bytes.value() >= kMinRememberedBytes && payload_bytes_.size() < kMaxRememberedSizes) {
+      payload_bytes_.emplace(row, bytes.value());
+    }
+  }
+  return {};
+}
+
 Result<std::optional<MessageState>> SqliteQueueStore::drop_oldest(std::string_view recipient, std::string_view now) {
-  if (recipient.empty()) {
-    const std::int64_t from = std::exchange(first_pending_, std::nullopt).value_or(kFirstRow);
-    PEERCORE_RETURN_IF_ERROR(
-        statement("SELECT id FROM messages WHERE id >= ? AND status = 'pending' ORDER BY id LIMIT 1")
-            .for_each([&](Statement& row) { first_pending_ = row.integer(0); }, from));
+  Filter pending;
+  pending.status = "pending";
+  if (!recipient.empty()) {
+    pending.recipient = recipient;
   }
-  std::string sql =
-      "SELECT id, recipient_id, length(CAST(payload AS BLOB)) FROM messages m WHERE status = 'pending' AND ?2 <> ''";
-  sql += recipient.empty() ? " AND ?1 = ''" : " AND recipient_id = ?1";
-  if (extras_.leases) {
-    sql += " AND NOT EXISTS (SELECT 1 FROM peercore_leases l WHERE l.message = m.id AND l.until > ?2)";
-  }
+  const std::int64_t after_row = first_pending_ ? *first_pending_ - 1 : kFirstRow;
   std::optional<MessageState> oldest;
-  const auto found = statement(sql + " AND id >= ?3 ORDER BY id LIMIT 1")
-                         .for_each([&](Statement& row) { oldest = dropped_state(row); }, recipient, now,
-                                   first_pending_.value_or(kFirstRow));
-  if (found && extras_.scheduled) {
+  std::optional<std::int64_t> first;
+  const auto take_if_unleased = [&](StoredRow stored) -> Result<bool> {
+    first = first.value_or(stored.id);
+    const auto held = lease(stored.id);
+    if (!held || (held.value() && held.value()->until > now)) {
+      return held ? Result<bool>(true) : held.error();
+    }
+    PEERCORE_RETURN_IF_ERROR(
+        statement("SELECT id, recipient_id, length(CAST(payload AS BLOB)) FROM messages WHERE id = ?")
+            .for_each([&](Statement& row) { oldest = dropped_state(row); }, stored.id));
+    return false;
+  };
+  PEERCORE_RETURN_IF_ERROR(for_each_candidate(pending, {1, after_row}, take_if_unleased));
+  if (recipient.empty()) {
+    first_pending_ = first;
+  }
+  if (extras_.scheduled) {
     std::optional<MessageState> scheduled;
-    sql =
+    std::string sql =
         "SELECT id, recipient_id, length(CAST(payload AS BLOB)) FROM peercore_scheduled WHERE id = "
         "(SELECT min(id) FROM peercore_scheduled WHERE ";
     sql += recipient.empty() ? "?1 = '')" : "recipient_id = ?1)";
@@ -400,8 +472,8 @@ Result<std::optional<MessageState>> SqliteQueueStore::drop_oldest(std::string_vi
       return scheduled;
     }
   }
-  if (!found || !oldest) {
-    return found ? Result<std::optional<MessageState>>(std::nullopt) : found.error();
+  if (!oldest) {
+    return oldest;
   }
   const auto deleted = delete_message(oldest->row);
   return deleted ? Result<std::optional<MessageState>>(std::move(oldest)) : deleted.error();
@@ -411,8 +483,9 @@ Result<std::vector<MessageState>> SqliteQueueStore::drop_expired(std::string_vie
                                                                  std::size_t limit) {
   std::vector<MessageState> expired;
   PEERCORE_RETURN_IF_ERROR(
-      statement("SELECT id, recipient_id, length(CAST(payload AS BLOB)) FROM messages WHERE expires_at >= ?1 "
-                "AND expires_at < ?2 AND status = 'pending' ORDER BY expires_at LIMIT ?3")
+      statement(std::string("SELECT id, recipient_id, length(CAST(payload AS BLOB)) FROM messages m "
+                            "WHERE expires_at >= ?1 AND expires_at < ?2 AND ") +
+                kIsPendingByIndex + " ORDER BY expires_at LIMIT ?3")
           .for_each([&](Statement& row) { expired.push_back(dropped_state(row)); }, since, now, sql_limit(limit)));
   for (const MessageState& each : expired) {
     PEERCORE_RETURN_IF_ERROR(delete_message(each.row));

@@ -1,6 +1,7 @@
 #include "peercore/storage/sqlite_queue_store.hpp"
 
 #include <algorithm>
+#include <limits>
 #include <utility>
 
 #include "peercore/queue/timestamp.hpp"
@@ -23,6 +24,9 @@ constexpr const char* kSelectScheduled =
     "SELECT id, message_id, sender_id, recipient_id, message_type, payload, priority, created_at, expires_at, due_at, "
     "'pending', 0, max_retries FROM peercore_scheduled";
 constexpr const char* kOrder = " ORDER BY m.priority, m.created_at, m.id";
+constexpr const char* kIsLiveAndDue =
+    "(?2 = '' OR m.expires_at IS NULL OR m.expires_at > ?2) AND "
+    "(?3 = '' OR m.next_retry_at IS NULL OR m.next_retry_at <= ?3)";
 
 // Steps of SQLite's virtual machine beyond which a query is worth an index: a few thousand rows gone through.
 constexpr int kManySteps = 100'000;
@@ -30,6 +34,14 @@ constexpr int kManySteps = 100'000;
 constexpr int kManyStepsForClaim = 3'000;
 // The same for a claim that ends after this many bytes, since going through a row means reading its payload.
 constexpr std::size_t kManyBytesForClaim = 256 << 10U;
+// The same in pages that a query, or a claim, has read for rows that it does not return.
+constexpr std::size_t kManyPages = 512;
+constexpr std::size_t kManyPagesForClaim = 64;
+constexpr std::size_t kUsualPageBytes = 4096;
+// So many postponed or expired rows before a recipient's first message, or so many bytes of them, cost as much as the
+// rest of a claim.
+constexpr std::size_t kManyRowsInTheWay = 100;
+constexpr std::size_t kManyBytesInTheWay = 1 << 20U;
 // Attempts beyond which they are worth an index. A sweep of this many takes about as long as a commit.
 constexpr std::int64_t kManyAttempts = 1000;
 
@@ -82,9 +94,19 @@ struct Taken {
     messages.push_back(std::move(message));
   }
   [[nodiscard]] bool is_full(const Selection& selection) const noexcept {
-    return messages.size() >= selection.limit || bytes >= selection.byte_limit;
+    return messages.size() >= selection.limit || bytes >= selection.byte_limit || is_blocked(selection);
+  }
+  [[nodiscard]] bool is_blocked(const Selection& selection) const noexcept {
+    return !selection.blocked_after.empty() && !messages.empty() && messages.back().readable &&
+           messages.back().next_retry_at > selection.blocked_after;
   }
 };
+
+// Turns a query for row ids into one for their messages, so that no payloads are sorted. A CROSS JOIN keeps the order
+// of its left side.
+std::string with_columns(const std::string& ids) {
+  return std::string("SELECT ") + kColumns + " FROM (" + ids + ") AS chosen CROSS JOIN messages m ON m.id = chosen.id";
+}
 
 }  // namespace
 
@@ -102,6 +124,7 @@ Result<void> SqliteQueueStore::begin() {
     }
     extras_ = extras.value();
     schema_version_ = version;
+    payload_bytes_.clear();  // after a rollback, or in a table that was rebuilt, a row id can be given out again
   }
   return {};
 }
@@ -136,15 +159,41 @@ Result<void> SqliteQueueStore::need_leases() {
 }
 
 bool SqliteQueueStore::wants_index(LazyIndex index) const noexcept {
-  return index == LazyIndex::pending ? wants_pending_index_ && !extras_.pending_index
-                                     : wants_attempts_index_ && !extras_.attempts_index;
+  switch (index) {
+    case LazyIndex::pending:
+      return wants_pending_index_ && !extras_.pending_index;
+    case LazyIndex::attempts:
+      return wants_attempts_index_ && !extras_.attempts_index;
+    case LazyIndex::retries:
+      return wants_retries_index_ && !extras_.retries_index;
+  }
+  std::unreachable();
 }
 
 Result<void> SqliteQueueStore::add_index(LazyIndex index) {
-  const bool is_pending = index == LazyIndex::pending;
-  auto added = is_pending ? add_pending_index(*database_) : add_attempts_index(*database_);
-  (is_pending ? extras_.pending_index : extras_.attempts_index) = added.ok();
-  return added;
+  const auto add = [this](auto create, bool& exists) {
+    auto added = create(*database_);
+    exists = added.ok();
+    return added;
+  };
+  switch (index) {
+    case LazyIndex::pending:
+      return add(add_pending_index, extras_.pending_index);
+    case LazyIndex::attempts:
+      return add(add_attempts_index, extras_.attempts_index);
+    case LazyIndex::retries:
+      return add(add_retries_index, extras_.retries_index);
+  }
+  std::unreachable();
+}
+
+bool SqliteQueueStore::has_read_others(std::uint32_t since, std::size_t many,
+                                       std::span<const Message> found) const noexcept {
+  std::size_t own = 0;
+  for (const Message& message : found) {
+    own += 2 * (1 + (message.payload.size() / kUsualPageBytes));  // once to choose it, and once to return it
+  }
+  return database_->pages_read() - since > own + many;
 }
 
 void SqliteQueueStore::want_index_if_many_steps(Statement& query, int many_steps) noexcept {
@@ -333,16 +382,35 @@ Result<std::vector<queue::Attempt>> SqliteQueueStore::attempts(std::string_view 
 
 // ---- lists
 
+std::string SqliteQueueStore::is_unleased() const {
+  return extras_.leases
+             ? "(?4 = '' OR NOT EXISTS (SELECT 1 FROM peercore_leases l WHERE l.message = m.id AND l.until > ?4))"
+             : "?4 IS NOT NULL";
+}
+
 // Parameters: ?1 recipient, ?2 not_expired_at, ?3 due_at, ?4 not_leased_at, ?5 limit.
 std::string SqliteQueueStore::selected(const std::string& from) const {
-  std::string sql = from;
-  sql +=
-      " WHERE m.status = 'pending' AND (?2 = '' OR m.expires_at IS NULL OR m.expires_at > ?2)"
-      " AND (?3 = '' OR m.next_retry_at IS NULL OR m.next_retry_at <= ?3)";
-  sql += extras_.leases
-             ? " AND (?4 = '' OR NOT EXISTS (SELECT 1 FROM peercore_leases l WHERE l.message = m.id AND l.until > ?4))"
-             : " AND ?4 IS NOT NULL";
-  return sql;
+  return from + " WHERE m.status = 'pending' AND " + kIsLiveAndDue + " AND " + is_unleased();
+}
+
+// The index has every column by which pending rows are selected and sorted.
+std::string SqliteQueueStore::table_to_sort() const {
+  return extras_.retries_index ? "messages m INDEXED BY idx_peercore_retries" : "messages m";
+}
+
+std::optional<Message> SqliteQueueStore::listed(const Statement& row, const Selection& selection) {
+  Message message = message_of(row, selection.is_claim ? first_own_row_ : std::nullopt);
+  if (!message.readable) {
+    note_unreadable(message);
+  }
+  return message.readable || selection.with_unreadable ? std::optional(std::move(message)) : std::nullopt;
+}
+
+Result<std::optional<Message>> SqliteQueueStore::read_message(std::int64_t row, const Selection& selection) {
+  std::optional<Message> found;
+  PEERCORE_RETURN_IF_ERROR(statement(std::string("SELECT ") + kColumns + " FROM messages m WHERE m.id = ?")
+                               .for_each([&](Statement& stored) { found = listed(stored, selection); }, row));
+  return found;
 }
 
 Result<std::vector<Message>> SqliteQueueStore::list(Statement& query, const Selection& selection) {
@@ -354,12 +422,8 @@ Result<std::vector<Message>> SqliteQueueStore::list(Statement& query, const Sele
     const auto ran = query.for_each(
         [&](Statement& row) {
           ++rows;
-          Message message = message_of(row, selection.is_claim ? first_own_row_ : std::nullopt);
-          if (!message.readable) {
-            note_unreadable(message);
-          }
-          if (message.readable || selection.with_unreadable) {
-            taken.add(std::move(message));
+          if (auto message = listed(row, selection)) {
+            taken.add(*std::move(message));
           }
           if (taken.is_full(selection)) {
             row.stop();
@@ -382,12 +446,13 @@ const SqliteQueueStore::PendingQueries& SqliteQueueStore::pending_queries() {
   if (queries.sorted == nullptr) {
     const std::string select = std::string("SELECT ") + kColumns;
     const std::string first_of_recipient = std::string(" AND m.recipient_id = ?1") + kOrder + " LIMIT ?5";
-    queries.by_index =
-        &statement(selected(select + " FROM messages m INDEXED BY idx_peercore_pending") + first_of_recipient);
+    // It returns the rows that are in the way too, so that they can be counted.
+    queries.by_index = &statement(select + ", " + kIsLiveAndDue + " FROM messages m INDEXED BY idx_peercore_pending " +
+                                  "WHERE m.status = 'pending' AND m.recipient_id = ?1 AND " + is_unleased() + kOrder);
     queries.by_row = &statement(selected(select + " FROM messages m") + " AND m.recipient_id = ?1 ORDER BY m.id");
-    // The rows are sorted without their payloads, which may be large. A CROSS JOIN keeps the order of its left side.
-    queries.sorted = &statement(select + " FROM (" + selected("SELECT m.id FROM messages m") + first_of_recipient +
-                                ") AS chosen CROSS JOIN messages m ON m.id = chosen.id");
+    queries.sorted = &statement(with_columns(selected("SELECT m.id FROM messages m") + first_of_recipient));
+    queries.sorted_in_index = &statement(
+        with_columns(selected("SELECT m.id FROM messages m INDEXED BY idx_peercore_retries") + first_of_recipient));
   }
   return queries;
 }
@@ -426,9 +491,9 @@ Result<std::optional<std::vector<Message>>> SqliteQueueStore::pending_in_row_ord
   return std::move(taken).transform([](Taken&& all) { return std::move(all.messages); });
 }
 
-Result<std::vector<Message>> SqliteQueueStore::pending(const Selection& selection) {
-  if (extras_.pending_index) {  // it has the order
-    return list(*pending_queries().by_index, selection);
+Result<std::vector<Message>> SqliteQueueStore::pending_without_index(const Selection& selection) {
+  if (extras_.retries_index) {
+    return list(*pending_queries().sorted_in_index, selection);
   }
   if (selection.is_claim && selection.with_unreadable) {
     auto unsorted = pending_in_row_order(selection);
@@ -442,13 +507,79 @@ Result<std::vector<Message>> SqliteQueueStore::pending(const Selection& selectio
   return list(*pending_queries().sorted, selection);
 }
 
+// The index of pending messages has their order, but only a row tells whether it is expired or postponed. If many are,
+// it is cheaper to sort the recipient's entries in the other index.
+Result<std::vector<Message>> SqliteQueueStore::pending_by_index(const Selection& selection) {
+  Taken taken;
+  std::size_t rows_in_the_way = 0;
+  std::size_t bytes_in_the_way = 0;
+  const auto is_obstructed = [&] {
+    return rows_in_the_way >= kManyRowsInTheWay || bytes_in_the_way >= kManyBytesInTheWay;
+  };
+  const auto take = [&](Statement& row) {
+    if (row.integer(row.columns() - 1) == 0) {
+      ++rows_in_the_way;
+      bytes_in_the_way += row.bytes(5);
+    } else if (!taken.is_full(selection)) {  // as it is from the start with a limit of 0
+      if (auto message = listed(row, selection)) {
+        taken.add(*std::move(message));
+      }
+    }
+    if (taken.is_full(selection) || (extras_.retries_index && is_obstructed())) {
+      row.stop();
+    }
+  };
+  PEERCORE_RETURN_IF_ERROR(pending_queries().by_index->for_each(take, selection.recipient, selection.not_expired_at,
+                                                                selection.due_at, selection.not_leased_at));
+  if (extras_.retries_index && is_obstructed()) {
+    return list(*pending_queries().sorted_in_index, selection);
+  }
+  wants_retries_index_ = wants_retries_index_ || is_obstructed();
+  return std::move(taken.messages);
+}
+
+Result<std::vector<Message>> SqliteQueueStore::pending_by_due_time(const Selection& selection) {
+  const auto rows = first_due_rows(selection);
+  if (!rows) {
+    return rows.error();
+  }
+  Taken taken;
+  for (auto row = rows.value().begin(); row != rows.value().end() && !taken.is_full(selection); ++row) {
+    auto message = read_message(*row, selection);
+    if (!message) {
+      return message.error();
+    }
+    if (message.value()) {
+      taken.add(*std::move(message).value());
+    }
+  }
+  return std::move(taken.messages);
+}
+
+Result<std::vector<Message>> SqliteQueueStore::pending(const Selection& selection) {
+  if (extras_.retries_index && selection.is_claim && selection.with_unreadable && !selection.due_at.empty()) {
+    return pending_by_due_time(selection);
+  }
+  if (extras_.pending_index) {
+    return pending_by_index(selection);
+  }
+  const std::uint32_t pages = database_->pages_read();
+  auto found = pending_without_index(selection);
+  if (found && has_read_others(pages, selection.is_claim ? kManyPagesForClaim : kManyPages, found.value())) {
+    wants_pending_index_ = true;
+  }
+  return found;
+}
+
 Result<std::vector<std::int64_t>> SqliteQueueStore::pending_rows(const Selection& selection) {
   std::vector<std::int64_t> rows;
-  const auto ran =
-      statement(selected("SELECT m.id FROM messages m") + " AND m.recipient_id = ?1" + kOrder + " LIMIT ?5")
+  const std::uint32_t pages = database_->pages_read();
+  PEERCORE_RETURN_IF_ERROR(
+      statement(selected("SELECT m.id FROM " + table_to_sort()) + " AND m.recipient_id = ?1" + kOrder + " LIMIT ?5")
           .for_each([&](Statement& row) { rows.push_back(row.integer(0)); }, selection.recipient,
-                    selection.not_expired_at, selection.due_at, selection.not_leased_at, sql_limit(selection.limit));
-  return ran ? Result<std::vector<std::int64_t>>(std::move(rows)) : ran.error();
+                    selection.not_expired_at, selection.due_at, selection.not_leased_at, sql_limit(selection.limit)));
+  wants_retries_index_ = wants_retries_index_ || has_read_others(pages, kManyPages, {});
+  return rows;
 }
 
 Result<std::vector<Message>> SqliteQueueStore::fetch(std::span<const std::int64_t> rows, const Selection& selection) {
@@ -473,22 +604,34 @@ Result<std::vector<Message>> SqliteQueueStore::fetch(std::span<const std::int64_
 }
 
 Result<std::vector<Message>> SqliteQueueStore::due(const Selection& selection, bool include_offline) {
-  std::string sql = selected(std::string("SELECT ") + kColumns + " FROM messages m");
-  sql += " AND m.next_retry_at IS NOT NULL AND ?1 = ''";
+  std::string ids = selected("SELECT m.id FROM " + table_to_sort());
+  ids += " AND m.next_retry_at <= ?3 AND ?1 = ''";
   if (!include_offline) {
-    sql += " AND m.recipient_id NOT IN (SELECT peer_id FROM peers WHERE status = 'offline' AND peer_id IS NOT NULL)";
+    ids += " AND m.recipient_id NOT IN (SELECT peer_id FROM peers WHERE status = 'offline' AND peer_id IS NOT NULL)";
   }
-  return list(statement(sql + kOrder + " LIMIT ?5"), selection);
+  const std::uint32_t pages = database_->pages_read();
+  auto found = list(statement(with_columns(ids + kOrder + " LIMIT ?5")), selection);
+  wants_retries_index_ = wants_retries_index_ || (found && has_read_others(pages, kManyPages, found.value()));
+  return found;
 }
 
 Result<std::vector<Message>> SqliteQueueStore::dead(std::optional<std::string_view> recipient, std::size_t limit) {
-  std::string sql = std::string("SELECT ") + kColumns + " FROM messages m WHERE m.status = 'failed'";
-  sql += recipient ? " AND m.recipient_id = ?1" : " AND ?1 = ''";
-  sql += " AND ?2 = '' AND ?3 = '' AND ?4 = '' ORDER BY m.id LIMIT ?5";
-  Selection selection;
-  selection.recipient = recipient.value_or(std::string_view{});
-  selection.limit = limit;
-  return list(statement(sql), selection);
+  queue::Filter filter;
+  filter.status = "failed";
+  filter.recipient = recipient;
+  std::vector<Message> found;
+  const auto take = [&](StoredRow row) -> Result<bool> {
+    auto message = read_message(row.id, {});
+    if (!message) {
+      return message.error();
+    }
+    if (message.value()) {
+      found.push_back(*std::move(message).value());
+    }
+    return found.size() < limit;
+  };
+  PEERCORE_RETURN_IF_ERROR(for_each_candidate(filter, {limit, std::numeric_limits<std::int64_t>::min()}, take));
+  return found;
 }
 
 // ---- scheduled messages

@@ -82,7 +82,7 @@ class Delivery:
         """Cancel the attempts, and end the waits."""
         self.is_open = False
         self.refusal = ""
-        self.outbox.abort()
+        self.outbox.life.abort()
         self.notify()
 
     def check_open(self) -> None:
@@ -115,7 +115,7 @@ class Delivery:
         end = clock.monotonic() + timeout
         outbox = self.outbox  # the wait ends with this run, even if another follows
         with contextlib.suppress(TimeoutError):
-            while not (condition() or outbox.is_stopping or self.refusal):
+            while not (condition() or outbox.life.is_stopping or self.refusal):
                 await asyncio.wait_for(self._progress.wait(), end - clock.monotonic())
         return condition()
 

@@ -293,7 +293,7 @@ class Groups(Protocol):
             was_open = self._delivery.is_open
             await super().__aexit__(*exception)
             if was_open:
-                await self._delivery.outbox.wait()
+                await self._delivery.outbox.life.wait()
 
     def on_start(self) -> None:
         self._delivery.start()

@@ -17,6 +17,9 @@ A message takes these steps:
 4. The store records the result, and returns a *verdict*, such as delivered, retry or dead. Deliveries that no hook
    waits for are recorded in batches. `store_calls` repeats the calls that fail.
 
+`life_cycle` runs the tasks of these steps and shuts them down, and `send_tasks` starts those of the sends. `expirer`
+makes dead letters of expired messages.
+
 Terms:
 
 - To *claim* messages is to take a *lease* on each, which keeps other workers away until it is released or expires.

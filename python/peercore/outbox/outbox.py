@@ -7,22 +7,20 @@ result, unless it can add a delivery to the schedule's batch, which `_record_bat
 Webhooks go to an `HttpSender` instead, which needs no task for a delivery. It *hands over* every other attempt, and a
 `_deliver` task continues that attempt from where it is.
 
-A shutdown has two stages. *Stopping* starts no more sends, and releases the waiting messages. *Aborting* also cancels
-the sends in progress. Every task is a `GuardedTask`, which ignores cancellation unless `cancellable` is set.
+`LifeCycle` owns the tasks and the stages of a shutdown, `SendTasks` starts those of the sends, and `Expirer` makes dead
+letters of expired messages.
 """
 
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
-import contextlib
 import contextvars
 import functools
 import logging
 import math
 import os
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Iterable
 from typing import Any
 
 from peercore import _core
@@ -30,21 +28,12 @@ from peercore._core import HttpSender, Lease, Outcome, Schedule
 from peercore.base import randomness
 from peercore.outbox import store_calls
 from peercore.outbox.errors import drop_tracebacks
-from peercore.outbox.sender import GuardedTask, NotStarted, Sender, SendTimer
+from peercore.outbox.expirer import Expirer
+from peercore.outbox.life_cycle import LifeCycle
+from peercore.outbox.send_tasks import SendTasks
+from peercore.outbox.sender import NotStarted, Sender, SendTimer
 from peercore.outbox.settings import Health, Settings
-from peercore.outbox.store import (
-    ALONE,
-    SUSPECT,
-    Claim,
-    ClaimRequest,
-    Expiry,
-    LeaseMark,
-    Message,
-    Recall,
-    SendResult,
-    Store,
-    Storing,
-)
+from peercore.outbox.store import ALONE, SUSPECT, Claim, ClaimRequest, LeaseMark, Message, Recall, SendResult, Store
 
 _OUTCOMES = {
     "delivered": Outcome.DONE,
@@ -63,7 +52,6 @@ _MAX_PREFETCH_WAIT_S = 0.25
 _MAX_BATCH_WAIT_S = 0.005
 """How long a batch waits for more deliveries, because a commit costs more than a fast send. A crash repeats the
 deliveries of this period, and `per_recipient` bounds their number."""
-_EXPIRED = SendResult(_core.MESSAGE_EXPIRED, final=True)
 
 _HandedOver = tuple[Lease, Awaitable[Any] | BaseException | None, contextvars.Context | None, float]
 """An attempt's lease, its request if it was begun, the context in which that was, and its age in seconds."""
@@ -74,13 +62,16 @@ class Outbox:
 
     One task claims. There is one for each send (or run of sends, with `claim_next`), one for all native sends, one for
     each batch of deliveries, and one for each release or renewal of leases. Only a send or a hook can be cancelled, so
-    no lease is left behind. Cancelling the claiming task, as a loop that shuts down does, aborts.
+    no lease is left behind.
 
-    Events are counted in `counters`. `request_stop`, `abort` and `wait` may be used from any thread.
+    Events are counted in `counters`. Use `life` to stop the outbox, and to wait for its end.
     """
 
     def __init__(self, store: Store, sender: Sender, settings: Settings, counters: Counter[str]) -> None:
-        self.loop = asyncio.get_running_loop()
+        self.life = life = LifeCycle(
+            settings.drain_timeout_s, self._log, on_stop=self._on_stop, on_abort=self._on_abort, on_end=self._on_end
+        )
+        self.loop = life.loop
         self._records_in_batches = settings.record_deliveries is not None
         fast_send_s = _FAST_SEND_S if self._records_in_batches else 0.0
         self.schedule = Schedule(settings.concurrency, settings.per_recipient, settings.in_order, fast_send_s)
@@ -88,100 +79,30 @@ class Outbox:
         self._sender = sender
         self._settings = settings
         self._counters = counters
-        self._context = contextvars.copy_context()
         self._owner_prefix = f"{settings.name}:{os.getpid()}:{randomness.token(16).hex()}/"
         self._claims = 0
         self._scan_s = 0.0  # how long the last scan took
         self._fruitless_s = 0.0  # how much of that it spent passing over recipients that had nothing due
-        self._tasks: set[GuardedTask] = set()  # the tasks that a shutdown waits for
-        self._sends: dict[Lease, GuardedTask] = {}
+        self._sends = SendTasks(life, self._deliver, self._finished, self._note_deliveries)
         self._batch_due: asyncio.Future[None] | None = None  # set while a task waits to record the schedule's batch
         self._incoming_recalls: list[Recall] = []  # added on any thread, and removed once the schedule has them
         self._idle_waiters: list[asyncio.Future[None]] = []
         self._wakeup: asyncio.Future[None] | None = None
-        self._stopping: asyncio.Future[None] = self.loop.create_future()
-        self._aborted: asyncio.Future[None] = self.loop.create_future()
-        self._ended: concurrent.futures.Future[None] = concurrent.futures.Future()
-        self._drain_timer: asyncio.TimerHandle | None = None
         self._prefetch_timer: asyncio.TimerHandle | None = None
         self._recheck_timer: asyncio.TimerHandle | None = None
-        self._expiring: GuardedTask | None = None
-        self._is_expiry_due = False  # whether `_expiring` has to go on, or to begin again
-        self._calls = store_calls.StoreCalls(counters, self._log, self._aborted)
-        self._early_messages: list[Storing] = []  # uncommitted messages whose transaction the next claim joins
-        self._claiming_early: list[Storing] = []  # the messages whose transaction the running claim has joined
-        self._error: Exception | None = None
+        self._calls = store_calls.StoreCalls(counters, self._log, life.aborted)
         self._http: HttpSender | None = None
         self._is_collecting = False  # whether `_collect_responses` runs
         if settings.http_route is not None and self._records_in_batches and settings.send_timeout_s is None:
-            self._http = HttpSender(
-                self.schedule, self._context, self._incoming_recalls, store.now, settings.http_route
-            )
+            self._http = HttpSender(self.schedule, life.context, self._incoming_recalls, store.now, settings.http_route)
         self._watching = True
         store.watch(self._on_store_change)
+        self._expirer: Expirer | None = None
         if settings.expiry is not None:
-            settings.expiry.open()
-        self.expire_soon()
-        main = self._spawn(self._run(), self._end, tracked=False)
-        main.on_ignored_cancel = self._abort
-
-    # -- life cycle
-
-    @property
-    def is_stopping(self) -> bool:
-        """Whether the outbox was told to stop."""
-        return self._stopping.done()
-
-    @property
-    def is_aborted(self) -> bool:
-        """Whether the grace period is over."""
-        return self._aborted.done()
-
-    def has_ended(self) -> bool:
-        """Return whether the outbox has finished. If its loop was closed first, its leases are left to expire."""
-        if self.loop.is_closed():
-            self.unwatch()
-        return self._ended.done() or self.loop.is_closed()
-
-    def is_caller(self) -> bool:
-        """Return whether the current task is a send or a hook, which would deadlock if it waited for the outbox."""
-        return asyncio.current_task() in self._tasks
-
-    def owns(self, owner: object) -> bool:
-        """Return whether a lease's owner is one of this outbox's claims."""
-        return isinstance(owner, str) and owner.startswith(self._owner_prefix)
-
-    def request_stop(self) -> None:
-        """Start no more sends, and abort when the grace period is over."""
-        self._on_loop(self._stop)
-
-    def abort(self) -> None:
-        """Stop, and cancel the sends and hooks in progress. Their messages are released as untried."""
-        self._on_loop(self._abort)
-
-    async def wait(self) -> None:
-        """Wait for the end. Raises the error that caused it, if any."""
-        await asyncio.shield(asyncio.wrap_future(self._ended))
-
-    async def idle(self) -> bool:
-        """Wait until nothing is in progress and a new scan finds nothing due; False if it is stopped before."""
-        if self.is_stopping:
-            return False
-        self.schedule.end_optional_pauses()
-        self._on_store_change(None, False)
-        waiter: asyncio.Future[None] = self.loop.create_future()
-        self._idle_waiters.append(waiter)
-        try:
-            await asyncio.wait((waiter, self._stopping), return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            self._idle_waiters.remove(waiter)
-        return waiter.done()
-
-    async def _run(self) -> None:
-        """Claim until stopped, and then wait for the remaining sends. Their leases are renewed until they end."""
-        settings = self._settings
+            self._expirer = Expirer(settings.expiry, life, self._calls, counters, settings.on_result, self._advance)
+        self._expire_soon()
         periodic = [
-            self._spawn(job(interval), self._abort, tracked=False)
+            functools.partial(job, interval)
             for job, interval in (
                 (self._keep_renewing, settings.lease_s / 3),
                 (self._keep_polling, settings.poll_s),
@@ -189,90 +110,62 @@ class Outbox:
             )
             if interval is not None and interval < math.inf
         ]
-        for task in periodic:
-            task.cancellable = True
+        life.start(self._keep_claiming, periodic)
+
+    def has_ended(self) -> bool:
+        """Return whether the outbox has finished. If its loop was closed first, its leases are left to expire."""
+        if self.loop.is_closed():
+            self.unwatch()
+        return self.life.has_ended or self.loop.is_closed()
+
+    def owns(self, owner: object) -> bool:
+        """Return whether a lease's owner is one of this outbox's claims."""
+        return isinstance(owner, str) and owner.startswith(self._owner_prefix)
+
+    async def idle(self) -> bool:
+        """Wait until nothing is in progress and a new scan finds nothing due; False if it is stopped before."""
+        if self.life.is_stopping:
+            return False
+        self.schedule.end_optional_pauses()
+        self._on_store_change(None, False)
+        waiter: asyncio.Future[None] = self.loop.create_future()
+        self._idle_waiters.append(waiter)
         try:
-            await self._keep_claiming()
-        except Exception as error:
-            self._crashed(error)
-        while self._tasks:
-            await asyncio.wait(self._tasks)
-        for task in periodic:
-            task.cancel()
-        await asyncio.gather(*periodic, return_exceptions=True)
-
-    def _stop(self) -> None:
-        if not self.is_stopping:
-            self._stopping.set_result(None)
-            if self._settings.drain_timeout_s is not None:
-                self._drain_timer = self.loop.call_later(self._settings.drain_timeout_s, self._abort)
-            self.expire_soon()  # to report the dead letters that the store has made since the last poll
-            self._advance()
-
-    def _abort(self) -> None:
-        self._stop()
-        if not self.is_aborted:
-            self._aborted.set_result(None)
-            for task in self._sends.values():
-                task.cancel()
-            if self._http is not None:
-                self._http.close()
-            if self._expiring is not None:
-                self._expiring.cancel()
-
-    def _crashed(self, error: BaseException) -> None:
-        self._log(logging.ERROR, "a task ended unexpectedly", exc_info=error)
-        if isinstance(error, Exception):  # KeyboardInterrupt and SystemExit have left the loop already
-            self._error = self._error or error
-        self._abort()
-
-    def _end(self) -> None:
-        self._abort()
-        for timer in (self._drain_timer, self._prefetch_timer, self._recheck_timer):
-            if timer is not None:
-                timer.cancel()
-        self.unwatch()
-        if self._error is None:
-            self._ended.set_result(None)
-        else:
-            self._ended.set_exception(self._error)
+            await asyncio.wait((waiter, self.life.stopping), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            self._idle_waiters.remove(waiter)
+        return waiter.done()
 
     def unwatch(self) -> None:
         """Stop listening to the store. The end does this, unless the loop was closed before."""
         if self._watching:
             self._watching = False
             self._store.unwatch(self._on_store_change)
-            if self._settings.expiry is not None:
-                self._settings.expiry.close()
+            if self._expirer is not None:
+                self._expirer.close()
 
-    def _on_loop(self, function: Callable[..., None], *arguments: Any) -> None:
-        if asyncio._get_running_loop() is self.loop:
-            function(*arguments)
-        else:
-            with contextlib.suppress(RuntimeError):  # the loop is closed
-                self.loop.call_soon_threadsafe(function, *arguments)
+    def _on_stop(self) -> None:
+        self._sends.spawn_ready()
+        self._expire_soon()  # to report the dead letters that the store has made since the last poll
+        self._advance()
 
-    def _spawn(
-        self,
-        work: Coroutine[Any, Any, None],
-        then: Callable[[], None],
-        *,
-        tracked: bool = True,
-        context: contextvars.Context | None = None,
-    ) -> GuardedTask:
-        """Run `work` in a copy of `context`, or else of the starter's, and call `then` however it ends."""
-        task = (self._context if context is None else context).run(GuardedTask, work, loop=self.loop)
-        task.on_end = then
-        task.add_done_callback(self._task_ended)
-        if tracked:
-            self._tasks.add(task)
-        return task
+    def _on_abort(self) -> None:
+        for task in self._sends.tasks.values():
+            task.cancel()
+        if self._http is not None:
+            self._http.close()
+        if self._expirer is not None:
+            self._expirer.cancel_report()
 
-    def _task_ended(self, task: GuardedTask) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._crashed(error)
-        task.on_end()
+    def _on_end(self) -> None:
+        for timer in (self._prefetch_timer, self._recheck_timer):
+            if timer is not None:
+                timer.cancel()
+        self.unwatch()
+
+    def _expire_soon(self) -> None:
+        if self._expirer is not None:
+            self._expirer.run_soon()
 
     def _log(self, level: int, text: str, *arguments: Any, exc_info: BaseException | None = None, **extra: Any) -> None:
         name = self._settings.name
@@ -282,30 +175,15 @@ class Outbox:
 
     # -- claiming
 
-    def _on_store_change(self, change: str | Recall | Storing | None, online: bool) -> bool:
-        """Handle a notification from the store, on any thread. `Watcher` explains the arguments and the result."""
-        if isinstance(change, Storing):
-            return self._claim_early(change)
+    def _on_store_change(self, change: str | Recall | None, online: bool) -> None:
+        """Handle a notification from the store, on any thread. `Watcher` explains the arguments."""
         if isinstance(change, Recall):
-            if change.early_only and not self._claiming_early:
-                return False
             self._incoming_recalls.append(change)
-            self._on_loop(self._recall, change)
+            self.life.on_loop(self._recall, change)
+        elif asyncio._get_running_loop() is self.loop:  # as after every enqueue, for which `on_loop` costs too much
+            self._note_change(change, online)
         else:
-            self._on_loop(self._note_change, change, online)
-        return False
-
-    def _claim_early(self, message: Storing) -> bool:
-        """Claim for a message that is not committed yet. A busy outbox declines, since it batches its claims anyway."""
-        recipient_id = message.recipient_id
-        if any(each.recipient_id == recipient_id and each.priority > message.priority for each in self._claiming_early):
-            self._release_soon(self.schedule.recall(Recall(recipient_id)))  # the more urgent message goes first
-        joins_others = 0 < len(self._early_messages) < self._settings.concurrency
-        if self.is_stopping or not (joins_others or self.schedule.is_idle()):
-            return False
-        self._early_messages.append(message)
-        self._note_change(recipient_id, False)
-        return True
+            self.life.on_loop(self._note_change, change, online)
 
     def _recall(self, recall: Recall) -> None:
         self._release_soon(self.schedule.recall(recall))
@@ -321,8 +199,8 @@ class Outbox:
     def _note_change(self, recipient_id: str | None, online: bool) -> None:
         if recipient_id is None:
             self.schedule.rescan()
-            if not self.is_stopping:
-                self.expire_soon()
+            if not self.life.is_stopping:
+                self._expire_soon()
         elif online:
             self.schedule.came_online(recipient_id)
         elif not self.schedule.changed(recipient_id):  # no claim can name it until its leases end, and `_advance` runs
@@ -331,9 +209,9 @@ class Outbox:
 
     async def _keep_claiming(self) -> None:
         failures = 0
-        while not self.is_stopping:
+        while not self.life.is_stopping:
             if not await self._claim():
-                await asyncio.wait([self._stopping], timeout=store_calls.backoff_s(failures))
+                await asyncio.wait([self.life.stopping], timeout=store_calls.backoff_s(failures))
                 failures += 1
                 continue
             failures = 0
@@ -341,7 +219,7 @@ class Outbox:
             # With a large backlog, some retry is always due. Delay retries by ten times the duration of a scan, up to a
             # second, so that they share a scan and other users of the store get their turn.
             late_s = min(10 * self._scan_s, 1.0)
-            while not self.is_stopping and (delay := self.schedule.sleep_s(self._store.now() - late_s)) != 0.0:
+            while not self.life.is_stopping and (delay := self.schedule.sleep_s(self._store.now() - late_s)) != 0.0:
                 self._wakeup = self.loop.create_future()
                 timer = None if delay is None else self.loop.call_later(delay, self._wake)
                 await self._wakeup
@@ -353,8 +231,6 @@ class Outbox:
         plan = self.schedule.begin_claim()
         if plan is None:
             return True
-        self._claiming_early = self._early_messages
-        self._early_messages = []
         self._claims += 1
         owner = f"{self._owner_prefix}{self._claims}"
         settings = self._settings
@@ -366,8 +242,6 @@ class Outbox:
             return False
         if not request.named:
             self._note_scan(request, claim, self.loop.time() - began)
-        if self._claiming_early:
-            await self._let_enqueues_return(owner, claim)
         self._counters["claimed"] += self.schedule.claimed(claim, owner, now + settings.lease_s, now)
         self._counters["corrupt"] += len(claim.corrupt)
         self._limit_prefetch_wait()
@@ -379,18 +253,6 @@ class Outbox:
         self._scan_s += took_s
         if claim.cursor and not claim.messages:
             self._fruitless_s += took_s
-
-    async def _let_enqueues_return(self, owner: str, claim: Claim) -> None:
-        """After a claim that has shared their commit, wait until the callers of the enqueues have their ids.
-
-        The store completes calls in order, so the enqueuing tasks have resumed already. But if one has ended with that,
-        as in `gather`, its result is still on the way. The message then takes a commit of its own, as it
-        would have without sharing one.
-        """
-        if any(each.has_task_returned() for each in self._claiming_early):
-            renewal = self._store.renew(owner, list(claim.messages), self._settings.lease_s)
-            await self._calls.attempt("renew leases", renewal)
-        self._claiming_early = []
 
     def _limit_prefetch_wait(self) -> None:
         """Sends can turn slow after a claim. The recipients that wait for them must then be free for other workers."""
@@ -408,7 +270,11 @@ class Outbox:
             _resolve(self._wakeup)
 
     def _wake_if_needed(self) -> None:
-        if self._wakeup is not None and not self._wakeup.done() and (self.is_stopping or self.schedule.wants_claim()):
+        if (
+            self._wakeup is not None
+            and not self._wakeup.done()
+            and (self.life.is_stopping or self.schedule.wants_claim())
+        ):
             self._wakeup.set_result(None)
 
     async def _keep_polling(self, interval: float) -> None:
@@ -418,8 +284,8 @@ class Outbox:
             if (extra_s := min(10 * self._fruitless_s, _MAX_POLL_SPACING_S) - interval) > 0:
                 await asyncio.sleep(extra_s)
             self.schedule.poll()
-            if not self.is_stopping:
-                self.expire_soon()
+            if not self.life.is_stopping:
+                self._expire_soon()
             self._advance()
 
     async def _keep_cleaning(self, interval: float) -> None:
@@ -428,72 +294,41 @@ class Outbox:
             cleaned = await self._calls.attempt("clean up", self._store.cleanup())
             self._counters["cleaned"] += cleaned or 0
 
-    # -- expiry
-
-    def expire_soon(self) -> None:
-        """Make dead letters of expired messages in the background, and report them, if the settings ask for that."""
-        expiry = self._settings.expiry
-        if expiry is not None:
-            self._is_expiry_due = True
-            if self._expiring is None:
-                self._expiring = self._spawn(self._expire(expiry), self._advance)
-
-    async def _expire(self, expiry: Expiry) -> None:
-        """Scan a slice at a time and report its dead letters, so that a crash or a stop leaves few unreported."""
-        try:
-            while self._is_expiry_due and not self.is_aborted:
-                self._is_expiry_due = False
-                if not self.is_stopping and await self._calls.attempt("expire messages", expiry.scan()):
-                    self._is_expiry_due = True
-                while not self.is_aborted and (dead := await self._calls.attempt("read dead letters", expiry.take())):
-                    await self._report_expired(dead)
-        finally:
-            self._expiring = None
-
-    async def _report_expired(self, message: Message) -> None:
-        assert self._expiring is not None
-        self._counters["dead"] += 1
-        self._expiring.cancellable = True
-        try:
-            await self._settings.on_result(message, "dead", _EXPIRED)
-        finally:
-            self._expiring.guard()
-
     # -- sending
 
     def _advance(self) -> None:
         """Act on a change of the schedule, without a loop iteration in between."""
-        if self.is_stopping:
+        if self.life.is_stopping:
             self._release_soon(self.schedule.drain())
         elif self.schedule.can_start():
             self._start_sends()
-        if self.schedule.is_idle():
-            if self._settings.on_idle is not None:
-                self._settings.on_idle()
+        if self._idle_waiters and self.schedule.is_idle() and not (self._expirer and self._expirer.is_running):
             for waiter in self._idle_waiters:
-                if not waiter.done() and self._expiring is None:
-                    waiter.set_result(None)
+                _resolve(waiter)
         self._wake_if_needed()
 
     def _start_sends(self) -> None:
         now = self._store.now()
         send, release, expired, cleared, is_waiting = self.schedule.start(now)
         for lease in cleared:  # first, so that this write precedes the marks of the new suspects
-            self._spawn(self._mark_suspect(lease), self._advance)
+            self.life.spawn(self._mark_suspect(lease), self._advance)
         if release:
             self._counters["expired"] += expired
             self._release_soon(release)
         if is_waiting and self._recheck_timer is None:
             self._recheck_timer = self.loop.call_later(_RECHECK_S, self._recheck)
         if self._http is None:
-            deliver = self._deliver if self._settings.claim_next is None else self._deliver_run
-            for lease in send:
-                self._sends[lease] = self._spawn(deliver(lease), functools.partial(self._finished, lease))
+            if self._settings.claim_next is None and not cleared:  # an eager start could overtake the tasks above
+                self._sends.start_soon(send)
+            else:
+                deliver = self._deliver if self._settings.claim_next is None else self._deliver_run
+                for lease in send:
+                    self._sends.spawn(lease, deliver(lease))
         elif send:
             self._take_over(self._http.start(send, now))
             if not self._is_collecting and self._http.has_attempts():
                 self._is_collecting = True
-                self._spawn(self._collect_responses(self._http), self._advance)
+                self.life.spawn(self._collect_responses(self._http), self._advance)
 
     def _recheck(self) -> None:
         self._recheck_timer = None
@@ -515,11 +350,9 @@ class Outbox:
         assert route is not None
         for lease, request, context, age_s in attempts:
             rest = None if request is None else Sender(functools.partial(route.finish, request))
-            work = self._deliver(lease, rest, age_s)
-            self._sends[lease] = self._spawn(work, functools.partial(self._finished, lease), context=context)
+            self._sends.spawn(lease, self._deliver(lease, rest, age_s), context)
 
     def _finished(self, lease: Lease) -> None:
-        del self._sends[lease]
         if not lease.batched:  # else it is finished when its batch is recorded
             self._release_soon(self.schedule.finished(lease, lease.outcome))
             self._advance()
@@ -529,10 +362,10 @@ class Outbox:
         claim_next = self._settings.claim_next
         assert claim_next is not None
         await self._deliver(lease)
-        task = self._sends[lease]
+        task = self._sends.tasks[lease]
         for _ in range(_MAX_SENDS_PER_TASK - 1):
             # A stop from another thread has called `unwatch`, but sets `is_stopping` only in the next loop iteration.
-            if self.is_stopping or not self._watching or not self.schedule.may_continue(lease):
+            if self.life.is_stopping or not self._watching or not self.schedule.may_continue(lease):
                 return
             if (message := claim_next(lease.owner, lease.message)) is None:
                 return
@@ -561,7 +394,8 @@ class Outbox:
                 lease.end(Outcome.LOST)
         elif delivered and self._records_in_batches:
             self.schedule.add_to_batch(lease, self._may_overlap())
-            self._note_deliveries()
+            if not self._sends.is_starting:  # else once for the whole group
+                self._note_deliveries()
         else:
             await self._record(lease, result if delivered else self._judge_failure(lease.message, result))
             drop_tracebacks(result.exception)
@@ -580,7 +414,7 @@ class Outbox:
             self._counters["lost_leases"] += not lease.lost
             return
         self._counters["retried" if verdict == "retry" else verdict] += 1
-        self._sends[lease].cancellable = True
+        self._sends.tasks[lease].cancellable = True
         await self._settings.on_result(message, verdict, result)
 
     def _warn_of_unrecorded(self, message: Message, what: str) -> None:
@@ -613,26 +447,26 @@ class Outbox:
             return None
 
     def _may_send(self, lease: Lease) -> bool:
-        if lease.lost or lease.recalled or self.is_aborted:
+        if lease.lost or lease.recalled or self.life.is_aborted:
             return False
         return not (self._incoming_recalls and self._is_recalled(lease))
 
     async def _finish_send(self, lease: Lease, rest: Sender) -> SendResult | None:
         """Finish an attempt that has begun. Even one that has to be cancelled may have its response already."""
-        if lease.lost or self.is_aborted:
-            self.loop.call_soon(self._sends[lease].cancel)
+        if lease.lost or self.life.is_aborted:
+            self.loop.call_soon(self._sends.tasks[lease].cancel)
         return await self._call_sender(lease, rest)
 
     async def _call_sender(self, lease: Lease, sender: Sender) -> SendResult | None:
         """Return the result of an attempt, or None if it was cancelled or not begun."""
         is_recalled = functools.partial(self._is_recalled, lease) if sender.in_thread else None
-        task = self._sends[lease]
+        task = self._sends.tasks[lease]
         timer = None
         if (seconds := self._settings.send_timeout_s) is not None:
             timer = SendTimer(task, seconds, functools.partial(self._is_being_cancelled, lease))
         task.cancellable = True
         try:
-            return await sender(lease.message, None if timer is None else timer.start, is_recalled)
+            return await sender.attempt(lease.message, None if timer is None else timer.start, is_recalled)
         except NotStarted:
             return None
         except asyncio.CancelledError:
@@ -649,7 +483,7 @@ class Outbox:
                 timer.stop()
 
     def _is_being_cancelled(self, lease: Lease) -> bool:
-        return self.is_aborted or (lease.lost and self._sends[lease].cancelling() > 0)
+        return self.life.is_aborted or (lease.lost and self._sends.tasks[lease].cancelling() > 0)
 
     # -- recording deliveries in batches
 
@@ -664,8 +498,8 @@ class Outbox:
         if (due := self._batch_due) is None:
             due = self._batch_due = self.loop.create_future()
             leases: list[Lease] = []
-            self._spawn(self._record_batch(due, leases), functools.partial(self._records_ended, leases))
-        if not self.is_stopping and self.schedule.can_start():
+            self.life.spawn(self._record_batch(due, leases), functools.partial(self._records_ended, leases))
+        if not self.life.is_stopping and self.schedule.can_start():
             self._start_sends()  # claims need no attention, because the leases are the same
         if not due.done() and self.schedule.is_batch_urgent():
             due.set_result(None)
@@ -682,12 +516,12 @@ class Outbox:
         if not await self._calls.attempt("record a delivery", self._record_deliveries(leases)):
             for lease in leases:  # one message may be the cause of the failure
                 alone = [lease]
-                self._spawn(self._record_alone(alone), functools.partial(self._records_ended, alone))
+                self.life.spawn(self._record_alone(alone), functools.partial(self._records_ended, alone))
             leases.clear()
 
     async def _record_alone(self, alone: list[Lease]) -> None:
         record = functools.partial(self._record_deliveries, alone)
-        if self.is_aborted or not await self._calls.retry("record a delivery", record):
+        if self.life.is_aborted or not await self._calls.retry("record a delivery", record):
             self._warn_of_unrecorded(alone[0].message, "delivered")
 
     async def _record_deliveries(self, leases: list[Lease]) -> bool:
@@ -721,7 +555,9 @@ class Outbox:
             failed: list[str] = []
             if groups := _by_owner(self.schedule.active()):
                 # All in one loop iteration, so that they share a transaction.
-                await asyncio.wait([self._spawn(self._renew(*each, failed), self._advance) for each in groups.items()])
+                await asyncio.wait(
+                    [self.life.spawn(self._renew(*each, failed), self._advance) for each in groups.items()]
+                )
             else:
                 self._calls.failing.discard("renew leases")
             failures = failures + 1 if failed else 0
@@ -742,14 +578,14 @@ class Outbox:
         self._release_soon(release)
 
     def _cancel_send(self, lease: Lease) -> None:
-        if lease in self._sends:
-            self._sends[lease].cancel()
+        if lease in self._sends.tasks:
+            self._sends.tasks[lease].cancel()
         elif self._http is not None:
             self._http.interrupt(lease)  # `_finish_send` cancels it
 
     def _release_soon(self, leases: list[Lease]) -> None:
         if leases:
-            self._spawn(self._release(leases), self._advance)
+            self.life.spawn(self._release(leases), self._advance)
 
     async def _release(self, leases: list[Lease]) -> None:
         for owner, group in _by_owner(leases).items():

@@ -14,6 +14,7 @@ import inspect
 import os
 import threading
 from collections.abc import Callable
+from types import CoroutineType
 from typing import Any
 
 from peercore.base.loop_thread import user_errors
@@ -42,13 +43,14 @@ class GuardedTask(asyncio.Task[None]):
     A loop that shuts down cancels every task and waits for them. A guarded task first finishes its store call.
     """
 
-    cancellable = False
+    __slots__ = ("cancellable",)  # so that the task of a send needs no dict
+    cancellable: bool  # False until it is set
     on_ignored_cancel: Callable[[], None] | None = None
     on_end: Callable[[], None]  # for the done callback of whoever starts the task
 
     def cancel(self, msg: Any | None = None) -> bool:
         """Cancel the task if it is `cancellable`, or else call `on_ignored_cancel`."""
-        if self.cancellable:
+        if getattr(self, "cancellable", False):
             return super().cancel(msg)
         if self.on_ignored_cancel is not None:
             self.on_ignored_cancel()
@@ -141,7 +143,7 @@ class Sender:
         self._thread_grace_s = thread_grace_s
         self.in_thread = in_thread and not is_async(send)
 
-    async def __call__(
+    async def attempt(
         self,
         message: Message,
         on_start: Callable[[], None] | None = None,
@@ -161,7 +163,7 @@ class Sender:
                 if on_start is not None:
                     on_start()
                 value = self._send(*arguments)
-            if inspect.isawaitable(value):
+            if type(value) is CoroutineType or inspect.isawaitable(value):
                 self.in_thread = self.in_thread and not self._may_use_loop
                 value = await value
             if (delivered := bool(value)) and not cancelled:

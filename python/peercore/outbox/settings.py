@@ -57,5 +57,4 @@ class Settings:
     postponement: Callable[[Message, BaseException, float], float | None] | None = None
     health: Callable[[SendResult], Health] | None = None  # given the result of a failed send
     expiry: Expiry | None = None  # its dead letters go to `on_result`
-    on_idle: Callable[[], None] | None = None  # called whenever nothing is claimed or due
     http_route: HttpRoute | None = None  # used only with `record_deliveries`, and without `send_timeout_s`

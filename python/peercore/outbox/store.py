@@ -7,7 +7,6 @@ store reports changes to a `Watcher`. `MemoryStore` and the persistent queue's `
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple, Protocol
@@ -58,28 +57,12 @@ class Recall(NamedTuple):
     recipient_id: str | None = None  # None: any
     message_ids: frozenset[str] | None = None  # None: any
     offline: bool = False
-    early_only: bool = False  # applies only while a claim that shares an enqueue's commit has not started its sends
 
 
-class Storing(NamedTuple):
-    """Announces a message whose transaction is still open. The usual notification follows the commit."""
-
-    recipient_id: str
-    priority: float
-    task: asyncio.Task[Any] | None  # the one that stores it
-
-    def has_task_returned(self) -> bool:
-        """Whether the task has ended with a value, which may hold the message's id."""
-        return getattr(self.task, "_result", None) is not None  # `result` would silence an unretrieved exception
-
-
-Watcher = Callable[[str | Recall | Storing | None, bool], bool | None]
+Watcher = Callable[[str | Recall | None, bool], None]
 """`watcher(recipient_id, online)`: messages were stored for a recipient (None: for any), or it came online.
 
 `watcher(recall, False)`: claimed messages are recalled.
-
-`watcher(storing, False)`, on the watcher's own loop: returns True if it will claim in the loop's next iteration. The
-store then lets that claim share the message's commit.
 """
 
 

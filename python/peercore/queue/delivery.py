@@ -26,7 +26,7 @@ from peercore.outbox.store import SendResult, Verdict
 from peercore.queue.expiry import WorkerExpiry
 from peercore.queue.full_disk import FullDiskStore
 from peercore.queue.postponement import postponement
-from peercore.queue.stored_payload import parsed
+from peercore.queue.stored_payload import parsed, parsed_before_use
 
 if TYPE_CHECKING:
     from peercore.queue.messages import QueuedMessage
@@ -177,7 +177,6 @@ class DeliveryWorker:
             drain_timeout_s=_optional_seconds("drain_timeout", drain_timeout, allow_zero=True),
             postponement=postponement,
             expiry=WorkerExpiry(queue) if keeps_expired else None,
-            on_idle=self._note_idle,
         )
         self._counters = Counter(dict.fromkeys(_COUNTERS.split(), 0))
         self._outbox: Outbox | None = None
@@ -191,7 +190,7 @@ class DeliveryWorker:
     def running(self) -> bool:
         """Whether the worker was started and has not been told to stop since."""
         outbox = self._live()
-        return outbox is not None and not outbox.is_stopping
+        return outbox is not None and not outbox.life.is_stopping
 
     async def start(self) -> None:
         """Start to deliver messages in the background.
@@ -208,8 +207,8 @@ class DeliveryWorker:
         """
         await self._queue.initialize()
         while (outbox := self._live()) is not None:
-            if outbox.is_stopping:
-                await outbox.wait()
+            if outbox.life.is_stopping:
+                await outbox.life.wait()
             elif outbox.loop is asyncio.get_running_loop():
                 return
             else:
@@ -228,12 +227,12 @@ class DeliveryWorker:
         if (outbox := self._live()) is None:
             return
         store = self._store
-        outbox.request_stop()
-        if not outbox.is_caller():
+        outbox.life.request_stop()
+        if not outbox.life.is_caller():
             try:
-                await outbox.wait()
+                await outbox.life.wait()
             except asyncio.CancelledError:
-                outbox.abort()
+                outbox.life.abort()
                 raise
             if left := await store.flush():
                 text = "%s: the results of %d messages could not be recorded: they will be sent again"
@@ -247,7 +246,7 @@ class DeliveryWorker:
         await self.start()
         try:
             if (outbox := self._live()) is not None:
-                await outbox.wait()
+                await outbox.life.wait()
         finally:
             await self.stop()
 
@@ -309,11 +308,7 @@ class DeliveryWorker:
 
     @staticmethod
     def _send_arguments(message: QueuedMessage) -> tuple[QueuedMessage]:
-        return (parsed(message),)
-
-    def _note_idle(self) -> None:
-        """Let the next `enqueue` offer to share its commit with this worker's claim."""
-        self._queue._may_have_idle_worker = True
+        return (parsed_before_use(message),)
 
     def _claimed(self) -> list[QueuedMessage]:
         """Return the messages that this worker holds, so that `FullDiskStore` does not claim them a second time."""
@@ -337,7 +332,7 @@ class DeliveryWorker:
             self._log_postponement(message, result)
             if isinstance(result.exception, RetryLater):  # the application's own decision is not a failure
                 return
-        if (hook := self._hooks[verdict]) is None or self._outbox is None or self._outbox.is_aborted:
+        if (hook := self._hooks[verdict]) is None or self._outbox is None or self._outbox.life.is_aborted:
             return
         arguments = (parsed(message),) if result.error is None else (parsed(message), result.error)
         if (error := await call_hook(hook, *arguments)) is not None:

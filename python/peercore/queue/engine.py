@@ -13,8 +13,9 @@ from peercore.queue.records import Record
 type Call[T] = tuple[Awaitable[T], Any]
 """The future of a started operation, on the running loop, and an opaque ticket for `Engine.withdraw`."""
 Messages = list[QueuedMessage]
-Deleted = tuple[int, int, int | None]
-"""A slice's number of rows, how many of them were pending, and the next slice's `after_row`, or None at the end."""
+SliceResult = tuple[int, int, int | None]
+"""How many rows a slice has changed, how many of them were pending, and the next slice's `after_row`, or None at the
+end. A slice that has read too many other rows ends before its `limit`, perhaps without a change."""
 ClaimFields = tuple[
     Sequence[QueuedMessage], str, float | None, Sequence[str], Sequence[tuple[str, bool]], Sequence[str]
 ]
@@ -115,8 +116,8 @@ class Engine(Protocol):
     def expire(self, limit: int, at: int | None, /) -> Call[bool]:
         """Make dead letters of the expired, unleased messages, if the options' `expiry_watch` is active.
 
-        Looks at `limit` messages, reports the ids to the watch, and returns whether more may be left. While the watch
-        is active, `cleanup` spares pending messages, and an `enqueue` that needs room treats them as this method does.
+        Looks at up to `limit` messages, reports the ids to the watch, and returns whether more may be left. While the
+        watch is active, `cleanup` spares pending messages, and an `enqueue` that needs room does as this method does.
         """
 
     def promote(self, at: int | None, /) -> Call[object]:
@@ -133,9 +134,11 @@ class Engine(Protocol):
         self, message_id: str, at: int | None, generation: Generation | None = None, /
     ) -> Call[object]: ...
     def set_peer(self, peer: str, online: bool, at: int | None, /) -> Call[None]: ...
-    def cleanup(self, max_age_us: int, at: int | None, after_row: int, limit: int, /) -> Call[Deleted]: ...
-    def purge(self, filter_: Filter, after_row: int, limit: int, /) -> Call[Deleted]: ...
-    def replay(self, filter_: Filter, expires_us: int, at: int | None, /) -> Call[int]: ...
+    def cleanup(self, max_age_us: int, at: int | None, after_row: int, limit: int, /) -> Call[SliceResult]: ...
+    def purge(self, filter_: Filter, after_row: int, limit: int, /) -> Call[SliceResult]: ...
+    def replay(
+        self, filter_: Filter, expires_us: int, at: int | None, after_row: int, limit: int, /
+    ) -> Call[SliceResult]: ...
     def import_records(
         self, columns: list[str], rows: list[list[Any]], attempts: Attempts, /
     ) -> Call[tuple[int, int]]: ...
@@ -160,6 +163,9 @@ class Engine(Protocol):
     def due(self, limit: int | None, include_offline: bool, at: int | None, /) -> Call[tuple[Messages, bool]]:
         """Return the messages whose retry is due, and whether `promote` has anything to do."""
 
+    def count(self, filter_: Filter, after_row: int, /) -> Call[tuple[dict[str, int], int | None]]:
+        """Return the numbers of a slice's messages by status, and the next slice's `after_row`, or None at the end."""
+
     def totals(self) -> Call[dict[str, int]]:
         """Return the numbers of pending, delivered, failed and scheduled messages."""
 
@@ -174,7 +180,6 @@ class Engine(Protocol):
     def records(self, filter_: Filter, after_row: int, limit: int, /) -> Call[list[Record]]: ...
     def attempt_records(self, after_row: int, limit: int, /) -> Call[list[Record]]: ...
     def peer_records(self) -> Call[list[Record]]: ...
-    def count(self, filter_: Filter, /) -> Call[dict[str, int]]: ...
     def stats(self) -> Call[QueueStats]: ...
 
     # -- for the metrics

@@ -19,7 +19,6 @@ from peercore._core import (
     RECORD_COLUMNS,
     LoopIo,
     MessageFactory,
-    QueueBurst,
     QueueEngine,
     enable_ofd_locks,
     uses_our_sqlite,
@@ -117,11 +116,6 @@ class FileEngine:
 
     def enqueue(self, message: NewMessage, at: int | None) -> Call[str]:
         return self.native.enqueue(_running_io(), at, *message)
-
-    def delay_commit(self) -> None:
-        """Keep the transaction open for the writes of the tasks that this loop has already woken."""
-        # The engine holds back its commit from the creation of a `QueueBurst` until its `end`.
-        asyncio.get_running_loop().call_soon(QueueBurst(self.native).end)
 
     def promote_next(self, at: int | None) -> Call[bool]:
         """Like `promote`, but move only one message. The result is False if none is due."""

@@ -3,7 +3,7 @@
 v1.2's queue works without an explicit open, and even after a close. The engine is therefore created on demand. The
 subclasses run its operations through `_read` and `_write`, which also withdraw a call if the caller is cancelled.
 
-A *watcher* is a delivery worker's callback for changes in the queue. A *slice* is one transaction of a large delete.
+A *watcher* is a delivery worker's callback for changes in the queue. A *slice* is one transaction of a large change.
 """
 
 from __future__ import annotations
@@ -11,12 +11,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import math
 import os
 import sqlite3
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Self
 
@@ -25,9 +24,9 @@ from peercore.base import loop_io
 from peercore.base.logs import get_logger
 from peercore.base.owners import make_file_for_owner, make_folder
 from peercore.base.paths import user_path
-from peercore.outbox.store import Recall, Storing, Watcher
+from peercore.outbox.store import Recall, Watcher
 from peercore.queue import codec, engines
-from peercore.queue.engine import Call, Deleted, Engine
+from peercore.queue.engine import Call, Engine, SliceResult
 from peercore.queue.errors import is_write_failure
 from peercore.queue.file_engine import FileEngine
 from peercore.queue.location import server_url
@@ -37,12 +36,12 @@ logger = get_logger("services.persistent_offline_queue")
 
 BEFORE_ALL_ROWS = -(2**63)
 _SLICE = 2000
-"""Rows deleted or scanned in one transaction, at first."""
+"""Rows changed in one transaction, at first."""
 _MAX_SLICE = 32_000
 _QUICK_SLICE_S = 0.5
 """After a slice faster than this, the next is larger, because each commit rewrites much of the index of ids."""
 _LOCK_POLL_S = 0.105
-"""After a slice that took at least this long, we pause for this long so that other processes get the file's lock.
+"""After slices that took this long together, we pause for this long so that other processes get the file's lock.
 
 They poll the lock every 100 ms, and v1.2 gives up after 5 s.
 """
@@ -69,7 +68,6 @@ class QueueHandle:
         self._closing: list[Engine] = []  # engines that are not known to be closed yet
         self._past_counters = dict.fromkeys(_core.QUEUE_COUNTERS, 0)
         self._watchers: dict[Watcher, asyncio.AbstractEventLoop] = {}
-        self._may_have_idle_worker = False  # set by workers, so that an enqueue under load skips `_share_commit`
         if self._url is not None:
             import peercore.queue.postgres.engine  # noqa: F401  # raises now if the extra is missing
         elif not self._options.read_only:
@@ -104,15 +102,20 @@ class QueueHandle:
         self._initialized = True
         return response
 
-    async def _delete_in_slices(
-        self, delete: Callable[[Engine, int, int], Call[Deleted]], on_pending: Callable[[int], None] | None = None
+    async def _write_in_slices(
+        self,
+        change: Callable[[Engine, int, int], Call[SliceResult]],
+        on_slice: Callable[[int, int], None],
+        *,
+        deletes: bool = True,
     ) -> int:
-        """Repeat a delete in small transactions, so that other writers get the lock. Return the rows deleted.
+        """Change many messages in small transactions, so that other writers get the lock. Return their number.
 
-        `delete(engine, after_row, limit)` starts one slice. `on_pending` gets the number of its pending messages.
+        `change(engine, after_row, limit)` starts one slice. `on_slice` gets the number of its messages, and how many of
+        them were pending. If it `deletes` them, their attempts and leases are deleted afterwards.
         """
         size = _SLICE
-        max_size = _MAX_SLICE
+        max_size = _MAX_SLICE if self._url is None else _SLICE  # only a file also bounds the bytes of a slice
 
         async def write_slice[T](operation: Callable[[Engine], Call[T]]) -> T:
             nonlocal size, max_size
@@ -124,27 +127,29 @@ class QueueHandle:
                         raise
                     size = max_size = size // 2  # a smaller journal may still fit on a full disk
 
-        def delete_slice(engine: Engine) -> Call[Deleted]:
-            return delete(engine, after_row, size)
+        def next_slice(engine: Engine) -> Call[SliceResult]:
+            return change(engine, after_row, size)
 
-        deleted = 0
+        changed = 0
         after_row = BEFORE_ALL_ROWS
+        locked_s = 0.0  # since the last pause
         while True:
             began = time.monotonic()
-            count, pending, cursor = await write_slice(delete_slice)
-            deleted += count
-            if on_pending is not None:
-                on_pending(pending)
-            if cursor is None or not count:
+            count, pending, cursor = await write_slice(next_slice)
+            changed += count
+            on_slice(count, pending)
+            if cursor is None:
                 break
             after_row = cursor
             if (elapsed := time.monotonic() - began) < _QUICK_SLICE_S:
                 size = min(4 * size, max_size)
-            if elapsed >= _LOCK_POLL_S and self._url is None:
+            locked_s += elapsed
+            if locked_s >= _LOCK_POLL_S and self._url is None:
                 await asyncio.sleep(_LOCK_POLL_S)
-        while await write_slice(lambda engine: engine.sweep_orphans(size)):
+                locked_s = 0.0
+        while deletes and await write_slice(lambda engine: engine.sweep_orphans(size)):
             pass
-        return deleted
+        return changed
 
     async def _read[T](self, operation: Callable[[Engine], Call[T]]) -> T:
         """Run a read operation of the engine and return its result."""
@@ -330,42 +335,15 @@ class QueueHandle:
         name = None if recipient_id is None else codec.text(recipient_id, "messages.recipient_id")
         call_watchers(self._watchers, name, online)
 
-    def _share_commit(self, engine: Engine, recipient_id: str, priority: float | str | None) -> None:
-        """Let an idle worker on this loop claim a message in the transaction that stores it, which saves a commit."""
-        self._may_have_idle_worker = False
-        if not isinstance(engine, FileEngine):  # on PostgreSQL, every claim is a transaction of its own
-            return
-        task = asyncio.current_task()
-        if _is_run_for_another_thread(task):  # the worker cannot tell when that thread has resumed
-            return
-        storing = Storing(recipient_id, priority if isinstance(priority, int | float) else math.inf, task)
-        here = asyncio.get_running_loop()
-        for callback, loop in list(self._watchers.items()):
-            if loop is here and callback(storing, False):
-                engine.delay_commit()
-                self._may_have_idle_worker = True  # its claim can serve the next enqueue too
-                return
-
     def _recall(self, recall: Recall) -> None:
         """Stop workers from starting these sends. Watchers are called on this thread, so the effect is immediate."""
         for callback, loop in list(self._watchers.items()):
             if not loop.is_closed():
                 callback(recall, False)
 
-    def _recall_early_claim(self, recipient_id: str | None = None, message_ids: Iterable[str] = ()) -> None:
-        """Undo a claim from `_share_commit`, so that the call that directly follows an enqueue precedes the send."""
-        if self._watchers:
-            self._recall(Recall(recipient_id, frozenset(message_ids) or None, early_only=True))
-
     def __repr__(self) -> str:
         state = "open" if self._engine is not None else "closed" if self._closed else "not opened"
         return f"<{type(self).__name__} {self._name!r} {state}>"
-
-
-def _is_run_for_another_thread(task: asyncio.Task[Any] | None) -> bool:
-    """Whether `run_coroutine_threadsafe` started a task. Only the callback that passes on its result shows that."""
-    callbacks = getattr(task, "_callbacks", None) or ()
-    return any(getattr(callback, "__module__", None) == "asyncio.futures" for callback, _ in callbacks)
 
 
 def call_watchers(watchers: dict[Watcher, asyncio.AbstractEventLoop], name: str | None, online: bool = False) -> None:

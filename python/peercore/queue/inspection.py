@@ -8,6 +8,7 @@ while workers deliver. A method that adds pending messages therefore wakes the w
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -123,6 +124,9 @@ class QueueInspection(QueueHandle):
 
         Each message is due at once, and its retry count is reset. It does not expire within the next 72 hours.
 
+        The call works in batches, oldest first, so the file is never locked for long. Workers may start on the first
+        batch before the last one is pending. If the call fails or is cancelled, repeat it for the remaining messages.
+
         Parameters
         ----------
         message_ids, recipient_id
@@ -134,15 +138,31 @@ class QueueInspection(QueueHandle):
         if message_ids is not None and not filter_["message_ids"]:
             return 0
         if dry_run:
-            counts = await self._read(lambda engine: engine.count(filter_))
-            return sum(counts.values())
+            return sum((await self._count(filter_)).values())
         if not self._initialized:
             await self.initialize()  # to know the server's time
         expires = round(self._time() * 1e6) + REPLAY_LIFETIME_S * 1_000_000
-        replayed = await self._write(lambda engine: engine.replay(filter_, expires, self._now_us()))
-        if replayed:
-            self._notify(recipient_id, False)
-        return replayed
+
+        def wake_workers(count: int, _pending: int) -> None:
+            if count:
+                self._notify(recipient_id, False)
+
+        return await self._write_in_slices(
+            lambda engine, after_row, limit: engine.replay(filter_, expires, self._now_us(), after_row, limit),
+            wake_workers,
+            deletes=False,
+        )
+
+    async def _count(self, filter_: Filter) -> dict[str, int]:
+        """Return the numbers of the matching messages by status."""
+        counts: Counter[str] = Counter()
+        after_row = BEFORE_ALL_ROWS
+        while True:
+            found, cursor = await self._read(lambda engine: engine.count(filter_, after_row))  # noqa: B023
+            counts.update(found)
+            if cursor is None:
+                return dict(sorted(counts.items()))
+            after_row = cursor
 
     async def purge(
         self,
@@ -178,9 +198,8 @@ class QueueInspection(QueueHandle):
         filter_ = _filter(status, recipient_id, older_than, message_ids)
         if message_ids is not None and not filter_["message_ids"]:
             return {}
-        if not dry_run:
-            self._recall_early_claim(filter_["recipient_id"], filter_["message_ids"])
-        counts = await self._read(lambda engine: engine.count(filter_))
+        # Before a deletion, the count only has to find the statuses. Their ages would take a pass through the rows.
+        counts = await self._count(filter_ if dry_run else {**filter_, "created_before": None})
         if older_than is not None and status is None:
             for unsent in (SCHEDULED, "pending"):  # a purge by age is for old history
                 counts.pop(unsent, None)
@@ -190,18 +209,18 @@ class QueueInspection(QueueHandle):
         if status is None and SCHEDULED in counts:  # in this order, a message that falls due meanwhile cannot escape
             statuses = list(dict.fromkeys([SCHEDULED, "pending", *counts]))
         deleted = {each: await self._purge({**filter_, "status": each}) for each in statuses}
-        return {each: count for each, count in deleted.items() if count or each in counts}
+        return {each: count for each, count in deleted.items() if count or (each in counts and older_than is None)}
 
     async def _purge(self, filter_: Filter) -> int:
         recall = Recall(filter_["recipient_id"], frozenset(filter_["message_ids"]) or None)
 
-        def recall_deleted(pending_count: int) -> None:
+        def recall_deleted(_count: int, pending_count: int) -> None:
             if pending_count:
                 self._recall(recall)
 
         try:
-            return await self._delete_in_slices(
-                lambda engine, after_row, limit: engine.purge(filter_, after_row, limit), on_pending=recall_deleted
+            return await self._write_in_slices(
+                lambda engine, after_row, limit: engine.purge(filter_, after_row, limit), recall_deleted
             )
         except BaseException:  # a cancelled or failed write may still have been committed
             if filter_["status"] == "pending":
@@ -269,7 +288,6 @@ class QueueInspection(QueueHandle):
         return added, existing
 
     async def _set_offline(self, peer: str) -> None:
-        self._recall_early_claim(peer)
         try:
             await self._write(lambda engine: engine.set_peer(peer, False, self._now_us()))
         finally:  # a cancelled or failed write may still have been committed

@@ -265,8 +265,6 @@ class PersistentOfflineQueue(QueueInspection):
             call = engine.enqueue_plain(
                 now, message_id, sender_id, recipient_id, message_type, payload, priority, ttl_hours, max_retries
             )
-        stored_priority: float | str | None = priority
-        delay_us = 0
         if call is None:
             message = NewMessage(
                 codec.ttl_us(ttl_hours, self._options.v1_2),
@@ -281,11 +279,9 @@ class PersistentOfflineQueue(QueueInspection):
             )
             engine = self._ensure_engine()
             call = engine.enqueue(message, now)
-            recipient_id, stored_priority, delay_us = message.recipient, message.priority, message.delay_us
+            recipient_id = message.recipient
         assert engine is not None
         future, ticket = call
-        if self._may_have_idle_worker and not delay_us:
-            self._share_commit(engine, recipient_id, stored_priority)
         try:
             stored = await future
         except asyncio.CancelledError:
@@ -329,7 +325,6 @@ class PersistentOfflineQueue(QueueInspection):
     async def mark_delivered(self, message_id: str) -> None:
         """Mark a message as delivered, even if it is a dead letter. An unknown id is ignored."""
         message_id = codec.known_id(message_id)
-        self._recall_early_claim(message_ids=[message_id])
         await self._write(lambda engine: engine.mark_delivered(message_id, self._now_us()))
 
     async def mark_failed(self, message_id: str, error: str) -> bool:
@@ -346,7 +341,6 @@ class PersistentOfflineQueue(QueueInspection):
         message_id = codec.known_id(message_id)
         error = codec.reason(error)
         jitter = random.random()
-        self._recall_early_claim(message_ids=[message_id])
         verdict = await self._write(lambda engine: engine.mark_failed(message_id, error, self._now_us(), jitter=jitter))
         return verdict == "retry"
 
@@ -431,7 +425,7 @@ class PersistentOfflineQueue(QueueInspection):
 
         The call returns the number of deleted messages, and `counters` has the numbers by kind. The age of a failed
         message counts from its failure, if that time is known. A queue with `keep_failed` keeps all failed messages.
-        The call deletes in batches, so the file is never locked for long. It logs a warning with the number of
+        The call works in batches, so the file is never locked for long. It logs a warning with the number of
         messages that expired undelivered.
 
         It does not delete the expired messages that a running `DeliveryWorker` of this queue object keeps as dead
@@ -444,9 +438,9 @@ class PersistentOfflineQueue(QueueInspection):
             await self._dead_letter_expired(now)
         expired: list[int] = []
         try:
-            return await self._delete_in_slices(
+            return await self._write_in_slices(
                 lambda engine, after_row, limit: engine.cleanup(max_age, now, after_row, limit),
-                on_pending=expired.append,
+                lambda _count, pending: expired.append(pending),
             )
         finally:  # the slices before an error are gone too
             if count := sum(expired):

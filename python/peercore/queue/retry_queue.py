@@ -300,8 +300,8 @@ class MessageQueue:
         caller = asyncio.current_task()
         self._retry_task = self._outbox = None
         if outbox is not None:
-            outbox.request_stop()
-        is_processor = caller is task or (outbox is not None and outbox.is_caller())
+            outbox.life.request_stop()
+        is_processor = caller is task or (outbox is not None and outbox.life.is_caller())
         if is_processor or (self.persistent is not None and caller in self._store.owners()):
             self._stopping = asyncio.create_task(self._stop(task, outbox))
         else:
@@ -338,7 +338,7 @@ class MessageQueue:
             if (current := self._outbox) is not None:
                 current.schedule.concurrency = self.concurrency
                 if self._is_overridden():
-                    current.request_stop()
+                    current.life.request_stop()
 
         self._store.watch(follow_changes)
         settings = Settings(
@@ -350,10 +350,10 @@ class MessageQueue:
         )
         outbox = self._outbox = Outbox(self._store, self._sender(send_func), settings, Counter())
         try:
-            await outbox.wait()
+            await outbox.life.wait()
         except asyncio.CancelledError:
-            outbox.abort()
-            await outbox.wait()
+            outbox.life.abort()
+            await outbox.life.wait()
             raise
         finally:
             self._store.unwatch(follow_changes)
@@ -446,7 +446,7 @@ class MessageQueue:
         )
 
     async def _attempt(self, sender: Sender, entry: MessageEntry, owner: object, *, counted: bool = True) -> bool:
-        result = await sender(entry)
+        result = await sender.attempt(entry)
         if self._store.end_attempt(owner, entry, result, counted=counted) == "dead":
             await self._report(entry)
         drop_tracebacks(result.exception)

@@ -39,6 +39,14 @@ def parsed(message: QueuedMessage) -> QueuedMessage:
     return message
 
 
+def parsed_before_use(message: Any) -> QueuedMessage:
+    """The same for a message that only the worker has seen, so that no ``__dict__`` has to be made for it."""
+    if (text := getattr(message, "stored_payload", None)) is not None:
+        message.payload = codec.read_payload(text)
+        del message.stored_payload
+    return message  # type: ignore[no-any-return]
+
+
 def _parse_payload(message: QueuedMessage) -> Any:
     return vars(parsed(message))["payload"]
 

@@ -352,8 +352,7 @@ class FakeStore final : public QueueStore, public FakeTable {
   }
 
   // -- housekeeping
-  Result<std::vector<ExpiredMessage>> expired(const ExpiryPosition& after, std::string_view now,
-                                              std::size_t limit) override {
+  Result<ExpiredSlice> expired(const ExpiryPosition& after, std::string_view now, std::size_t limit) override {
     if (fails()) {
       return Errc::store_io;
     }
@@ -367,8 +366,11 @@ class FakeStore final : public QueueStore, public FakeTable {
     }
     std::stable_sort(found.begin(), found.end(),
                      [](const auto& left, const auto& right) { return left.expires_at < right.expires_at; });
-    found.resize(std::min(found.size(), limit));
-    return found;
+    if (found.size() < limit) {
+      return ExpiredSlice{found, std::nullopt};
+    }
+    found.resize(limit);
+    return ExpiredSlice{found, ExpiryPosition{found.back().expires_at, found.back().state.row}};
   }
 
   Result<AddedRows> added_after(std::int64_t after) override {
@@ -385,7 +387,7 @@ class FakeStore final : public QueueStore, public FakeTable {
     return added;
   }
 
-  Result<Deleted> delete_outdated(const Cutoffs& cutoffs, RowSlice slice) override {
+  Result<SliceResult> delete_outdated(const Cutoffs& cutoffs, RowSlice slice) override {
     return erase_if(slice, [&](const Row& row) {
       if (row.status == Status::pending) {
         return row.expires_at && *row.expires_at < cutoffs.expired_before;
@@ -457,35 +459,38 @@ class FakeStore final : public QueueStore, public FakeTable {
                   "", to_text(kLatest));
   }
 
-  Result<std::vector<std::pair<std::string, std::int64_t>>> count(const Filter& filter) override {
+  Result<CountedSlice> count(const Filter& filter, std::int64_t after_row) override {
     std::map<std::string, std::int64_t> counts;
     for (const Row& row : rows) {
-      if (matches(filter, row)) {
+      if (row.row > after_row && matches(filter, row)) {
         ++counts[name_of(row.status)];
       }
     }
-    return std::vector<std::pair<std::string, std::int64_t>>(counts.begin(), counts.end());
+    return CountedSlice({counts.begin(), counts.end()}, std::nullopt);
   }
 
-  Result<Deleted> erase(const Filter& filter, RowSlice slice) override {
+  Result<SliceResult> erase(const Filter& filter, RowSlice slice) override {
     return erase_if(slice, [&](const Row& row) { return matches(filter, row); });
   }
 
-  Result<std::int64_t> revive(const Filter& filter, std::string_view expires_at, std::string_view due_at) override {
+  Result<SliceResult> revive(const Filter& filter, RowSlice slice, std::string_view expires_at,
+                             std::string_view due_at) override {
     if (fails()) {
       return Errc::store_io;
     }
-    std::int64_t revived = 0;
+    SliceResult revived;
     for (Row& row : rows) {
-      if (row.status == Status::failed && matches(filter, row)) {
+      if (!revived.more && row.row > slice.after_row && row.status == Status::failed && matches(filter, row)) {
         row.status = Status::pending;
         row.retry_count = 0;
         row.next_retry_at = std::string(due_at);
         row.failed_at.reset();
-        row.delivered_at.reset();
+        const bool had_delivery = std::exchange(row.delivered_at, std::nullopt).has_value();
         row.error.reset();
         row.expires_at = row.expires_at ? std::max(*row.expires_at, std::string(expires_at)) : row.expires_at;
-        ++revived;
+        revived.delivered += had_delivery ? 1 : 0;
+        revived.last_row = row.row;
+        revived.more = std::cmp_equal(++revived.total, slice.limit);
       }
     }
     return revived;

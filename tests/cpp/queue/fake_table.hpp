@@ -117,11 +117,11 @@ class FakeTable {
   }
 
   template <class Condition>
-  Result<Deleted> erase_if(RowSlice slice, Condition&& condition) {
+  Result<SliceResult> erase_if(RowSlice slice, Condition&& condition) {
     if (fails()) {
       return Errc::store_io;
     }
-    Deleted erased;
+    SliceResult erased;
     std::erase_if(rows, [&](const Row& row) {
       if (row.row <= slice.after_row || static_cast<std::size_t>(erased.total) >= slice.limit || !condition(row)) {
         return false;

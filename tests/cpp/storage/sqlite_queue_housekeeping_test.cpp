@@ -161,11 +161,11 @@ TEST_F(QueueHousekeeping, FiltersCombine) {
   put("c", "pending", "created_at = '2027-01-14 08:00:00'");
   put("d", "failed", "created_at = '2027-01-14 08:00:00', recipient_id = 'carol'");
   Filter filter;
-  EXPECT_THAT(store_.count(filter).value(), UnorderedElementsAre(Pair("failed", 3), Pair("pending", 1)));
+  EXPECT_THAT(store_.count(filter, 0).value().first, UnorderedElementsAre(Pair("failed", 3), Pair("pending", 1)));
   filter.status = "failed";
   filter.recipient = "bob";
   filter.created_before = kNowText;
-  EXPECT_THAT(store_.count(filter).value(), ElementsAre(Pair("failed", 1)));
+  EXPECT_THAT(store_.count(filter, 0).value().first, ElementsAre(Pair("failed", 1)));
   EXPECT_EQ(store_.erase(filter, {10}).value().total, 1);
   EXPECT_EQ(left(), "bcd");
   filter = {};
@@ -189,7 +189,7 @@ TEST_F(QueueHousekeeping, EraseByIdKeepsToItsLimitAndSkipsNoId) {
   filter.message_ids = {"c", "b", "a"};
   const auto first = store_.erase(filter, {2}).value();
   EXPECT_TRUE(first.more);
-  EXPECT_EQ(left(), "a");
+  EXPECT_EQ(left(), "c");
   EXPECT_EQ(store_.erase(filter, {2, first.last_row}).value().total, 1);
 }
 
@@ -197,7 +197,7 @@ TEST_F(QueueHousekeeping, RevivedMessagesAreAsNew) {
   put("a", "pending", "retry_count = 4, next_retry_at = 'x', expires_at = '2020-01-01 00:00:00+00:00'");
   put("b", "delivered");
   ASSERT_TRUE(store_.set_failed(1, "why", kNowText));
-  EXPECT_EQ(store_.revive({}, "2027-02-01 00:00:00+00:00", kNowText).value(), 1);
+  EXPECT_EQ(store_.revive({}, {10}, "2027-02-01 00:00:00+00:00", kNowText).value().total, 1);
   const auto message = *store_.find("a").value();
   EXPECT_EQ(message.status, queue::Status::pending);
   EXPECT_EQ(message.retry_count, 0);
@@ -297,6 +297,17 @@ TEST_F(QueueHousekeeping, UsageCountsBytesNotCharacters) {
   EXPECT_EQ(store_.usage("bob", true).value().bytes, 6U);
   EXPECT_EQ(store_.state("a", true).value()->payload_bytes, 6U);
   EXPECT_EQ(store_.drop_oldest({}, kNowText).value()->payload_bytes, 6U);
+}
+
+TEST_F(QueueHousekeeping, UsageForgetsTheLengthsOfRowsThatWereRolledBack) {
+  execute("BEGIN");
+  put("a", "pending", "payload = hex(zeroblob(1000))");
+  EXPECT_EQ(store_.total_usage(true).value().bytes, 2000U);
+  execute("ROLLBACK");
+  store_.rolled_back();
+  ASSERT_TRUE(store_.begin());
+  put("b", "pending");
+  EXPECT_EQ(store_.total_usage(true).value().bytes, 2U);
 }
 
 TEST_F(QueueHousekeeping, RowBoundIsTheSpanOfTheIds) {

@@ -209,5 +209,16 @@ TEST(SqliteDatabase, MovesWithItsWaits) {
   EXPECT_EQ(third.query_int("SELECT count(*) FROM t").value(), 0);
 }
 
+TEST(ValueSizes, CountsBytesOfAnyTypeOfValue) {
+  auto database = Database::open(":memory:", OpenMode::create, {}).value();
+  ASSERT_TRUE(database.execute("CREATE TABLE t (v); INSERT INTO t VALUES ('\xC3\xA9'), (1234), (NULL), (x'000102')"));
+  ValueSizes sizes(database, "t", "v");
+  EXPECT_EQ(sizes.of(1).value(), 2U);
+  EXPECT_EQ(sizes.of(2).value(), 4U);
+  EXPECT_EQ(sizes.of(3).value(), 0U);
+  EXPECT_EQ(sizes.of(4).value(), 3U);
+  EXPECT_EQ(sizes.of(1).value(), 2U);
+}
+
 }  // namespace
 }  // namespace peercore::storage

@@ -25,13 +25,14 @@ CREATE OR REPLACE FUNCTION peercore_claim_2(
     originals text, id bigint, position_in_claim bigint,
     -- The first row has these. only_recorded is NULL if all were recorded, and snapshot is NULL if one was given.
     server_time timestamptz, only_recorded text[], is_plain boolean, next_due timestamptz, scan_end text,
-    snapshot pg_snapshot
+    snapshot pg_snapshot, lacks_index boolean
 ) LANGUAGE plpgsql SECURITY INVOKER AS $function$
 #variable_conflict use_column
 DECLARE
     _now CONSTANT timestamptz := coalesce(_at, clock_timestamp());
     _live_after CONSTANT timestamptz := CASE WHEN _with_expired THEN '-infinity' ELSE _now END;
     _just_online CONSTANT text[] := '{}';
+    _by_due_time boolean := false;
     _first_scheduled timestamptz;
     _is_contended boolean;
     _spots tid[];
@@ -66,6 +67,15 @@ BEGIN
         RETURN;
     END IF;
 
+    IF NOT _in_order AND (next_due IS NOT NULL OR _due_names <> '{}') THEN
+        _by_due_time := (SELECT indisvalid FROM pg_index
+            WHERE indexrelid = to_regclass('peercore_due') AND indrelid = 'peercore_messages'::regclass) IS TRUE;
+        IF NOT _by_due_time THEN
+            lacks_index := (SELECT true FROM peercore_messages WHERE status = 'pending' AND next_retry_at > _now
+                ORDER BY next_retry_at OFFSET 99 LIMIT 1) IS TRUE;
+        END IF;
+    END IF;
+
     IF _names <> '{}' THEN
         SELECT array_agg(recipient) FILTER (WHERE is_locked), bool_or(NOT is_locked) FROM (
             SELECT name, CASE WHEN _in_order THEN pg_try_advisory_xact_lock(_queue, hashtext(name))
@@ -87,11 +97,40 @@ BEGIN
                 WHEN (SELECT true FROM peercore_peers WHERE peer_id = name AND status = 'offline') IS NULL
                     AND (NOT _in_order OR (SELECT true FROM peercore_messages
                         WHERE recipient_id = name AND lease_until > _now LIMIT 1) IS NULL)
-                    AND (is_available AND is_due OR (SELECT (next_retry_at IS NULL OR next_retry_at <= _now)
+                    AND (is_available AND is_due OR CASE WHEN _by_due_time THEN EXISTS (
+                        WITH RECURSIVE levels(level, tie, first_due) AS (
+                            (SELECT priority, priority_tie, next_retry_at
+                                FROM peercore_messages WHERE status || '.' = 'pending.' AND recipient_id = name
+                                ORDER BY priority, priority_tie, next_retry_at NULLS FIRST LIMIT 1)
+                            UNION ALL
+                            SELECT following.* FROM levels, LATERAL (SELECT priority, priority_tie, next_retry_at
+                                FROM peercore_messages WHERE status || '.' = 'pending.' AND recipient_id = name
+                                AND (priority, priority_tie) > (level, tie)
+                                ORDER BY priority, priority_tie, next_retry_at NULLS FIRST LIMIT 1) following)
+                        SELECT oldest.* FROM levels, LATERAL (
+                            SELECT * FROM (
+                                SELECT created_at, id
+                                FROM peercore_messages WHERE status || '.' = 'pending.' AND recipient_id = name
+                                AND priority = level AND priority_tie = tie
+                                AND next_retry_at IS NULL
+                                AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
+                                ORDER BY next_retry_at NULLS FIRST, created_at NULLS FIRST, id LIMIT 1
+                            ) kind
+                            UNION ALL SELECT * FROM (
+                                SELECT created_at, id
+                                FROM peercore_messages WHERE status || '.' = 'pending.' AND recipient_id = name
+                                AND priority = level AND priority_tie = tie
+                                AND next_retry_at <= least(_now, _due_by[array_position(_due_names, name)])
+                                AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
+                                ORDER BY next_retry_at NULLS FIRST, created_at NULLS FIRST, id LIMIT 1
+                            ) kind
+                            ORDER BY created_at NULLS FIRST, id LIMIT 1) oldest
+                        WHERE first_due IS NULL OR first_due <= _now LIMIT 1
+                    ) ELSE (SELECT (next_retry_at IS NULL OR next_retry_at <= _now)
                         FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
                         AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
                         AND (_in_order OR (next_retry_at IS NULL OR next_retry_at <= _now))
-                        ORDER BY priority, priority_tie, created_at NULLS FIRST, id LIMIT 1))
+                        ORDER BY priority, priority_tie, created_at NULLS FIRST, id LIMIT 1) END)
                 THEN CASE WHEN _in_order THEN pg_try_advisory_xact_lock(_queue, hashtext(name))
                     ELSE pg_try_advisory_xact_lock_shared(_queue, hashtext(name)) END
             END OFFSET 0) tried(got)
@@ -117,7 +156,7 @@ BEGIN
                     THEN array_agg(id) END FROM (
                     SELECT * FROM (
                         SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
-                            SELECT id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                            SELECT created_at, id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
                                 (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
                             FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
                             AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
@@ -133,7 +172,7 @@ BEGIN
             ), ARRAY(SELECT id FROM (
                 SELECT * FROM (
                     SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
-                        SELECT id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                        SELECT created_at, id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
                             (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
                         FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
                         AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
@@ -153,7 +192,7 @@ BEGIN
             AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
             FOR UPDATE SKIP LOCKED) locked ON true
         INTO _spots, is_plain;
-    ELSIF _names IS NOT NULL THEN
+    ELSIF _names IS NOT NULL AND _by_due_time THEN
         SELECT array_agg(item ORDER BY place, rank), count(item) = count(*)
         FROM unnest(_names) WITH ORDINALITY wanted(name, place)
         CROSS JOIN LATERAL (SELECT coalesce((
@@ -163,7 +202,7 @@ BEGIN
                     THEN array_agg(CASE WHEN lease_owner IS NULL THEN spot END) END FROM (
                     SELECT * FROM (
                         SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
-                            SELECT id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                            SELECT created_at, id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
                                 (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
                             FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
                             AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
@@ -179,7 +218,71 @@ BEGIN
             ), ARRAY(SELECT CASE WHEN lease_owner IS NULL THEN spot END FROM (
                 SELECT * FROM (
                     SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
-                        SELECT id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                        WITH RECURSIVE levels(level, tie, first_due) AS (
+                            (SELECT priority, priority_tie, next_retry_at
+                                FROM peercore_messages WHERE status || '.' = 'pending.' AND recipient_id = name
+                                ORDER BY priority, priority_tie, next_retry_at NULLS FIRST LIMIT 1)
+                            UNION ALL
+                            SELECT following.* FROM levels, LATERAL (SELECT priority, priority_tie, next_retry_at
+                                FROM peercore_messages WHERE status || '.' = 'pending.' AND recipient_id = name
+                                AND (priority, priority_tie) > (level, tie)
+                                ORDER BY priority, priority_tie, next_retry_at NULLS FIRST LIMIT 1) following)
+                        SELECT oldest.* FROM levels, LATERAL (
+                            SELECT * FROM (
+                                SELECT created_at, id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                                    (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
+                                FROM peercore_messages WHERE status || '.' = 'pending.' AND recipient_id = name
+                                AND priority = level AND priority_tie = tie
+                                AND next_retry_at IS NULL
+                                AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
+                                ORDER BY next_retry_at NULLS FIRST, created_at NULLS FIRST, id LIMIT _per_recipient
+                             FOR UPDATE SKIP LOCKED) kind
+                            UNION ALL SELECT * FROM (
+                                SELECT created_at, id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                                    (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
+                                FROM peercore_messages WHERE status || '.' = 'pending.' AND recipient_id = name
+                                AND priority = level AND priority_tie = tie
+                                AND next_retry_at <= least(_now, _due_by[array_position(_due_names, name)])
+                                AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
+                                ORDER BY next_retry_at NULLS FIRST, created_at NULLS FIRST, id LIMIT _per_recipient
+                             FOR UPDATE SKIP LOCKED) kind
+                            ORDER BY created_at NULLS FIRST, id LIMIT _per_recipient) oldest
+                        WHERE first_due IS NULL OR first_due <= _now LIMIT _per_recipient
+                    ) first WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)
+                ) summed WHERE bytes_before < _max_bytes AND all_may_go) batch))
+            WHERE ((SELECT true FROM peercore_peers WHERE peer_id = name AND status = 'offline') IS NULL
+                OR name = ANY(_just_online))
+            AND (NOT _in_order OR (SELECT true FROM peercore_messages
+                WHERE recipient_id = name AND lease_until > _now LIMIT 1) IS NULL)) chosen(items)
+        CROSS JOIN unnest(items) WITH ORDINALITY each(item, rank)
+        INTO _spots, is_plain;
+    ELSIF _names IS NOT NULL THEN
+        SELECT array_agg(item ORDER BY place, rank), count(item) = count(*)
+        FROM unnest(_names) WITH ORDINALITY wanted(name, place)
+        CROSS JOIN LATERAL (SELECT coalesce((
+                SELECT (SELECT CASE WHEN count(*) = _per_recipient AND min(age(writer)) > age(coalesce((SELECT running FROM pg_snapshot_xip(_period_snapshot) running
+                        WHERE pg_visible_in_snapshot(running, pg_current_snapshot()) ORDER BY running LIMIT 1
+                    ), pg_snapshot_xmax(_period_snapshot))::xid)
+                    THEN array_agg(CASE WHEN lease_owner IS NULL THEN spot END) END FROM (
+                    SELECT * FROM (
+                        SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
+                            SELECT created_at, id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
+                                (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
+                            FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
+                            AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
+                            AND priority = last.priority AND priority_tie = '' AND (created_at, id) > (last.created_at, last.id)
+                            AND (_in_order OR next_retry_at IS NULL OR name = ANY(_just_online)
+                                OR next_retry_at <= least(_now, _due_by[array_position(_due_names, name)]))
+                            ORDER BY priority, priority_tie, created_at NULLS FIRST, id LIMIT _per_recipient FOR UPDATE SKIP LOCKED
+                        ) first WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)
+                    ) summed WHERE bytes_before < _max_bytes AND all_may_go) batch)
+                FROM peercore_messages last WHERE id = _last_ids[array_position(_resumed, name)] AND priority_tie = ''
+                AND (SELECT true FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
+                    AND priority < last.priority ORDER BY priority LIMIT 1) IS NULL
+            ), ARRAY(SELECT CASE WHEN lease_owner IS NULL THEN spot END FROM (
+                SELECT * FROM (
+                    SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
+                        SELECT created_at, id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
                             (next_retry_at IS NULL OR next_retry_at <= _now) OR name = ANY(_just_online) AS may_go
                         FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
                         AND (expires_at IS NULL OR expires_at > _live_after) AND (lease_until IS NULL OR lease_until <= _now)
@@ -203,7 +306,8 @@ BEGIN
         FROM unnest(_spots) WITH ORDINALITY each(spot, rank) WHERE ctid = spot
         RETURNING message_id COLLATE "default", sender_id, recipient_id COLLATE "default", message_type, payload,
             priority, created_at, expires_at, retry_count, max_retries, next_retry_at, originals, id, rank,
-            NULL::timestamptz, NULL::text[], NULL::boolean, NULL::timestamptz, NULL::text, NULL::pg_snapshot;
+            NULL::timestamptz, NULL::text[], NULL::boolean, NULL::timestamptz, NULL::text, NULL::pg_snapshot,
+            NULL::boolean;
     END IF;
 END
 $function$;

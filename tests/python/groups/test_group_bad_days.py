@@ -434,7 +434,7 @@ async def test_refusals_and_our_own_errors_have_separate_limits_in_the_log(caplo
         await until(lambda: not crashing)
     finally:
         delivery.stop()
-        await delivery.outbox.wait()
+        await delivery.outbox.life.wait()
     assert sum("takes no group messages" in line for line in caplog.messages) == 5
     assert sum("has failed" in line for line in caplog.messages) == 5
 

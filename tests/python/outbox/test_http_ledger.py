@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import os
 import sys
 from collections import defaultdict
 from pathlib import Path
@@ -15,6 +16,7 @@ from small_disk import small_disk
 from waiting import SAFETY_S
 from webhook_receivers import Receiver, accept, responding, stall
 
+from benchmarks import last_release
 from peercore._core import WORKER_DIED
 from peercore.services.persistent_offline_queue import PersistentOfflineQueue
 
@@ -51,11 +53,13 @@ class Scale(NamedTuple):
     peer_options: dict
     worker_options: dict
     sizes: tuple[int, ...] = (0,)  # of the payloads, in turn
+    is_beside_release: bool = False  # whether a second sender runs the last release
 
 
 LARGE_SIZES = (1000, 9000, 50_000, 250_000, 20_000, 1_000_000, 8000, 100_000, 5_000_000, 3000, 50_000)
 SHORT = Scale(3, 1.2, 0.1, {"total_timeout": 1, "recovery_timeout": 1}, {"lease_seconds": 1})
 LARGE = Scale(3, 2.4, 0.3, {"total_timeout": 3, "recovery_timeout": 1}, {"lease_seconds": 3}, LARGE_SIZES)
+MIXED = LARGE._replace(is_beside_release=True)
 THREE_MINUTES = Scale(4, 45, 0.5, {}, {})
 
 
@@ -63,7 +67,7 @@ THREE_MINUTES = Scale(4, 45, 0.5, {}, {})
 def store(request, queue_path, tmp_path, scale):
     """The queue's location, and the disk that the test fills, if any."""
     if request.param == "full disk":
-        with small_disk(tmp_path / "disk", megabytes=512 if scale is LARGE else 32) as disk:
+        with small_disk(tmp_path / "disk", megabytes=512 if scale.sizes == LARGE_SIZES else 32) as disk:
             yield str(disk.folder / "queue.db"), disk
     else:
         yield request.getfixturevalue("queue_url") if request.param == "postgres" else str(queue_path), None
@@ -72,6 +76,16 @@ def store(request, queue_path, tmp_path, scale):
 @contextlib.asynccontextmanager
 async def sender(location, receivers, scale, order, accepted=None):
     """Run the program, and kill it at the end. With `accepted`, it takes orders, and their ids are added to that."""
+    async with contextlib.AsyncExitStack() as stack:
+        if scale.is_beside_release:
+            variables = os.environ | {"PYTHONPATH": str(last_release.FOLDER)}
+            await stack.enter_async_context(one_sender(location, receivers, scale, order, accepted, variables))
+        await stack.enter_async_context(one_sender(location, receivers, scale, order, accepted, None))
+        yield
+
+
+@contextlib.asynccontextmanager
+async def one_sender(location, receivers, scale, order, accepted, variables):
     arguments = {
         "location": location,
         "urls": {customer: f"{receiver.url}/hooks/" for customer, receiver in receivers.items()},
@@ -81,7 +95,7 @@ async def sender(location, receivers, scale, order, accepted=None):
         "sizes": scale.sizes,
     }
     process = await asyncio.create_subprocess_exec(
-        sys.executable, SENDER, json.dumps(arguments), stdout=asyncio.subprocess.PIPE
+        sys.executable, SENDER, json.dumps(arguments), stdout=asyncio.subprocess.PIPE, env=variables
     )
 
     has_begun = asyncio.Event()
@@ -118,6 +132,8 @@ async def wait_until_empty(queue):
         pytest.param(SHORT, "recipient", marks=pytest.mark.slow, id="short"),
         pytest.param(LARGE, "recipient", marks=pytest.mark.slow, id="large"),
         pytest.param(LARGE, "none", marks=pytest.mark.slow, id="large unordered"),
+        pytest.param(MIXED, "recipient", marks=pytest.mark.released, id="beside the release"),
+        pytest.param(MIXED, "none", marks=pytest.mark.released, id="beside the release unordered"),
         pytest.param(THREE_MINUTES, "recipient", marks=pytest.mark.soak, id="three minutes"),
         pytest.param(THREE_MINUTES, "none", marks=pytest.mark.soak, id="three minutes unordered"),
     ],

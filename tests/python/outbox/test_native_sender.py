@@ -317,7 +317,7 @@ async def test_headers_may_abort_the_worker(queue, queue_path, pool, bob):
     def headers(message, body):
         calls.append(message.message_id)
         if len(calls) == 3:
-            worker._outbox.abort()  # as a stop does, if the function runs the event loop
+            worker._outbox.life.abort()  # as a stop does, if the function runs the event loop
         return {}
 
     bob.handler = stall
@@ -360,7 +360,7 @@ async def test_every_message_ends_once_whatever_the_headers_function_and_the_ser
         elif action == 2:
             gc.collect(0)
         elif action == 3:
-            worker._outbox.abort()
+            worker._outbox.life.abort()
         pool.register_peer(message.recipient_id, receiver.url, failure_threshold=1000)
         return asyncio.sleep(0, {}) if action == 4 else {}
 

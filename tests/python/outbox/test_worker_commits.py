@@ -1,4 +1,4 @@
-"""A DeliveryWorker saves commits by claiming in the transaction of an enqueue, and by prefetching recipients."""
+"""A DeliveryWorker takes few commits for a lone message, and saves more by prefetching recipients."""
 
 import asyncio
 import math
@@ -64,7 +64,7 @@ def lease_count(path):
 
 
 @pytest.mark.parametrize("order", ["recipient", "none"])
-async def test_one_commit_precedes_the_send_and_has_stored_the_message_and_its_lease(queue, queue_path, order):
+async def test_two_commits_precede_the_send_and_have_stored_the_message_and_its_lease(queue, queue_path, order):
     commits = []
     stored = []
 
@@ -79,7 +79,7 @@ async def test_one_commit_precedes_the_send_and_has_stored_the_message_and_its_l
             before = queue.counters["commits"]
             await put(queue)
             await worker.idle()
-    assert min(commits) == 1  # a transaction waits only 2 ms for the claim, which a busy machine can exceed
+    assert min(commits) == 2  # the scans of `idle` may add some
     assert stored == [("pending", 1)] * 10
 
 
@@ -171,31 +171,9 @@ async def test_an_urgent_message_overtakes_the_one_enqueued_directly_before(queu
         second = await put(queue, priority=priority)
         await worker.idle()
     assert receiver.ids == ([second, first] if overtakes else [first, second])
-    assert worker.stats()["released"] == int(overtakes)
 
 
-async def test_a_purge_directly_after_an_enqueue_undoes_its_claim(queue):
-    async with make_worker(queue, Receiver().send) as worker:
-        await worker.idle()
-        await queue.purge(message_ids=[await put(queue)])
-        await worker.idle()
-    assert worker.stats()["claimed"] > worker.stats()["delivered"]
-
-
-async def test_an_enqueue_for_another_thread_returns_before_its_message_is_claimed(queue, queue_path):
-    async def put_and_count_leases():
-        await put(queue)
-        return lease_count(queue_path)
-
-    loop = asyncio.get_running_loop()
-    async with make_worker(queue, Receiver().send) as worker:
-        for _ in range(5):
-            await worker.idle()
-            call = await asyncio.to_thread(asyncio.run_coroutine_threadsafe, put_and_count_leases(), loop)
-            assert await asyncio.wrap_future(call) == 0
-
-
-async def test_a_claim_that_fails_does_not_fail_the_enqueue_in_its_transaction(queue, queue_path):
+async def test_a_claim_that_fails_is_repeated(queue, queue_path):
     receiver = Receiver()
     first = await put(queue)
     async with make_worker(queue, receiver.send) as worker:

@@ -34,7 +34,6 @@ peercore._core.HttpSender
 peercore._core.ExpiryWatch
 peercore._core.IdleConnection
 peercore._core.MessageFactory
-peercore._core.QueueBurst
 peercore._core.QueueEngine
 peercore._core.EntryTable
 peercore._core.TrustedHeartbeats

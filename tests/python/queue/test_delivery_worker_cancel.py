@@ -21,7 +21,7 @@ async def accept(message):
 def stocked():
     """A queue in which, with `fussy`, messages are delivered, fail, die, and wait behind one that failed."""
     queue = FakeDeliveryQueue()
-    for name in ("good", "good", "good", "bad", "bad", "dead"):
+    for name in ("good", "good", "good", "good", "good", "bad", "bad", "dead"):
         queue.put(name, max_retries=1 if name == "dead" else 3)
     return queue
 
@@ -163,7 +163,7 @@ async def test_a_send_that_is_cancelled_from_outside_is_untried():
     key = queue.put("a")
     async with DeliveryWorker(queue, gate.send) as worker:
         await until(lambda: gate.inside)
-        (task,) = worker._outbox._sends.values()
+        (task,) = worker._outbox._sends.tasks.values()
         task.cancel()
         await until(lambda: gate.cancelled and gate.inside)
         gate.open()

@@ -141,7 +141,8 @@ class Program:
         return sorted(iter(self.watch.take, None))
 
     async def replay(self):
-        return await self.engine.replay(ALL_ROWS | {"status": "failed"}, self.at + 1000 * SECOND, self.at)[0]
+        failed = ALL_ROWS | {"status": "failed"}
+        return await self.engine.replay(failed, self.at + 1000 * SECOND, self.at, BEFORE_ALL_ROWS, 1000)[0]
 
     async def import_record(self):
         time = datetime.fromtimestamp(self.at // SECOND, UTC).isoformat(" ")
@@ -169,7 +170,7 @@ class Program:
             await engine.attempts(self.id)[0],
             [(row["message_id"], attempt(row)) for row in await engine.attempt_records(0, 1000)[0]],
             {row["id"]: row["status"] for row in await engine.peer_records()[0]},
-            await engine.count(ALL_ROWS | {"created_before": self.at - 50 * SECOND})[0],
+            await engine.count(ALL_ROWS | {"created_before": self.at - 50 * SECOND}, BEFORE_ALL_ROWS)[0],
             await engine.stats()[0],
             await engine.totals()[0],
         )

@@ -8,10 +8,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+from queue_files import HOUR, NOW
 
 from peercore.bench.baseline import load_file
 from peercore.bench.queue_disk import rows_of
-from peercore.services.persistent_offline_queue import PersistentOfflineQueue
+from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 
 ROOT = Path(__file__).parents[3]
 FILES = ROOT / "tests" / "data" / "queue"
@@ -114,3 +115,22 @@ async def test_v1_2_reads_and_changes_a_padded_file(tmp_path: Path) -> None:
     added = await old.enqueue("alice", "bob", "note", padded_payload("by v1.2"))
     async with PersistentOfflineQueue(path) as queue:
         assert [message.message_id for message in await queue.mark_peer_online("bob")] == ["small", added]
+
+
+async def test_a_file_with_the_index_of_retries_is_delivered_after_v1_2_has_changed_it(tmp_path: Path) -> None:
+    path = copy_of("retries.db", tmp_path)
+    assert rows_of(path, "SELECT count(*) FROM sqlite_master WHERE name = 'idx_peercore_retries'") == [(1,)]
+    old = V1_2.PersistentOfflineQueue(str(path))
+    await old.mark_delivered("0")
+    added = await old.enqueue("alice", "bob", "note", {}, priority=2, ttl_hours=500_000)
+    sent = []
+
+    async def send(message) -> bool:
+        sent.append(message.message_id)
+        return True
+
+    queue = PersistentOfflineQueue(path, clock=lambda: NOW + HOUR)
+    async with queue, DeliveryWorker(queue, send, order="none", concurrency=1) as worker:
+        await worker.idle()
+    assert sent[:2] == ["urgent", added]
+    assert sorted(map(int, sent[2:])) == list(range(1, 120))

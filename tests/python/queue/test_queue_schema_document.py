@@ -13,6 +13,7 @@ DOCUMENT = (Path(__file__).parents[3] / "docs/internals/formats/queue_schema.md"
 SQL = re.findall(r"^```sql\n(.*?)^```$", DOCUMENT, re.DOTALL | re.MULTILINE)
 CREATED = "".join(block for block in SQL if "CREATE" in block)
 QUERIES = "".join(block for block in SQL if "CREATE" not in block)
+LAZY_INDICES = ["idx_peercore_pending", "idx_peercore_attempts", "idx_peercore_retries"]
 
 
 def statements(script):
@@ -47,11 +48,12 @@ def test_a_new_file_is_what_the_document_says(file):
             written.execute(statement)
         documented, actual = schema(written), schema(made)
         assert actual.pop("messages") == documented.pop("messages")[:-1] + ",failed_at TIMESTAMP)"
-        del documented["idx_peercore_pending"], documented["idx_peercore_attempts"]
+        for index in LAZY_INDICES:
+            del documented[index]
         assert actual == documented
 
 
-@pytest.mark.parametrize("index", ["idx_peercore_pending", "idx_peercore_attempts"])
+@pytest.mark.parametrize("index", LAZY_INDICES)
 def test_an_index_of_large_files_is_what_the_document_says(index):
     (source,) = (Path(__file__).parents[3] / "cpp/src/storage").glob("queue_schema.cpp")
     code = "".join(re.findall(r'"((?:[^"\\\\]|\\\\.)*)"', source.read_text(encoding="utf-8")))

@@ -3,12 +3,14 @@
 import asyncio
 import functools
 import json
+import re
+import shutil
 
 import pytest
 from asgi_client import ManualClock, ask
 from fastapi import FastAPI, Request, Response, WebSocket
 from node_pairs import identity, serving
-from queue_files import HOUR, WallClock
+from queue_files import HOUR, WallClock, execute, put, schema_of
 from router_peers import Peers, router_for
 from starlette.middleware.httpsredirect import HTTPSRedirectMiddleware
 from starlette.middleware.trustedhost import TrustedHostMiddleware
@@ -40,6 +42,25 @@ def shop() -> FastAPI:
 
 async def statuses(app, paths, **scope) -> list[int]:
     return [(await ask(app, path, **scope)).status for path in paths]
+
+
+# -- 0.15.0
+
+
+async def test_indices_that_are_built_beforehand_are_the_queues_own(queue, queue_path):
+    def indices(path):
+        return [each for each in schema_of(path) if each[1] in ("idx_peercore_pending", "idx_peercore_retries")]
+
+    changelog = (ROOT / "docs/changelog.md").read_text(encoding="utf-8")
+    (script,) = re.findall(r'sqlite3 data/offline_queue.db "(.*?)"', changelog, re.DOTALL)
+    await put(queue)
+    for statement in script.split(";"):
+        execute(queue_path, statement)
+    sample = shutil.copy(ROOT / "tests/data/queue/retries.db", queue_path.parent)
+    assert indices(queue_path) == indices(sample) != []
+    async with DeliveryWorker(queue, lambda message: True, order="none") as worker:
+        await worker.idle()
+    assert worker.stats()["delivered"] == 1
 
 
 # -- 0.13.0

@@ -7,6 +7,7 @@
 #include <optional>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <variant>
 #include <vector>
 
@@ -84,14 +85,19 @@ struct Stats {
   std::int64_t scheduled = 0;  ///< not part of any other count
 };
 
-/// What one slice of a cleanup or a purge has deleted.
-struct Deleted {
+/// The messages that one slice of a cleanup, a purge or a replay has changed, by their earlier status.
+struct SliceResult {
   std::int64_t total = 0;
   std::int64_t pending = 0;    ///< of the total
   std::int64_t delivered = 0;  ///< of the others, those with a time of delivery
   std::int64_t last_row = 0;   ///< the next slice begins after this one
-  bool more = false;           ///< whether the slice has reached its limit of rows or of bytes
+  bool more = false;           ///< whether the slice has reached a limit, which it may have done without a change
 };
+
+/// Numbers of messages by status.
+using Counts = std::vector<std::pair<std::string, std::int64_t>>;
+/// What one slice of a count has found, and the row after which the next one begins, unless it was the last.
+using CountedSlice = std::pair<Counts, std::optional<std::int64_t>>;
 
 /// A column's value as SQLite stores it, for raw listings.
 struct RawValue {

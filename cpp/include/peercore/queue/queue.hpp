@@ -151,13 +151,13 @@ class Queue {
                                                       const std::optional<Lease>& lease, Instant now,
                                                       bool promotes = true);
   /// Makes dead letters of the expired messages while the ExpiryWatch is active, unless they are leased. Looks
-  /// at `limit` messages; call again while it returns true.
+  /// at up to `limit` messages; call again while it returns true.
   [[nodiscard]] Result<bool> expire(std::size_t limit, Instant now);
-  /// Deletes a slice of what is past its time; call again after its last row while the slice is full. It deletes no
+  /// Deletes a slice of what is past its time; call again after its last row while there is `more`. It deletes no
   /// pending message while the ExpiryWatch is active.
-  [[nodiscard]] Result<Deleted> cleanup(std::chrono::microseconds max_age, RowSlice slice, Instant now);
-  [[nodiscard]] Result<std::int64_t> replay(const Filter& filter, Instant expires_at, Instant now);
-  [[nodiscard]] Result<Deleted> purge(const Filter& filter, RowSlice slice);
+  [[nodiscard]] Result<SliceResult> cleanup(std::chrono::microseconds max_age, RowSlice slice, Instant now);
+  [[nodiscard]] Result<SliceResult> replay(const Filter& filter, RowSlice slice, Instant expires_at, Instant now);
+  [[nodiscard]] Result<SliceResult> purge(const Filter& filter, RowSlice slice);
   /// Deletes attempts and leases that the two have left behind, if any, going through `limit` attempts; call again
   /// while it returns true.
   [[nodiscard]] Result<bool> sweep_orphans(std::size_t limit);
@@ -229,7 +229,7 @@ class Queue {
   /// to go through it from the start at each poll.
   struct ExpiryScan {
     ExpiryPosition position;
-    bool has_more = false;  ///< the last slice was full
+    bool has_more = false;  ///< the last slice has not come to the end
     /// The earliest expiry of the messages before `position` that were leased.
     std::optional<std::string> earliest_skipped;
     /// Later rows were stored after the scan began, and may lie before `position`.

@@ -24,7 +24,7 @@ struct Quota {
   std::size_t max_payload_bytes = Limits{}.max_queue_payload_bytes;
   std::size_t max_rows_per_recipient = Limits{}.max_queue_rows_per_recipient;
   std::size_t max_rows = Limits{}.max_queue_rows;
-  /// Bytes of payload text. Unlimited by default, because counting them reads every row of a recipient once.
+  /// Bytes of payload text. Unlimited by default, because counting them visits every pending row.
   std::size_t max_bytes_per_recipient = Limits::kUnlimited;
   std::size_t max_bytes = Limits::kUnlimited;
   OnFull on_full = OnFull::error;

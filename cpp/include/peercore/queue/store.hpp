@@ -21,11 +21,15 @@ struct Selection {
   std::string_view not_expired_at;
   /// Leaves out what is due later than this text; empty: takes everything.
   std::string_view due_at;
+  /// The caller has no use for the messages behind a readable one that is due later than this text, so `pending` may
+  /// leave them out.
+  std::string_view blocked_after;
   /// Leaves out what is leased at this time.
   std::string_view not_leased_at;
   /// Takes rows that cannot be read too; else they are left out and do not count towards the limit.
   bool with_unreadable = false;
-  /// A worker will ask for the following rows too, a few at a time, so an index pays off much sooner.
+  /// A worker will ask for the following rows too, a few at a time, so an index pays off much sooner. With `due_at`,
+  /// it keeps no order, and may get the retries of one priority by their due time.
   bool is_claim = false;
   std::size_t limit = 0;
   /// `pending` takes no further message once their payloads have this many bytes.
@@ -49,7 +53,7 @@ struct Cutoffs {
 };
 
 /// The first `limit` matching rows after `after_row`. Without that cursor, each slice of a long deletion would walk
-/// again through all rows that the earlier slices have left.
+/// again through all rows that the earlier slices have left. A store ends a slice sooner if it has read too much.
 struct RowSlice {
   std::size_t limit = 0;
   std::int64_t after_row = 0;
@@ -65,6 +69,11 @@ struct ExpiredMessage {
   MessageState state;
   std::string message_id;
   std::string expires_at;
+};
+
+struct ExpiredSlice {
+  std::vector<ExpiredMessage> messages;
+  std::optional<ExpiryPosition> next;  ///< the next slice begins after this, unless this one was the last
 };
 
 /// Describes the rows after a given one.
@@ -179,11 +188,10 @@ class QueueStore {
   virtual Result<std::optional<std::string>> next_due(std::string_view now) = 0;
 
   // -- housekeeping
-  /// The first `limit` pending messages after a position that expire at `now` or before, in the order of expiry.
-  virtual Result<std::vector<ExpiredMessage>> expired(const ExpiryPosition& after, std::string_view now,
-                                                      std::size_t limit) = 0;
+  /// Up to `limit` pending messages after a position that expire at `now` or before, in the order of expiry.
+  virtual Result<ExpiredSlice> expired(const ExpiryPosition& after, std::string_view now, std::size_t limit) = 0;
   virtual Result<AddedRows> added_after(std::int64_t row) = 0;
-  virtual Result<Deleted> delete_outdated(const Cutoffs& cutoffs, RowSlice slice) = 0;
+  virtual Result<SliceResult> delete_outdated(const Cutoffs& cutoffs, RowSlice slice) = 0;
   /// Deletes attempts and leases of messages that are gone. Looks at the next `limit` attempts after row `after`, 0 for
   /// the first; the last row looked at, 0 when there are no more.
   virtual Result<std::int64_t> delete_orphans(std::int64_t after, std::size_t limit) = 0;
@@ -199,10 +207,11 @@ class QueueStore {
   virtual Result<std::vector<Record>> peer_records() = 0;
   /// False, and no change, when the message id is there already. `columns` name the values.
   virtual Result<bool> insert_record(std::span<const std::string> columns, const Record& record) = 0;
-  virtual Result<std::vector<std::pair<std::string, std::int64_t>>> count(const Filter& filter) = 0;
-  virtual Result<Deleted> erase(const Filter& filter, RowSlice slice) = 0;
+  virtual Result<CountedSlice> count(const Filter& filter, std::int64_t after_row) = 0;
+  virtual Result<SliceResult> erase(const Filter& filter, RowSlice slice) = 0;
   /// Failed messages become pending again: no retries behind them, due at `due_at`, expiring at `expires_at` or later.
-  virtual Result<std::int64_t> revive(const Filter& filter, std::string_view expires_at, std::string_view due_at) = 0;
+  virtual Result<SliceResult> revive(const Filter& filter, RowSlice slice, std::string_view expires_at,
+                                     std::string_view due_at) = 0;
 
   // -- usage
   /// No more rows than this are in the file: the span of the row ids.

@@ -16,11 +16,12 @@
 namespace peercore::storage {
 
 /// The result of a job, before it is converted for the caller.
-using Response = std::variant<std::monostate, bool, std::int64_t, std::string, queue::Failure, queue::Stats,
-                              queue::Claim, queue::Deleted, std::optional<queue::Message>, std::vector<queue::Message>,
-                              std::vector<std::int64_t>, std::vector<std::string>, std::vector<queue::Record>,
-                              std::vector<queue::Attempt>, std::vector<std::pair<std::string, std::int64_t>>,
-                              std::pair<std::int64_t, std::int64_t>, std::pair<std::vector<queue::Message>, bool>>;
+using Response =
+    std::variant<std::monostate, bool, std::int64_t, std::string, queue::Failure, queue::Stats, queue::Claim,
+                 queue::SliceResult, std::optional<queue::Message>, std::vector<queue::Message>,
+                 std::vector<std::int64_t>, std::vector<std::string>, std::vector<queue::Record>,
+                 std::vector<queue::Attempt>, queue::Counts, queue::CountedSlice, std::pair<std::int64_t, std::int64_t>,
+                 std::pair<std::vector<queue::Message>, bool>>;
 
 /// An operation on the queue. Runs on one of the engine's threads, inside a transaction. It runs again if another job
 /// forces a rollback, so it must not consume what it captured.

@@ -17,12 +17,13 @@ struct SchemaExtras {
   bool pending_index = false;   ///< index idx_peercore_pending
   bool scheduled = false;       ///< table peercore_scheduled
   bool attempts_index = false;  ///< index idx_peercore_attempts
+  bool retries_index = false;   ///< index idx_peercore_retries
   bool padding = false;         ///< column messages.peercore_padding
 };
 
 /// The indices that a file gets only once it is large enough for them to pay.
-enum class LazyIndex : std::uint8_t { pending, attempts };
-inline constexpr std::array kLazyIndices = {LazyIndex::pending, LazyIndex::attempts};
+enum class LazyIndex : std::uint8_t { pending, attempts, retries };
+inline constexpr std::array kLazyIndices = {LazyIndex::pending, LazyIndex::attempts, LazyIndex::retries};
 
 /// Errc::store_schema when the file's tables are not v1.2's, or a later version's. Reads only. A file without the
 /// tables passes: it is new.
@@ -38,6 +39,7 @@ inline constexpr std::array kLazyIndices = {LazyIndex::pending, LazyIndex::attem
 [[nodiscard]] Result<void> add_leases(Database& database);
 [[nodiscard]] Result<void> add_pending_index(Database& database);
 [[nodiscard]] Result<void> add_attempts_index(Database& database);
+[[nodiscard]] Result<void> add_retries_index(Database& database);
 [[nodiscard]] Result<void> add_scheduled(Database& database);
 
 }  // namespace peercore::storage

@@ -15,6 +15,7 @@
 #include "peercore/storage/database_guard.hpp"
 
 struct sqlite3;
+struct sqlite3_blob;
 struct sqlite3_stmt;
 
 namespace peercore::storage {
@@ -79,6 +80,8 @@ class Database {
   /// The first column of the first row, as text; nothing when there is no row or it is NULL.
   [[nodiscard]] Result<std::optional<std::string>> query_text(const char* sql);
   [[nodiscard]] Result<std::int64_t> query_int(const char* sql);
+  /// Pages that the connection has read from the file, and not from its cache. It wraps around: use only differences.
+  [[nodiscard]] std::uint32_t pages_read() const noexcept;
   /// Whether a transaction is open.
   [[nodiscard]] bool in_transaction() const noexcept;
   [[nodiscard]] std::int64_t changes() const noexcept;
@@ -150,6 +153,8 @@ class Statement {
   [[nodiscard]] std::int64_t integer(int column) const noexcept;
   [[nodiscard]] std::optional<std::int64_t> optional_integer(int column) const noexcept;
   [[nodiscard]] std::string text(int column) const;
+  /// The length of `text`.
+  [[nodiscard]] std::size_t bytes(int column) const noexcept;
   [[nodiscard]] std::optional<std::string> optional_text(int column) const;
   [[nodiscard]] std::optional<queue::Scalar> optional_scalar(int column) const;
   [[nodiscard]] queue::RawValue raw(int column) const;
@@ -179,6 +184,29 @@ class Statement {
   std::string sql_;
   sqlite3_stmt* handle_ = nullptr;
   int status_ = 0;
+};
+
+/// Finds the lengths of a column's values in the headers of their rows. SQL's `octet_length` does the same, but only
+/// from SQLite 3.43 on. Destroy it before the transaction ends.
+class ValueSizes {
+ public:
+  /// The names have to outlive the object.
+  ValueSizes(Database& database, const char* table, const char* column) noexcept
+      : database_(&database), table_(table), column_(column) {}
+  ValueSizes(const ValueSizes&) = delete;
+  ValueSizes& operator=(const ValueSizes&) = delete;
+  ~ValueSizes() { close(); }
+
+  /// The bytes of the value in this row, which must exist. A number counts as its text, and NULL as nothing.
+  [[nodiscard]] Result<std::size_t> of(std::int64_t row);
+
+ private:
+  void close() noexcept;
+
+  Database* database_;
+  const char* table_;
+  const char* column_;
+  sqlite3_blob* handle_ = nullptr;
 };
 
 /// The outcome of a statement, without its number of rows.

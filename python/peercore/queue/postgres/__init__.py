@@ -11,7 +11,8 @@ A message takes these steps:
    ``pg_notify``. `rows` converts between messages and the tables that `schema` creates.
 3. A worker claims the message through `leases`. Advisory locks on recipients and ``FOR UPDATE SKIP LOCKED`` keep
    concurrent workers apart. `plain_claim` makes most claims in one call of an SQL function, which also records the
-   worker's last deliveries. Both use the statements of `claim_sql`. `positions` keeps claims cheap between vacuums.
+   worker's last deliveries. Both use the statements of `claim_sql`. `positions` keeps claims cheap between vacuums,
+   and `due_index` behind postponed messages.
 4. If the attempt fails, `writes` schedules a retry or marks the message as failed. It also cleans up old rows.
 
 A delayed message waits in the table of `scheduled` after step 2, until `promotion` moves it into the queue. `extras`

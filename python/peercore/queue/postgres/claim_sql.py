@@ -15,13 +15,14 @@ from string import Template
 from typing import Any
 
 from peercore.outbox.store import ALONE, SUSPECT
-from peercore.queue.postgres.schema import AVAILABLE, DELIVERED, ORDER, STILL_PENDING
+from peercore.queue.postgres.schema import AVAILABLE, DELIVERED, IN_DUE_INDEX, ORDER, STILL_PENDING
 from peercore.queue.postponement import MAX_DELAY_S
 
 FUNCTION_NAME = "peercore_claim_2"
 MAX_LOOKED_AT = 1024  # the most recipients that one claim examines
 CONTENDED_S = 0.05  # the delay before the next claim, if this one skipped a locked recipient or row
 DISTANT_S = 2 * MAX_DELAY_S  # no backoff is that long
+MANY_POSTPONED = 100  # so many are worth the index of `due_index`
 
 _ARGUMENTS = {
     "at": "timestamptz",  # the time of the queue's `clock`, if it has one
@@ -48,6 +49,7 @@ _TYPES = _ARGUMENTS | {
     "now": "timestamptz",
     "live_after": "timestamptz",  # a message that expires by this time is not sent
     "just_online": "text[]",  # the recipients whose backoff and offline status are ignored
+    "by_due_time": "boolean",  # whether to choose the messages in the index of `due_index`
 }
 
 
@@ -84,10 +86,57 @@ COMPLETE = Statement(_COMPLETE)
 RELEASE = Statement(f"""UPDATE peercore_messages SET lease_owner = NULL, lease_until = NULL WHERE {_IS_OWNED}
 RETURNING message_id, recipient_id""")
 
-# -- choosing recipients
+# -- getting past postponed messages
 
 _IS_AVAILABLE = AVAILABLE.format("$live_after", "$now")
 _IS_DUE = "(next_retry_at IS NULL OR next_retry_at <= $now)"
+_DUE_BY = "least($now, $due_by[array_position($due_names, name)])"
+_HAS_DUE_INDEX = """(SELECT indisvalid FROM pg_index
+    WHERE indexrelid = to_regclass('peercore_due') AND indrelid = 'peercore_messages'::regclass) IS TRUE"""
+_HAS_MANY_POSTPONED = f"""(SELECT true FROM peercore_messages WHERE status = 'pending' AND next_retry_at > $now
+    ORDER BY next_retry_at OFFSET {MANY_POSTPONED - 1} LIMIT 1) IS TRUE"""
+DUE_INDEX_STATE = Statement(f"""SELECT has_index, CASE WHEN NOT has_index THEN {_HAS_MANY_POSTPONED} END AS lacks_index
+FROM (SELECT {_HAS_DUE_INDEX} OFFSET 0) found(has_index)""")
+
+
+def _first_by_due_time(columns: str, limit: str, locking: str = "") -> str:
+    """Return the query for the first due messages of a recipient, whose `columns` include `created_at` and `id`.
+
+    Within a priority, the index has the messages by due time, so the postponed ones come last and are never reached.
+    The query steps from one priority to the next. In each, it takes the oldest among the first messages that were never
+    tried and the retries that have been due for longest.
+    """
+    of_recipient = f"FROM peercore_messages WHERE {IN_DUE_INDEX} AND recipient_id = name"
+    first_entry = "ORDER BY priority, priority_tie, next_retry_at NULLS FIRST LIMIT 1"
+
+    def first(condition: str) -> str:
+        return f"""SELECT * FROM (
+    SELECT {_nested(columns)}
+    {of_recipient}
+    AND priority = level AND priority_tie = tie
+    AND next_retry_at {condition}
+    AND {_IS_AVAILABLE}
+    ORDER BY next_retry_at NULLS FIRST, created_at NULLS FIRST, id LIMIT {limit}
+{locking}) kind"""
+
+    return f"""WITH RECURSIVE levels(level, tie, first_due) AS (
+    (SELECT priority, priority_tie, next_retry_at
+        {of_recipient}
+        {first_entry})
+    UNION ALL
+    SELECT following.* FROM levels, LATERAL (SELECT priority, priority_tie, next_retry_at
+        {of_recipient}
+        AND (priority, priority_tie) > (level, tie)
+        {first_entry}) following)
+SELECT oldest.* FROM levels, LATERAL (
+    {_nested(first("IS NULL"))}
+    UNION ALL {_nested(first(f"<= {_DUE_BY}"))}
+    ORDER BY created_at NULLS FIRST, id LIMIT {limit}) oldest
+WHERE first_due IS NULL OR first_due <= $now LIMIT {limit}"""
+
+
+# -- choosing recipients
+
 _IS_ONLINE = "(SELECT true FROM peercore_peers WHERE peer_id = name AND status = 'offline') IS NULL"
 _IS_FREE = """(NOT $in_order OR (SELECT true FROM peercore_messages
     WHERE recipient_id = name AND lease_until > $now LIMIT 1) IS NULL)"""
@@ -117,10 +166,12 @@ _SCAN = f"""WITH RECURSIVE scan(recipient, looked_at, served, is_locked) AS (
         WHEN $in_order AND is_available AND NOT is_due OR name = ANY($excluded) THEN NULL
         WHEN {_IS_ONLINE}
             AND {_nested(_IS_FREE, 3)}
-            AND (is_available AND is_due OR (SELECT {_IS_DUE}
+            AND (is_available AND is_due OR CASE WHEN $by_due_time THEN EXISTS (
+                {_nested(_first_by_due_time("created_at, id", "1"), 4)}
+            ) ELSE (SELECT {_IS_DUE}
                 {_nested(_WAITING, 4)}
                 AND ($in_order OR {_IS_DUE})
-                ORDER BY {ORDER} LIMIT 1))
+                ORDER BY {ORDER} LIMIT 1) END)
         THEN {_nested(_TRY_LOCK, 2)}
     END OFFSET 0) tried(got)
     WHERE looked_at < {MAX_LOOKED_AT} AND served < $recipients)"""
@@ -138,27 +189,36 @@ _IS_WANTED = f"""({_IS_ONLINE}
 AND {_IS_FREE}"""
 
 
-def _batch(locking: str, condition: str = "") -> str:
-    """Return the query for the messages that a recipient gets.
+_CANDIDATE = f"""created_at, id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
+    {_MAY_GO} AS may_go"""
+
+
+def _first_in_order(locking: str = "", condition: str = "") -> str:
+    """Return the query for the `_CANDIDATE` columns of a recipient's first messages."""
+    return f"""SELECT {_CANDIDATE}
+{_WAITING}{condition}
+AND ($in_order OR next_retry_at IS NULL OR name = ANY($just_online)
+    OR next_retry_at <= {_DUE_BY})
+ORDER BY {ORDER} LIMIT $per_recipient{locking}"""
+
+
+def _batch(first: str) -> str:
+    """Return the query for the messages that a recipient gets, among those of the query `first`.
 
     It stops at a message that is not due, and after `$max_bytes` of payload. Finding a length does not read a payload.
     """
     return f"""SELECT * FROM (
     SELECT *, sum(size) OVER so_far - size AS bytes_before, bool_and(may_go) OVER so_far AS all_may_go FROM (
-        SELECT id, xmin AS writer, ctid AS spot, lease_owner, octet_length(payload) AS size,
-            {_MAY_GO} AS may_go
-        {_nested(_WAITING + condition, 2)}
-        AND ($in_order OR next_retry_at IS NULL OR name = ANY($just_online)
-            OR next_retry_at <= least($now, $due_by[array_position($due_names, name)]))
-        ORDER BY {ORDER} LIMIT $per_recipient{locking}
+        {_nested(first, 2)}
     ) first WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)
 ) summed WHERE bytes_before < $max_bytes AND all_may_go"""
 
 
-def _at_head(item: str, locking: str = "") -> str:
+def _at_head(item: str, locking: str = "", *, by_due_time: bool = False) -> str:
     """Return an array with an `item` for each message of the batch at a recipient's head."""
+    first = _first_by_due_time(_CANDIDATE, "$per_recipient", locking) if by_due_time else _first_in_order(locking)
     return f"""ARRAY(SELECT {item} FROM (
-    {_nested(_batch(locking))}) batch)"""
+    {_nested(_batch(first))}) batch)"""
 
 
 # The oldest transaction that has ended since the period began, or a lower bound of it. `positions` explains its use.
@@ -167,17 +227,17 @@ _HORIZON = """coalesce((SELECT running FROM pg_snapshot_xip($period_snapshot) ru
 ), pg_snapshot_xmax($period_snapshot))::xid"""
 
 
-def _resumed_or_at_head(item: str, locking: str = "") -> str:
+def _resumed_or_at_head(item: str, locking: str = "", *, by_due_time: bool = False) -> str:
     """Like `_at_head`, but for the batch behind the last one if `positions` allows that."""
     is_behind = "\nAND priority = last.priority AND priority_tie = '' AND (created_at, id) > (last.created_at, last.id)"
     return f"""coalesce((
     SELECT (SELECT CASE WHEN count(*) = $per_recipient AND min(age(writer)) > age({_nested(_HORIZON, 2)})
         THEN array_agg({item}) END FROM (
-        {_nested(_batch(locking, is_behind), 2)}) batch)
+        {_nested(_batch(_first_in_order(locking, is_behind)), 2)}) batch)
     FROM peercore_messages last WHERE id = $last_ids[array_position($resumed, name)] AND priority_tie = ''
     AND (SELECT true FROM peercore_messages WHERE status = 'pending' AND recipient_id = name
         AND priority < last.priority ORDER BY priority LIMIT 1) IS NULL
-), {_at_head(item, locking)})"""
+), {_at_head(item, locking, by_due_time=by_due_time)})"""
 
 
 def _items(array: str) -> str:
@@ -204,7 +264,12 @@ LEFT JOIN LATERAL (
     FOR UPDATE SKIP LOCKED) locked ON true"""
 
 
-FIRST_MESSAGES = Statement(f"SELECT name, locked.* {_locked_messages('*', _at_head('id'))} ORDER BY place, rank")
+def _first_messages(row_ids: str) -> Statement:
+    return Statement(f"SELECT name, locked.* {_locked_messages('*', row_ids)} ORDER BY place, rank")
+
+
+FIRST_MESSAGES = _first_messages(_at_head("id"))
+FIRST_MESSAGES_BY_DUE_TIME = _first_messages(_at_head("id", by_due_time=True))
 
 
 def _first_retry_after(time: str) -> str:
@@ -221,12 +286,14 @@ DISTANT_RETRY = Statement(_DISTANT_RETRY)
 # -- the function
 
 _SKIP_LOCKED = " FOR UPDATE SKIP LOCKED"
+_PLAIN_SPOT = "CASE WHEN lease_owner IS NULL THEN spot END"
 _BODY = f"""
 #variable_conflict use_column
 DECLARE
     $now CONSTANT timestamptz := coalesce($at, clock_timestamp());
     $live_after CONSTANT timestamptz := CASE WHEN $with_expired THEN '-infinity' ELSE $now END;
     $just_online CONSTANT text[] := '{{}}';
+    $by_due_time boolean := false;
     _first_scheduled timestamptz;
     _is_contended boolean;
     _spots tid[];
@@ -254,6 +321,13 @@ BEGIN
         RETURN;
     END IF;
 
+    IF NOT $in_order AND (next_due IS NOT NULL OR $due_names <> '{{}}') THEN
+        $by_due_time := {_nested(_HAS_DUE_INDEX, 2)};
+        IF NOT $by_due_time THEN
+            lacks_index := {_nested(_HAS_MANY_POSTPONED, 3)};
+        END IF;
+    END IF;
+
     IF $names <> '{{}}' THEN
         SELECT {_LOCKED} FROM (
             SELECT name, {_nested(_TRY_LOCK, 3)}
@@ -273,9 +347,13 @@ BEGIN
         SELECT array_agg(ctid ORDER BY place, rank), bool_and(may_go IS TRUE AND lease_owner IS NULL) IS NOT FALSE
         {_nested(_locked_messages("ctid, lease_owner", _resumed_or_at_head("id")), 2)}
         INTO _spots, is_plain;
+    ELSIF $names IS NOT NULL AND $by_due_time THEN
+        SELECT array_agg(item ORDER BY place, rank), count(item) = count(*)
+        {_nested(_items(_resumed_or_at_head(_PLAIN_SPOT, _SKIP_LOCKED, by_due_time=True)), 2)}
+        INTO _spots, is_plain;
     ELSIF $names IS NOT NULL THEN
         SELECT array_agg(item ORDER BY place, rank), count(item) = count(*)
-        {_nested(_items(_resumed_or_at_head("CASE WHEN lease_owner IS NULL THEN spot END", _SKIP_LOCKED)), 2)}
+        {_nested(_items(_resumed_or_at_head(_PLAIN_SPOT, _SKIP_LOCKED)), 2)}
         INTO _spots, is_plain;
     END IF;
 
@@ -286,7 +364,8 @@ BEGIN
         FROM unnest(_spots) WITH ORDINALITY each(spot, rank) WHERE ctid = spot
         RETURNING message_id COLLATE "default", sender_id, recipient_id COLLATE "default", message_type, payload,
             priority, created_at, expires_at, retry_count, max_retries, next_retry_at, originals, id, rank,
-            NULL::timestamptz, NULL::text[], NULL::boolean, NULL::timestamptz, NULL::text, NULL::pg_snapshot;
+            NULL::timestamptz, NULL::text[], NULL::boolean, NULL::timestamptz, NULL::text, NULL::pg_snapshot,
+            NULL::boolean;
     END IF;
 END
 """
@@ -302,7 +381,7 @@ FUNCTION = f"""CREATE OR REPLACE FUNCTION {FUNCTION_NAME}(
     originals text, id bigint, position_in_claim bigint,
     -- The first row has these. only_recorded is NULL if all were recorded, and snapshot is NULL if one was given.
     server_time timestamptz, only_recorded text[], is_plain boolean, next_due timestamptz, scan_end text,
-    snapshot pg_snapshot
+    snapshot pg_snapshot, lacks_index boolean
 ) LANGUAGE plpgsql SECURITY INVOKER AS $function${BODY}$function$;
 """
 CALL = Statement(f"SELECT * FROM {FUNCTION_NAME}({', '.join(f'${name}' for name in _ARGUMENTS)})")

@@ -32,7 +32,7 @@ from peercore.postgres.libpq import ServerUrl
 from peercore.postgres.server import LoginRefused, Loop, Server, ServerReplaced, Unavailable, check_real_threads
 from peercore.queue.engine import BlockingCall, Call, NewMessage
 from peercore.queue.options import QueueOptions
-from peercore.queue.postgres import admission, leases, plain_claim, promotion, reads, writes
+from peercore.queue.postgres import admission, due_index, leases, plain_claim, promotion, reads, writes
 from peercore.queue.postgres.session import QueueSession
 
 logger = get_logger("services.persistent_offline_queue")
@@ -103,6 +103,8 @@ def _method[**P, T](
 
 class PostgresEngine:
     """An `Engine` with three connections: one writes, one reads, and one listens once there is a worker.
+
+    `due_index` opens a fourth while it builds its index.
 
     on_change: called on the engine's thread with the recipients that have news from another queue, or None for any.
     owner: the engine closes when this is collected.
@@ -322,9 +324,10 @@ class PostgresEngine:
     async def _serve_all(self) -> None:
         listening = asyncio.ensure_future(self._keep_listening())
         following = asyncio.ensure_future(self._server.follow_name())
+        indexing = asyncio.ensure_future(due_index.keep_building(self._server, self._writer.session))
         await asyncio.gather(self._serve(self._writer), self._serve(self._reader))
-        listening.cancel()
-        following.cancel()
+        for task in (listening, following, indexing):
+            task.cancel()
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
 
     async def _serve(self, lane: _Lane) -> None:

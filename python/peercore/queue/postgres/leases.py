@@ -97,12 +97,15 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
     values = claim_values(db, owner, request)
     values["live_after"], values["now"] = reads.available(db, now)
     values["just_online"] = [rows.key(name) for name, at_once in request.named.items() if at_once]
+    passes_postponed = not request.in_order and not values["just_online"]
+    values["by_due_time"] = passes_postponed and await _has_due_index(db, now)
+    first_messages = claim_sql.FIRST_MESSAGES_BY_DUE_TIME if values["by_due_time"] else claim_sql.FIRST_MESSAGES
     await db.extend_leases_after_outage()
     if not request.named and not request.after:
         await _reset_distant_retries(db, now)
     async with db.transaction():
         values["names"], is_contended, scan_end = await _lock_recipients(db, values)
-        found = await claim_sql.FIRST_MESSAGES.fetch(db.connection, values) if values["names"] else []
+        found = await first_messages.fetch(db.connection, values) if values["names"] else []
         sendable, corrupt, suspects = await _select_sendable(db, found, request.in_order, now)
         await _lease(db, sendable, owner, lease_s, now)
         # A repeat suspect keeps a mark, in case another message crashes the worker before this one is sent.
@@ -121,6 +124,14 @@ async def claim(db: QueueSession, owner: str, request: ClaimRequest, at: int | N
     return Claim(
         messages, cursor_after(scan_end), next_due and next_due.timestamp(), corrupt, suspects, repeat_suspects
     )
+
+
+async def _has_due_index(db: QueueSession, now: datetime) -> bool:
+    """Return whether the index of `due_index` can be used, and ask for it if it would pay."""
+    ((has_index, lacks_index),) = await claim_sql.DUE_INDEX_STATE.fetch(db.connection, {"now": now})
+    if lacks_index:
+        db.lacks_due_index.set()
+    return bool(has_index)
 
 
 async def _lock_recipients(db: QueueSession, values: dict[str, Any]) -> tuple[list[str], bool, str | None]:

@@ -69,9 +69,13 @@ async def complete_and_claim(db: QueueSession, batch: list[Any]) -> list[Any]:
     if len(messages) < len(found):  # `leases.claim` makes dead letters of the unreadable ones
         await leases.release(db, [(claim.owner, [rows.text_of(row, "message_id") for row in found])])
         return [*results, DECLINED]
+    if summary["lacks_index"]:
+        db.lacks_due_index.set()
+    next_due = summary["next_due"]
+    passes_postponed = next_due is not None and not claim.request.in_order  # with order, a retry holds the others back
     if claim.at is None:  # a period is measured in real time, which a queue's `clock` need not follow
-        db.positions.note_claim(found, claim.request.in_order, claim.request.per_recipient, summary["snapshot"])
-    if (next_due := summary["next_due"]) and not claim.request.in_order:  # with order, a retry holds the others back
+        db.positions.note_claim(found, claim.request, summary["snapshot"], passes_postponed)
+    if passes_postponed:
         db.positions.end_period((next_due - summary["server_time"]).total_seconds())
     return [*results, Claim(messages, leases.cursor_after(summary["scan_end"]), next_due and next_due.timestamp())]
 

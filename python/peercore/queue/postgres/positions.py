@@ -31,6 +31,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from peercore.outbox.store import ClaimRequest
+
 _PERIOD_S = 1.0
 
 
@@ -75,12 +77,16 @@ class Positions:
             if position := self._by_message.pop(key, None):
                 position.undelivered -= 1
 
-    def note_claim(self, found: list[Any], in_order: bool, per_recipient: int, snapshot: Any) -> None:
-        """Take in the rows that the function has leased. It returns a `snapshot` only if `values` had none."""
+    def note_claim(self, found: list[Any], request: ClaimRequest, snapshot: Any, passes_postponed: bool) -> None:
+        """Take in the rows that the function has leased. It returns a `snapshot` only if `values` had none.
+
+        If the claim `passes_postponed` messages, a retry gives no position: any number of them may lie behind it.
+        """
+        in_order = request.in_order
         self._snapshot = self._snapshot or snapshot
         for name, group in itertools.groupby(found, operator.itemgetter("recipient_id")):
             batch = list(group)
             self._by_recipient.pop((name, in_order), None)
-            if len(batch) == per_recipient:
+            if len(batch) == request.per_recipient and not (passes_postponed and batch[-1]["next_retry_at"]):
                 position = self._by_recipient[name, in_order] = _Position(batch[-1]["id"], len(batch))
                 self._by_message.update((row["message_id"], position) for row in batch)

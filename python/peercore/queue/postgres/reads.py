@@ -185,7 +185,12 @@ async def peer_records(db: QueueSession) -> list[Record]:
     ]
 
 
-async def count(db: QueueSession, filter_: Filter) -> dict[str, int]:
+async def count(db: QueueSession, filter_: Filter, after_row: int) -> tuple[dict[str, int], None]:
+    """Count all in the first slice, since no write waits for a read."""
+    return await _count_by_status(db, filter_), None
+
+
+async def _count_by_status(db: QueueSession, filter_: Filter) -> dict[str, int]:
     condition, values = where(filter_)
     source = await scheduled.source(db, filter_["status"])
     sql = f"SELECT status, count(*) FROM {source} WHERE {condition} GROUP BY status ORDER BY status"
@@ -193,7 +198,7 @@ async def count(db: QueueSession, filter_: Filter) -> dict[str, int]:
 
 
 async def totals(db: QueueSession) -> dict[str, int]:
-    counts = await count(db, Filter(status=None, recipient_id=None, created_before=None, message_ids=[]))
+    counts = await _count_by_status(db, Filter(status=None, recipient_id=None, created_before=None, message_ids=[]))
     return {status: counts.get(status, 0) for status in ("pending", "delivered", "failed", SCHEDULED)}
 
 

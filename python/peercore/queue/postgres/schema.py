@@ -94,6 +94,12 @@ STILL_PENDING = "status || '' = 'pending'"
 
 With stale statistics, the planner would otherwise scan a partial index instead of using the key.
 """
+IN_DUE_INDEX = "status || '.' = 'pending.'"
+"""The condition of the index `peercore_due`, and of the queries that are meant for it.
+
+With a spelling of its own, these queries cannot use another partial index, and no other query can use this one. The
+planner would otherwise choose between them by statistics that are stale.
+"""
 
 
 async def open_tables(db: Session, was_open: bool) -> tuple[int, str]:

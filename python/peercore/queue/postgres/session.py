@@ -7,6 +7,7 @@ tables, its notifications, and the extension of leases that their owners could n
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections import Counter
 from collections.abc import Collection, Iterable
@@ -58,6 +59,7 @@ class QueueSession(Session):
         self.has_scheduled_table = False  # whether this user could use it at the last check
         self.has_claim_function = False  # whether this user could use it when the connection was opened
         self.positions = Positions()
+        self.lacks_due_index = asyncio.Event()  # set by a claim that would have gained from it
         self._may_use_scheduled = extras.may_use_table(options.read_only)
         self.counted: Counter[str] = Counter()  # the current operation's events, which the engine adds up
         self.expired: list[str] = []  # the ids that the engine reports to the `ExpiryWatch` after the current operation

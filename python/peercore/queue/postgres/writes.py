@@ -13,13 +13,14 @@ from typing import Any
 
 from peercore import _core
 from peercore.outbox.store import ALONE, SUSPECT, Generation, Verdict
-from peercore.queue.engine import Attempts, Deleted, Filter
+from peercore.queue.engine import Attempts, Filter, SliceResult
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows, scheduled
-from peercore.queue.postgres.schema import DELIVERED
+from peercore.queue.postgres.schema import DELIVERED, STILL_PENDING
 from peercore.queue.postgres.session import QueueSession
 from peercore.queue.records import SCHEDULED, with_escaped_payload
 
+_MAX_LOOKED_AT = 10_000  # rows in one query of a purge or a replay
 _UNLEASED = "lease_owner = NULL, lease_until = NULL"
 _ADD_ATTEMPT = "INSERT INTO peercore_attempts (message, attempted_at, error_message) VALUES ($1, $2, $3)"
 _FAILED = f"WITH noted AS ({_ADD_ATTEMPT}) UPDATE peercore_messages SET {{}}, {_UNLEASED} WHERE id = $1"
@@ -186,7 +187,7 @@ async def give_up_expired(db: QueueSession, limit: int, now: datetime) -> list[A
     return list(found)
 
 
-async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: int, limit: int) -> Deleted:
+async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: int, limit: int) -> SliceResult:
     """Delete up to `limit` expired or old messages. Indexes lead straight to them, so the cursor does not advance."""
     now = await db.now(at)
     cutoff = rows.shifted(now, -max_age_us / 1e6)
@@ -200,33 +201,62 @@ async def cleanup(db: QueueSession, max_age_us: int, at: int | None, after_row: 
         kinds.append(("cleaned_failed", f"status = 'failed' AND delivered_at IS NULL AND {is_old}", [cutoff]))
     async with db.transaction():
         for counter, condition, values in kinds:
-            db.counted[counter] += (await _delete(db, condition, values, limit - db.counted.total()))[0]
+            db.counted[counter] += await _delete(db, condition, values, limit - db.counted.total())
     count = db.counted.total()
     return count, db.counted["cleaned_expired"], None if count < limit else after_row
 
 
-async def purge(db: QueueSession, filter_: Filter, after_row: int, limit: int) -> Deleted:
-    """Delete up to `limit` matching messages.
-
-    The first call has a negative `after_row`, and may use any index. Later calls continue one scan of the primary key,
-    so that they do not read the remaining rows again and again. Scheduled messages go first, if the filter has
-    their status.
-    """
-    condition, values = reads.where(filter_)
+async def purge(db: QueueSession, filter_: Filter, after_row: int, limit: int) -> SliceResult:
+    """Delete up to `limit` matching messages. Scheduled messages go first, if the filter has their status."""
     count = 0
     if filter_["status"] == SCHEDULED and await db.find_scheduled_table():
+        condition, values = reads.where(filter_)
         sql = f"""DELETE FROM peercore_scheduled WHERE message_id = ANY(ARRAY(
             SELECT message_id FROM ({scheduled.ROWS}) each WHERE {condition} LIMIT ${len(values) + 1} FOR UPDATE))"""
         count = changed(await db.connection.execute(sql, *values, limit))
         if count == limit:
             return count, 0, after_row
-    if walks := after_row >= 0:
-        values.append(after_row)
-        condition = f"({condition}) IS TRUE AND id > ${len(values)} ORDER BY id"  # IS TRUE rules out the other indexes
-    deleted, last_row = await _delete(db, condition, values, limit - count)
-    count += deleted
-    cursor = last_row if walks else 0
-    return count, count if filter_["status"] == "pending" else 0, None if count < limit else cursor
+    condition, values, cursor = await _next_slice(db, filter_, after_row, limit - count)
+    count += await _delete(db, condition, values, limit - count)
+    return count, count if filter_["status"] == "pending" else 0, cursor
+
+
+async def _next_slice(
+    db: QueueSession, filter_: Filter, after_row: int, limit: int
+) -> tuple[str, list[Any], int | None]:
+    """Return the condition and the parameters that select a slice's rows, and the next slice's `after_row` or None.
+
+    Enqueues and claims use the same connection, so a slice looks at a bounded number of rows. If an index narrows the
+    filter down to so few, it looks at those. Otherwise it continues a walk along the primary key.
+    """
+    condition, values = reads.where(filter_)
+    if 0 < len(filter_["message_ids"]) <= limit:
+        return condition, values, None
+    after = f"${len(values) + 1}::bigint"
+    sql = f"""SELECT count(*), max(id), (array_agg(id ORDER BY id) FILTER (WHERE is_wanted))[:${len(values) + 2}::int]
+        FROM (SELECT id, {condition} AND id > {after} AS is_wanted
+            FROM peercore_messages WHERE {{}} LIMIT {_MAX_LOOKED_AT}) looked_at"""
+    for source in (_indexed_part(filter_, len(values)), f"id > {after} ORDER BY id"):
+        looked_at, last_row, ids = await db.connection.fetchrow(sql.format(source), *values, after_row, limit)
+        if looked_at < _MAX_LOOKED_AT:
+            last_row = None
+            break
+    ids = ids or []
+    cursor = ids[-1] if len(ids) == limit else last_row
+    # A row may change before it is locked. IS TRUE rules out all indexes but the primary key.
+    return f"id = ANY(${len(values) + 1}) AND ({condition}) IS TRUE", [*values, ids], cursor
+
+
+def _indexed_part(filter_: Filter, parameters: int) -> str:
+    """Return what one index can find of the condition of `reads.where`, which has so many `parameters`.
+
+    The plan is made without their values, so the text has to show which partial index applies.
+    """
+    if filter_["message_ids"]:
+        return f"message_id = ANY(${parameters})"
+    if filter_["status"] == "pending":
+        return "status = 'pending'" + ("" if filter_["recipient_id"] is None else " AND recipient_id = $2")
+    return "true" if filter_["status"] is None else "status <> 'pending' AND status = $1"
 
 
 async def sweep_orphans(db: QueueSession, limit: int) -> bool:
@@ -234,28 +264,30 @@ async def sweep_orphans(db: QueueSession, limit: int) -> bool:
     return False
 
 
-async def _delete(db: QueueSession, condition: str, values: list[Any], limit: int) -> tuple[int, int]:
-    """Return the number of deleted rows, and the highest id among them."""
-    sql = f"""WITH gone AS (DELETE FROM peercore_messages WHERE id = ANY(ARRAY(
-        SELECT id FROM peercore_messages WHERE {condition} LIMIT ${len(values) + 1} FOR UPDATE)) RETURNING id)
-        SELECT count(*), coalesce(max(id), 0) FROM gone"""
-    ((count, last_row),) = await db.connection.fetch(sql, *values, limit)
-    return count, last_row
+async def _delete(db: QueueSession, condition: str, values: list[Any], limit: int) -> int:
+    """Delete up to `limit` rows, and return their number."""
+    sql = f"""DELETE FROM peercore_messages WHERE id = ANY(ARRAY(
+        SELECT id FROM peercore_messages WHERE {condition} LIMIT ${len(values) + 1} FOR UPDATE))"""
+    return changed(await db.connection.execute(sql, *values, limit))
 
 
-async def replay(db: QueueSession, filter_: Filter, expires_us: int, at: int | None) -> int:
-    condition, values = reads.where(filter_)
+async def replay(
+    db: QueueSession, filter_: Filter, expires_us: int, at: int | None, after_row: int, limit: int
+) -> SliceResult:
+    condition, values, cursor = await _next_slice(db, filter_, after_row, limit)
     now = f"${len(values) + 1}"
     expiry = f"${len(values) + 2}"
     sql = f"""UPDATE peercore_messages SET status = 'pending', retry_count = 0, next_retry_at = {now}, failed_at = NULL,
         delivered_at = NULL, error_message = NULL,
         expires_at = CASE WHEN expires_at < {expiry} THEN {expiry} ELSE expires_at END
-        WHERE {condition} AND status <> 'pending'"""
+        WHERE {condition} AND NOT ({STILL_PENDING})"""
     db.last_free_id = 0  # messages become pending without new row ids, so `admission` has to check the limits again
     db.positions.end_period()
     async with db.transaction():
-        await db.announce(None)
-        return changed(await db.connection.execute(sql, *values, await db.now(at), rows.instant(expires_us)))
+        count = changed(await db.connection.execute(sql, *values, await db.now(at), rows.instant(expires_us)))
+        if count:
+            await db.announce(None)
+    return count, 0, cursor
 
 
 async def import_records(

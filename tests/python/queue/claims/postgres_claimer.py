@@ -41,3 +41,12 @@ async def filled(queue, url, count, recipient="bob"):
     await queue.initialize()
     sql(url, FILL, recipient, 1, count)
     return queue
+
+
+async def index_entries_read(queue, app):
+    """Close the queue, so that its connections report their statistics, and return the count for its schema."""
+    await queue.close()
+    others = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
+    while await app.fetchval(others):
+        await asyncio.sleep(0.01)
+    return await app.fetchval("SELECT sum(idx_tup_read) FROM pg_stat_user_indexes")

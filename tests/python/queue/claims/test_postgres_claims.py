@@ -9,7 +9,7 @@ from pathlib import Path
 
 import asyncpg
 import pytest
-from postgres_claimer import Claimer, filled
+from postgres_claimer import Claimer, filled, index_entries_read
 from queue_files import put
 from queue_servers import new_database, new_role, sql
 
@@ -144,15 +144,6 @@ async def test_releases_share_a_commit(queue, queue_url):
 async def test_large_payloads_are_compressed_as_the_url_asks(open_queue, queue_url, parameter, method):
     await put(open_queue(queue_url + parameter), payload="text " * 4000)
     assert sql(queue_url, "SELECT pg_column_compression(payload) FROM peercore_messages") == [(method,)]
-
-
-async def index_entries_read(queue, app):
-    """Close the queue, so that its connections report their statistics, and return the count for its schema."""
-    await queue.close()
-    others = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
-    while await app.fetchval(others):
-        await asyncio.sleep(0.01)
-    return await app.fetchval("SELECT sum(idx_tup_read) FROM pg_stat_user_indexes")
 
 
 @pytest.mark.parametrize("command", ["ANALYZE", "VACUUM ANALYZE"])

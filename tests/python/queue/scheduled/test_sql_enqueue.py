@@ -373,7 +373,7 @@ async def test_an_upgrade_warns_that_subscribers_need_the_new_table(older_databa
 
 
 async def test_the_statements_of_the_manual_add_both_features(older_database, open_queue, caplog):
-    (script,) = re.findall(r"^```sql\n(.*?)^```$", MANUAL.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
+    (script,) = re.findall(r"^```sql\n(BEGIN;.*?)^```$", MANUAL.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
     assert extras.statements("peercore_scheduled") in script
     assert extras.statements("peercore_enqueue") in script
     name, url = new_role(older_database, ALL_RIGHTS)
