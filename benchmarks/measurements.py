@@ -67,7 +67,11 @@ with its defaults. The receiver is nginx on loopback. The backlog's rows exclude
 - *The plain live stream* is peercore's own, to 100 recipients.
 - For plain HTTP, nginx also plays the proxy. *The manual's recipe* tunnels through Squid, whose CPU time is excluded,
   and has the options and hooks of the example service, whose customers are all in its cache.
-- With one webhook every 4.5 s, each recipient first gets an untimed one, and nginx sends no `Keep-Alive` header."""
+- With one webhook every 4.5 s, each recipient first gets an untimed one, and nginx sends no `Keep-Alive` header.
+
+A `DeliveryWorker` with an async `send` that does nothing has **0.57×** (0.55–0.58) the speed of the hand-written outbox
+that only parses each payload: 86.6 µs of CPU time for a message, compared with 49.7 µs. That is from a separate run of
+`python -m benchmarks.webhooks send`, with a development version of 0.15.0 on two shared cores of an AMD EPYC."""
 
 _REGISTRY = """`on_gossip` benefits from batching. A message with a single new entry takes about as long as in the
 baseline.

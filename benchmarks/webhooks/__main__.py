@@ -14,7 +14,7 @@ from typing import NamedTuple
 from benchmarks import beside_release
 from benchmarks.run_scale import run_scale
 from benchmarks.webhooks import release, workloads
-from benchmarks.webhooks.parts import AS_JSON, BYTES, FASTEST, HANDWRITTEN, MAX_ROUNDS, PARTS, PLAIN, WebhookBench
+from benchmarks.webhooks.parts import AS_JSON, BYTES, FASTEST, HANDWRITTEN, MAX_ROUNDS, ONCE, PARTS, PLAIN, WebhookBench
 from benchmarks.webhooks.workloads import WORKLOADS
 from peercore.bench import baseline
 from peercore.bench.report import Row
@@ -36,6 +36,7 @@ TARGETS = {
     (workloads.FEW, HANDWRITTEN): Target(2.5, 3.4),
     (workloads.BACKLOG, HANDWRITTEN): Target(3.7, 5),
     (workloads.SIGNED, PLAIN): Target(0.8),
+    (workloads.REGISTERING, ONCE): Target(0.8, 1),
     (workloads.SMALL, FASTEST): Target(1.9, 3),
     (workloads.TRACED, FASTEST): Target(1.2, 2),
     (workloads.ENGLISH, FASTEST): Target(0.85, 2),

@@ -89,16 +89,20 @@ def sign(_message: QueuedMessage, body: bytes) -> dict[str, str]:
 
 
 def standard_webhooks(
-    pool: PooledConnectionManager, urls: Mapping[str, str], peer_options: Mapping[str, Any]
+    pool: PooledConnectionManager, urls: Mapping[str, str], peer_options: Mapping[str, Any], registers: bool
 ) -> Callable[[QueuedMessage, bytes], dict[str, str]]:
-    """Return a `headers` function that does what the example service's does for a customer in its cache."""
+    """Return a `headers` function that does what the example service's does for a customer in its cache.
+
+    Unless it `registers` the peer, it leaves out only that step.
+    """
     attempt_url: ContextVar[str] = ContextVar("attempt_url")
 
     def prepare(message: QueuedMessage, body: bytes) -> dict[str, str]:
         attempt_url.set(url := urls[message.recipient_id])
         now = str(int(time.time()))
         signed = b64encode(hmac.digest(_SECRET, f"{message.message_id}.{now}.".encode() + body, "sha256")).decode()
-        pool.register_peer(message.recipient_id, url, total_timeout=15, failure_threshold=10**9, **peer_options)
+        if registers:
+            pool.register_peer(message.recipient_id, url, total_timeout=15, failure_threshold=10**9, **peer_options)
         return {"webhook-id": message.message_id, "webhook-timestamp": now, "webhook-signature": f"v1,{signed}"}
 
     return prepare

@@ -14,7 +14,20 @@ lazy import uvloop
 
 from benchmarks.webhooks import testbed
 from benchmarks.webhooks.testbed import Open, Testbed
-from benchmarks.webhooks.workloads import BACKLOG, FEW, LIVE, ON_UVLOOP, ONE, PAYLOAD, SPARSE, WEBHOOKS, Workload
+from benchmarks.webhooks.workloads import (
+    BACKLOG,
+    FEW,
+    LIVE,
+    ON_UVLOOP,
+    ONE,
+    PAYLOAD,
+    PYTHON_SEND,
+    REGISTERING,
+    SPARSE,
+    WEBHOOKS,
+    WORKLOADS,
+    Workload,
+)
 from peercore.bench import baseline
 from peercore.bench.harness import PEERCORE, Bench, Parts, require
 from peercore.bench.http_bodies import POSTED_JSON, SINK
@@ -25,6 +38,7 @@ from peercore.services.connection_pool import PooledConnectionManager
 HANDWRITTEN = "hand-written outbox"
 FASTEST = "outbox with orjson and pyreqwest"
 PLAIN = "the plain live stream"
+ONCE = "registering once"
 AS_JSON = "post(json=)"
 BYTES = "post(data=bytes), 100 in flight"
 _UNIT = "µs CPU"
@@ -61,11 +75,13 @@ def _outbox_rows(name: str, bench: WebhookBench) -> list[Row]:
         samples = interleave([side(PEERCORE, Testbed.open_peercore, workload), other], bench.rounds)
         return compared(name, other.name, divided(samples, 1000), unit=_UNIT, note=note)
 
-    whole = WEBHOOKS[name]
-    if name not in (LIVE, FEW, BACKLOG, ONE, SPARSE):
+    whole = WORKLOADS[name]
+    if name == REGISTERING:
+        return [row(whole, side(ONCE, Testbed.open_peercore, whole._replace(registers="once")))]
+    if name not in (LIVE, FEW, BACKLOG, ONE, SPARSE, PYTHON_SEND):
         return [row(whole, side(PLAIN, Testbed.open_peercore, WEBHOOKS[LIVE]))]
     handwritten = row(whole, side(HANDWRITTEN, Testbed.open_handwritten, whole), _DOES_LESS)
-    if name in (ONE, SPARSE) or not bench.includes_baseline:
+    if name in (ONE, SPARSE, PYTHON_SEND) or not bench.includes_baseline:
         return [handwritten]
     smaller = whole._replace(messages=whole.messages // 10)
     return [row(smaller, side(baseline.OURS, Testbed.open_baseline, smaller), _IS_SMALLER), handwritten]
@@ -118,5 +134,6 @@ BENCH = WebhookBench
 PARTS: Parts = {
     **{name: partial(_outbox_rows, name) for name in WEBHOOKS if name not in ON_UVLOOP},
     **{name: partial(beside_fastest, name, workload) for name, workload in ON_UVLOOP.items()},
+    **{name: partial(_outbox_rows, name) for name in (REGISTERING, PYTHON_SEND)},
     BYTES: _post_rows,
 }

@@ -37,6 +37,19 @@ class AiohttpOutbox(HandwrittenOutbox):
         await self._session.close()
 
 
+class FunctionOutbox(HandwrittenOutbox):
+    """Uses `json`, and sends nothing. It only parses each payload, as a worker does for its `send` function."""
+
+    def _encode(self, payload: Any) -> bytes:
+        return json.dumps(payload).encode()
+
+    async def _post(self, recipient: str, url: str, body: bytes, headers: dict[str, str]) -> None:
+        json.loads(body)
+
+    async def _close_client(self) -> None:
+        """Do nothing, since there is no client."""
+
+
 class FastestOutbox(HandwrittenOutbox):
     """Uses orjson and pyreqwest. `sign` returns further headers for a body."""
 

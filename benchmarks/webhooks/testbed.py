@@ -25,7 +25,7 @@ from benchmarks import servers
 from benchmarks.traces import traced
 from benchmarks.webhooks import outboxes
 from benchmarks.webhooks.outboxes import BaselineOutbox, MemoryOutbox, Outbox, PeercoreOutbox
-from benchmarks.webhooks.python_stacks import AiohttpOutbox, FastestOutbox, TracedFastestOutbox
+from benchmarks.webhooks.python_stacks import AiohttpOutbox, FastestOutbox, FunctionOutbox, TracedFastestOutbox
 from benchmarks.webhooks.workloads import PRODUCERS, Workload
 from peercore.bench import nginx
 from peercore.bench.certificates import Authority
@@ -113,18 +113,17 @@ class Testbed:
             return PeercoreOutbox(queue, DeliveryWorker(queue, outboxes.send_nothing))
         pool = self._new_pool(workload)
         options: dict[str, Any] = {"headers": outboxes.sign} if workload.signs else {}
+        if workload.follows_recipe or workload.registers:
+            urls, peer_options = self._urls(workload), self._peer_options(workload)
+            options["headers"] = outboxes.standard_webhooks(pool, urls, peer_options, workload.registers != "once")
         if workload.follows_recipe:
-            prepare = outboxes.standard_webhooks(pool, self._urls(workload), self._peer_options(workload))
-            options = {
-                "headers": prepare,
-                "on_response": outboxes.stop_if_gone,
-                "order": "none",
-                "pause_after_429": True,
-            }
+            options |= {"on_response": outboxes.stop_if_gone, "order": "none", "pause_after_429": True}
         return PeercoreOutbox(queue, HttpDeliveryWorker(queue, pool, **options), pool)
 
     async def open_handwritten(self, workload: Workload) -> Outbox:
         """Return the hand-written outbox on an empty file."""
+        if not workload.uses_http:
+            return FunctionOutbox(self._new_file(), self._urls(workload))
         tls = ssl.create_default_context(cafile=self._ca_file) if workload.uses_tls else None
         return AiohttpOutbox(self._new_file(), self._urls(workload), tls)
 

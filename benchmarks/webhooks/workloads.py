@@ -27,6 +27,7 @@ class Workload(NamedTuple):
     store: Literal["wal", "default journal", "postgres", "memory"] = "wal"
     uses_proxy: bool = False
     follows_recipe: bool = False  # with the options and the `headers` function of the manual's example service
+    registers: Literal["", "once", "each time"] = ""  # with only that function, and when the peer is registered
     uses_http: bool = True  # otherwise a Python function reports each delivery, and sends nothing
 
     def payloads(self, count: int) -> list[Any]:
@@ -86,8 +87,10 @@ WEBHOOKS = {
 
 PYTHON_SEND = "DeliveryWorker: a live stream to 100 recipients, with an async send that does nothing"
 MESSAGE_QUEUE = "MessageQueue: a backlog for 10 targets, with an async send that does nothing"
+REGISTERING = "Webhooks: the live stream through a proxy, with the manual's `headers`, which registers the peer"
 WORKLOADS = WEBHOOKS | {
+    REGISTERING: Workload("registering", uses_proxy=True, registers="each time"),
     PYTHON_SEND: Workload("send", uses_http=False),
     MESSAGE_QUEUE: Workload("memory", recipients=10, is_backlog=True, store="memory", uses_http=False),
 }
-"""The webhooks, and the other users of the same outbox."""
+"""The recorded rows, further ones, and the other users of the same outbox."""

@@ -10,6 +10,7 @@ import peercore
 from benchmarks import floors
 from benchmarks.connection_pool import broadcast, new_peers
 from benchmarks.message_router import choice_cost, compat, dispatch, large_fleet, waits
+from benchmarks.persistent_offline_queue import postponed
 from benchmarks.real_payloads import dispatch as real_payloads
 from benchmarks.real_payloads import payloads, scrape, served
 from peercore.bench.report import compared
@@ -20,7 +21,9 @@ from peercore.bench.scale import QUICK
 @pytest.mark.integration
 @pytest.mark.usefixtures("nginx_server")
 @pytest.mark.parametrize(
-    "module", [broadcast, compat, dispatch, large_fleet, new_peers, scrape, waits], ids=lambda module: module.__name__
+    "module",
+    [broadcast, compat, dispatch, large_fleet, new_peers, postponed, scrape, waits],
+    ids=lambda module: module.__name__,
 )
 def test_a_quick_run_prints_the_rows(module):
     command = [sys.executable, "-m", module.__name__, "--quick"]
