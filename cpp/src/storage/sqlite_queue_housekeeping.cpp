@@ -398,7 +398,8 @@ Result<Usage> SqliteQueueStore::count_usage(std::optional<std::string_view> reci
       statement(select + "messages INDEXED BY " + index + " WHERE status = 'pending' AND " + condition);
   PEERCORE_RETURN_IF_ERROR(add(Table::messages, pending));
   if (extras_.scheduled) {
-    PEERCORE_RETURN_IF_ERROR(add(Table::scheduled, statement(select + "peercore_scheduled WHERE " + condition)));
+    Statement& scheduled = statement(select + "peercore_scheduled WHERE " + condition);
+    PEERCORE_RETURN_IF_ERROR(add(Table::scheduled, scheduled));
   }
   return usage;
 }
