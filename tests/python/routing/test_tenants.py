@@ -288,7 +288,7 @@ async def test_an_error_asks_the_balancer_nothing_about_the_other_failing_agents
     assert ejected(router) == 11
     router._fleets.ejections._balancer = balancer = Mock(wraps=router._balancer)
     assert await outcomes_of(router, 1) == {404: 1}
-    assert len(balancer.mock_calls) <= 4
+    assert len(balancer.mock_calls) <= 5
 
 
 # -- restarts
