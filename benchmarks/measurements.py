@@ -52,7 +52,12 @@ job is queued, because every agent is up. There is no baseline, because v1.2's r
 - The rows of streams and of `call`'s keywords have no rate limit, and run on uvloop. A Python process plays ten models,
   which send an event of about 170 bytes for each token. The alternatives post to the models in turn, without a router.
 - A *gateway*'s time includes its server, uvicorn with uvloop and httptools. Both sides pass the bytes through, to ten
-  agents. Beside the example, the Python also reads the tenant and the model."""
+  agents.
+
+With a 50 kB chat, the [example gateway](../examples/README.md#a-dispatcher) has **0.82×** (0.78–0.86) the speed of that
+Python on FastAPI: 254 µs of CPU time, compared with 208 µs. Both read the tenant and the model, but the Python cannot
+stream, notice that a client has left, keep tenants apart or serve metrics. That is from a separate run of
+`python -m benchmarks.real_payloads.served`, with a development version of 0.15.0 on two cores of an AMD EPYC."""
 
 _WEBHOOKS = """Each row shows the sending process's CPU time for one message, from its durable `enqueue` until its
 delivery is stored. The PostgreSQL rows add the database server's CPU time. Unless a row says otherwise, 100 concurrent
@@ -69,9 +74,9 @@ with its defaults. The receiver is nginx on loopback. The backlog's rows exclude
   and has the options and hooks of the example service, whose customers are all in its cache.
 - With one webhook every 4.5 s, each recipient first gets an untimed one, and nginx sends no `Keep-Alive` header.
 
-A `DeliveryWorker` with an async `send` that does nothing has **0.57×** (0.55–0.58) the speed of the hand-written outbox
-that only parses each payload: 86.6 µs of CPU time for a message, compared with 49.7 µs. That is from a separate run of
-`python -m benchmarks.webhooks send`, with a development version of 0.15.0 on two shared cores of an AMD EPYC."""
+A `DeliveryWorker` with an async `send` that does nothing has **0.57×** (0.49–0.59) the speed of the hand-written outbox
+that only parses each payload: 22.0 µs of CPU time for a message, compared with 12.5 µs. That is from a separate run of
+`python -m benchmarks.webhooks send`, with a development version of 0.15.0 on two cores of an AMD EPYC."""
 
 _REGISTRY = """`on_gossip` benefits from batching. A message with a single new entry takes about as long as in the
 baseline.
